@@ -1390,6 +1390,16 @@ AT_THE_NODE: dict[str, Refusal] = {
         "ask the patient, or the hospital that has the record",
         "refused",
     ),
+    "record.raw_message": Refusal(
+        "an HL7 v2 message has addresses and state numbers, so only the patient and its hospital get it",
+        "read the records that were converted from it",
+        "refused",
+    ),
+    "record.not_converted": Refusal(
+        "only the patient and its hospital get an HL7 v2 message, and this one is not fully converted",
+        "ask the hospital that has the record",
+        "refused",
+    ),
     "record.waits": Refusal(
         "a clinician explains this record to the patient before the patient can read it",
         "ask the hospital for that talk, or read the record after that time",

@@ -357,7 +357,7 @@ class NodeComponents(ReplicaComponents):
         self.chart_holds = ChartHolds(self.context, data_keys, self.chart_notices.log_misfiled_reads)
         self.link_notices = ChartLinkExchange(self.context, data_keys, files)
         self.protections = PatientProtections(data_keys, self.config.source.protected_patients, self.context.wall_ms)
-        self.release_policies = ReleasePolicyFactory(self.context, data_keys, self.chart_holds, files, self.protections)
+        self.release_policies = ReleasePolicyFactory(self.context, self.held, self.chart_holds, files, self.protections)
         self.network.on_connected(self.chart_holds.enqueue)
         self.network.on_connected(self.link_notices.on_connected)
 

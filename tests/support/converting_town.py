@@ -13,8 +13,9 @@ from node.hospital.records.ingest.planner import IngestItem
 from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata
+from testnet.openid_provider import OpenIdProvider
 from tests.support.ehr_network import ehr_town, with_gateway
-from tests.support.fhir_gateways import PIA
+from tests.support.fhir_gateways import PIA, gateway_of
 from tests.support.hospitals import erasures_of
 from tests.support.provisions import provision
 
@@ -83,6 +84,15 @@ class ConvertingTown:
     async def erase(self, record):
         assert self.chain.do("record.request_erasure", RequestErasure(record), [PIA]).code == "ok"
         await self.settle()
+
+    @asynccontextmanager
+    async def reading_at_north(self):
+        """The physician works at north, and so gets its raw messages too."""
+        self.chain.grant(PIA, provision("permit", members=("north",), actions=("read",), purposes=("TREAT",)))
+        (folder := self.north.folder.parent / "own").mkdir()
+        with OpenIdProvider() as provider:
+            async with gateway_of(self.north, self.chain, provider, folder) as self.town.gateway:
+                yield
 
     async def can_read(self, record):
         return (await self.town.gateway.send("ito", "GET", f"/Binary/{IdKind.RECORD.id(record)}")).is_success

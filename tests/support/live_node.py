@@ -263,6 +263,7 @@ class MemberNode:
         chain.closing.callback(self.own_log.close)
         self.sealer = CheckpointWorker(self.context, self.own_log)
         self.staff = StaffListService(context, PrivateFolder(folder / "staff"))
+        self.held = HeldRecords(self.custodian, kept, self.vault, self.data_keys)
         self._make_clearance()
         self.gatekeeper = KeyReleaseService(
             context,
@@ -273,7 +274,6 @@ class MemberNode:
             self.checked,
             self.own_log.record_repeated_reads,
         )
-        self.held = HeldRecords(self.custodian, kept, self.vault, self.data_keys)
         self.inspection = VaultVerifier(self.held, kept, self.vault, self.folder)
         self.label_keys = LabelKeyStore(self.context, self.data_keys)
         self.labels = LabelTagService(self.context, self.gatekeeper, self.label_keys)
@@ -352,7 +352,7 @@ class MemberNode:
         self.link_notices = ChartLinkExchange(self.context, self.data_keys, files)
         self._chain.followers.append(self.link_notices)
         self.protections = PatientProtections(self.data_keys, wall_ms=self.context.wall_ms)
-        self.clearance = ReleasePolicyFactory(self.context, self.data_keys, self.closures, files, self.protections)
+        self.clearance = ReleasePolicyFactory(self.context, self.held, self.closures, files, self.protections)
 
     @cached_property
     def mailer(self) -> Mailer:

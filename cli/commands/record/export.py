@@ -84,6 +84,7 @@ def export_records(
         own_case = _find_open_case(session, key, chart) if case and chart != did else case
         reads = BatchRecordReader(session, key, out.joinpath, parse_purpose(code) if code else "", own_case)
         read = _fetch_records(reads, records) if code or own_case else {}
+        read = {record: each for record, each in read.items() if not _is_raw_message(each)}
         if chart != did and all(
             isinstance(each, CareTraceError) and each.code == "consent.denied" for each in read.values()
         ):
@@ -91,6 +92,11 @@ def export_records(
         else:
             results.update(add_file_extensions(out, read.items()))
     return _export_result(results, listed, out)
+
+
+def _is_raw_message(result: Result) -> bool:
+    """Such a refusal is no failure: the export has the records that were converted from the message."""
+    return isinstance(result, CareTraceError) and result.code == "record.raw_message"
 
 
 def _list_charts(session: Session, key: Key, patient: str) -> dict[str, RecordListing]:

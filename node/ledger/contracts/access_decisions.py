@@ -65,6 +65,7 @@ from node.ledger.contracts.signers import (
     enrolment_refusal_code,
     may_read_as_patient_or_delegate,
 )
+from node.ledger.contracts.standing_denials import decide_by_standing_denials
 from node.ledger.contracts.study import (
     has_accepted_participation_ticket,
     is_public_participant,
@@ -524,7 +525,10 @@ def decide_with_delegate_exclusions(
     facts: RecordFacts | None,
     ledger_decision: PolicyDecision,
 ) -> PolicyDecision:
-    """Decide as ``decide_as_holder`` does, without the grants of delegates from whom the record is hidden."""
+    """Decide as ``decide_as_holder`` does, without the grants of delegates from whom the record is hidden.
+
+    A treatment permits nothing that a standing denial forbids.
+    """
     grants = sorted((each for _, each in consents if each.delegate and not each.is_exclusion), key=attrgetter("height"))
     exclusions = {
         each.delegate: exclusions_against_granting_delegate(state, each, request.time_s)
@@ -532,7 +536,11 @@ def decide_with_delegate_exclusions(
         if each.delegate
     }
     request = _with_excluded_delegates(request, exclusions, facts) if grants else request
-    return decide_as_holder(consents, request, facts, ledger_decision)
+    decision = decide_as_holder(consents, request, facts, ledger_decision)
+    if decision.consent != BY_TREATMENT or not decision.is_permitted:
+        return decision
+    patient = consents[0][1].patient
+    return decide_by_standing_denials(state, patient, request, facts) or decision
 
 
 def _with_excluded_delegates(

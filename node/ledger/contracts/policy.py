@@ -131,7 +131,7 @@ _Matching = tuple[int, str, tuple[int, ...], int | None, int]
 # The deepest provision decides. At equal depth, a denial wins ("deny" is before "permit" in the alphabet), and then the
 # first provision.
 _PRECEDENCE = itemgetter(0, 1, 2)
-Reason = Literal["own", "emergency", "granted", "excluded", "narrowed", "hidden", "spent", "uncovered"]
+Reason = Literal["own", "emergency", "granted", "excluded", "narrowed", "excepted", "hidden", "spent", "uncovered"]
 NAMED_MAX = 3
 DAY_MAX = 9999_12_31
 UNDATED = (0, DAY_MAX)
@@ -508,6 +508,11 @@ def explain_decision(
     if decision.consent == BY_TREATMENT:
         return f"{request.member} has declared a treatment, and no exclusion forbids this"
     assert decision.consent is not None, "all other reasons name the consent that decided"
+    if decision.reason == "excepted":
+        return (
+            f"{IdKind.CONSENT.id(decision.consent)}, {provision_name(decision.path)}, leaves it out. "
+            f"That also binds a treatment at {request.member}, until the patient lifts it"
+        )
     entry = dict(consents)[decision.consent]
     name = entry.kind.id(decision.consent)
     where = f"{name}, {provision_name(decision.path)}"

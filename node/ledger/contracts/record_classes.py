@@ -24,6 +24,7 @@ from node.ledger.contracts.policy import RecordFacts, has_usage_limits
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import KINDS, VERSIONS
 from node.ledger.contracts.signers import DELEGATES
+from node.ledger.contracts.standing_denials import find_standing_denials
 
 T = TypeVar("T")
 
@@ -122,6 +123,8 @@ class AccessDecisionCache(Generic[T]):
         for delegate in dict.fromkeys((*DELEGATES.get(state, patient), *grantors)):
             rules += [entry for _, entry in exclusions_naming_person(state, patient, delegate, time_s)]
         provisions = list(_flatten(each.provision for each in rules))
+        if self._is_holder:
+            provisions += _flatten(each.provision for each in find_standing_denials(state, patient))
         starts = {each.days.start for each in provisions if each.days.start is not None}
         ends = {each.days.end + 1 for each in provisions if each.days.end is not None}
         records = frozenset(record for each in provisions for record in each.records)

@@ -76,6 +76,7 @@ from node.ledger.contracts.record_state import (
 )
 from node.ledger.contracts.rule import StateOverlay
 from node.ledger.contracts.signers import enrolment_refusal_code, may_read_as_patient_or_delegate
+from node.ledger.contracts.standing_denials import find_standing_denials
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.rendering import format_id, format_time_ms, show_permit_basis
 
@@ -519,6 +520,8 @@ class PractitionerChartRights:
             entry.is_exclusion or entry.provision.provisions or has_usage_limits(entry) for _, entry in self._consents
         ):
             return False
+        if BY_TREATMENT in dict(self._consents) and self.has_exclusions:
+            return self.by_consent(with_emergencies=True).covers_all_of(categories)
         return any(categories <= opened for opened in self._emergencies) or any(
             "TREAT" in grant.purposes and categories <= set(grant.categories or categories)
             for grant in (entry.provision for _, entry in self._consents)
@@ -527,8 +530,9 @@ class PractitionerChartRights:
 
     @property
     def has_exclusions(self) -> bool:
-        """Whether the patient has an exclusion that may apply to the practitioner."""
-        return any(entry.is_exclusion for _, entry in self._consents)
+        """Whether the patient has an exclusion or a standing denial that may apply to the practitioner."""
+        has_denials = bool(find_standing_denials(self._state, self._patient))
+        return has_denials or any(entry.is_exclusion for _, entry in self._consents)
 
     @property
     def is_blocked(self) -> bool:

@@ -16,13 +16,14 @@ COPY_EXTENSION = "urn:caretrace:ehr-copy"
 
 _ERASED = "record.erased"
 _OBJECTED = "registration.objected"
-_NOT_PERMITTED = ("consent.denied", "record.misfiled", _OBJECTED)
+_NOT_PERMITTED = ("consent.denied", "record.misfiled", "record.raw_message", _OBJECTED)
 _CAUSES = {
     "consent.denied": "not_permitted",
     "custodian.unreachable": "unreachable",
     "file.frozen": "withheld",
     "record.damaged": "lost",
     "record.in_doubt": "identity",
+    "record.not_converted": "not_searched",
     "record.not_held": "lost",
     "vault.unreachable": "unreachable",
 }

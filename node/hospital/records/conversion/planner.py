@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
+from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.analysis.identity_keys import (
     NOT_STRICT,
     RECORD_URN,
@@ -187,6 +188,7 @@ class ConversionPlanner:
             return None
         last_done = row.version if row.is_done and row.version != self._newest else b""
         row.version = self._newest
+        row.is_message = starts_like_hl7v2(content) if content else None
         row.is_done = False
         row.gaps = []
         row.frees_allergies = self._has_only_inferred_labels(content) if content else row.frees_allergies

@@ -17,6 +17,7 @@ from node.ledger.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS,
 from node.ledger.contracts.policy import PolicyRequest, first_unmatched_criterion
 from node.ledger.contracts.record_state import load_holders
 from node.ledger.contracts.signers import DELEGATES, active_members_or_successors, may_act_for_patient
+from node.ledger.contracts.standing_denials import find_standing_denials
 from node.ledger.views.rendering import walk_linked_list
 
 LabelUsage = Literal["nothing", "records", "rules", "known"]
@@ -35,7 +36,7 @@ class RecordOrRuleTags(NamedTuple):
 
 
 async def find_label_rules(state: StateReader, patient: bytes, time_s: int) -> AsyncGenerator[Provision]:
-    """Yield a patient's consents and exclusions that name labels and have not ended."""
+    """Yield a patient's consents and exclusions that name labels and have not ended, or still bind treatments."""
     person = PEOPLE.get(state, patient)
     newest = person.newest_consent if isinstance(person, Patient) else None
     for number, (_, rule) in enumerate(walk_linked_list(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX)):
@@ -44,6 +45,9 @@ async def find_label_rules(state: StateReader, patient: bytes, time_s: int) -> A
             yield rule.provision
         if number % _PER_TURN == 0:
             await trio.lowlevel.checkpoint()
+    for denial in find_standing_denials(state, patient):
+        if any(_tags_in(denial.provision)):
+            yield denial.provision
 
 
 async def find_labelled_rules_and_records(

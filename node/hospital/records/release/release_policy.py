@@ -6,6 +6,7 @@ this order:
 1. Is the record blocked for everybody? It is another patient's, or its chart is frozen or objected to.
 2. Do the patient's rules permit it, with all its categories, days, labels, wholes and parts?
 3. Do the exclusions in the same person's other charts permit it (docs/adr/0079)?
+4. Is it a raw HL7 v2 message, and the reader from another hospital (``raw_messages``)?
 
 A record that was derived from C-CDA or HL7 v2 must pass with the facts of one of its originals (``derived_release``).
 """
@@ -14,7 +15,7 @@ import dataclasses
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import cache, partial
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
@@ -34,8 +35,8 @@ from node.hospital.people.unclaimed import OBJECTED, ChartOptOutStore
 from node.hospital.records.labels.tags import decode_label_tags, unreadable_tags
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.release.derived_release import ERASED, NO_LIMITS, DerivedRestrictionReader
-from node.hospital.records.store.held_records import find_label_key
-from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.records.release.raw_messages import RAW_MESSAGE, RawMessageDetector
+from node.hospital.records.store.held_records import HeldRecords, find_label_key
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.access_decisions import (
     applicable_consents,
@@ -53,12 +54,14 @@ from node.ledger.contracts.entries import (
     AccessEntry,
     Practitioner,
     RecordEntry,
+    are_same_member,
     is_member_or_successor,
 )
 from node.ledger.contracts.policy import PolicyRequest, RecordFacts, evaluate_consents
 from node.ledger.contracts.record import is_copy_permitted
 from node.ledger.contracts.record_state import load_record_facts, load_versions
 from node.ledger.contracts.signers import is_unclaimed_patient
+from node.ledger.contracts.standing_denials import decide_by_standing_denials
 from node.ledger.contracts.study import RESEARCH_RULES, SEALED_RULES
 from node.ledger.views.access import PractitionerChartRights
 
@@ -71,11 +74,12 @@ DAMAGED = "record.damaged"
 DERIVED = "derived"
 """Why a copy or a study does not get a converted fact. They get a message or a gap, and not this code."""
 IN_DOUBT = "record.in_doubt"
-SILENT = frozenset({DENIED, MISFILED, ERASED})
+SILENT = frozenset({DENIED, MISFILED, ERASED, RAW_MESSAGE})
 """The refusals that a response need not mention. After any other, it is incomplete."""
 _COPYING = ("share", "read")
 _DAMAGE = (RowDamagedError, DataKeyDamagedError)
 
+_Ground = Literal["consent", "treatment", "emergency"]
 _IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
 """Tells whether an exclusion would apply to a record with these facts, in the chart that its entry names."""
 
@@ -99,6 +103,7 @@ class RecordReleasePolicy:
         protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
         is_for_patient_only, through_originals: as in ``DerivedRecordRestrictions``.
+        closed_to_others: the code of the reason why only the patient and the custodian's staff get it.
     """
 
     record: bytes
@@ -111,6 +116,7 @@ class RecordReleasePolicy:
     is_sensitive: bool
     is_for_patient_only: bool = False
     through_originals: tuple[RecordFacts, ...] = ()
+    closed_to_others: str = ""
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
         """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
@@ -143,10 +149,24 @@ class RecordReleasePolicy:
         if (permit.consent, permit.study, permit.case) == (None, None, None):
             return self._in_related_charts(state, partial(self._hides_from_delegate, state, permit, time_ms // 1000))
         about = (permit.requester, permit.purpose, time_ms // 1000, permit.study)
-        return self._in_related_charts(state, partial(self._excludes_reader, state, *about, permit.case is not None))
+        is_excluded = partial(self._excludes_reader, state, *about, _ground_of(permit))
+        return self._in_related_charts(state, is_excluded) or self._for_staff_of(state, permit.member)
+
+    def _for_staff_of(self, state: StateReader, member: str) -> str:
+        is_other = self.closed_to_others and not are_same_member(member, self.entry.custodian, state)
+        return self.closed_to_others if is_other else ""
 
     def for_search(self, state: StateReader, reader: bytes, treatment: PractitionerChartRights, time_s: int) -> str:
-        """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
+        """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates.
+
+        A message that has more than its derived records passes, so that the response names it as a gap.
+        """
+        code = self._by_rights(state, reader, treatment, time_s)
+        if not code and self.closed_to_others == RAW_MESSAGE and (person := PEOPLE.get(state, reader)):
+            return self._for_staff_of(state, person.member)
+        return code
+
+    def _by_rights(self, state: StateReader, reader: bytes, treatment: PractitionerChartRights, time_s: int) -> str:
         if self.is_for_patient_only or self.closed == ERASED:
             return ERASED
         if self.through_originals:
@@ -163,12 +183,14 @@ class RecordReleasePolicy:
                 return PROTECTED
         if self.closed or not any(self.other_files):
             return self.closed
-        ways = [(each, False) for each in treatment.purposes] + [(EMERGENCY_PURPOSE, True)] * treatment.is_emergency
+        has_consent = treatment.by_consent(with_emergencies=False).covers(self.record, self.known)
+        usual: _Ground = "consent" if has_consent else "treatment"
+        ways: list[tuple[str, _Ground]] = [(each, usual) for each in treatment.purposes]
+        if treatment.is_emergency:
+            ways.append((EMERGENCY_PURPOSE, "emergency"))
         codes = {
-            self._in_related_charts(
-                state, partial(self._excludes_reader, state, reader, purpose, time_s, None, is_emergency)
-            )
-            for purpose, is_emergency in ways
+            self._in_related_charts(state, partial(self._excludes_reader, state, reader, purpose, time_s, None, ground))
+            for purpose, ground in ways
         }
         return "" if "" in codes else IN_DOUBT if IN_DOUBT in codes else DENIED
 
@@ -192,7 +214,7 @@ class RecordReleasePolicy:
                 _is_excluded(state, entry, with_record_facts(state, e, self.record, entry), known) for e in requests
             )
 
-        return self._in_related_charts(state, is_excluded)
+        return self._in_related_charts(state, is_excluded) or self.closed_to_others
 
     def for_study(self, state: StateReader, request: PolicyRequest) -> str:
         """Decide about a researcher's request in an export, which has no permit for each record."""
@@ -213,7 +235,7 @@ class RecordReleasePolicy:
             return OBJECTED
         assert request.practitioner is not None, "a researcher asks"
         about = (request.practitioner, request.purpose, request.time_s, request.study)
-        return self._in_related_charts(state, partial(self._excludes_reader, state, *about, False))
+        return self._in_related_charts(state, partial(self._excludes_reader, state, *about, "consent"))
 
     def as_sensitive(self) -> "RecordReleasePolicy":
         """Return the policy that the record would have with a sensitive label."""
@@ -277,20 +299,28 @@ class RecordReleasePolicy:
         purpose: str,
         time_s: int,
         study: bytes | None,
-        is_emergency: bool,
+        ground: _Ground,
         entry: RecordEntry,
         facts: RecordFacts,
     ) -> bool:
         person = PEOPLE.get(state, reader)
         assert isinstance(person, Practitioner), "only practitioners read for others"
         asked = build_read_request(state, reader, person, self.record, entry, purpose, time_s, study=study)
-        return _is_excluded(state, entry, asked, facts, is_emergency=is_emergency)
+        if ground == "treatment" and decide_by_standing_denials(state, entry.patient, asked, facts):
+            return True
+        return _is_excluded(state, entry, asked, facts, is_emergency=ground == "emergency")
 
     def _hides_from_delegate(
         self, state: StateReader, permit: AccessEntry, time_s: int, entry: RecordEntry, facts: RecordFacts
     ) -> bool:
         decision = decide_for_delegate(state, permit.requester, self.record, entry, permit.purpose, time_s, facts)
         return not decision.is_permitted
+
+
+def _ground_of(permit: AccessEntry) -> _Ground:
+    if permit.case is not None:
+        return "emergency"
+    return "treatment" if permit.consent == BY_TREATMENT else "consent"
 
 
 def _is_excluded(
@@ -325,14 +355,15 @@ class ReleasePolicyFactory:
     def __init__(
         self,
         context: MemberContext,
-        data_keys: DataKeyStore,
+        held: HeldRecords,
         holds: ChartHolds,
         relation_store: ChartRelationStore,
         protections: PatientProtections,
     ) -> None:
         """Use a node's components."""
         self._context = context
-        self._data_keys = data_keys
+        self._data_keys = data_keys = held.data_keys
+        self._messages = RawMessageDetector(held)
         self._mrn_index = MrnIndex(data_keys)
         self._objections = ChartOptOutStore(data_keys)
         self._lost_mrns = ChartsMissingMrnStore(data_keys)
@@ -394,21 +425,25 @@ class ReleasePolicyFactory:
         state = self._context.state
         entry = RECORDS.get(state, record)
         assert entry is not None, "the caller has found the record"
+        is_custodian = is_member_or_successor(self._context.member, entry.custodian, state)
+        is_held = is_custodian or (facts is not None and not facts.is_partial)
         facts = facts or replace(load_record_facts(state, record, entry), marks=marks_in(entry.tags))
         try:
             chart_facts = facts_of_chart(entry.patient)
             limits = derivations.limits_of(record, entry, facts)
             closed = limits.refusal_code or self._why_closed(record, entry, chart_facts)
+            closed_to_others = self._messages.refusal_for_others(state, record, entry, facts) if is_held else ""
         except _DAMAGE as error:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
             chart_facts = _OPEN_CHART
-            closed = DAMAGED
+            closed = closed_to_others = DAMAGED
             limits = NO_LIMITS
         return RecordReleasePolicy(
             record=record,
             entry=entry,
             known=facts,
             closed=closed,
+            closed_to_others=closed_to_others,
             is_for_patient_only=limits.is_for_patient_only,
             through_originals=limits.through_originals,
             objected_ms=chart_facts.objected_ms,

@@ -15,6 +15,7 @@ from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
+from node.hospital.records.release.raw_messages import RAW_MESSAGE
 from node.hospital.records.release.release_policy import DAMAGED, IN_DOUBT, SILENT
 from node.hospital.records.search.snapshot import NEWEST_HEIGHT, is_registered_at, version_at
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
@@ -132,7 +133,10 @@ class ConversionStatusReader:
             is_candidate = each.custodian in names and (each.facts is None or each.facts.kind in _TYPES_OF_ORIGINALS)
             if (row := self._find(each.record) if is_candidate else None) is None or row.version != each.record:
                 continue
-            if self._refusal(each.record):
+            code = self._refusal(each.record)
+            if code == RAW_MESSAGE and not self._unconverted_types(row):
+                withheld.add(each.record)
+            elif code not in ("", RAW_MESSAGE):
                 related = (each.record, *map(self._newest, row.records.values()))
                 withheld.update(
                     one for one in related if RECORDS.get(self._state, one) and self._refusal(one) in SILENT

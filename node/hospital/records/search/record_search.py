@@ -40,6 +40,7 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.uploads import is_entered_in_error_version
+from node.hospital.records.release.raw_messages import RAW_MESSAGE
 from node.hospital.records.release.release_classes import cached_release_refusal_code
 from node.hospital.records.release.release_policy import DENIED, MISFILED, SILENT, ReleasePolicyFactory
 from node.hospital.records.search.conversion_status import (
@@ -389,7 +390,7 @@ class RecordSearchService:
         names = member_and_predecessors(self._context.member, state)
         if not isinstance(reader, Practitioner):
             return False
-        is_offered = self._offer(request)
+        refusal = self._refusals(request)
         known = self._held.knowledge().known
         own = [each for each in self.index.entries_of(request.patient) if each.custodian in names]
         wanted = (each.record for each in own if categories.issuperset(each.categories))
@@ -407,8 +408,10 @@ class RecordSearchService:
             access.covers_all_of(categories)
             and not others.unanswered
             and not any(access_to(each).has_exclusions for each in (*others.linked, *others.possible))
-            and any(is_offered(each.record, known) for each in own)
-            and all(is_offered(each, known) for each in wanted if load_versions(state, each)[-1] == each)
+            and not all(refusal(each.record, known) for each in own)
+            and all(
+                refusal(each, known) in ("", RAW_MESSAGE) for each in wanted if load_versions(state, each)[-1] == each
+            )
         )
 
     async def conversions(self, patient: bytes, reader: bytes) -> ConversionStatus:
@@ -665,6 +668,8 @@ class RecordSearchService:
             policy = clear(record, known(record))
             decide_alone = partial(policy.for_search, state, request.reader, treatment, now_ms // 1000)
             code = cached_release_refusal_code(classes, policy, decide_alone)
+            if code == RAW_MESSAGE and isinstance(request, RecordSearchRequest) and request.kind != DOCUMENT:
+                return ""  # A search for facts names a message only as a gap.
             # The DocumentReference has only the ledger's facts, and tells clients that the record is withdrawn.
             return "" if code == MISFILED and has_all_versions else code
 

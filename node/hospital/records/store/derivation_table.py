@@ -65,6 +65,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
 
     Attributes:
         version: the version that was converted last.
+        is_message: it is HL7 v2. Release 0.8.0 did not store that.
         is_done: the ledger has decided about all its derived records.
         frees_allergies: its allergies are released by their own classification.
         facts: those that any version has stated.
@@ -74,6 +75,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     """
 
     version: bytes = b""
+    is_message: bool | None = None
     is_done: bool = False
     frees_allergies: bool = False
     facts: set[str] = set()
@@ -83,6 +85,11 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     outdated: set[str] = set()
     misfiled: set[str] = set()
     beside_genetics: set[str] = set()
+
+    @property
+    def is_fully_derived(self) -> bool:
+        """Whether a reader of its derived records misses none of its clinical content."""
+        return self.is_done and not self.all_gaps()
 
     def all_gaps(self) -> list[ConversionGap]:
         """Return the gaps of the conversion, and those of open contradictions."""

@@ -80,6 +80,7 @@ from node.ledger.contracts.record_state import (
     serving_members,
 )
 from node.ledger.contracts.signers import active_members_or_successors
+from node.ledger.contracts.standing_denials import find_standing_denials
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
@@ -611,9 +612,10 @@ class WholePartLinkService(PersistentPatientWorker):
 
 
 def explicitly_denied_record_ids(state: StateReader, patient: bytes) -> set[bytes]:
-    """Return the records that a patient's consents and exclusions deny by their ids, unless they were ended."""
-    standing = (rule for rule in _rules_of(state, patient) if rule.ended_ms is None)
-    return {record for rule in standing for record in _denied_in(rule.provision)}
+    """Return the records that a patient's consents and exclusions deny by their ids, while that has an effect."""
+    standing = [rule.provision for rule in _rules_of(state, patient) if rule.ended_ms is None]
+    standing += [each.provision for each in find_standing_denials(state, patient)]
+    return {record for provision in standing for record in _denied_in(provision)}
 
 
 def _rules_of(state: StateReader, patient: bytes) -> Iterator[ConsentEntry]:

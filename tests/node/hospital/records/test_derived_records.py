@@ -409,8 +409,15 @@ async def test_a_chart_learns_what_is_unconverted_outdated_and_withheld(town):
     town.exclude(categories=("condition",))
 
     found = {each.record: (each.unconverted, each.is_outdated) for each in status.originals}
-    assert found == {summary: (("Condition",), False), result: ((), True), correction: ((), False)}
-    assert {*(await catalogue.conversions(PIA.key, requests[0].reader)).withheld} == {summary, medicine}
+    assert found == {summary: (("Condition",), False)}
+    own = await town.north.catalogue.local_conversions(PIA.key)
+    assert [each.record for each in own.originals if each.is_outdated] == [result]
+    assert {*(await catalogue.conversions(PIA.key, requests[0].reader)).withheld} == {
+        summary,
+        medicine,
+        result,
+        correction,
+    }
 
 
 @slow
@@ -468,7 +475,8 @@ async def test_beside_a_hidden_fact_a_new_original_is_withheld_as_a_gap_until_it
     assert (await town.can_read(repeating), await town.search(RESULT)) == (False, ["gap"])
     await town.start()
 
-    assert (await town.can_read(repeating), await town.can_read(other)) == (False, True)
+    async with town.reading_at_north():
+        assert (await town.can_read(repeating), await town.can_read(other)) == (False, True)
 
 
 @slow
@@ -690,11 +698,12 @@ def letter_message(hour, event, numbers, text=""):
 )
 async def test_a_message_is_superseded_while_another_one_replaces_or_cancels_its_letter(town, later, status):
     records = [await town.ingest(letter_message(*each)) for each in ((10, "T02", "D1", "Draft"), (11, *later))]
-    assert await listed_statuses(town, records) == [status, "current"]
+    async with town.reading_at_north():
+        assert await listed_statuses(town, records) == [status, "current"]
 
-    await withdraw(town, records[1])
+        await withdraw(town, records[1])
 
-    assert await listed_statuses(town, records[:1]) == ["current"]
+        assert await listed_statuses(town, records[:1]) == ["current"]
 
 
 @slow

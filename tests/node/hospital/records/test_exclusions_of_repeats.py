@@ -107,7 +107,8 @@ async def test_an_exclusion_covers_a_message_that_only_repeats_the_fact(town, ex
     segments = ("OBR|1||L77|Panel|||202603010900", "OBX|1|ST|18748-4^Study^LN||HIV infection||||||F")
     messages = (hl7_message("ORU^R01", *segments, sent=f"2026030{each}120000") for each in (1, 2))
 
-    await assert_hidden_by(exclude, town, *[await town.ingest(each) for each in messages])
+    async with town.reading_at_north():
+        await assert_hidden_by(exclude, town, *[await town.ingest(each) for each in messages])
 
 
 async def test_a_label_that_only_a_fact_shows_spares_the_allergy(town):

@@ -1,11 +1,13 @@
 """From protocol version 3 on: a declared treatment and a legal claim as grounds for a read."""
 
+from random import Random
+
 import pytest
 from msgspec.structs import replace
 
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.block import Outcome
-from caretrace.protocol.consent import Exclude, Period, Provision
+from caretrace.protocol.consent import EndExclusion, Exclude, Period, Provision, Revoke
 from caretrace.protocol.members import SetTreating, SetTreatmentGround
 from caretrace.protocol.record import RegisterRecord, RequestErasure, RetainRecord
 from caretrace.protocol.transaction import derived_id
@@ -13,6 +15,8 @@ from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT, DeclareTreatmen
 from node.ledger.contracts.access_decisions import is_denied_by_holder
 from node.ledger.contracts.entries import ACCESSES, RECORDS
 from node.ledger.contracts.record_state import load_record_facts
+from node.ledger.contracts.standing_denials import find_standing_denials
+from node.ledger.views.access import predict_access_decision, predict_refused_reads
 from tests.support.governance_ledger import Council
 from tests.support.json_views import list_treatments
 from tests.support.small_ledger import Actor, service
@@ -40,6 +44,33 @@ class Ward(Council):
     def request_by(self, name: str, member: str, role: str, purpose: str = "TREAT") -> Outcome:
         self.enrol(Actor(name), member, role=role)
         return self.do("access.request", RequestAccess(self.record, purpose), [Actor(name)], member)
+
+    def add_labelled(self, category: str) -> bytes:
+        call = RegisterRecord(self.pia.key, category, (LABEL,), 2020, category.encode().ljust(32), b"pointer")
+        return derived_id(self.do("record.register", call, [service("north")]).id)
+
+    def hire(self, role: str, member: str = "south") -> Actor:
+        self.enrol(who := Actor(f"{role} of {member}"), member, role=role)
+        return who
+
+    def gets(self, who: Actor, records: list[bytes], member: str = "south") -> set[bytes]:
+        """The records that the ledger permits and their holder releases. Both kinds of check must predict that."""
+        state = self.ledger.state
+        facts = {each: load_record_facts(state, each, RECORDS.get(state, each)) for each in records}
+        refused = predict_refused_reads(state, who.key, records, "TREAT", self.time_ms, facts.get)
+        for each in records:
+            checked = predict_access_decision(state, who.key, each, "TREAT", self.time_s, is_for_patient=True)
+            asked = self.do("access.request", RequestAccess(each, "TREAT"), [who], member)
+            permit = ACCESSES.get(self.ledger.state, derived_id(asked.id))
+            about = (RECORDS.get(state, each), self.time_ms, facts[each])
+            is_refused = not permit or is_denied_by_holder(self.ledger.state, permit, *about)
+            assert is_refused == (each in refused) == (checked.decision == "deny")
+        return {*records} - {*refused}
+
+    def lift(self) -> None:
+        for denial in find_standing_denials(self.ledger.state, self.pia.key):
+            made = self.do("consent.exclude", Exclude(denial.provision, False), [self.pia])
+            assert self.do("consent.end_exclusion", EndExclusion(derived_id(made.id)), [self.pia]).code == "ok"
 
     def statuses(self, only_for: str | None = None) -> list[str]:
         return [each["status"] for each in list_treatments(self.ledger.state, self.pia.key, self.time_s, only_for)]
@@ -119,6 +150,57 @@ def test_a_treatment_does_not_open_what_the_patient_left_out_of_a_consent(ward: 
     record = RECORDS.get(state, ward.record)
     suspected = replace(load_record_facts(state, ward.record, record), suspected=(LABEL,))
     assert is_denied_by_holder(state, permit, record, ward.time_ms, suspected)
+
+
+def test_an_excepted_topic_binds_all_staff_of_that_hospital_until_the_patient_lifts_it(ward: Ward) -> None:
+    ordinary = {ward.record, ward.add_record("imaging")}
+    records = [*ordinary, ward.add_labelled("laboratory"), ward.add_labelled("imaging")]
+    usual = Provision(effect="permit", roles=("south/physician",), purposes=("TREAT",), categories=("laboratory",))
+    consent = ward.grant(replace(usual, provisions=(Provision(effect="deny", tags=(LABEL,)),)))
+    dietitian = ward.hire("dietitian")
+    ward.declare(member="east")
+    assert ward.gets(ward.ben, records) == ward.gets(dietitian, records) == ordinary
+    assert ward.gets(ward.hire("nurse", "east"), records, "east") == {*records}
+
+    ward.lift()  # Too early: the grant is in force.
+    ward.do("consent.revoke", Revoke(consent), [ward.pia])
+    assert ward.gets(ward.ben, records) == ordinary
+    ward.grant(usual)
+    assert ward.gets(dietitian, records) == ordinary
+
+    ward.lift()
+    assert ward.gets(dietitian, records) == {*records}
+
+
+@pytest.mark.seeds(25)
+def test_ending_a_grant_never_permits_more(ward: Ward, seed: int) -> None:
+    random = Random(seed)
+    staff = [ward.ben, ward.hire("dietitian")]
+    records = [ward.record, ward.add_record("note"), ward.add_labelled("laboratory"), ward.add_labelled("note")]
+    actors = [{}, {"members": SOUTH}, {"roles": ("south/physician",)}, {"practitioners": (staff[1].key,)}]
+    subjects = [{}, {"tags": (LABEL,)}, {"categories": ("note",)}, {"records": (ward.record,)}]
+
+    def draw(effect: str, depth: int) -> Provision:
+        opposite = "deny" if effect == "permit" else "permit"
+        inner = tuple(draw(opposite, depth - 1) for _ in range(random.randint(depth // 2, depth)))
+        return Provision(effect=effect, provisions=inner, **random.choice(actors), **random.choice(subjects))
+
+    def readable() -> set[tuple[bytes, bytes]]:
+        return {(who.key, record) for who in staff for record in ward.gets(who, records)}
+
+    grants = []
+    for days in (1, 2, 3):
+        root = draw(random.choice(("permit", "permit", "deny")), 2)
+        grants.append(ward.grant(replace(root, purposes=("TREAT",), period=Period(None, ward.time_s + days * DAY_S))))
+    before = readable()
+    for grant in grants:
+        if random.random() < 0.5:
+            assert ward.do("consent.revoke", Revoke(grant), [ward.pia]).code == "ok"
+        else:
+            ward.wait(DAY_S)
+        after = readable()
+        assert after <= before
+        before = after
 
 
 def test_a_treatment_is_bounded_and_can_be_prolonged(ward: Ward) -> None:

@@ -27,7 +27,7 @@ from tests.simulation.years.stories.town import ALL_NAMES, Town, hospital_of
 from tests.support.fhir_gateways import code_of
 from tests.support.source_tree import ROOT
 
-SILENT_REFUSALS = ("consent.denied", "http.not_yours", "record.erased", "registration.objected")
+SILENT_REFUSALS = ("consent.denied", "record.raw_message", "http.not_yours", "record.erased", "registration.objected")
 """"Not permitted" and "erased". An error with any other code tells the asker that something is missing."""
 ASKERS = {"eli": Asker.RESCUER, "nora": Asker.WARD, "paul": Asker.RELATIVE, "impostor": Asker.IMPOSTOR}
 """By the beginning of the name of their key. Nodes keep the keys of the physicians who log in."""

@@ -1,0 +1,62 @@
+"""Other hospitals get the facts of an HL7 v2 message, and never the message with its addresses and numbers."""
+
+import pytest
+
+from caretrace.protocol.access import RequestAccess
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.transaction import derived_id
+from node.ledger.contracts.entries import ACCESSES
+from tests.support.clinical_files import hl7_message
+from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA, code_of
+from tests.support.provisions import provision
+from tests.support.small_ledger import Actor
+
+MESSAGE = hl7_message("ADT^A08", "NK1|1|Oak^Mary|MTH|7 Refuge Lane", "AL1|1|DA|^Penicillin")
+
+
+@pytest.fixture
+async def town(tmp_path):
+    async with converting_town(tmp_path) as made:
+        yield made
+
+
+async def refusal_of(town, record):
+    response = await town.town.gateway.send("ito", "GET", f"/Binary/{IdKind.RECORD.id(record)}")
+    return response.status_code, code_of(response.json())
+
+
+@pytest.mark.parametrize("release", ["this", "0.8.0"])
+async def test_another_hospital_gets_the_allergy_without_a_gap_and_not_the_message(town, release):
+    original = await town.ingest(MESSAGE)
+    if release == "0.8.0":
+        row = town.north.held.derivations.find_original(original)
+        row.is_message = None
+        town.north.held.derivations.store_original(original, row)
+
+    assert await town.search("AllergyIntolerance") == ["Penicillin"]
+    assert await refusal_of(town, original) == (403, "record.raw_message")
+    documents, gaps = await town.resources("DocumentReference")
+    assert (IdKind.RECORD.id(original) in {each["id"] for each in documents}, gaps) == (False, [])
+
+
+async def test_a_message_is_a_gap_until_it_is_converted(town):
+    town.stop()
+    original = await town.ingest(MESSAGE)
+
+    assert await town.search("AllergyIntolerance") == ["gap"]
+    assert await refusal_of(town, original) == (403, "record.not_converted")
+
+
+async def test_the_patient_and_the_custodians_staff_get_the_message_and_nobody_a_copy(town):
+    original = await town.ingest(MESSAGE)
+    chain = town.chain
+    chain.enrol(nora := Actor("nora"), "north")
+    chain.grant(PIA, provision("permit", purposes=("TREAT",), actions=("read", "share")))
+    policy = town.north.clearance.for_request()(original, None)
+
+    for reader in (PIA, nora):
+        asked = chain.do("access.request", RequestAccess(original, "TREAT"), [reader], "north")
+        permit = ACCESSES.get(chain.kept.state, derived_id(asked.id))
+        assert policy.for_permit(chain.kept.state, permit, chain.time_ms) == ""
+    assert policy.for_copy(chain.kept.state, "south", chain.time_s) == "record.raw_message"
