@@ -17,6 +17,7 @@ import msgspec
 from caretrace.hosts import is_loopback
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.codes import ROLES
+from node.summary_definition import EHR_SEARCHES
 
 ENVIRONMENT_PREFIX = "CARETRACE_"
 REACH_MAX = 256
@@ -143,13 +144,6 @@ class MailSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
     password_file: str = ""
 
 
-CHART_TYPES = (
-    *("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition", "Encounter", "DiagnosticReport"),
-    *("Observation", "Immunization", "Procedure", "Device", "DocumentReference", "MedicationAdministration", "Flag"),
-)
-"""The types that readers expect in every chart. Another type that is not copied is a gap only in a search for it."""
-EHR_SEARCHES = (*CHART_TYPES, "ServiceRequest?directives", "Consent?directives", "DeviceUseStatement", "CarePlan")
-"""The default searches, which fill each section of the patient summary."""
 _WebAddress = Annotated[str, msgspec.Meta(pattern=r"\A(https?://[^\s@?#]{1,500})?\Z")]
 _ResourceType = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}\Z")]
 _Search = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}(\?[!-\"$-~]{1,500})?\Z")]

@@ -123,7 +123,8 @@ class Physicians(Struct, kw_only=True):
 class PractitionersPatient(Struct, kw_only=True):
     """For which ``purposes`` a patient's consents let a practitioner read, and until when.
 
-    Recent patients also have the time of the ``last`` request, and the end of an open emergency.
+    Recent patients also have the time of the ``last`` request, and the end of an open emergency. ``same_person``
+    names the other recent charts that this hospital has matched with theirs.
     """
 
     patient: Did
@@ -133,6 +134,7 @@ class PractitionersPatient(Struct, kw_only=True):
     until: Time | None
     last: Omittable[Time] = UNSET
     emergency_until: Omittable[Time | None] = UNSET
+    same_person: Omittable[list[Did]] = UNSET
 
 
 class PatientPage(Struct, kw_only=True):

@@ -46,7 +46,7 @@ from cli.options import with_read_only_session
 from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import StatusMark, Summary, format_count
-from node.config import CHART_TYPES, Config
+from node.config import Config
 from node.home import Home, load_config
 from node.hospital.ehr.fhir.bulk import (
     JOB,
@@ -59,6 +59,7 @@ from node.hospital.ehr.fhir.bulk import (
 from node.hospital.ehr.fhir.checks import check_chart_searches, check_name_and_birth_search
 from node.hospital.ehr.fhir.client import EhrClient, EhrError
 from node.hospital.ehr.fhir.patients import PatientIdentityError, find_person_by_mrns, merge_survivor_of
+from node.summary_definition import CHART_TYPES
 
 POLL_S = 0.2
 DELETIONS_AT_ONCE = 20

@@ -5,10 +5,11 @@ from functools import partial
 from typing import Any, Literal
 
 from node.formats.fhir.elements import values_at
+from node.summary_definition import ONGOING_STAY_STATUSES, STAY_CLASSES
 
 Relevance = Literal["paperwork", "lasting"]
 """A chart opens no ``paperwork``: bills and questionnaires. It opens ``lasting`` facts however old they are:
-alerts, a stay that goes on, current medicines and problems, critical results, pregnancy and the blood group."""
+alerts, stays, current medicines and problems, critical results, pregnancy and the blood group."""
 
 _PAPERWORK_TYPES = frozenset(
     {"Account", "ChargeItem", "Claim", "ClaimResponse", "Coverage", "ExplanationOfBenefit", "Invoice"}
@@ -27,9 +28,6 @@ _BLOOD_GROUP_NAME = re.compile(
     r"\b(AB[O0]|blood (group|type)|blutgruppe|rhesus\w*|rh (type|group|factor))\b", re.IGNORECASE
 )
 _PREGNANCY_STATUS = "82810-3"
-# The banner shows a stay that goes on, as in ``node/web/pages/summary/events.js``.
-_STAYS = frozenset({"IMP", "ACUTE", "NONAC", "EMER", "OBSENC", "SS"})
-_GOING_ON = frozenset({"in-progress", "arrived", "triaged", "onleave"})
 # As in ``node/web/pages/summary/values.js``.
 _CRITICAL = frozenset({"HH", "LL", "AA"})
 _CRITICAL_NAME = re.compile(r"\b(critical|crit\b|panic|kritisch)", re.IGNORECASE)
@@ -69,7 +67,8 @@ def _is_lasting(kind: str, resource: dict[str, Any]) -> bool:
             # Its note may say that a result cannot be trusted.
             return bool(resource.get("note") or resource.get("condition") or "unsatisfactory" in texts("status"))
         case "Encounter":
-            return bool(texts("status") & _GOING_ON and texts("class.code") & _STAYS)
+            is_stay = any(each.upper() in STAY_CLASSES for each in texts("class.code", "class.display"))
+            return is_stay and bool(texts("status") & {*ONGOING_STAY_STATUSES, "finished"})
         case "MedicationRequest" | "MedicationStatement":
             return bool(texts("status") & {"active", "on-hold"})
         case "Condition":

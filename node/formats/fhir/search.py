@@ -12,6 +12,8 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from node.formats.fhir.elements import R4_TYPES, URI_SYSTEM, FhirError, parse_span_ms, values_at
+from node.formats.fhir.extensions import EXCERPT_SYSTEM
+from node.summary_definition import LIST_SECTIONS, SECTION_CATEGORIES
 
 # --- Consents and trails ----------------------------------------------------------------------------------------------
 
@@ -388,8 +390,13 @@ def span_of_days(first: int, last: int) -> Span:
     return found[0] - _ZONES_MS, found[1] + _ZONES_MS
 
 
+_NARRATIVE_CATEGORIES = {f"{EXCERPT_SYSTEM}|{each}": SECTION_CATEGORIES[each] for each in LIST_SECTIONS}
+
+
 def may_match_categories(categories: Sequence[str], kind: str, wanted_category: str) -> bool:
     """Tell by a record's categories on the ledger whether it can be of a type, and have the wanted ``category``."""
+    if kind == DOCUMENT and wanted_category in _NARRATIVE_CATEGORIES:
+        return not {*categories}.isdisjoint(_NARRATIVE_CATEGORIES[wanted_category])
     needed = None if kind in ("DiagnosticReport", "Observation") else CATEGORY_OF.get(kind, (None,))[0]
     if kind == "Observation" and (code := wanted_category.rpartition("|")[2]) in ("laboratory", "vital-signs"):
         needed = None if "," in wanted_category else code

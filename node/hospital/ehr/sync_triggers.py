@@ -10,7 +10,6 @@ from caretrace.protocol.consent import ConsentGranted, ConsentRevoked, Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyOpened
 from caretrace.protocol.treatment import TreatmentDeclared
-from node.config import CHART_TYPES
 from node.hospital.ehr.progress import ChartSyncState
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import CommittedBlock
@@ -27,6 +26,7 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.record_state import load_record_classification
 from node.ledger.contracts.treatment import load_unexpired_treatment
 from node.ledger.views.rendering import walk_linked_list
+from node.summary_definition import CHART_TYPES
 
 DEMAND_MS = 3_600_000
 """How long a chart stays synchronised after its patient's own access, or after a study's export."""

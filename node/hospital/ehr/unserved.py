@@ -6,13 +6,13 @@ from collections.abc import Awaitable, Callable
 from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
-from node.config import CHART_TYPES
 from node.hospital.ehr.sync_triggers import types_in_categories
 from node.hospital.member.threads import in_thread
 from node.hospital.records.labels.sensitive import current_records
 from node.ledger.contracts.entries import CUSTODIANS
 from node.ledger.contracts.record_state import load_holders, load_record_classification, serving_members
 from node.ledger.contracts.signers import active_member_or_successor
+from node.summary_definition import CHART_TYPES
 
 
 async def gaps_of_departed_members(

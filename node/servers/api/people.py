@@ -241,7 +241,18 @@ class PeopleRoutes:
         page = answers.PatientPage(patients=listed, next=following)
         if not after:
             page.recent = await trio.to_thread.run_sync(list_recent_patients, self._ledger, raw, who)
+            if who.member == self._services.context.member:
+                await in_thread(self._mark_matches, page.recent, reads_only=True)
         return page
+
+    def _mark_matches(self, recent: list[answers.PractitionersPatient]) -> None:
+        """Say which charts are one person's, to a practitioner who may read one of the two. This blocks."""
+        by_chart = {parse_did_param(each.patient, "patient"): each for each in recent}
+        readable = {chart for chart, each in by_chart.items() if each.let_in or each.emergency_until}
+        for chart, shown in by_chart.items():
+            matches = self._services.ehr.matches.known_matches(chart)
+            if same := [each for each in matches if each in by_chart and readable & {chart, each}]:
+                shown.same_person = [*map(encode_did, same)]
 
     @route(operations.REPRESENTED.name, reveals=DisclosureLevel.REGISTRATION, people=authorization.allow_person_in_path)
     async def represented(

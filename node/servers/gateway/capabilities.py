@@ -122,7 +122,7 @@ SUPPORTED: dict[str, ResourceCapability] = {
                 "Returns a document with the sections of the International Patient Summary. Each record that is read "
                 "appears in the patient's trail.",
                 "read",
-                query=("identifier",),
+                query=("identifier", "profile"),
             ),
             "ihe-pix": FhirOperation(
                 "Returns the other MRNs and the DID of the patient with sourceIdentifier. A clinician who may read the "

@@ -14,8 +14,12 @@ from typing_extensions import override
 from node.formats.analysis.classification import is_entered_in_error
 from node.formats.analysis.identity_keys import title_of
 from node.formats.fhir.elements import URI_SYSTEM, make_codeable_concept, values_at
-from node.formats.fhir.patient_summary import LOINC, SUMMARY_TYPES, SummaryEntry, build_narrative, build_sections
-from node.formats.fhir.search import ADDED, DOCUMENT, PAGE
+from node.formats.fhir.extensions import EXCERPT_SYSTEM, SENDER_SYSTEM
+from node.formats.fhir.search import ADDED, DOCUMENT, LETTERS, PAGE
+from node.formats.summary.entries import SummaryEntry
+from node.formats.summary.narrative import build_narrative
+from node.formats.summary.repeats import LOINC
+from node.formats.summary.sections import SUMMARY_TYPES, build_sections
 from node.hospital.member.batching import run_concurrently
 from node.hospital.sso.schemas import Candidate
 from node.ledger.views.rendering import format_time_ms
@@ -32,11 +36,17 @@ from node.servers.gateway.searches import (
     build_document_reference,
     find_search_page,
 )
+from node.summary_definition import LIST_SECTIONS
 
 RESULTS_MAX = 50
-"""A summary has so many of the newest laboratory results, of the newest Observations, and of the newest reports."""
+"""A summary has so many of the newest laboratory results, and of the newest Observations, reports and Encounters."""
+NARRATIVES_MAX = 8
+"""For each list, it looks for the senders' newest narratives among so many."""
 _SAFETY_TYPES = ("AllergyIntolerance", "Flag", "MedicationRequest", "MedicationStatement", "Condition")
-_RESULT_TYPES = ("Observation", "DiagnosticReport")
+_STAY = "Encounter"
+_CUT_TYPES = ("Observation", "DiagnosticReport", _STAY)
+_IPS_PROFILES = [f"http://hl7.org/fhir/uv/ips/StructureDefinition/{each}-uv-ips" for each in ("Composition", "Bundle")]
+_COMMENT_SECTION = "48767-8"
 _DOCUMENT_TYPES = (DOCUMENT, "Composition")
 
 
@@ -87,11 +97,15 @@ class ChartOperationHandlers:
 
     async def summary(self, request: FhirRequest) -> Response:
         """Return an International Patient Summary of the records that the caller may read."""
-        _require_scopes(request, [kind for kind in SUMMARY_TYPES if kind in RECORD_TYPES])
+        if any(each.partition("|")[0] not in _IPS_PROFILES for each in request.search.all("profile")):
+            raise ProblemError(400, "fhir.not_enforced", f"the only profile is {_IPS_PROFILES[0]}", field="profile")
+        # Clients were registered without the scope for stays.
+        kinds = [kind for kind in SUMMARY_TYPES if kind != _STAY or _may_search(request, kind)]
+        _require_scopes(request, [kind for kind in kinds if kind in RECORD_TYPES])
         patient = await resolve_operation_patient(request)
 
         async def search(kind: str, *given: tuple[str, str]) -> tuple[str, SearchPage]:
-            newest = (("_sort", "-date"), ("_count", str(RESULTS_MAX))) if kind in _RESULT_TYPES else ()
+            newest = (("_sort", "-date"), ("_count", str(RESULTS_MAX))) if kind in _CUT_TYPES else ()
             typed = replace(
                 request, kind=kind, search=FhirSearch(kind, (("patient", patient.patient), *newest, *given))
             )
@@ -99,7 +113,7 @@ class ChartOperationHandlers:
 
         # If a consent limits the number of reads, the safety sections get them.
         pages = await run_concurrently([partial(search, kind) for kind in _SAFETY_TYPES])
-        pages += await run_concurrently([partial(search, kind) for kind in SUMMARY_TYPES if kind not in _SAFETY_TYPES])
+        pages += await run_concurrently([partial(search, kind) for kind in kinds if kind not in _SAFETY_TYPES])
         if dict(pages)["Observation"].next_page:  # A day of vital signs must not displace the laboratory results.
             pages.append(await search("Observation", ("category", "laboratory")))
         for _, page in pages:
@@ -107,7 +121,37 @@ class ChartOperationHandlers:
         if not any(page.matches for _, page in pages):
             for _, page in pages:
                 page.raise_if_refused()
-        return fhir_response(_build_summary(request, await _build_patient_entry(request, patient), pages))
+        tags = (tag for _, page in pages for each in page.matches for tag in values_at(each, "meta.tag.system"))
+        narratives = await self._find_narratives(request, patient) if SENDER_SYSTEM in tags else []
+        return fhir_response(_build_summary(request, await _build_patient_entry(request, patient), pages, narratives))
+
+    async def _find_narratives(self, request: FhirRequest, patient: LocalPatient) -> list[SummaryEntry]:
+        """Return the senders' own texts of their lists. The searches for the lists' facts report the gaps."""
+
+        async def search(section: str) -> SearchPage:
+            given = {"patient": patient.patient, "category": f"{EXCERPT_SYSTEM}|{section}"}
+            given |= {"_sort": "-date", "_count": str(NARRATIVES_MAX)}
+            typed = replace(request, kind=DOCUMENT, search=FhirSearch(DOCUMENT, tuple(given.items())))
+            return await find_search_page(typed, partial(_NarrativeScan, self._reading))
+
+        if not _may_search(request, DOCUMENT):
+            return []
+        return [
+            SummaryEntry(each, title_of(each), page.custodians[each["id"]])
+            for page in await run_concurrently([partial(search, section) for section in LIST_SECTIONS])
+            for each in page.matches
+            if each["status"] == "current"
+        ]
+
+
+class _NarrativeScan(ChartSearchScan):
+    """Reads no letter, and uses up no read of a consent with limits."""
+
+    @override
+    async def _open(self, candidates: list[Candidate], result: SearchResult) -> None:
+        documents = [each for each in candidates if each.kind == DOCUMENT and not each.is_counted]
+        wanted = [each for each in documents if each.entry and LETTERS.isdisjoint(each.entry.categories)]
+        await super()._open(wanted, result)
 
 
 class _MixedScan(ChartSearchScan):
@@ -167,11 +211,13 @@ class _MixedScan(ChartSearchScan):
         return kind in self._kinds or kind in _DOCUMENT_TYPES or kind not in RECORD_TYPES
 
 
+def _may_search(request: FhirRequest, kind: str) -> bool:
+    return request.caller.may(kind, "r") and request.caller.may(kind, "s")
+
+
 def _require_scopes(request: FhirRequest, kinds: Collection[str]) -> None:
     """Refuse a token that may not search and read all of these types: a part would look like the whole."""
-    if missing := sorted(
-        kind for kind in kinds if not (request.caller.may(kind, "r") and request.caller.may(kind, "s"))
-    ):
+    if missing := sorted(kind for kind in kinds if not _may_search(request, kind)):
         scopes = " ".join(f"user/{kind}.rs" for kind in (missing if len(missing) <= len(SUMMARY_TYPES) else ["*"]))
         raise ProblemError(403, "token.scope", f"the token needs the scope {scopes}")
 
@@ -184,7 +230,9 @@ async def _build_patient_entry(request: FhirRequest, patient: LocalPatient) -> J
     return {"fullUrl": f"urn:uuid:{request.derive_uuid('patient')}", "resource": resource}
 
 
-def _build_summary(request: FhirRequest, patient: Json, pages: list[tuple[str, SearchPage]]) -> Resource:
+def _build_summary(
+    request: FhirRequest, patient: Json, pages: list[tuple[str, SearchPage]], narratives: list[SummaryEntry]
+) -> Resource:
     """Return the document Bundle. Its first section lists the gaps, if there are any."""
     subject = {"reference": patient["fullUrl"]}
     now = format_time_ms(request.now_ms)
@@ -195,7 +243,8 @@ def _build_summary(request: FhirRequest, patient: Json, pages: list[tuple[str, S
         for kind, page in pages
         for each in page.matches
     }
-    sections = list(build_sections(list(found.values()), _format_notices(pages)))
+    unread = {kind for kind, page in pages if page.gaps.refusal}
+    sections = list(build_sections([*found.values(), *narratives], _format_notices(pages), request.now_ms, unread))
     listed = dict.fromkeys(values_at({"section": sections}, "section.entry.reference"))
     entries = [{"fullUrl": f"{request.base}/{name}", "resource": found[name].resource} for name in listed]
     if issues := [issue for _, page in pages for issue in page.gaps.issues()]:
@@ -208,7 +257,8 @@ def _build_summary(request: FhirRequest, patient: Json, pages: list[tuple[str, S
         text = build_narrative(list(dict.fromkeys(each["diagnostics"] for each in issues)))
         title = "Missing information"
         reference = {"reference": entries[-1]["fullUrl"]}
-        sections.insert(0, {"title": title, "code": {"text": title}, "text": text, "entry": [reference]})
+        code = make_codeable_concept(LOINC, _COMMENT_SECTION) | {"text": title}
+        sections.insert(0, {"title": title, "code": code, "text": text, "entry": [reference]})
     author = {
         "fullUrl": f"urn:uuid:{request.derive_uuid('author')}",
         "resource": {"resourceType": "Organization", "name": request.configuration.member},
@@ -244,4 +294,6 @@ def _format_notices(pages: list[tuple[str, SearchPage]]) -> Mapping[str, str]:
     }
     for kind in {kind for kind, page in pages if page.gaps.issues()}:
         notices[kind] = f"This section may be incomplete: see Missing information. {notices.get(kind, '')}".strip()
+    if _STAY not in dict(pages):
+        notices[_STAY] = f"Stays were not read: the token lacks the scope user/{_STAY}.rs."
     return notices

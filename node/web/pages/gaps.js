@@ -22,7 +22,7 @@ const KINDS = new Map(Object.entries({
   device: ['Device'],
 }));
 
-/** @typedef {import('../js/bundle.js').Gap} Gap */
+/** @typedef {import('../js/bundle.js').Gap & { holders?: string[] }} Gap `holders` are the hospitals of a possible match. */
 /** @typedef {{ member: string, as_of: Record<string, string> }} EhrCopy */
 /** @typedef {{ kinds: { category: string, count: number }[], newest?: string, incomplete?: Gap[], ehr_copies?: EhrCopy[] }} Overview */
 /** @typedef {{ me: object, names: { hospital: (member: string) => string } }} Here */
@@ -49,14 +49,21 @@ function kindsLine({ cause, types }) {
   return cause !== 'copying' && isNamed && words('gap.kinds', { kinds: listed(kinds.map(([kind]) => words(`kind.${kind}`))) });
 }
 
+/** @type {(here: Here, gap: Gap) => string} */
+function causeLine({ names }, { cause, member, holders }) {
+  if (holders?.length) return words('gap.possibleAt', { hospitals: listed(holders.map((each) => names.hospital(each))) });
+  return words(hasWords(`gap.${cause}`) ? `gap.${cause}` : 'gap.unknown', { hospital: names.hospital(member) });
+}
+
 /**
  * Return a paragraph for each gap, also for one whose cause this release does not know.
  * @type {(here: Here, gaps: Gap[]) => Node[]}
  */
-export const gapLines = ({ names }, gaps) => gaps.map((gap) => h('p', {},
-  [words(hasWords(`gap.${gap.cause}`) ? `gap.${gap.cause}` : 'gap.unknown', { hospital: names.hospital(gap.member) }),
-    kindsLine(gap), gap.as_of && words('gap.asOf', { time: time(gap.as_of) })].filter(Boolean).join(' '),
-  concerns(gap, 'AllergyIntolerance') && [' ', h('strong', {}, words('gap.allergies'))]));
+export const gapLines = (here, gaps) => gaps.map((gap) => h('p', {},
+  [causeLine(here, gap), kindsLine(gap), gap.as_of && words('gap.asOf', { time: time(gap.as_of) })].filter(Boolean).join(' '),
+  concerns(gap, 'AllergyIntolerance') && [' ', h('strong', {}, words('gap.allergies'))]))
+  // Two matched charts may have the same gap.
+  .filter((line, place, all) => all.findIndex(({ textContent }) => textContent === line.textContent) === place);
 
 /**
  * Return a paragraph for each hospital that copies from its own system, with the time at which it last asked it.

@@ -2,13 +2,13 @@
 import { get } from '../js/node.js';
 import { splitByConsent } from '../js/records.js';
 
-/** @typedef {import('../js/bundle.js').Gap} Gap */
+/** @typedef {import('./gaps.js').Gap} Gap */
 /** @typedef {{ category: string, count: number, paperwork?: number }} Kind */
 /** @typedef {{ kinds: Kind[], newest?: string, in_summary?: number, charts?: string[], records?: object[], incomplete?: Gap[], ehr_copies?: any[] }} Overview */
-/** @typedef {{ linked: { patient: string, member: string }[], unanswered: string[] }} Matches */
+/** @typedef {{ linked: { patient: string, member: string }[], unanswered: string[], possible_at?: string[] }} Matches */
 
 /** @type {(overview: Overview) => boolean} */
-const hasMatches = ({ incomplete = [] }) => incomplete.some(({ cause }) => cause === 'linked');
+const hasMatches = ({ incomplete = [] }) => incomplete.some(({ cause }) => ['linked', 'possible_match'].includes(cause));
 
 /**
  * Answer like `GET /v1/records` with an overview. For a clinician, it also has the records of the matched charts.
@@ -27,6 +27,9 @@ export async function personOverview(me, query) {
   const named = await list(query.patient);
   if (!(named instanceof Error) && (me.kind !== 'practitioner' || !hasMatches(named))) return named;
   const matches = await matchesOf(query.patient);
+  for (const gap of named instanceof Error ? [] : named.incomplete ?? []) {
+    if (gap.cause === 'possible_match' && gap.member === me.member) gap.holders = matches.possible_at;
+  }
   if (!matches.linked.length) return named instanceof Error ? Promise.reject(named) : named;
   const charts = [{ patient: query.patient, member: me.member }, ...matches.linked];
   return joinOverviews(await Promise.all(charts.map(async ({ patient, member }, place) => {

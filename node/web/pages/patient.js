@@ -62,7 +62,7 @@ async function myPatients(me, names) {
   const shown = new Set(recent.map(({ patient }) => patient));
   const line = (each) => patientLine(names, each);
   const lines = (found) => found.filter(({ patient }) => !shown.has(patient)).map(line);
-  const list = h('ul', { class: 'card lines', id: 'patients' }, recent.map(line), lines(patients));
+  const list = h('ul', { class: 'card lines', id: 'patients' }, onePerPerson(recent, me).map(line), lines(patients));
   const more = (after) => h('button', { class: 'plain', id: 'more-patients', onclick: doing(async (button) => {
     const page = await ask({ after });
     const added = lines(page.patients);
@@ -71,6 +71,16 @@ async function myPatients(me, names) {
     added[0]?.querySelector('a').focus();
   }) }, words('app.more'));
   return [list.childElementCount ? list : nothing(words('patient.none')), next && more(next)];
+}
+
+/** A chart opens its matches too. The one at the reader's hospital stands for them, because it has the MRN. */
+function onePerPerson(recent, me) {
+  const weight = (each) => 2 * Boolean(each.let_in || each.emergency_until) + (each.member === me.member);
+  const hidden = new Set();
+  for (const { patient, same_person: same = [] } of [...recent].sort((a, b) => weight(b) - weight(a))) {
+    if (!hidden.has(patient)) for (const other of same) hidden.add(other);
+  }
+  return recent.filter(({ patient }) => !hidden.has(patient));
 }
 
 function patientLine(names, { patient, let_in: isLetIn, until, last, emergency_until: emergency }) {

@@ -59,12 +59,14 @@ export class RecordFile {
   contents(records) {
     const open = grouped(this.opened, ({ category }) => category);
     const partial = this.kinds.filter(({ category, count }) => count > (open.get(category)?.length ?? 0)).map(({ category }) => category);
+    // A clinician's summary lists all current facts, however many older ones stay closed.
+    const pending = new Set(this.mayWait ? partial : [...this.listed.values()].filter(({ record }) => !this.here.opened.has(record)).map(({ category }) => category));
     return records.map(({ record, custodian, category, earlier = [], unconverted, outdated }) => {
       const { content } = this.here.opened.get(record);
       const resource = resourceShown(content);
       return {
         record, category, versions: [...earlier, record], hospital: this.here.names.hospital(custodian), resource,
-        text: resource ? '' : textOf(content), isPartial: partial.includes(category), unconverted, isOutdated: outdated,
+        text: resource ? '' : textOf(content), isPartial: partial.includes(category), lacksCurrent: pending.has(category), unconverted, isOutdated: outdated,
       };
     });
   }

@@ -2,7 +2,8 @@
 
 import pytest
 
-from node.formats.fhir.patient_summary import SummaryEntry, build_sections
+from node.formats.summary.entries import SummaryEntry
+from node.formats.summary.sections import build_sections
 
 DOSE = {"value": 7.5, "unit": "mg"}
 DAY = {"value": 1, "unit": "day"}
@@ -30,4 +31,4 @@ def test_a_structured_dosage_is_in_the_narrative(dosage, text):
     for kind, name in (("MedicationRequest", "dosageInstruction"), ("MedicationStatement", "dosage")):
         entry = SummaryEntry({"resourceType": kind, "id": "1", name: [dosage]}, "A medicine", "north")
 
-        assert f"<td>{text}</td>" in str([*build_sections([entry], {})])
+        assert f"<td>{text}</td>" in str([*build_sections([entry], {}, 0)])

@@ -39,7 +39,7 @@ test('a general coding does not hide the name of a specific one', async () => {
 
 test('each reaction of one allergy stays with its substance', async () => {
   const reaction = [['Amoxicillin', 'Anaphylaxis'], ['Cefuroxime', 'Itching']].map(([text, sign]) => ({ substance: { text }, manifestation: [{ text: sign }] }));
-  assert.deepEqual(await linesOf('allergies', { resourceType: 'AllergyIntolerance', reaction }), ['Amoxicillin, Cefuroxime: Anaphylaxis from Amoxicillin; Itching from Cefuroxime']);
+  assert.deepEqual(await linesOf('allergies', { resourceType: 'AllergyIntolerance', reaction }), ['Danger Amoxicillin, Cefuroxime: Anaphylaxis from Amoxicillin; Itching from Cefuroxime']);
 });
 
 test('a German diagnosis or operation keeps its side, and a diagnosis that is ruled out says so', async () => {

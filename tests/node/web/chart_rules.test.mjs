@@ -50,8 +50,11 @@ test('arterial and venous oxygen stay apart, and so do one code from two specime
 test('an undated result is neither older nor newer', () => assertSeen([result(TROPONIN, 9, 4), result(TROPONIN, 840, null, 'HH', [], { meta: { lastUpdated: ago(9) } })].map(south),
   ['Danger Troponin T 840 mmol/L critically high none given date not stated South', 'Troponin T 9 mmol/L none given 22 Dec 2026 South']));
 
-test('a critical result stays in sight beside a newer one', () => assertSeen([north(result(POTASSIUM, 7, 2, 'HH')), south(result(POTASSIUM, 4, 1, 'N'))],
-  ['Danger Potassium 7 mmol/L critically high none given 24 Dec 2026 North newer: 4 mmol/L (25 Dec 2026, South)']));
+test('a critical result stays red until a newer one is normal, whose line then names it', async () => {
+  const followedBy = (value, flag) => [north(result(POTASSIUM, 7, 2, 'HH')), south(result(POTASSIUM, value, 1, flag))];
+  assert.equal((await seen(followedBy(6, 'H')))[1], 'Danger Potassium 7 mmol/L critically high none given 24 Dec 2026 North newer: 6 mmol/L (25 Dec 2026, South)');
+  await assertSeen(followedBy(4, 'N'), ['Potassium 4 mmol/L none given 25 Dec 2026 South was 7 mmol/L, critically high (24 Dec 2026, North)']);
+});
 
 test('a future date is marked, and hides nothing', () => assertSeen([result(POTASSIUM, 6, 1, 'H'), result(POTASSIUM, 4, -13000, 'N')].map(north),
   ['Abnormal Potassium 6 mmol/L high none given 25 Dec 2026 North', 'Check Potassium 4 mmol/L none given 30 Jul 2062 North dated in the future']));
@@ -102,7 +105,7 @@ test('entries with one general code keep their own names and reactions', async (
   const refuted = allergy(coded('Latex', 'UNK'), '', { verificationStatus: { coding: [{ code: 'refuted' }] } });
   await assertSeen([allergy(coded('Penicillin', 'UNK'), 'Anaphylaxis'), allergy(coded('Strawberries', 'UNK'), 'Itching'), refuted,
     problem('Protein C deficiency'), problem('Antithrombin deficiency')].map(north),
-  ['Penicillin: Anaphylaxis', 'Strawberries: Itching', 'Antithrombin deficiency recorded 2020', 'Protein C deficiency recorded 2020']);
+  ['Danger Penicillin: Anaphylaxis', 'Strawberries: Itching', 'Antithrombin deficiency recorded 2020', 'Protein C deficiency recorded 2020']);
 });
 
 test('entries with one text stay apart if their codes say more', async () => {
@@ -156,7 +159,7 @@ for (const [what, expected, ...records] of [
   ['a critical flag in another spelling', /Danger.*Danger/, result(POTASSIUM, 7, 2, 'hh'), result(TROPONIN, 840, 2, 'CRIT')],
   ['an order not to resuscitate without a code', /Danger DNR/, { resourceType: 'ServiceRequest', status: 'active', code: { text: 'DNR/DNI' } }],
   ['a detected interaction', /Warning: Warfarin with miconazole/, { resourceType: 'DetectedIssue', status: 'final', detail: 'Warfarin with miconazole' }],
-  ['an earlier result whose critical flag is only a text', /Danger Potassium 2 mmol\/L critically low none/,
+  ['an earlier result whose critical flag is only a text', /was 2 mmol\/L, critically low/,
     result(POTASSIUM, 2, 2, '', [], { interpretation: [{ text: 'LL' }] }), result(POTASSIUM, 4, 1, 'N')],
   ['an earlier result with a local code and another specimen', /Sodium 120/,
     ...[[120, 2, 'L'], [60, 1, 'N']].map((each) => result(coded('Sodium', 'NA1', 'urn:lab'), ...each, [], { specimen: { reference: `Specimen/${each[0]}` } }))],

@@ -18,7 +18,6 @@ import msgspec
 
 from caretrace.keys.private_file import private_writer, write_private
 from caretrace.protocol.codes import CATEGORIES
-from node.config import CHART_TYPES
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.analysis.classification import PEOPLE_AND_PLACES
 from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference, without_version
@@ -37,6 +36,7 @@ from node.hospital.ehr.fhir.client import (
 )
 from node.hospital.ehr.fhir.outcomes import issue_message, issues_of, may_have_missing_results
 from node.hospital.ehr.fhir.presets import SUPPLEMENTARY_TYPES
+from node.summary_definition import CHART_TYPES
 from storage.sqlite import FileSchema
 
 # --- Fetching ---------------------------------------------------------------------------------------------------------

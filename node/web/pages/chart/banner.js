@@ -4,7 +4,7 @@ import { stated, words } from '../../words/words.js';
 import { contactLinks } from '../contacts.js';
 import { html, omitted, render } from '../template.js';
 import { dateOf, markOf, notesOf, opener, openLine, sourceOf } from './lines.js';
-import { absenceOf, gapsOf, olderOf, restOf } from './sections.js';
+import { absenceOf, gapsOf, narrativeLinks, olderOf, restOf } from './sections.js';
 
 /** @typedef {import('./contents.js').Contents} Contents */
 /** @typedef {import('./contents.js').Line} Line */
@@ -77,8 +77,8 @@ export function drawWarnings(contents, place) {
   const { stays } = contents.summary;
   render([
     stays.length ? html`<section id="stays"><ul>${stays.map((line) => tagOf(contents, line, line.notes))}</ul></section>` : omitted,
-    groupOf('allergies', gapsOf(contents, allergies), allergies.lines.map((line) => tagOf(contents, line)), [restOf(contents, allergies), olderOf(contents, contents.lacks('allergies'))]),
-    groupOf('alerts', gapsOf(contents, flags), alerts, [alerts.length || ofAlerts.reasons.length || !ofAlerts.isShared ? olderOf(contents, ofAlerts) : absenceOf(contents, 'document'), restOf(contents, flags)]),
+    groupOf('allergies', gapsOf(contents, allergies), allergies.lines.map((line) => tagOf(contents, line)), [narrativeLinks(contents, allergies), restOf(contents, allergies), olderOf(contents, contents.lacks('allergies'))]),
+    groupOf('alerts', gapsOf(contents, flags), alerts, [alerts.length || ofAlerts.needsNotice || !ofAlerts.isShared ? olderOf(contents, ofAlerts) : absenceOf(contents, 'document'), restOf(contents, flags)]),
     groupOf('bloodGroup', omitted, groups.map((line) => tagOf(contents, line, [line.flag, ...line.stressed, dateOf(line), ...line.hospitals].filter(Boolean))),
       groups.length ? omitted : absenceOf(contents, 'laboratory')),
   ], place);

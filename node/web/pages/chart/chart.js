@@ -11,6 +11,7 @@ import { Contents } from './contents.js';
 import { linesOf } from './lines.js';
 import { matches } from './matches.js';
 import { absenceOf, restOf, sectionOf } from './sections.js';
+import { lastStayPanel } from './stay.js';
 import { timeline } from './timeline.js';
 
 /** @typedef {import('./contents.js').RecordFile} RecordFile */
@@ -223,7 +224,7 @@ function summaryOf(contents) {
     .map((section) => sectionOf(contents, { ...section, lines: section.lines.filter(({ isBloodGroup }) => !isBloodGroup) })));
   const passages = contents.section('allergies').lines.filter(({ passage }) => passage);
   const noResults = html`<section class="panel" data-section="results"><h2>${words('chart.section.results')}</h2>${absenceOf(contents, 'laboratory')}</section>`;
-  return html`${passages.length ? html`<section class="panel" id="allergy-texts"><h2>${words('chart.allergyTexts')}</h2>${linesOf(contents, passages, 'allergies')}</section>` : omitted
+  return html`${lastStayPanel(contents)}${passages.length ? html`<section class="panel" id="allergy-texts"><h2>${words('chart.allergyTexts')}</h2>${linesOf(contents, passages, 'allergies')}</section>` : omitted
   }<div class="columns">${[medicines, [results.includes(omitted) ? noResults : results, others, sourcesOf(contents)]].map((each) => html`<div class="column">${each}</div>`)}</div>`;
 }
 

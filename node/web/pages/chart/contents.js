@@ -1,11 +1,11 @@
 // What the chart knows of a patient's file at one moment: the summary of the opened records, and what it lacks.
+import { SECTIONS } from '../../js/summary_definition.js';
 import { listed, words } from '../../words/words.js';
 import { concerns } from '../gaps.js';
 import { entriesOf } from '../summary/contents.js';
 import { isDenial as saysNone } from '../summary/denials.js';
 import { finder, grouped, unique } from '../summary/entries.js';
 import { eventsOf } from '../summary/events.js';
-import { MEDICINES } from '../summary/medicines.js';
 import { summarise } from '../summary/summary.js';
 import { searchIn } from '../summary/text_search.js';
 import { rowsOf } from '../record_rows.js';
@@ -17,26 +17,18 @@ import { annotate, mayConcern } from './annotations.js';
  * @typedef {object} Section
  * @property {string} id
  * @property {Line[]} lines
+ * @property {Line[]} [narratives] The senders' own texts, which a click opens.
  * @property {{ why: string, records: string[], named: { name: string, records: string[] }[] }[]} leftOut
  * @property {boolean} [isUnknown] It has no lines, which does not mean that there is nothing.
  */
 
 const LETTERS = ['note', 'document'];
 const WITH_PRODUCTS = ['medicines', 'devices'];
-/** @type {Record<string, { categories: string[], types: string[] }>} The records that decide whether a section is complete. Any record that names a gene is filed as genetics. */
-const SOURCES = {
-  allergies: { categories: ['allergy', 'genetics'], types: ['AllergyIntolerance'] },
-  medicines: { categories: ['medication', 'genetics'], types: MEDICINES },
-  problems: { categories: ['condition', 'genetics'], types: ['Condition'] },
-  results: { categories: ['laboratory', 'vital-signs', 'imaging', 'genetics'], types: ['Observation', 'DiagnosticReport'] },
-  alerts: { categories: ['document'], types: ['Flag'] },
-  devices: { categories: ['device'], types: ['Device'] },
-  procedures: { categories: ['procedure'], types: ['Procedure'] },
-  immunisations: { categories: ['immunization'], types: ['Immunization'] },
-  notes: { categories: LETTERS, types: ['DocumentReference'] },
-};
 /** @type {Record<string, string>} */
-const CAUSES = { unreachable: 'chart.why.silent', 'custodian.unreachable': 'chart.why.silent', copying: 'chart.why.copying', outdated: 'chart.why.outdated' };
+const CAUSES = {
+  unreachable: 'chart.why.silent', 'custodian.unreachable': 'chart.why.silent', copying: 'chart.why.copying', outdated: 'chart.why.outdated',
+  possible_match: 'chart.why.possibleMatch', matching: 'chart.why.matching', linked: 'chart.why.otherChart', old_partner: 'chart.why.otherChart',
+};
 
 export class Contents {
   /** @type {'closed' | 'loading' | 'loaded'} */
@@ -65,7 +57,7 @@ export class Contents {
     /** @type {import('./annotations.js').Recalls} */
     this.recalls = file.recalls ?? { recalls: [], unanswered: [] };
     this.hasSeveralSources = this.hospitals.length > 1 || file.failed.size > 0 || this.gaps.length > 0;
-    /** @type {{ warning: string, stays: Line[], documents: { record: string, category: string, unconverted?: string[] }[], sections: Section[] }} */
+    /** @type {{ warning: string, stays: Line[], lastStayOutside: (hospital: string) => Line | undefined, documents: { record: string, category: string, unconverted?: string[] }[], sections: Section[] }} */
     this.summary = summarise(this.records, now);
   }
 
@@ -88,11 +80,11 @@ export class Contents {
 
   /**
    * Say why a section may lack facts, and count its open records that the summary cannot read, such as a scanned allergy pass.
-   * `older` counts the records that only wait to be loaded.
+   * `older` counts the records that only wait to be loaded. A gap of the whole chart has one notice above it, so a section other than the allergies `needsNotice` only for its own.
    * @param {string} id
    */
   lacks(id) {
-    const { categories = [], types = [] } = SOURCES[id] ?? {};
+    const { categories = [], types = [] } = SECTIONS[id] ?? {};
     const { here, listed: known, failed } = this.file;
     const refused = [...failed].map(([record, { code }]) => ({ ...known.get(record), cause: code })).filter(({ category }) => categories.includes(category));
     const causes = [...refused.map(({ custodian, cause }) => ({ member: custodian, cause })), ...this.gaps.filter((gap) => types.some((type) => concerns(gap, type)))];
@@ -108,6 +100,7 @@ export class Contents {
       return words(key, { hospitals: listed(hospitals), count: hospitals.length });
     }).sort();
     return {
+      needsNotice: id === 'allergies' ? causes.length > 0 : causes.length > this.gaps.filter((gap) => !gap.types.length).length,
       reasons, older, delayed, categories, isShared: this.isShared(categories[0]),
       unread: LETTERS.includes(categories[0]) ? 0 : this.summary.documents.filter(({ record, category, unconverted }) => category === categories[0] && !unconverted && !quoted.has(record)).length,
     };

@@ -46,7 +46,7 @@ export const opener = (title, open) => html`<button class="record" aria-haspopup
 export const recordOpener = ({ file }, title, records) => opener(title, () => ask(title, wholeRecords(file, records)));
 
 /** @type {(line: Line) => string[]} The notes, but not one that only repeats the hospital. */
-export const ownNotes = ({ notes, hospitals }) => notes.filter((/** @type {string} */ note) => note !== words('chart.by', { who: hospitals[0] }));
+export const ownNotes = ({ notes, hospitals }) => notes.filter((/** @type {string} */ note) => !hospitals.some((/** @type {string} */ who) => note === words('chart.by', { who })));
 
 /** @param {Line} line */
 export const dateOf = ({ date, moment, when }) => date || momentWords(moment) || dayWords(when);
@@ -63,6 +63,18 @@ export function openLine({ file }, line) {
   const notes = ownNotes(line).map((note) => html` <br><span class=${line.stressed.includes(note) ? 'stressed' : 'soft'}>${note}</span>`);
   ask(line.title, html`<p>${facts.filter(Boolean).join(' · ')}${notes}</p>`,
     history && fullPlots(history), history && html`<h3>${words('chart.wholeRecords')}</h3>`, wholeRecords(file, records));
+}
+
+/**
+ * A button that opens the text of a letter or a narrative, or else its record.
+ * @param {Contents} contents
+ * @param {string} label
+ * @param {Line} line
+ */
+export function textOpener(contents, label, line) {
+  if (!line.blocks.length) return recordOpener(contents, label, line.records);
+  const facts = [dateOf(line), ...line.hospitals, ...ownNotes(line)].join(' · ');
+  return opener(label, () => ask(line.title, html`<p class="soft">${facts}</p>`, html`<div class="letter">${drawBlocks(line.blocks)}${attachmentButtons(line.attachedTo ?? {})}</div>`));
 }
 
 /** @param {string} mark */

@@ -3,7 +3,7 @@ import { hasWords, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { doing } from '../view.js';
 import { formatRecall } from './annotations.js';
-import { linesOf, markOf, recordOpener } from './lines.js';
+import { dateOf, linesOf, markOf, recordOpener, textOpener } from './lines.js';
 import { COLUMNS, tablesOf } from './tables.js';
 
 /** @typedef {import('./contents.js').Contents} Contents */
@@ -15,10 +15,11 @@ import { COLUMNS, tablesOf } from './tables.js';
  * @param {Section} section
  */
 export function gapsOf(contents, { id, isUnknown }) {
-  const { reasons, unread, older, delayed, categories, isShared } = contents.lacks(id);
+  const { reasons, needsNotice, unread, older, delayed, categories, isShared } = contents.lacks(id);
   const isEmpty = isUnknown && !reasons.length && !unread && !older && !delayed;
   return [
-    reasons.length ? html`<p class=${id === 'allergies' ? 'lack' : 'note'}>${words(`chart.lacks.${id}`, { why: reasons.join('; ') })}</p>` : omitted,
+    isUnknown && reasons.length && !needsNotice ? html`<p class="note">${words('banner.none')}</p>` : omitted,
+    needsNotice ? html`<p class=${id === 'allergies' ? 'lack' : 'note'}>${words(`chart.lacks.${id}`, { why: reasons.join('; ') })}</p>` : omitted,
     unread ? html`<p class="unread">${markOf('check')}${words('chart.unread', { count: unread, kind: words(`kind.${categories[0]}`) })}</p>` : omitted,
     delayed && id !== 'alerts' ? html`<p class="note">${words('records.waits', { count: delayed })}</p>` : omitted,
     !isShared || isEmpty ? html`<p class="note">${words(isShared ? 'chart.unknown' : 'chart.notShared')}</p>` : omitted,
@@ -45,7 +46,19 @@ export function olderOf(contents, { older: count, categories }, label = 'chart.o
 export function absenceOf(contents, category) {
   const isClosed = contents.unopened(category) > contents.paperwork(category);
   if (isClosed && contents.phase !== 'loaded') return olderOf(contents, { older: 1, categories: [] });
-  return html`<p class="note">${words(!contents.isShared(category) ? 'chart.notShared' : isClosed ? 'banner.none' : 'banner.unknown')}</p>`;
+  const absence = isClosed || contents.gaps.length ? 'banner.none' : 'banner.unknown';
+  return html`<p class="note">${words(contents.isShared(category) ? absence : 'chart.notShared')}</p>`;
+}
+
+/**
+ * @param {Contents} contents
+ * @param {Section} section
+ */
+export function narrativeLinks(contents, { id, narratives = [] }) {
+  if (!narratives.length) return omitted;
+  // The banner has little room.
+  const labelOf = (/** @type {import('./contents.js').Line} */ line) => (id === 'allergies' ? line.hospitals[0] : `${line.title} (${line.hospitals[0]}, ${dateOf(line)})`);
+  return html`<p class="note narratives no-print">${words('chart.narratives')} ${narratives.map((line, place) => [place ? ' · ' : '', textOpener(contents, labelOf(line), line)])}</p>`;
 }
 
 /**
@@ -67,15 +80,15 @@ export function restOf(contents, { leftOut }) {
 export function sectionOf(contents, section) {
   const { id, lines, leftOut, isUnknown } = section;
   const [lacks, remarks] = [contents.lacks(id), remarksOf(contents, section)];
-  if (!lines.length && !leftOut.length && !isUnknown && !lacks.reasons.length && !lacks.older && !lacks.delayed && !lacks.unread && lacks.isShared && !remarks.length) return omitted;
+  if (!lines.length && !leftOut.length && !isUnknown && !lacks.needsNotice && !lacks.older && !lacks.delayed && !lacks.unread && lacks.isShared && !remarks.length) return omitted;
   const title = words(contents.isPlain && hasWords(`plain.section.${id}`) ? `plain.section.${id}` : `chart.section.${id}`);
   const layout = id === 'questionnaires' ? 'results' : id;
   const isRow = (/** @type {import('./contents.js').Line} */ { passage, isDenial }) => layout in COLUMNS && passage === undefined && !isDenial;
   const body = html`${gapsOf(contents, section)}${remarks}${tablesOf(contents, lines.filter(isRow), layout)}${linesOf(contents, lines.filter((line) => !isRow(line)), id)}${
-    restOf(contents, section)}${olderOf(contents, lacks, id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}`;
+    narrativeLinks(contents, section)}${restOf(contents, section)}${olderOf(contents, lacks, id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}`;
   if (!contents.isPlain || !globalThis.matchMedia?.('(max-width: 40rem)').matches) return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
   // On a phone, a patient's sections are a menu. What is dangerous or recalled stays in sight.
-  const count = lines.filter(({ group, isDenial }) => group !== 'stopped' && !isDenial).length;
+  const count = lines.filter(({ group, isDenial }) => !['stopped', 'omitted', 'ward', 'admission'].includes(group) && !isDenial).length;
   const urgent = [...lines.filter(({ mark }) => mark === 'danger').map((line) => line.title), ...id === 'medicines' ? contents.recalls.recalls.map(formatRecall) : []];
   return html`<details class="panel group menu-item" data-section=${id}><summary><h2>${title}</h2><span class="note">${count || ''}${count && lacks.older ? '+' : ''}</span>${
     urgent.length ? html`<small>${[...new Set(urgent)].join(' · ')}</small>` : omitted}</summary>${body}</details>`;

@@ -18,6 +18,11 @@ export const COLUMNS = { medicines: ['medicine', 'dose', 'date', 'hospital'], re
 const clausesOf = (text) => text.split(/(?<=;) /).map((step, place) => html`${place ? html` <br>` : omitted}${
   step.split(/((?<=,) (?!\d{4}\b)|(?<=\d{4}) )/).map(unbroken)}`);
 
+/** @type {(tested: Line[]) => unknown} */
+const antibiogramOf = (tested) => html`<tr><td colspan=${COLUMNS.results.length} class="antibiogram"><table aria-label=${words('chart.susceptibility')}><tbody>${
+  tested.map(({ isolate, value, flag, mark, notes }) => html`<tr><th scope="row">${isolate.antibiotic}</th><td class=${mark ? 'stressed' : omitted}>${flag}</td><td>${
+    [value, ...notes].join(' · ')}</td></tr>`)}</tbody></table></td></tr>`;
+
 /**
  * The notes have the whole width below the other cells.
  * @param {Contents} contents
@@ -37,7 +42,8 @@ function rowOf(contents, line, section) {
     <td class="date">${clausesOf(dateOf(line))}</td>
     <td class="source">${hospitals.join(', ')}</td></tr>
     ${notes.length ? html`<tr class=${notes.every((note) => folded.includes(note)) ? 'remarks folded' : 'remarks'}><td colspan=${COLUMNS[section].length}>${notes.map((note) =>
-      html`<span class=${stressed.includes(note) ? 'stressed' : folded.includes(note) ? 'note folded' : 'note'}>${note}</span> `)}</td></tr>` : omitted}</tbody>`;
+      html`<span class=${stressed.includes(note) ? 'stressed' : folded.includes(note) ? 'note folded' : 'note'}>${note}</span> `)}</td></tr>` : omitted}${
+      line.antibiogram ? antibiogramOf(line.antibiogram) : omitted}</tbody>`;
 }
 
 /**
@@ -48,11 +54,12 @@ function rowOf(contents, line, section) {
  */
 export function tablesOf(contents, lines, section) {
   /** @type {[string, Line[]][]} */
-  const groups = [...grouped(lines, (/** @type {Line} */ { group }) => group)];
-  return groups.map(([group, same]) => {
+  const groups = [...grouped(lines, (/** @type {Line} */ { group, heading }) => heading || group)];
+  return groups.map(([, same]) => {
+    const [{ group, heading }] = same;
     const table = html`<table class="tabular"><thead><tr>${COLUMNS[section].map((name) => html`<th scope="col" data-column=${name}>${
       words(`chart.column.${name}`)}</th>`)}</tr></thead>${same.map((line) => rowOf(contents, line, section))}</table>`;
     if (group === 'usual') return html`<details class="group" data-group=${group} ?open=${contents.isPlain}><summary>${words('chart.group.usual')} (${same.length})</summary>${table}</details>`;
-    return html`<div data-group=${group || 'current'}>${group ? html`<h3>${words(`chart.group.${group}`)}</h3>` : omitted}${table}</div>`;
+    return html`<div data-group=${group || 'current'}>${group ? html`<h3>${heading || words(`chart.group.${group}`)}</h3>` : omitted}${table}</div>`;
   });
 }

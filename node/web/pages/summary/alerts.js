@@ -28,7 +28,7 @@ const TITLES = new Map(Object.entries({
     labelled('chart.adverseEvent', unique([named(event), ...list(suspectEntity).map((each) => string(each?.instance?.display))]).join(', ')),
 }));
 
-/** @param {Entry[]} entries Of any type. */
+/** @param {Entry[]} entries */
 export function alerts(entries) {
   const section = new Section('alerts');
   const all = entries.map((entry) => ({ ...entry, title: TITLES.get(entry.type)?.(entry.resource) || '' })).filter(({ title }) => title);

@@ -1,6 +1,7 @@
 // Allergies and intolerances: the highest risk first, past ones last.
 import { words } from '../../words/words.js';
 import { denialLines, isDenial } from './denials.js';
+import { contradictsNarrative } from './derived.js';
 import {
   aboutOther, alike, codedAs, codes, dayAndHospital, endAmong, hasCode, isRefuted, isWithdrawn, line, list, named, narrativeOf, notesOf, relating,
   Section, specificCodes, string, unique,
@@ -72,7 +73,9 @@ const remarksOf = (entry) => unique([
 
 function allergyLine(same, related) {
   const [entry] = same;
-  const { title, signs, isHigh } = entry;
+  const { title, signs } = entry;
+  // Many systems state no severity, even for an anaphylaxis.
+  const isHigh = entry.isHigh || /(?<!\b(no|not|non|keine?)[ -])anaphyla/i.test(signs);
   const isCurrent = !endOf(entry) && !isNotAsked(entry);
   const doubts = related.filter(isRefuted).map((other) => aboutOther(entry, other, words('chart.refutedAt', dayAndHospital(other))));
   const isMedicine = same.some(({ resource }) => list(resource.category).some((kind) => ['medication', 'biologic'].includes(kind)));
@@ -81,7 +84,7 @@ function allergyLine(same, related) {
     title,
     value: signs,
     isQuiet: !isCurrent,
-    mark: !isCurrent ? '' : isHigh ? 'danger' : doubts.length ? 'check' : '',
+    mark: !isCurrent ? '' : isHigh ? 'danger' : doubts.length || contradictsNarrative(entry) ? 'check' : '',
     notes: [...remarksOf(entry), ...doubts],
   });
 }

@@ -17,6 +17,7 @@ import { unknownModifiers } from './modifiers.js';
  * @property {string[]} [unconverted] The FHIR types of a document's facts that did not all become records. Unknown if it was not converted.
  * @property {boolean} [isOutdated] A later message has corrected one of its results.
  * @property {boolean} [isPartial] Other records of its category are not open, so nothing can be counted.
+ * @property {boolean} [lacksCurrent] Some of those may be current, so no lists can be compared.
  */
 /**
  * `modifiers` are unknown elements that may change the whole meaning. `unknown` also has those of the dosage.

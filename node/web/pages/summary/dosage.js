@@ -1,10 +1,15 @@
 // A medicine's dosage in words, for the summary, the lists and the printout.
 import { words } from '../../words/words.js';
+import { isDerived } from './derived.js';
 import { Elements, numberWords, quantityWords, rangeWords, ratioWords, unknownNames } from './elements.js';
 import { list, named, numeric, string, unique } from './entries.js';
-import { phaseOf, timingWords } from './timing.js';
+import { momentWords, phaseOf, timingWords } from './timing.js';
 
 /** @typedef {import('./elements.js').Fhir} Fhir */
+
+const COUNT_MAX = 2;
+const COUNTED_UNIT = /^\{?(tab(lets?|letten?)?|tbl|cap(sules?)?)\}?$/i;
+const BY_MOUTH = /^(oral( route( of administration)?)?|by mouth|po|c38288)$/i;
 
 /**
  * @param {Fhir} resource
@@ -49,15 +54,64 @@ function neededWords(dosage) {
  */
 function instructionWords(dosage) {
   const text = dosage.one('text', string);
+  const clauses = text.toLowerCase().split(/[;,] /);
+  const isInText = (/** @type {string} */ part) => clauses.includes(part.toLowerCase().replace(/^1 × (?=every)/, ''));
   const parts = unique([
     doseWords(dosage), amountWords(dosage), dosage.inner('timing', timingWords), ...neededWords(dosage),
     dosage.inner('maxDosePerAdministration', quantityWords, 'dose.mostEach'), dosage.inner('maxDosePerPeriod', ratioWords, 'dose.atMost'),
     dosage.inner('maxDosePerLifetime', quantityWords, 'dose.mostEver'),
     ...['route', 'site', 'method', 'additionalInstruction'].flatMap((name) => dosage.each(name, named)),
     ...dosage.each('patientInstruction', string).filter((each) => !text.startsWith(each)),
-  ]).join(', ');
+  ]).filter((part) => !isInText(part)).join(', ');
   return text && parts ? `${text} (${parts})` : text || parts;
 }
+
+/**
+ * In C-CDA, a dose without a unit counts the product. A large number is more likely a strength that has lost its unit.
+ * @param {any} dosage
+ * @param {Fhir} resource
+ */
+function withCountedForm(dosage, resource) {
+  const [dose, ...others] = list(dosage?.doseAndRate);
+  const { value, unit, code } = dose?.doseQuantity ?? {};
+  if (unit || code || !(value <= COUNT_MAX) || !isDerived(resource)) return dosage;
+  const form = named(resource.medicationCodeableConcept).toLowerCase().match(/\b(tablet|capsule)\b/)?.[0];
+  return form ? { ...dosage, doseAndRate: [{ ...dose, doseQuantity: { ...dose.doseQuantity, unit: words(`dose.unit.${form}`, { count: value }) } }, ...others] } : dosage;
+}
+
+/**
+ * Return a medicine without the start of its only period, if that has begun and has no end. Two hospitals seldom agree on it.
+ * @param {Fhir} resource
+ * @param {string} now
+ * @returns {Fhir}
+ */
+export function withoutPastStart(resource, now) {
+  const isPastStart = (/** @type {any} */ period) => momentWords(period?.start) && Object.keys(period).length === 1 && phaseOf(period, now) === 0;
+  const copy = structuredClone(resource);
+  const dosages = dosagesIn(copy);
+  if (isPastStart(copy.effectivePeriod)) delete copy.effectivePeriod;
+  if (dosages.length === 1 && isPastStart(dosages[0]?.timing?.repeat?.boundsPeriod)) delete dosages[0].timing.repeat.boundsPeriod;
+  return copy;
+}
+
+/**
+ * Return an instruction in one of the ways in which systems write it. Its text counts only if the amount or the schedule is not structured.
+ * @param {any} dosage
+ */
+function normalised(dosage) {
+  const plain = { ...dosage, route: BY_MOUTH.test(named(dosage?.route)) ? undefined : dosage?.route };
+  const [dose, ...others] = list(plain.doseAndRate);
+  const repeat = { frequency: 1, ...plain.timing?.repeat };
+  if (!repeat.period) return plain;
+  const isDaily = repeat.frequency === 1 && repeat.periodUnit === 'h' && [6, 8, 12, 24].includes(repeat.period) && !repeat.periodMax && !repeat.frequencyMax;
+  plain.timing = { ...plain.timing, repeat: isDaily ? { ...repeat, frequency: 24 / repeat.period, period: 1, periodUnit: 'd' } : repeat };
+  if (!dose?.doseQuantity || others.length) return plain;
+  const { unit, code, ...count } = dose.doseQuantity;
+  return { ...plain, text: undefined, doseAndRate: COUNTED_UNIT.test(unit || code) ? { ...dose, doseQuantity: count } : dose };
+}
+
+/** @type {(resource: Fhir, now: string) => string} What two entries with the same dose have in common. */
+export const regimenOf = (resource, now) => dosageOf({ dosage: dosagesIn(resource).map(normalised) }, now).text.toLowerCase();
 
 /**
  * Return the dosage of a prescription, statement, dispense or administration, with today's dose first.
@@ -69,7 +123,7 @@ function instructionWords(dosage) {
 export function dosageOf(resource, now) {
   /** @type {string[]} */
   const unknown = [];
-  const dosages = dosagesIn(resource);
+  const dosages = dosagesIn(resource).map((dosage) => withCountedForm(dosage, resource));
   const boundsOf = (/** @type {any} */ dosage) => dosage?.timing?.repeat?.boundsPeriod;
   // Dates say more than the numbers of the steps.
   const hasSteps = unique(dosages.map((each) => numberWords(each?.sequence))).length > 1 && !dosages.every(boundsOf);

@@ -1,9 +1,10 @@
 // Stays, operations and letters as the events of a timeline, with a lane for each hospital.
 import { readable } from '../../js/fhir.js';
 import { words } from '../../words/words.js';
-import { alike, dayWords, grouped, instant, isWithdrawn, line, list, named, statusWords, string, unique, unknownWords } from './entries.js';
+import { excerptOf, isMessage } from './derived.js';
+import { grouped, instant, isWithdrawn, list, named, statusWords, string, unique, unknownWords } from './entries.js';
 import { isOperation, isRoutine } from './procedures.js';
-import { phaseOf } from './timing.js';
+import { stayClass } from './stays.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {'stay' | 'visit' | 'operation' | 'procedure' | 'letter'} Kind */
@@ -19,14 +20,6 @@ import { phaseOf } from './timing.js';
  * @property {string} record
  */
 
-// HL7's classes of encounters: inpatient, emergency, observation and short stay.
-const STAYS = ['IMP', 'ACUTE', 'NONAC', 'EMER', 'OBSENC', 'SS'];
-/** @type {Record<string, string>} Some systems keep the classes of HL7 v2, or have codes of their own with these names. */
-const CLASSES = { I: 'IMP', INPATIENT: 'IMP', STATIONÄR: 'IMP', E: 'EMER', EMERGENCY: 'EMER' };
-/** @type {(resource: Entry['resource']) => string | undefined} */
-const stayClass = ({ class: stated }) => [stated?.code, stated?.display].map((each) => string(each).toUpperCase())
-  .map((each) => CLASSES[each] ?? each).find((each) => STAYS.includes(each));
-const GOING_ON = ['in-progress', 'arrived', 'triaged', 'onleave'];
 const NEVER_HAPPENED = ['cancelled', 'planned', 'not-done', 'preparation', 'superseded'];
 const AS_EXPECTED = ['finished', 'completed', 'current', 'final'];
 const LETTERS = ['DocumentReference', 'Composition', 'ClinicalImpression', ''];
@@ -38,10 +31,11 @@ const TICKS_MAX = 6;
  * @param {string} title
  * @returns {Kind | null}
  */
-function kindOf({ type, resource }, title) {
+function kindOf(entry, title) {
+  const { type, resource } = entry;
   if (type === 'Encounter') return stayClass(resource) || resource.hospitalization ? 'stay' : 'visit';
   if (type === 'Procedure') return isOperation(title) ? 'operation' : isRoutine(title) ? null : 'procedure';
-  return LETTERS.includes(type) ? 'letter' : null;
+  return LETTERS.includes(type) && !isMessage(entry) && !excerptOf(entry) ? 'letter' : null;
 }
 
 /**
@@ -63,18 +57,6 @@ export function eventsOf(entries) {
       notes: unique([...list(resource.reasonCode).map(named), status, unknownWords([entry])]),
     }];
   }).sort((a, b) => Number(!a.start) - Number(!b.start) || instant(b.start) - instant(a.start));
-}
-
-/**
- * Return a line for each stay that its hospital has not ended.
- * @param {Entry[]} encounters
- */
-export function currentStays(encounters) {
-  const stays = encounters.filter((entry) => stayClass(entry.resource) && GOING_ON.includes(entry.resource.status) && phaseOf(entry.resource.period, entry.now) >= 0);
-  return alike(stays, (/** @type {Entry} */ entry) => [entry.hospital, stayClass(entry.resource) === 'EMER']).map((same) => line(same, {
-    title: words(stayClass(same[0].resource) === 'EMER' ? 'banner.inEmergencyCare' : 'banner.inpatient', { hospital: same[0].hospital }),
-    notes: [same[0].when ? words('chart.since', { day: dayWords(same[0].when) }) : words('chart.undated')],
-  })).sort((a, b) => a.title.localeCompare(b.title));
 }
 
 /**

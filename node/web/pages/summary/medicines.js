@@ -1,26 +1,29 @@
-// Medicines: a line for each name, dose and hospital. Recent stops stay in sight, and a line names what contradicts it.
+// Medicines: a line for each name and dose, with its hospitals. Recent stops stay in sight, and a line names what contradicts it.
+import { PLANNED_STATUSES as PLANNED, PROPOSED_INTENTS as PROPOSED, SECTIONS, STOPPED_STATUSES as STOPPED } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
-import { dosageOf, dosagesIn } from './dosage.js';
+import { contradictsNarrative } from './derived.js';
+import { dosageOf, dosagesIn, regimenOf, withoutPastStart } from './dosage.js';
 import { Elements, ratioWords } from './elements.js';
 import {
-  aboutOther, alike, byWhom, codedAs, codings, dayWords, inOrderOfAge, line, list, named, narrativeOf, notesOf, relating, Section, specificCodes, statusWords, string,
+  aboutOther, alike, byWhom, codedAs, codings, dayWords, inOrderOfAge, isWithdrawn, line, list, named, narrativeOf, notesOf, relating, Section, specificCodes, statusWords, string,
   unique, wordsIn, writtenName,
 } from './entries.js';
+import { isOnList, listName, listsWithout, periodsOf, withContext } from './medicine_lists.js';
+import { stayDates } from './stays.js';
 import { periodWords, phaseOf } from './timing.js';
 
-export const MEDICINES = ['MedicationRequest', 'MedicationStatement', 'MedicationDispense', 'MedicationAdministration'];
+export const MEDICINES = SECTIONS.medicines.types;
 const SINGLE_EVENTS = ['MedicationDispense', 'MedicationAdministration'];
 // What was handed out or given this recently may still act, and nobody else may have told of it.
 const RECENT_YEARS = 0.5;
 const STOP_YEARS = 1;
 // British systems call a prescription completed once it is issued. A course that has just ended may also explain today's signs.
 const COURSE_YEARS = 1 / 12;
-const PROPOSED = ['proposal', 'plan', 'option'];
-const STOPPED = ['stopped', 'cancelled', 'not-taken', 'declined', 'not-done'];
-const GROUPS = { forbidden: '', current: '', stopped: 'stopped', lapsed: 'stopped', completed: 'stopped', given: 'given', planned: 'planned' };
-const PLANNED = ['draft', 'intended', 'preparation'];
+const GROUPS = {
+  forbidden: '', current: '', omitted: 'omitted', stopped: 'stopped', lapsed: 'stopped', completed: 'stopped', admission: 'admission', ward: 'ward', given: 'given', planned: 'planned',
+};
 const SALTS = /(?<=\S) (hydrochloride|hcl|sodium|potassium|calcium|sulfate|maleate|tartrate|succinate|besylate|mesylate|fumarate|citrate|acetate|phosphate)$/;
 const PLACES = Object.entries({
   skin: /cream|creme|ointment|salbe|topical|lotion|transdermal/i, eye: /ophthalmic|\beye|augen/i, nose: /nasal|nasen/i, lung: /inhal/i, ear: /\botic|ohren/i,
@@ -52,7 +55,7 @@ const isProposed = (resource) => PROPOSED.includes(resource.intent) && !(resourc
 
 function stateOf({ resource, type, when }, now) {
   // A dose that is tapered has several periods. The medicine ends with the last one.
-  const periods = resource.effectivePeriod ? [resource.effectivePeriod] : dosagesIn(resource).map((dosage) => dosage?.timing?.repeat?.boundsPeriod);
+  const periods = periodsOf(resource);
   if (resource.doNotPerform === true) return 'forbidden';
   if (STOPPED.includes(resource.status)) return 'stopped';
   if (resource.status === 'completed') {
@@ -68,11 +71,12 @@ function stateOf({ resource, type, when }, now) {
 }
 
 /** Whether an entry speaks against taking its medicine. Some systems call every ended order completed, and give the reason in a note. */
-const isHalt = ({ state, said, resource }) => ['stopped', 'forbidden'].includes(state) || resource.status === 'on-hold'
+const isHalt = ({ state, said, resource }) => state === 'forbidden' || STOPPED.includes(resource.status) || state === 'stopped'
+  || (resource.status === 'on-hold' && state !== 'ward')
   || (['completed', 'ended'].includes(state) && said.length > 0 && !SINGLE_EVENTS.includes(resource.resourceType));
 
 /** The latest day on which a medicine can have been stopped. The day of its order says nothing about that. */
-const stoppedBy = ({ resource, now }) => dated([resource.effectivePeriod?.end, resource.meta?.lastUpdated].map(string).find(Boolean) ?? '', now);
+export const stoppedBy = ({ resource, end, now }) => dated([!end.isFuture && end.when, resource.meta?.lastUpdated].map(string).find(Boolean) ?? '', now);
 
 /** Each ingredient of a Medication with its strength. */
 export const ingredientsOf = (medication, entry, find) => list(medication?.ingredient).map((each) => {
@@ -111,65 +115,115 @@ export function medicineFacts(entry, find, now) {
   };
 }
 
-export function medicines(entries, find, now) {
-  const section = new Section('medicines');
-  const all = section.valid(entries).map((entry) => {
+/** Each entry with its name, dose and state. `missingFrom` has the newer lists of other senders that lack it. */
+export function readMedicines(entries, lists, stays, find) {
+  const all = entries.map((entry) => {
+    const { now } = entry;
     const { concept, name, ingredients, form } = medicineName(entry, find);
-    const [state, facts] = [stateOf(entry, now), medicineFacts(entry, find, now)];
-    return {
-      ...entry, state, facts, name, title: name || words('chart.unnamedMedicine'), keys: [...specificCodes(concept), ...[name, ...ingredients].filter((each) => !each.startsWith('?')).map(substance)],
+    const state = stateOf(entry, now);
+    const undated = withoutPastStart(entry.resource, now);
+    return withContext({
+      ...entry, state, name, title: name || words('chart.unnamedMedicine'), keys: [...specificCodes(concept), ...[name, ...ingredients].filter((each) => !each.startsWith('?')).map(substance)],
+      products: [...specificCodes(concept), name.toLowerCase()],
+      facts: medicineFacts({ ...entry, resource: undated }, find, now),
       form: name.toLowerCase().includes(form.toLowerCase()) ? '' : form,
       spelled: spelling([name, ...ingredients, ...codings(concept).map(({ display }) => string(display))]),
       contents: ingredients.length > 0 && name !== ingredients.join(' / ') ? words('chart.contains', { ingredients: ingredients.join(' / ') })
         : name ? codedAs(concept) : narrativeOf(entry.resource),
-      dosage: dosageOf(entry.resource, now).text, said: notesOf(entry.resource), isDenial: state === 'current' && isDenial(concept),
-    };
+      dosage: dosageOf(undated, now).text, regimen: regimenOf(undated, now), said: notesOf(entry.resource), isDenial: state === 'current' && isDenial(concept),
+    }, lists, stays, find);
   });
+  const sameProduct = relating(all.filter((entry) => entry.firstList && !isWithdrawn(entry)), ({ products }) => products);
+  return all.map((entry) => ({ ...entry, missingFrom: listsWithout(entry, sameProduct(entry), lists) }));
+}
+
+function isOver(entry, now) {
+  if (entry.state === 'stopped') return yearsOld(stoppedBy(entry), now) > STOP_YEARS;
+  if (entry.state === 'ward') return yearsOld(entry.stay?.end.when ? entry.stay.end : entry, now) > RECENT_YEARS;
+  return entry.state === 'ended';
+}
+
+function headingOf({ state, omission, stay, hospital }) {
+  if (state === 'omitted') return words('chart.notOnList', { list: listName(omission) });
+  return state === 'ward' && stay ? words('chart.duringStay', { hospital, dates: stayDates(stay) }) : '';
+}
+
+export function medicines(entries, find, now) {
+  const section = new Section('medicines');
+  const all = section.valid(entries);
   section.lines.push(...denialLines(all.filter((each) => each.isDenial)));
   const sameSubstance = relating(all, ({ keys }) => keys);
   const stops = all.filter(isHalt).sort(inOrderOfAge);
   const related = (entry) => (entry.state === 'current' ? [...sameSubstance(entry), ...stops.filter((stop) => mayConcern(stop, entry))] : []);
-  const isOver = (entry) => entry.state === 'ended' || (entry.state === 'stopped' && yearsOld(stoppedBy(entry), now) > STOP_YEARS);
-  const shown = section.without('chart.left.ended', all.filter((each) => !each.isDenial), isOver, ({ title, said }) => [title, ...said].join(', '));
-  const wordsOf = ({ name, record, form, contents, dosage, state, facts, said, hospital, resource }) => [name || record, form, contents, dosage, state, facts, said, hospital, isReported(resource)];
-  for (const same of alike(shown, wordsOf)) section.lines.push(medicineLine(same, unique(same.flatMap(related)), find, now));
+  const isReplaced = (entry) => entry.state === 'replaced' || (['admission', 'omitted'].includes(entry.state)
+    && sameSubstance(entry).some((other) => other.lastList && other.sender === entry.sender && other.title === entry.title));
+  const standing = section.without('chart.left.replaced', all.filter((each) => !each.isDenial), isReplaced, ({ title, dosage }) => unique([title, dosage]).join(', '));
+  const shown = section.without('chart.left.ended', standing, (entry) => isOver(entry, now), ({ title, said }) => [title, ...said].join(', '));
+  for (const same of alike(shown, lineKey)) section.lines.push(medicineLine(same, unique(same.flatMap(related)), find, now));
   return section.done((a, b) => a.title.localeCompare(b.title, undefined, { sensitivity: 'base' }) || newestFirst(a, b));
+}
+
+/** Hospitals share a line only if they agree that the medicine is current. */
+function lineKey(entry) {
+  const { name, record, form, contents, regimen, state, facts, said, hospital, resource, isInpatient } = entry;
+  return [name.toLowerCase() || record, form, contents, regimen, state, facts.state, said, state === 'current' || hospital, isReported(resource), isInpatient, headingOf(entry)];
 }
 
 /** What another entry says against a current one; else empty. A hospital's own earlier stop is only history. */
 function conflictWords(entry, other) {
   const { state, facts, hospital } = other;
-  const isOwnStop = isBefore(entry, other) || (other.said.length > 0 && !isBefore(stoppedBy(other), entry));
-  const applies = state === 'current' ? entry.resource.status !== 'on-hold' : state === 'forbidden' || hospital !== entry.hospital || (state === 'stopped' && isOwnStop);
+  const isAfterList = entry.firstList && !other.firstList && !isBefore(other, entry);
+  const isOwnStop = isBefore(entry, other) || isAfterList || (other.said.length > 0 && !isBefore(stoppedBy(other), entry));
+  const applies = state === 'current' ? entry.resource.status !== 'on-hold' : state === 'forbidden' || hospital !== entry.hospital || (['stopped', 'ward'].includes(state) && isOwnStop);
   if (isHalt(other) && applies) {
     const reason = [...other.said, state === 'forbidden' && facts.reason].filter(Boolean).join('; ');
     return aboutOther(entry, other, words(reason ? 'chart.conflictBecause' : 'chart.conflict', { state: facts.state, hospital, reason }));
   }
-  if (state !== 'current') return '';
+  if (['completed', 'ended', 'lapsed'].includes(state) && !other.isInpatient && !SINGLE_EVENTS.includes(other.type) && hospital !== entry.hospital && isBefore(entry, other.end)) {
+    return aboutOther(entry, other, words('chart.endedAt', { day: dayWords(other.end.when), hospital }));
+  }
+  // The line of the older entry says what the newer list has instead.
+  if (state !== 'current' || other.missingFrom.some((each) => isOnList(entry, each)) || entry.missingFrom.some((each) => isOnList(other, each))) return '';
   if (other.title.toLowerCase() !== entry.title.toLowerCase()) return words('chart.alsoCurrent', { name: other.title, hospital });
-  return other.dosage === entry.dosage ? '' : words('chart.otherDose', { hospital });
+  return other.regimen === entry.regimen ? '' : words('chart.otherDose', { hospital });
+}
+
+function omissionWords(newerList, related) {
+  const instead = unique(related.filter((other) => isOnList(other, newerList)).map(({ title }) => title)).join('; ');
+  return words(instead ? 'chart.listHasInstead' : 'chart.notOnList', { list: listName(newerList), instead });
 }
 
 function medicineLine(same, related, find, now) {
   const [entry] = same;
-  const { resource, facts, state, title, said } = entry;
-  const years = Math.floor(yearsOld(resource.dateAsserted ? dated(string(resource.dateAsserted), now) : entry, now));
-  const doubts = state !== 'current' ? [] : unique(related.map((other) => conflictWords(entry, other)));
+  const { resource, facts, state, title, start, missingFrom } = entry;
+  // The heading says what the custodian's note says.
+  const said = entry.said.filter((note) => state !== 'omitted' || !note.startsWith('Not on the '));
+  const years = Math.floor(yearsOld(resource.dateAsserted && !entry.lastList ? dated(string(resource.dateAsserted), now) : entry, now));
+  const doubts = state !== 'current' ? [] : unique([...missingFrom.map((each) => omissionWords(each, related)), ...related.map((other) => conflictWords(entry, other))]);
   // Most long-term prescriptions are old, so their age gets no colour.
-  const age = state === 'current' && years > 0 && words('chart.stillTaken', { count: years });
+  const age = state === 'current' && years > 0 && words(entry.lastList ? 'chart.lastListed' : 'chart.stillTaken', { count: years });
   const isStop = GROUPS[state] === 'stopped';
+  const isContradicted = contradictsNarrative(entry);
   const prescriber = byWhom(find, entry, resource.requester, resource.informationSource, list(resource.performer).map((each) => each?.actor));
+  const startDay = dayWords(start.when);
+  const since = start.when && ![entry.dosage, facts.state, dayWords(entry.when)].some((each) => each.includes(startDay)) && words('dose.from', { start: startDay });
+  const otherWordings = same.flatMap((other) => dosagesIn(other.resource).map((each) => string(each?.text))
+    .filter((text) => !entry.dosage.toLowerCase().includes(text.toLowerCase())).map((text) => `${other.hospital}: ${text}`));
+  const status = !facts.isPlain && !['omitted', 'admission'].includes(state) && facts.state;
   return line(same, {
     title,
     value: entry.dosage || (state === 'forbidden' ? '' : words('chart.noDose')),
-    rank: Object.keys(GROUPS).indexOf(state),
+    rank: Object.keys(GROUPS).indexOf(state) + (missingFrom.length ? 0.5 : 0),
     group: GROUPS[state],
+    heading: headingOf(entry),
     isWarning: state === 'forbidden',
-    mark: state === 'forbidden' ? 'danger' : doubts.length || !entry.name ? 'check' : '',
+    isUnlisted: missingFrom.length > 0,
+    mark: state === 'forbidden' ? 'danger' : doubts.length || !entry.name || isContradicted ? 'check' : '',
     // Without this word, the day of the order reads as the day of the stop.
     date: isStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
-    notes: [entry.form, entry.contents, !facts.isPlain && facts.state, isReported(resource) && words('chart.reported'), facts.reason, ...said, ...doubts, age, prescriber],
-    stressed: [state !== 'given' && facts.state, ...isStop ? said : [], ...doubts],
-    folded: [prescriber],
+    notes: [entry.form, entry.contents, status, state === 'current' && entry.isInpatient && words('chart.wardOrder'), isReported(resource) && words('chart.reported'),
+      ...same.map((each) => each.facts.reason), ...said, ...doubts, ...otherWordings, age, since, prescriber],
+    stressed: [!['given', 'ward'].includes(state) && facts.state, ...isStop || isContradicted ? said : [], ...doubts],
+    folded: [prescriber, yearsOld(start, now) > RECENT_YEARS && since],
   });
 }

@@ -2,6 +2,7 @@
 import { flatten } from '../../js/markup.js';
 import { blocksOfFile } from '../../js/note_text.js';
 import { words } from '../../words/words.js';
+import { isMessage } from './derived.js';
 import { alike, byWhom, line, list, named, Section, string, TAG } from './entries.js';
 import { sectionBlocks, sectionsOf } from './passages.js';
 
@@ -14,24 +15,29 @@ function opening(text) {
   return first.length > OPENING_MAX ? `${first.slice(0, OPENING_MAX)}…` : first;
 }
 
-function written(entry) {
+export function written(entry) {
   const { resource = {} } = entry;
   const files = [...list(resource.presentedForm), ...list(resource.content).map((each) => each?.attachment)].filter(Boolean);
   const blocks = [[entry.text], ...files.map(({ contentType, data }) => blocksOfFile(string(data), string(contentType))),
     sectionsOf(resource).flatMap(sectionBlocks), [string(resource.summary)]].find(([first]) => first) ?? [];
   const title = named(resource.type) || named(resource.code) || [resource.title, resource.description, files[0]?.title].map(string).find(Boolean);
-  return { ...entry, blocks, text: flatten(blocks), fileType: string(files[0]?.contentType), title: title || words('chart.note') };
+  return { ...entry, blocks, text: flatten(blocks), fileType: string(files[0]?.contentType), title: title || words(isMessage(entry) ? 'chart.message' : 'chart.note') };
 }
 
 export function notes(entries, find) {
   const section = new Section('notes');
   const standing = section.without('chart.left.replaced', section.valid(entries), ({ resource }) => resource.status === 'superseded');
+  const all = standing.map(written);
+  // A DocumentReference around a C-CDA is only its envelope.
+  const withLetter = new Set(all.filter(({ type }) => type === 'Composition').map(({ record }) => record));
+  const isEnvelope = ({ record, resource, text, fileType }) => withLetter.has(record) && !text && /xml|json|cda/i.test(fileType)
+    && list(resource.content).length === 1 && resource.docStatus !== 'preliminary';
   // The same text may be in a document and in a report.
-  section.lines.push(...alike(standing.map(written), ({ text, record, hospital }) => [text || record, hospital]).map((same) => {
+  section.lines.push(...alike(all.filter((each) => !isEnvelope(each)), ({ text, record, hospital }) => [text || record, hospital]).map((same) => {
     const [newest] = same;
     const { resource, title, text, fileType } = newest;
     return line(same, {
-      title, text, blocks: newest.blocks, attachedTo: resource, value: opening(text) === title ? '' : opening(text), stressed: [words('chart.outdated')],
+      title, text, blocks: newest.blocks, attachedTo: resource, value: opening(text) === title || isMessage(newest) || resource.section ? '' : opening(text), stressed: [words('chart.outdated')],
       notes: [byWhom(find, newest, resource.author, resource.performer, resource.assessor), resource.docStatus === 'preliminary' && words('chart.preliminary'),
         newest.isOutdated && words('chart.outdated'), !text && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],
     });

@@ -2,25 +2,20 @@
 // Nothing in them is interpreted.
 import { DOCUMENT_SECTIONS } from '../../js/document_sections.js';
 import { flatten, readBlocks } from '../../js/markup.js';
+import { SECTIONS } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { newestFirst } from './dates.js';
+import { isMessage } from './derived.js';
 import { alike, hasCode, line, list, string, unique } from './entries.js';
-import { MEDICINES } from './medicines.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {import('./elements.js').Fhir} Fhir */
 /** @typedef {import('../../js/markup.js').Block} Block */
 /** @typedef {{ title: string, blocks: Block[] }} Passage */
 
-/** @type {Record<string, { categories: string[], segments: string[] }>} */
-const SUBJECTS = {
-  allergies: { categories: ['allergy'], segments: ['AL1', 'IAM'] },
-  medicines: { categories: ['medication'], segments: ['RXO', 'RXE', 'RXD', 'RXG'] },
-  problems: { categories: ['condition'], segments: ['DG1', 'PRB'] },
-  results: { categories: ['laboratory', 'vital-signs'], segments: ['OBX'] },
-  devices: { categories: ['device'], segments: [] },
-  procedures: { categories: ['procedure'], segments: ['PR1'] },
-  immunisations: { categories: ['immunization'], segments: ['RXA'] },
+/** @type {Record<string, string[]>} */
+const SEGMENTS = {
+  allergies: ['AL1', 'IAM'], medicines: ['RXO', 'RXE', 'RXD', 'RXG'], problems: ['DG1', 'PRB'], results: ['OBX'], devices: [], procedures: ['PR1'], immunisations: ['RXA'],
 };
 const FIELD_MAX = 500;
 
@@ -41,8 +36,9 @@ const inDocument = ({ resource }, types) => sectionsOf(resource).filter((section
 }));
 
 /** @type {(entry: Entry, names: string[]) => Passage[]} The segments with these names and their notes, each with its filled fields. */
-function inMessage({ text = '' }, names) {
-  if (!/^(MSH|FHS|BHS)\W/.test(text)) return [];
+function inMessage(entry, names) {
+  if (!isMessage(entry)) return [];
+  const { text = '' } = entry;
   let isWanted = false;
   const lines = text.split('\n').map((segment) => segment.split(text[3])).flatMap(([name, ...fields]) => {
     isWanted = name === 'NTE' ? isWanted : names.includes(name);
@@ -58,9 +54,10 @@ function inMessage({ text = '' }, names) {
  * @param {Entry[]} documents
  */
 export function passages(id, documents) {
-  const { categories = [], segments = [] } = SUBJECTS[id] ?? {};
+  const segments = SEGMENTS[id];
+  if (!segments) return [];
+  const { categories, types: resourceTypes } = SECTIONS[id];
   const types = DOCUMENT_SECTIONS.filter((each) => categories.includes(each.category) && !each.types.includes('FamilyMemberHistory'));
-  const resourceTypes = id === 'medicines' ? MEDICINES : types.flatMap((each) => each.types);
   /** @type {(entry: Entry) => string[]} Outside a vaccination message, RXA is a dose of a medicine. */
   const segmentsOf = ({ unconverted }) => (id === 'medicines' && unconverted?.includes('MedicationAdministration') ? [...segments, 'RXA'] : segments);
   const found = documents.filter(({ unconverted }) => resourceTypes.some((type) => unconverted?.includes(type) ?? true))

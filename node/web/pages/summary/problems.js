@@ -32,7 +32,7 @@ export function endOf({ resource, now }) {
 }
 
 const isOver = (entry) => ['resolved', 'inactive'].includes(endOf(entry));
-const isSuspected = ({ resource }) => hasCode(resource.verificationStatus, 'unconfirmed', 'provisional', 'differential');
+export const isSuspected = ({ resource }) => hasCode(resource.verificationStatus, 'unconfirmed', 'provisional', 'differential');
 const remarksOf = (entry) => unique([
   named(entry.resource.code) ? codedAs(entry.resource.code) : narrativeOf(entry.resource),
   endOf(entry) && words(`chart.${endOf(entry)}`), isSuspected(entry) && words('chart.suspected'), named(entry.resource.severity),

@@ -1,13 +1,14 @@
 // Results: a line for each one that no newer result of its test replaces. Critical ones come first, and then the newest.
 import { words } from '../../words/words.js';
+import { isolateFinder, susceptibilityOf, withAntibiograms } from './cultures.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import {
-  alike, codes, day, dayWords, grouped, isWithdrawn, line, list, momentOf, named, notesOf, Section, specificCodes, statusWords, string, unique,
+  alike, codes, day, dayWords, grouped, inOrderOfAge, isWithdrawn, line, list, momentOf, named, notesOf, Section, specificCodes, statusWords, string, unique,
 } from './entries.js';
 import { unknownModifiers } from './modifiers.js';
 import { PREGNANCY, PREGNANCY_YEARS } from './problems.js';
 import { seriesOf } from './series.js';
-import { specimenNotes, specimenOf, testName } from './specimens.js';
+import { sampleKey, specimenNotes, specimenOf, testName } from './specimens.js';
 import { momentWords } from './timing.js';
 import { judge, measured, NAMES_CRITICAL, saysCritical } from './values.js';
 
@@ -21,6 +22,7 @@ const CULTURE = /culture|kultur|(bacteria|fungus|microorganism|virus) identified
 const SAYS_FOUND = /^(pos(itive?)?|rea(ctive)?|reaktiv|detected|nachgewiesen)\b/i;
 const SAYS_NOT_FOUND = /^(no|not|none|neg\w*|kein\w*|nicht|ohne|steril\w*|normal)\b/i;
 const RANKS = { critical: 0, undated: 1, other: 2, history: 3, usual: 4 };
+const VALUE_LETTERS_MAX = 40;
 const MARK_ORDER = ['danger', 'abnormal', 'check', ''];
 
 const isCulture = ({ code }) => CULTURE.test(JSON.stringify(code ?? ''));
@@ -29,7 +31,7 @@ const isUnjudgedFinding = ({ isJudged, hasValue, value, resource }) => hasValue 
   && (SAYS_FOUND.test(value.text) || (isCulture(resource) && !SAYS_NOT_FOUND.test(value.text)));
 
 /** The values in an observation. Those with the same `test` can replace each other; one without a code of its own has none. */
-function itemsOf(entry, find) {
+function itemsOf(entry, find, isolate) {
   const { resource } = entry;
   const parts = [resource, ...list(resource.component).filter(Boolean)].filter((each) => measured(each) || (each !== resource && each.interpretation));
   // What the hospital says of the whole also counts if only its parts have values.
@@ -43,11 +45,17 @@ function itemsOf(entry, find) {
     const [name, parent] = [testName(source.code), isPart ? testName(resource.code) : ''];
     const title = unique([name, parent, !name && !parent && words('records.result'), ...place]).join(', ');
     const own = judge(source, value);
-    const canReplace = measured(source) && specificCodes(source.code).length > 0 && !entry.unknown.length;
+    const susceptibility = susceptibilityOf(source);
+    // The next susceptibility may be another organism's.
+    const canReplace = measured(source) && specificCodes(source.code).length > 0 && !entry.unknown.length && !isolate && !susceptibility;
+    const loinc = loincCodes(source.code);
+    // LOINC's codes mean the same everywhere, and name a specimen. Other codes may not, so two specimens of unknown kinds stay apart.
+    const identity = loinc.length ? [loinc, sampleKey(title, resource, find(entry, resource.specimen))]
+      : [title.toLowerCase(), entry.hospital, unknownSpecimen, specificCodes(source.code)];
     return {
-      ...entry, ...own, title, value, codes: known, hasValue: Boolean(measured(source)), pressure: pressures.length === 1 ? pressures[0] : '',
+      ...entry, ...own, susceptibility, isolate: isPart ? undefined : isolate, title, value, codes: known, hasValue: Boolean(measured(source)), pressure: pressures.length === 1 ? pressures[0] : '',
       pairTitle: [parent || words('chart.pressure'), ...place].join(', '), owner: isPart ? resource : `${entry.hospital} ${entry.when || entry.record} ${place}`,
-      test: canReplace ? JSON.stringify([title.toLowerCase(), identityOf(source.code, entry, unknownSpecimen), isPart && specificCodes(resource.code), named(resource.method)]) : '',
+      test: canReplace ? JSON.stringify([identity, isPart && specificCodes(resource.code), named(resource.method)]) : '',
       isOwnSeries: isLasting({ codes: known, title }) || (value.number === undefined && isCulture(resource)),
       sampleNotes: specimenNotes(find(entry, resource.specimen)), wholeFlag: whole.flag, isCritical: own.isCritical || Boolean(whole.isCritical),
       isHistory: codes(resource.code).some((code) => QUESTIONNAIRES.test(code)) || list(resource.category).flatMap(codes).some((kind) => ['survey', 'social-history'].includes(kind)),
@@ -55,12 +63,7 @@ function itemsOf(entry, find) {
   });
 }
 
-/** LOINC's codes mean the same everywhere, and name a specimen. Other codes may not, so two specimens of unknown kinds stay apart. */
-function identityOf(concept, { hospital }, unknownSpecimen) {
-  const all = specificCodes(concept);
-  const loinc = all.filter((each) => /loinc|113883\.6\.1\|/i.test(each)).map((each) => each.split('|').at(-1));
-  return loinc.length ? loinc : [hospital, unknownSpecimen, ...all];
-}
+const loincCodes = (concept) => specificCodes(concept).filter((each) => /loinc|113883\.6\.1\|/i.test(each)).map((each) => each.split('|').at(-1));
 
 /** An upper and a lower pressure share a line if they can only belong to each other. */
 function withPressures(items) {
@@ -82,9 +85,9 @@ const amountOf = ({ value }) => `${value.text} ${value.unit}`.trim();
 const isLasting = ({ codes: known, title }) => known.some((code) => LASTING.includes(code)) || LASTING_NAME.test(title);
 // A number replaces only a number of its unit, so "haemolysed" replaces none. Another blood group means a mistake, or a transplant.
 // The next culture does not undo a germ.
-const seriesKey = (item) => [item.value.unit, item.value.number === undefined, item.isOwnSeries && item.value.text].join('|');
+const seriesKey = (item) => [item.value.unit, item.value.number === undefined && item.title.toLowerCase(), item.isOwnSeries && item.value.text].join('|');
 const statusNote = ({ status }) => status && status !== 'final' && statusWords(string(status));
-const remarksOf = (item) => unique((item.parts ?? [item]).flatMap(({ resource, sampleNotes }) => [statusNote(resource), ...notesOf(resource), ...sampleNotes]));
+const remarksOf = (item) => unique([item, ...item.repeats].flatMap((each) => each.parts ?? [each]).flatMap(({ resource, sampleNotes }) => [statusNote(resource), ...notesOf(resource), ...sampleNotes]));
 
 /** When and where another result was taken, as seen from an item. */
 const sourceWords = (item, other) =>
@@ -124,13 +127,18 @@ function resultLine(same, ofTest) {
   const remarks = remarksOf(item);
   const mark = isCritical ? 'danger' : flag ? 'abnormal' : doubts.length ? 'check' : '';
   const isPregnancy = !newer && codes(item.resource.valueCodeableConcept).some((code) => PREGNANCY.test(code)) && !(yearsOld(item, item.now) > PREGNANCY_YEARS);
-  const isQuiet = !mark && !isPregnancy && !remarks.length && !isLasting(item) && !item.isFuture && !item.unknown.length;
+  const wasCritical = isNormal(item) ? earlier.filter((each) => each.isCritical)
+    .map((each) => words('chart.wasCritical', { value: amountOf(each), flag: each.flag || each.wholeFlag, day: sourceWords(item, each) })) : [];
+  const sources = same.flatMap((each) => [each, ...each.repeats]);
+  const isQuiet = !mark && !wasCritical.length && !item.susceptibility && !item.isolate && !isPregnancy && !remarks.length && !isLasting(item) && !item.isFuture && !item.unknown.length;
   const group = isQuiet && isJudged ? 'usual' : isQuiet && item.isHistory ? 'history' : '';
-  return line([...same, ...earlier].flatMap((each) => each.parts ?? [each]), {
-    title, value: amountOf(item), flag, range, mark, group, hospitals: [item.hospital], moment: item.when,
+  return line([...sources, ...earlier.flatMap((each) => [each, ...each.repeats])].flatMap((each) => each.parts ?? [each]), {
+    title, value: amountOf(item), flag: flag || item.susceptibility, range, mark, group, hospitals: unique(sources.map(({ hospital }) => hospital)).sort(), moment: item.when,
+    isolate: item.isolate, order: string(list(item.resource.identifier)[0]?.value), ownRecords: sources.map(({ record }) => record),
+    isProse: !range && (item.value.text.includes('\n') || item.value.text.length > VALUE_LETTERS_MAX),
     rank: RANKS[group || (isCritical && !newer ? 'critical' : mark && Number.isNaN(item.at) ? 'undated' : 'other')],
-    notes: [...doubts, origin, ...remarks, !isLasting(item) && trendOf(item, earlier[0]), newer && words('chart.newer', { value: amountOf(newer), day: sourceWords(item, newer) })],
-    stressed: [...doubts, ...remarks],
+    notes: [...doubts, origin, ...remarks, ...wasCritical, !isLasting(item) && !(wasCritical.length && earlier[0].isCritical) && trendOf(item, earlier[0]), newer && words('chart.newer', { value: amountOf(newer), day: sourceWords(item, newer) })],
+    stressed: [...doubts, ...remarks, ...wasCritical],
     isWarning: isPregnancy, codes: item.codes, test: item.test, isBloodGroup: isLasting(item), series: seriesOf([item, ...earlier]), history: () => seriesOf(ofTest),
   });
 }
@@ -138,8 +146,33 @@ function resultLine(same, ofTest) {
 // Some laboratories say so only in a note: "Critical value, called to the ward".
 const mayBeCritical = (item) => item.isCritical || notesOf(item.resource).some((note) => NAMES_CRITICAL.test(note));
 
-function linesOfTest(ofTest) {
-  const shown = [...grouped(ofTest, seriesKey).values()].flatMap((series) => series.filter((item) => mayBeCritical(item) || !isBefore(item, series[0])));
+const isNormal = (item) => item.isJudged && !item.flag && !item.wholeFlag && item.value.number !== undefined;
+// The line of a normal value names the critical ones before it.
+const needsOwnLine = (item, newest) => !isBefore(item, newest) || (item.isCritical ? !isNormal(newest) : mayBeCritical(item));
+
+/** One result may come by message, in a letter and from the EHR. The entry that says most gets the others as `repeats`. */
+function withoutRepeats(items) {
+  const kept = [];
+  const byMoment = new Map();
+  const detail = ({ when, isJudged, range }) => 4 * isJudged + 2 * when.includes('T') + Boolean(range);
+  for (const item of [...items].sort((a, b) => detail(b) - detail(a))) {
+    const hasTime = item.when.includes('T');
+    const keyOf = (moment) => JSON.stringify([amountOf(item), item.value.number, item.unknown, moment]);
+    const first = byMoment.get(keyOf(hasTime ? item.at : item.when));
+    const agrees = first && (!item.isJudged || item.flag === first.flag) && item.wholeFlag === first.wholeFlag && !(mayBeCritical(item) && !mayBeCritical(first));
+    if (agrees && !Number.isNaN(item.at)) {
+      first.repeats.push(item);
+      continue;
+    }
+    kept.push({ ...item, repeats: [] });
+    for (const moment of [item.at, day(item.when)]) byMoment.set(keyOf(moment), kept.at(-1));
+  }
+  return kept.sort(inOrderOfAge);
+}
+
+function linesOfTest(items) {
+  const ofTest = withoutRepeats(items);
+  const shown = [...grouped(ofTest, seriesKey).values()].flatMap((series) => series.filter((item) => needsOwnLine(item, series[0])));
   const wordsOf = (item) => [amountOf(item), item.flag, item.wholeFlag, item.isCritical, item.isJudged, item.range, item.when, item.hospital, remarksOf(item)];
   return alike(shown, wordsOf).map((same) => resultLine(same, ofTest));
 }
@@ -168,10 +201,11 @@ export function results(observations, reports, find) {
   const inner = [...observations.filter((entry) => !isWithdrawn(entry)), ...reports].flatMap(containedResults);
   const standing = section.without('chart.left.cancelled', section.valid([...observations, ...inner]), ({ resource }) => resource.status === 'cancelled', nameOf);
   const isIndex = ({ resource }) => resource.hasMember && !resource.component && !measured(resource) && !resource.interpretation && !notesOf(resource).length;
-  const items = withPressures(section.without('chart.left.index', standing, isIndex, nameOf).flatMap((entry) => itemsOf(entry, find)))
+  const isolateOf = isolateFinder(standing, find);
+  const items = withPressures(section.without('chart.left.index', standing, isIndex, nameOf).flatMap((entry) => itemsOf(entry, find, isolateOf(entry))))
     .sort((a, b) => newestFirst(a, b) || a.record.localeCompare(b.record));
-  const tests = grouped(items, (item) => item.test || JSON.stringify([item.title, isLasting(item) || [amountOf(item), item.when]]));
-  section.lines.push(...toldApart([...tests.values()].flatMap(linesOfTest)));
+  const tests = grouped(items, (item) => item.test || JSON.stringify([item.title, item.isolate, isLasting(item) || [amountOf(item), item.when]]));
+  section.lines.push(...toldApart(withAntibiograms([...tests.values()].flatMap(linesOfTest))));
   for (const entry of reports) {
     const { conclusion, conclusionCode, presentedForm, status, result, contained } = entry.resource;
     const isEmpty = status !== 'cancelled' && ![presentedForm, result, contained].some((each) => list(each).length);

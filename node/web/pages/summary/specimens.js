@@ -12,6 +12,7 @@ const BY_CODE = Object.entries({
   venous: '2705-2 2021-4 2746-6 14627-4 2519-7',
 }).map(([kind, codes]) => ({ kind, codes: codes.split(' ') }));
 const NAMES_SPECIMEN = /\bur(in\w*)?\b|\bcsf\b|spinal|liquor|arteri|\bven(ous|ös)/i;
+const PLAIN_SAMPLE = /^(ser(um)?|plas(ma)?|serum or plasma|(whole )?blood|bld|blut|urine?)( specimen| sample)?$/i;
 const IN_SERUM = / (in|of) (serum|plasma|blood)((,| or|, or) (serum|plasma|blood))*(?= by |$)/i;
 
 /**
@@ -38,6 +39,18 @@ export function specimenOf({ code }, observation, specimen) {
   const inDisplay = all.map(({ display }) => testName({ text: display }).match(/ in (.+?)(?: by |$)/)?.[1]).find(Boolean);
   const stated = named(specimen?.type) || string(observation.specimen?.display) || (kind ? words(`chart.specimen.${kind}`) : inDisplay);
   return unique([stated, named(specimen?.collection?.bodySite), named(observation.bodySite)]).filter((each) => !name.toLowerCase().includes(each.toLowerCase()));
+}
+
+/**
+ * Return what tells two results of one LOINC code apart: a specimen other than blood, or a site.
+ * @param {string} title
+ * @param {Fhir} observation
+ * @param {Fhir | undefined} specimen
+ */
+export function sampleKey(title, observation, specimen) {
+  const stated = [named(specimen?.type) || string(observation.specimen?.display), named(specimen?.collection?.bodySite), named(observation.bodySite)];
+  const inTitle = title.match(NAMES_SPECIMEN)?.[0].slice(0, 2) ?? '';
+  return unique([inTitle, ...stated.filter((each) => !PLAIN_SAMPLE.test(each))]).join().toLowerCase();
 }
 
 /**

@@ -1,6 +1,6 @@
 // What a physician reads first: short lines from the opened records of several hospitals. Nothing is fetched here.
 //
-// 1. Entries share a line only if they read the same. Results are one test only by name, code and specimen.
+// 1. Entries share a line only if they read the same. Results are one test by specimen and LOINC code, or name and local code.
 // 2. Only what its source calls ended, refuted, normal or wrong is folded, and a result that a newer one of its test replaces.
 //    A recent stop stays in sight with its reason. So do a critical result, and a conflict between hospitals.
 // 3. Age counts from today. An entry without a date, or with a future one, is neither older nor newer, and is marked.
@@ -9,18 +9,22 @@
 // 6. A chart that needs scrolling is better than one that hides something.
 //
 // tests/node/web/chart_laws searches for charts that break these rules.
+import { LIST_SECTIONS, SECTIONS } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { alerts } from './alerts.js';
 import { allergies } from './allergies.js';
 import { entriesOf } from './contents.js';
+import { excerptOf, isConvertedMessage, newestLists, originalOf } from './derived.js';
 import { dayWords, finder, grouped, isWithdrawn, list, Section, string, unique } from './entries.js';
-import { currentStays } from './events.js';
-import { medicines, MEDICINES } from './medicines.js';
+import { describeStay } from './last_stay.js';
+import { medicines, readMedicines } from './medicines.js';
+import { narrativesOf } from './narratives.js';
 import { notes } from './notes.js';
 import { passages } from './passages.js';
 import { problems } from './problems.js';
 import { devices, immunisations, procedures } from './procedures.js';
 import { results } from './results.js';
+import { currentStays, staysOf } from './stays.js';
 
 const OTHERS = [
   ['chart.left.visits', /^(Encounter|EpisodeOfCare|Appointment)/], ['chart.left.bills', /^(Claim|ExplanationOfBenefit|Coverage|Invoice|Account|ChargeItem)/],
@@ -28,12 +32,11 @@ const OTHERS = [
   ['chart.left.files', /^$/], ['chart.left.others', /./],
 ];
 const DOCUMENTS = /^(Binary|Bundle|Composition|DocumentReference|List|Media|)$/;
-// The International Patient Summary requires these. "Nothing is recorded" must not read as "there is none".
-const REQUIRED = ['allergies', 'medicines', 'problems'];
+const isSource = (entry) => isConvertedMessage(entry) || Boolean(excerptOf(entry));
 
 /**
  * Summarise records, each `{record, hospital, resource}`; a file of plain text has `text` instead of a resource.
- * Returns `warning`, the `stays` that go on, `documents` whose text is not summarised, and `sections`, each `{id, lines, leftOut, isUnknown}`. `now` is a date as in FHIR.
+ * Returns `warning`, the `stays` that go on, `documents` whose text is not summarised, and `sections`, each `{id, lines, narratives, leftOut, isUnknown}`. `now` is a date as in FHIR.
  */
 export function summarise(records, now) {
   const others = new Section('others');
@@ -41,27 +44,46 @@ export function summarise(records, now) {
   const of = (...types) => all.filter(({ type }) => types.includes(type));
   const find = finder(all);
   const reports = of('DiagnosticReport');
+  const inSection = (id) => of(...SECTIONS[id].types);
+  const valid = all.filter((entry) => !isWithdrawn(entry));
+  const stays = staysOf(inSection('stays'));
+  const lists = newestLists(valid.filter((entry) => SECTIONS.medicines.types.includes(entry.type) || excerptOf(entry) === 'medicines'));
+  const allMedicines = readMedicines(inSection('medicines'), lists, stays, find);
   const sections = [
-    alerts(all), allergies(of('AllergyIntolerance')),
-    medicines(of(...MEDICINES), find, now),
-    problems(of('Condition'), now), results(of('Observation'), reports.filter((entry) => !isWithdrawn(entry)), find),
-    devices(of('Device', 'DeviceUseStatement'), of('Procedure'), find), procedures(of('Procedure')), immunisations(of('Immunization')),
-    notes([...of('DocumentReference', 'Composition', 'ClinicalImpression'), ...of('').filter(({ text }) => text),
-      ...reports.filter((entry) => isWithdrawn(entry) || list(entry.resource.presentedForm).length)], find),
+    alerts(inSection('alerts')), allergies(inSection('allergies')), medicines(allMedicines, find, now),
+    problems(inSection('problems'), now), results(of('Observation'), reports.filter((entry) => !isWithdrawn(entry)), find),
+    devices(inSection('devices'), inSection('procedures'), find), procedures(inSection('procedures')), immunisations(inSection('immunisations')),
   ];
-  for (const { id, lines } of sections) lines.push(...passages(id, of('Composition', '').filter((entry) => !isWithdrawn(entry))));
+  // The excerpt of an open document, or one that a section shows, would only be repeated by a note.
+  const shown = new Set(records.map(({ record }) => record));
+  const quoted = new Set();
+  for (const section of sections) {
+    const ofOriginals = passages(section.id, valid.filter(({ type }) => ['Composition', ''].includes(type)));
+    const { inSight, folded } = narrativesOf(section.id, valid, ofOriginals.flatMap((each) => each.records));
+    section.lines.push(...ofOriginals, ...inSight);
+    section.narratives = folded;
+    for (const record of inSight.flatMap((each) => each.records)) quoted.add(record);
+  }
+  const isNote = (entry) => !excerptOf(entry) || !(LIST_SECTIONS.includes(excerptOf(entry)) || shown.has(originalOf(entry)) || quoted.has(entry.record));
+  const letters = notes([...inSection('notes').filter(isNote), ...of('').filter((entry) => entry.text && !isConvertedMessage(entry)),
+    ...reports.filter((entry) => isWithdrawn(entry) || list(entry.resource.presentedForm).length)], find);
+  sections.push(letters);
   const handled = new Set(sections.flatMap(({ lines, leftOut }) => [...lines, ...leftOut]).flatMap((each) => each.records));
   for (const entry of all.filter(({ record }) => !handled.has(record))) {
-    const [why] = OTHERS.find(([, pattern]) => pattern.test(entry.type));
+    const [why] = isSource(entry) ? ['chart.left.sources'] : OTHERS.find(([, pattern]) => pattern.test(entry.type));
     others.leave(why, entry, why === 'chart.left.others' ? entry.type : '');
   }
   // Records of two people in one file are the worst that a summary can hide.
   const births = unique(of('Patient').map(({ resource }) => string(resource.birthDate)));
   return {
     warning: births.length > 1 ? words('chart.twoBirths', { days: births.map(dayWords).join(', ') }) : '',
-    stays: currentStays(of('Encounter')),
-    documents: [...grouped(all.filter((entry) => DOCUMENTS.test(entry.type) && !isWithdrawn(entry)), ({ record }) => record).values()].map(([first]) => first),
-    sections: [...sections, others.done()].map((each) => ({ ...each, isUnknown: REQUIRED.includes(each.id) && !each.lines.length }))
+    stays: currentStays(stays),
+    lastStayOutside(hospital) {
+      const stay = stays.find((each) => each.hospital !== hospital && !Number.isNaN(each.at));
+      return stay && describeStay(stay, { entries: all, medicines: allMedicines.filter((entry) => !isWithdrawn(entry)), notes: letters.lines, find });
+    },
+    documents: [...grouped(all.filter((entry) => DOCUMENTS.test(entry.type) && !isWithdrawn(entry) && !isSource(entry)), ({ record }) => record).values()].map(([first]) => first),
+    sections: [...sections, others.done()].map((each) => ({ ...each, isUnknown: LIST_SECTIONS.includes(each.id) && !each.lines.length }))
       .filter(({ lines, leftOut, isUnknown }) => lines.length || leftOut.length || isUnknown),
   };
 }

@@ -3,7 +3,7 @@ import { number, words } from '../../words/words.js';
 import { rangeInText } from './range_text.js';
 import { codes, hasCode, isNumber, list, named, narrativeOf, numeric, string, unique } from './entries.js';
 
-const FLAGS = ['HH', 'LL', 'AA', 'HU', 'LU', 'H', 'L', 'A', 'POS', 'DET', 'R'];
+const FLAGS = ['HH', 'LL', 'AA', 'HU', 'LU', 'H', 'L', 'A', 'POS', 'DET', 'R', 'I'];
 const CRITICAL = ['HH', 'LL', 'AA'];
 export const saysCritical = (text) => /^(critical|panic|kritisch)/i.test(text);
 export const NAMES_CRITICAL = /(?<!\b(not|non|nicht)[ -])\b(critical|crit\b|panic|kritisch)/i;

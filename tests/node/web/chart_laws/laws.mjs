@@ -34,7 +34,8 @@ export const LAWS = {
     facts.filter(({ state, name, hospital }) => state === 'stopped' && name === fact.name && hospital !== fact.hospital)
       .map((stop) => own(fact, sight).some(({ text, mark }) => mark && has(text, stop.hospital, `Reason ${stop.number}`)))),
 
-  'a critical result is in sight and marked': each(({ state }) => state === 'critical', (_, found) => found.some(({ mark }) => mark === 'danger')),
+  'a critical result is in sight and marked': ({ facts, sight }) => facts.filter(({ state }) => state === 'critical').map((fact) => own(fact, sight).some(({ mark }) => mark === 'danger')
+    || facts.some((newer) => newer.state === 'normal' && isReplaced(fact, [newer]) && own(newer, sight).some(({ text }) => has(text, `was ${fact.number}`)))),
 
   'a result is folded only if it is normal, or a newer one of its test replaces it': each((fact, facts) => ['high', 'unjudged'].includes(fact.state) && !isReplaced(fact, facts),
     (_, found) => found.some(({ group }) => group !== 'usual')),

@@ -1,0 +1,110 @@
+"""Finds the entries that state one fact, such as a result that came by message, in a letter, and from the EHR."""
+
+import re
+from collections.abc import Hashable, Iterable
+from typing import Any
+
+from node.formats.fhir.elements import values_at
+from node.formats.fhir.extensions import ISOLATE
+from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
+
+LOINC = "http://loinc.org"
+# These say who recorded a fact, when and where. All other elements must agree, also unknown ones.
+_PROVENANCE = re.compile(
+    "id|meta|identifier|text|subject|patient|encounter|category|recorder|asserter|performer|basedOn|issued|recordedDate"
+    "|primarySource|(effective|onset|performed|occurrence)(DateTime|Instant|Period)"
+)
+_LASTING_TYPES = ("AllergyIntolerance", "Condition", "Flag")
+_EVENT_TYPES = ("Observation", "Procedure", "Immunization")
+_COUNTED_UNIT = re.compile(r"\{?(tab(lets?|letten?)?|tbl|cap(sules?)?)\}?|", re.IGNORECASE)
+_BY_MOUTH = re.compile(r"oral( route( of administration)?)?|by mouth|po|c38288", re.IGNORECASE)
+_DEPTH_MAX = 12
+
+
+def merge_repeats(entries: Iterable[SummaryEntry]) -> list[SummaryRow]:
+    """Return a row for each fact, the newest first. A date without a time fits each time of its day."""
+    rows: list[SummaryRow] = []
+    known: dict[Hashable, SummaryRow] = {}
+    for entry in sorted(entries, key=_detail, reverse=True):
+        content = _content_of(entry)
+        date = entry.date if entry.kind in _EVENT_TYPES else StatedDate()
+        may_repeat = entry.kind in _LASTING_TYPES or bool(date.text)
+        row = known.get((content, date.first_ms if "T" in date.text else date.day))
+        if may_repeat and row and _adds_nothing(entry, row.entries[0]):
+            row.entries.append(entry)
+        else:
+            rows.append(SummaryRow([entry]))
+            known[content, date.first_ms] = known[content, date.day] = rows[-1]
+    return sorted(rows, key=lambda row: -row.entries[0].date.first_ms)
+
+
+def _detail(entry: SummaryEntry) -> tuple[bool, ...]:
+    has = entry.resource.__contains__
+    return has("interpretation"), "T" in entry.date.text, has("note"), has("referenceRange")
+
+
+def _adds_nothing(entry: SummaryEntry, first: SummaryEntry) -> bool:
+    flags = ("interpretation.coding.code",) if entry.texts("interpretation.coding.code") else ("interpretation.text",)
+    return entry.texts(*flags, "note.text") <= first.texts(*flags, "note.text")
+
+
+def _content_of(entry: SummaryEntry) -> Hashable:
+    content = {name: value for name, value in entry.resource.items() if not _PROVENANCE.fullmatch(name)}
+    for name in ("interpretation", "referenceRange", "note"):
+        content.pop(name, None)
+    content["status"] = sorted(entry.texts("status") - {"final", "corrected", "amended"})
+    content["clinicalStatus"] = sorted(entry.texts("clinicalStatus.coding.code") - {"active"})
+    content["verificationStatus"] = sorted(entry.texts("verificationStatus.coding.code") - {"confirmed"})
+    content["type"] = sorted(entry.texts("type") - {"allergy"})
+    loinc = [each.get("code") for each in entry.objects("code.coding") if each.get("system") == LOINC]
+    is_susceptibility = entry.extension(ISOLATE) or entry.texts("interpretation.coding.code") & {"S", "I", "R"}
+    if is_susceptibility or entry.title == entry.kind:
+        content["id"] = entry.resource["id"]  # It may be about another organism, or another thing without a name.
+    elif loinc and "valueQuantity" in content:
+        content["code"] = loinc
+    return comparable(content)
+
+
+def comparable(value: Any, depth: int = 0) -> Hashable:
+    """Return what a FHIR value says to a reader: a concept's names, and a quantity's number and unit."""
+    if depth > _DEPTH_MAX:
+        return id(value)
+    if isinstance(value, list):
+        return tuple(comparable(each, depth + 1) for each in value)
+    if not isinstance(value, dict):
+        return value if isinstance(value, Hashable) else id(value)
+    if value.keys() <= {"coding", "text"} and not any(values_at(value, "coding.extension")):
+        return _names_of(value)
+    if "value" in value:
+        value = value | {"unit": value.get("unit") or value.get("code"), "code": None, "system": None}
+    return frozenset((name, comparable(each, depth + 1)) for name, each in value.items() if each is not None)
+
+
+def _names_of(concept: Json) -> frozenset[str]:
+    names = [*values_at(concept, "text"), *[*values_at(concept, "coding.display")][:1]]
+    return frozenset(str(each).lower() for each in names or values_at(concept, "coding.code"))
+
+
+def regimen_of(dosage: Json) -> Hashable:
+    """Return what two instructions with the same dose have in common, however their systems write it."""
+    plain = dosage | {"sequence": None, "asNeededBoolean": dosage.get("asNeededBoolean") or None}
+    if isinstance(route := dosage.get("route"), dict) and any(map(_BY_MOUTH.fullmatch, _names_of(route))):
+        del plain["route"]
+    match dosage:
+        case {"doseAndRate": [{"doseQuantity": dict(quantity)} as dose], "timing": {"repeat": {"period": _}}}:
+            if _COUNTED_UNIT.fullmatch(str(quantity.get("unit") or quantity.get("code", ""))):
+                quantity = quantity | {"unit": None, "code": None}
+            plain |= {"text": None, "doseAndRate": dose | {"doseQuantity": quantity, "type": None}}
+    match dosage:
+        case {"timing": {"repeat": dict(repeat)} as timing}:
+            plain["timing"] = timing | {"repeat": _as_daily(repeat) | {"boundsPeriod": None}}
+    return comparable(plain)
+
+
+def _as_daily(repeat: Json) -> Json:
+    """Return "every 12 hours" as "twice a day"."""
+    repeat = repeat | {"frequency": repeat.get("frequency", 1)}
+    is_hourly = repeat["frequency"] == 1 and repeat.get("periodUnit") == "h"
+    if is_hourly and repeat.get("period") in (6, 8, 12, 24) and not repeat.keys() & {"periodMax", "frequencyMax"}:
+        return repeat | {"frequency": 24 // repeat["period"], "period": 1, "periodUnit": "d"}
+    return repeat

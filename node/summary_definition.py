@@ -1,0 +1,82 @@
+"""What a patient summary contains. The pages' chart, ``$summary`` and the EHR's default searches are derived from it.
+
+The browser decrypts, so it must summarise by itself. ``scripts/docs`` copies these tables for it, and both
+implementations pass the vectors in ``tests/cases/current_facts.json``.
+"""
+
+from typing import Literal, NamedTuple
+
+
+class SummaryType(NamedTuple):
+    """A FHIR type in the summary.
+
+    Attributes:
+        copy: how it is copied from an EHR by default. Readers count on an ``expected`` type in every chart.
+            Of a type with ``directives``, only advance directives and orders not to do something are copied.
+        is_in_ips: ``$summary`` has it, and not only the pages.
+    """
+
+    name: str
+    section: str
+    copy: Literal["expected", "optional", "directives", "never"]
+    is_in_ips: bool = True
+
+
+TYPES = (
+    SummaryType("AllergyIntolerance", "allergies", "expected"),
+    SummaryType("MedicationRequest", "medicines", "expected"),
+    SummaryType("MedicationStatement", "medicines", "expected"),
+    SummaryType("Condition", "problems", "expected"),
+    SummaryType("Encounter", "stays", "expected"),
+    SummaryType("DiagnosticReport", "results", "expected"),
+    SummaryType("Observation", "results", "expected"),
+    SummaryType("Immunization", "immunisations", "expected"),
+    SummaryType("Procedure", "procedures", "expected"),
+    SummaryType("Device", "devices", "expected"),
+    SummaryType("DocumentReference", "notes", "expected", is_in_ips=False),
+    SummaryType("MedicationAdministration", "medicines", "expected", is_in_ips=False),
+    SummaryType("Flag", "alerts", "expected"),
+    SummaryType("ServiceRequest", "alerts", "directives"),
+    SummaryType("Consent", "alerts", "directives"),
+    SummaryType("DeviceUseStatement", "devices", "optional"),
+    SummaryType("CarePlan", "plans", "optional"),
+    SummaryType("MedicationDispense", "medicines", "never", is_in_ips=False),
+    SummaryType("DetectedIssue", "alerts", "never", is_in_ips=False),
+    SummaryType("AdverseEvent", "alerts", "never", is_in_ips=False),
+    SummaryType("Composition", "notes", "never", is_in_ips=False),
+    SummaryType("ClinicalImpression", "notes", "never", is_in_ips=False),
+)
+"""In the order in which a chart is copied."""
+
+SECTION_CATEGORIES = {
+    "stays": ("note",),
+    "alerts": ("document",),
+    "allergies": ("allergy", "genetics"),
+    "medicines": ("medication", "genetics"),
+    "problems": ("condition", "genetics"),
+    "results": ("laboratory", "vital-signs", "imaging", "genetics"),
+    "devices": ("device",),
+    "procedures": ("procedure",),
+    "immunisations": ("immunization",),
+    "notes": ("note", "document"),
+}
+"""The ledger's categories of a section's records, the usual one first. Any record that names a gene is genetics."""
+LIST_SECTIONS = ("allergies", "medicines", "problems")
+"""These appear even if they are empty, as the International Patient Summary requires, and have senders' narratives."""
+
+STAY_CLASSES = {each: each for each in ("IMP", "ACUTE", "NONAC", "EMER", "OBSENC", "SS")}
+STAY_CLASSES |= {"I": "IMP", "INPATIENT": "IMP", "STATIONÄR": "IMP", "E": "EMER", "EMERGENCY": "EMER"}
+"""HL7's class of an Encounter that is a stay, by the code or name that a system may write, in upper case."""
+ONGOING_STAY_STATUSES = ("in-progress", "arrived", "triaged", "onleave")
+STOPPED_STATUSES = ("stopped", "cancelled", "not-taken", "declined", "not-done")
+PLANNED_STATUSES = ("draft", "intended", "preparation")
+PROPOSED_INTENTS = ("proposal", "plan", "option")
+WARD_ORDER_DAYS = 30
+"""A ward order whose stay is unknown counts as current for so long."""
+
+CHART_TYPES = tuple(each.name for each in TYPES if each.copy == "expected")
+"""The types that readers expect in every chart. Another type that is not copied is a gap only in a search for it."""
+EHR_SEARCHES = tuple(
+    f"{each.name}?directives" if each.copy == "directives" else each.name for each in TYPES if each.copy != "never"
+)
+"""The default of ``source.searches``."""

@@ -1,0 +1,21 @@
+// Written by scripts/docs from node/summary_definition.py; change it there.
+/** @type {Record<string, { categories: string[], types: string[] }>} */
+export const SECTIONS = {
+  stays: {"categories": ["note"], "types": ["Encounter"]},
+  alerts: {"categories": ["document"], "types": ["Flag", "ServiceRequest", "Consent", "DetectedIssue", "AdverseEvent"]},
+  allergies: {"categories": ["allergy", "genetics"], "types": ["AllergyIntolerance"]},
+  medicines: {"categories": ["medication", "genetics"], "types": ["MedicationRequest", "MedicationStatement", "MedicationAdministration", "MedicationDispense"]},
+  problems: {"categories": ["condition", "genetics"], "types": ["Condition"]},
+  results: {"categories": ["laboratory", "vital-signs", "imaging", "genetics"], "types": ["DiagnosticReport", "Observation"]},
+  devices: {"categories": ["device"], "types": ["Device", "DeviceUseStatement"]},
+  procedures: {"categories": ["procedure"], "types": ["Procedure"]},
+  immunisations: {"categories": ["immunization"], "types": ["Immunization"]},
+  notes: {"categories": ["note", "document"], "types": ["DocumentReference", "Composition", "ClinicalImpression"]},
+};
+export const LIST_SECTIONS = ["allergies", "medicines", "problems"];
+export const STAY_CLASSES = {"IMP": "IMP", "ACUTE": "ACUTE", "NONAC": "NONAC", "EMER": "EMER", "OBSENC": "OBSENC", "SS": "SS", "I": "IMP", "INPATIENT": "IMP", "STATION\u00c4R": "IMP", "E": "EMER", "EMERGENCY": "EMER"};
+export const ONGOING_STAY_STATUSES = ["in-progress", "arrived", "triaged", "onleave"];
+export const STOPPED_STATUSES = ["stopped", "cancelled", "not-taken", "declined", "not-done"];
+export const PLANNED_STATUSES = ["draft", "intended", "preparation"];
+export const PROPOSED_INTENTS = ["proposal", "plan", "option"];
+export const WARD_ORDER_DAYS = 30;

@@ -1,0 +1,66 @@
+// Reads what a custodian writes into the records that it derives from C-CDA and HL7 v2 (docs/spec/conversion.md).
+import { dated } from './dates.js';
+import { codings, list, string } from './entries.js';
+
+/** @typedef {import('./contents.js').Entry} Entry */
+/** @typedef {import('./elements.js').Fhir} Fhir */
+/** @typedef {import('./dates.js').Dated & { kind: string, isComplete: boolean, isRelisted: boolean, sender: string, hospital: string }} ListMark */
+
+/** @type {(holder: Fhir | undefined, name: string) => Fhir[]} */
+export const extensionsOf = (holder, name) => list(holder?.extension).filter((each) => each?.url === `urn:caretrace:${name}`);
+
+/** @type {(extension: Fhir, url: string) => Fhir} */
+export const partOf = (extension, url) => list(extension.extension).find((each) => each?.url === url) ?? {};
+
+/** @type {(all: Fhir[], name: string) => string} */
+const codeIn = (all, name) => string(all.find((each) => each?.system === `urn:caretrace:${name}`)?.code);
+
+/** @type {(resource: Fhir) => boolean} */
+export const isDerived = (resource) => Boolean(codeIn(list(resource.meta?.tag), 'derived'));
+
+/** @type {(entry: Entry) => string} A hospital may hold the documents of several senders. */
+export const senderOf = ({ hospital, resource }) => `${hospital}\n${codeIn(list(resource.meta?.tag), 'sender')}`;
+
+/** @type {(entry: Entry) => string} Which part of an original's text a record has, such as "medicines"; empty for all other records. */
+export const excerptOf = ({ resource }) => codeIn(list(resource.category).flatMap(codings), 'excerpt');
+
+/** @type {(entry: Entry) => string} The id of the record that an entry was derived from. */
+export const originalOf = ({ resource }) => string(resource.meta?.source).replace('urn:caretrace:record:', '');
+
+/** @type {(entry: Entry) => boolean} */
+export const contradictsNarrative = ({ resource }) => extensionsOf(resource, 'contradiction').length > 0;
+
+/** @type {(entry: Entry) => boolean} */
+export const isMessage = ({ text = '' }) => /^(MSH|FHS|BHS)\W/.test(text);
+
+/** @type {(entry: Entry) => boolean} Such a message is only the source of other records. */
+export const isConvertedMessage = (entry) => isMessage(entry) && entry.unconverted?.length === 0;
+
+/** @type {(entry: Entry, extensions: Fhir[]) => ListMark | undefined} */
+const readMark = (entry, [extension]) => extension && {
+  ...dated(string(partOf(extension, 'date').valueDateTime), entry.now),
+  kind: string(partOf(extension, 'kind').valueCode),
+  isComplete: partOf(extension, 'complete').valueBoolean === true,
+  isRelisted: partOf(extension, 'relisted').valueBoolean === true,
+  sender: senderOf(entry),
+  hospital: entry.hospital,
+};
+
+/** @type {(entry: Entry) => ListMark | undefined} The list that first stated an entry in this form. */
+export const firstListOf = (entry) => readMark(entry, extensionsOf(entry.resource.meta, 'list'));
+
+/** @type {(entry: Entry) => ListMark | undefined} Its sender's first complete list without it. */
+export const omissionOf = (entry) => readMark(entry, extensionsOf(entry.resource, 'omitted'));
+
+/**
+ * Return the newest complete list of each sender.
+ * @param {Entry[]} entries The facts and narratives of one section.
+ * @returns {Map<string, ListMark>}
+ */
+export function newestLists(entries) {
+  const marks = [...entries.map(firstListOf).filter((each) => each?.isComplete), ...entries.map(omissionOf)];
+  const withDate = marks.flatMap((each) => (each && !Number.isNaN(each.at) ? [each] : []));
+  // A document with a current and a discharge section is called a discharge list.
+  withDate.sort((a, b) => a.at - b.at || a.kind.localeCompare(b.kind));
+  return new Map(withDate.map((each) => [each.sender, each]));
+}

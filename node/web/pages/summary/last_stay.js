@@ -1,0 +1,106 @@
+// What happened at a stay: why the patient was there, its letter, and what became of the medicines.
+import { words } from '../../words/words.js';
+import { isBefore } from './dates.js';
+import { excerptOf, originalOf } from './derived.js';
+import { grouped, inOrderOfAge, isRefuted, isWithdrawn, line, list, named, relating, string, unique } from './entries.js';
+import { stoppedBy } from './medicines.js';
+import { written } from './notes.js';
+import { isSuspected } from './problems.js';
+import { namesStay, stayDates, stayTitle } from './stays.js';
+
+/** @typedef {import('./contents.js').Entry} Entry */
+/** @typedef {import('./dates.js').Dated} Dated */
+/** @typedef {import('./medicine_lists.js').Medicine} Medicine */
+/** @typedef {import('./stays.js').Stay} Stay */
+/** @typedef {Record<string, any>} Line */
+/** @typedef {{ kind: string, title: string, value: string, before: string, records: string[] }} Change */
+
+// A letter is often signed some days after the discharge.
+const LETTER_DELAY_MS = 7 * 86_400_000;
+const DISCHARGE_LETTER = /discharge|transfer|entlass|arztbrief|verlegung/i;
+const LISTED = ['current', 'omitted', 'replaced', 'admission'];
+const ENDED = ['stopped', 'completed', 'lapsed', 'ended'];
+
+/** @type {(date: Dated, stay: Stay) => boolean} */
+const isAround = (date, stay) => date.until >= stay.at && (stay.goesOn || date.at <= stay.end.until + LETTER_DELAY_MS);
+
+/** @type {(medicine: Medicine, stay: Stay) => boolean} */
+function wasTakenBefore(medicine, stay) {
+  const { state, firstList, firstStated, start, omission } = medicine;
+  const hadBegun = isBefore(firstStated, stay) || (state !== 'current' && isBefore(start, stay)) || firstList?.kind === 'admission';
+  if (!hadBegun || (omission && isBefore(omission, stay))) return false;
+  return LISTED.includes(state) || (ENDED.includes(state) && stoppedBy(medicine).until >= stay.at);
+}
+
+/** @type {(kind: string, medicine: Medicine, earlier?: Medicine[]) => Change} */
+const changeOf = (kind, medicine, earlier = []) => ({
+  kind,
+  title: medicine.title,
+  value: ['new', 'changed'].includes(kind) ? medicine.dosage : '',
+  before: unique(earlier.map((each) => unique([each.title !== medicine.title && each.title, each.regimen !== medicine.regimen && each.dosage]).join(', '))).join('; '),
+  records: unique([medicine, ...earlier].map(({ record }) => record)),
+});
+
+/**
+ * Compare the hospital's medicines after a stay with all that were known before it.
+ * @param {Stay} stay
+ * @param {Medicine[]} medicines
+ * @returns {Change[]}
+ */
+function medicineChanges(stay, medicines) {
+  if (medicines.some(({ lacksCurrent }) => lacksCurrent)) return [];
+  const atHome = medicines.filter(({ isInpatient, name, isDenial }) => !isInpatient && name && !isDenial).sort(inOrderOfAge);
+  const before = atHome.filter((each) => wasTakenBefore(each, stay));
+  const after = atHome.filter(({ hospital, state, missingFrom }) => hospital === stay.hospital && state === 'current'
+    && !missingFrom.some((/** @type {Line} */ each) => each.hospital === stay.hospital));
+  const keysOf = (/** @type {Medicine} */ { keys }) => keys;
+  const relatedBefore = relating(before, keysOf);
+  const relatedAfter = relating(after, keysOf);
+
+  const begun = after.filter(({ firstStated }) => isAround(firstStated, stay)).flatMap((medicine) => {
+    /** @type {Medicine[]} */
+    const earlier = relatedBefore(medicine);
+    const isSame = (/** @type {Medicine} */ { products, regimen }) => products.some((/** @type {string} */ each) => medicine.products.includes(each))
+      && (regimen === medicine.regimen || !regimen || !medicine.regimen);
+    if (earlier.length) return earlier.some(isSame) ? [] : [changeOf('changed', medicine, earlier)];
+    // Without a start or an earlier list, it may have been taken for years.
+    const isNew = medicine.start.when ? !isBefore(medicine.start, stay) : before.length > 0;
+    return isNew ? [changeOf('new', medicine)] : [];
+  });
+  const gone = before.filter((each) => !relatedAfter(each).length);
+  const stopped = gone.filter((each) => each.hospital === stay.hospital && ENDED.includes(each.state) && isAround(stoppedBy(each), stay));
+  const unlisted = gone.filter(({ omission, missingFrom }) => [omission, ...missingFrom].some((each) => each?.hospital === stay.hospital && isAround(each, stay)));
+  const changes = [...begun, ...stopped.map((each) => changeOf('stopped', each)), ...unlisted.map((each) => changeOf('unlisted', each))];
+  return [...grouped(changes, (/** @type {Change} */ { title, value }) => `${title.toLowerCase()}\n${value}`).values()].map(([first]) => first);
+}
+
+/** @type {(diagnosis: Entry) => string} */
+const diagnosisName = (diagnosis) => named(diagnosis.resource.code) + (isSuspected(diagnosis) ? ` (${words('chart.suspected')})` : '');
+
+/**
+ * Return the line of a stay, with its `letters`, the text of its `course`, and the `changes` of medicines.
+ * @param {Stay} stay
+ * @param {{ entries: Entry[], medicines: Medicine[], notes: Line[], find: import('./stays.js').Find }} chart
+ */
+export function describeStay(stay, { entries, medicines, notes, find }) {
+  const { reasonCode, reasonReference, diagnosis } = stay.resource;
+  const references = [...list(reasonReference), ...list(diagnosis).map((each) => each?.condition)];
+  const referred = references.map((each) => find(stay, each));
+  const own = entries.filter((entry) => !isWithdrawn(entry) && (referred.includes(entry.resource) || namesStay(entry, stay, find))).sort(inOrderOfAge);
+  const reasons = unique([
+    ...list(reasonCode).map(named),
+    ...references.filter((each) => !find(stay, each)).map((each) => string(each?.display)),
+    ...own.filter((each) => each.type === 'Condition' && !isRefuted(each)).map(diagnosisName),
+  ]);
+  const ownRecords = new Set([stay, ...own].flatMap((each) => [each.record, originalOf(each)]));
+  const isOwn = (/** @type {Line} */ { records }) => records.some((/** @type {string} */ each) => ownRecords.has(each));
+  const dischargeLetters = notes.filter((note) => DISCHARGE_LETTER.test(note.title) && note.hospitals.includes(stay.hospital)
+    && (isOwn(note) || isAround({ ...stay, at: note.at, until: note.at }, stay)));
+  const course = own.find((each) => excerptOf(each) === 'hospital-course');
+  return line([stay], {
+    title: stayTitle(stay), date: stayDates(stay), value: reasons.join('; '),
+    letters: dischargeLetters.length ? dischargeLetters : notes.filter(isOwn).slice(0, 1),
+    course: course ? written(course).text : '',
+    changes: medicineChanges(stay, medicines),
+  });
+}

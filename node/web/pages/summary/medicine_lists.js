@@ -1,0 +1,77 @@
+// A medicine belongs to a dated list or to a stay. That decides whether it is current. Absence from a list never invents a stop.
+// node/formats/summary/medicines.py has the same rules.
+import { WARD_ORDER_DAYS } from '../../js/summary_definition.js';
+import { words } from '../../words/words.js';
+import { dated, isBefore, yearsOld } from './dates.js';
+import { firstListOf, omissionOf, senderOf } from './derived.js';
+import { dosagesIn } from './dosage.js';
+import { dayAndHospital, hasCode, list, string } from './entries.js';
+import { stayOf } from './stays.js';
+
+/** @typedef {import('./contents.js').Entry} Entry */
+/** @typedef {import('./derived.js').ListMark} ListMark */
+/** @typedef {Entry & Record<string, any> & { end: import('./dates.js').Dated }} Medicine As `readMedicines` in medicines.js makes it. */
+
+/** @type {(resource: Entry['resource']) => any[]} A dose that is tapered has several periods. */
+export const periodsOf = (resource) => (resource.effectivePeriod ? [resource.effectivePeriod] : dosagesIn(resource).map((dosage) => dosage?.timing?.repeat?.boundsPeriod));
+
+/**
+ * Return an entry with its list and its stay. Its date becomes that of the last list that has confirmed it.
+ * @param {Entry & { state: string }} entry Its `state` is what it says by itself.
+ * @param {Map<string, ListMark>} lists
+ * @param {import('./stays.js').Stay[]} stays
+ * @param {import('./stays.js').Find} find
+ * @returns {Medicine}
+ */
+export function withContext(entry, lists, stays, find) {
+  const { resource, now } = entry;
+  const bounds = (/** @type {string} */ side) => periodsOf(resource).map((period) => string(period?.[side])).sort();
+  const firstList = firstListOf(entry);
+  const isInpatient = list(resource.category).some((each) => hasCode(each, 'inpatient'));
+  /** @type {Medicine} */
+  const medicine = {
+    ...entry, firstList, isInpatient,
+    ...dated(entry.when || firstList?.when || '', now),
+    start: dated(bounds('start')[0] ?? '', now),
+    end: dated(bounds('end').at(-1) ?? '', now),
+    omission: omissionOf(entry),
+    sender: senderOf(entry),
+  };
+  medicine.stay = isInpatient ? stayOf(medicine, stays, find) : undefined;
+  medicine.state = stateInContext(medicine);
+  medicine.firstStated = firstList ?? dated(string(resource.dateAsserted) || entry.when, now);
+  if (!firstList?.when || isInpatient || medicine.state !== 'current') return medicine;
+  const newest = lists.get(medicine.sender);
+  const lastList = newest && !isBefore(newest, firstList) ? newest : firstList;
+  return { ...medicine, ...dated(lastList.when, now), lastList };
+}
+
+/** @param {Medicine} medicine */
+function stateInContext(medicine) {
+  const { state, isInpatient, stay, firstList, omission, resource, now } = medicine;
+  if (state === 'forbidden' || (state === 'stopped' && (resource.statusReason || resource.note))) return state;
+  if (isInpatient) {
+    const isStale = !stay?.goesOn && yearsOld(medicine, now) * 365.25 > WARD_ORDER_DAYS;
+    return stay?.isOver || isStale || firstList?.kind === 'administered' ? 'ward' : state;
+  }
+  if (state !== 'current') return state;
+  if (omission) return omission.isRelisted ? 'replaced' : 'omitted';
+  return firstList?.kind === 'admission' ? 'admission' : state;
+}
+
+/** @type {(medicine: Medicine, list: ListMark) => boolean} */
+export const isOnList = ({ state, firstList, isInpatient, sender }, list) => sender === list.sender && firstList && !isInpatient && ['current', 'planned'].includes(state);
+
+/**
+ * Return the newer lists of other senders that lack a current medicine. While records are not open, nobody can tell.
+ * @param {Medicine} medicine
+ * @param {Medicine[]} sameProduct
+ * @param {Map<string, ListMark>} lists
+ */
+export function listsWithout(medicine, sameProduct, lists) {
+  if (medicine.state !== 'current' || medicine.isInpatient || medicine.lacksCurrent || !medicine.name) return [];
+  return [...lists.values()].filter((each) => isBefore(medicine.lastList ?? medicine.firstStated, each) && !sameProduct.some((other) => isOnList(other, each)));
+}
+
+/** @type {(list: ListMark) => string} "discharge list of 27 Dec 2026 (North)". */
+export const listName = (mark) => words(mark.kind === 'discharge' ? 'chart.dischargeList' : 'chart.list', dayAndHospital(mark));

@@ -1,0 +1,38 @@
+// The text that a sender has attested beside its coded entries. The newest is one click away, and in sight if the entries cannot be trusted.
+import { SECTIONS } from '../../js/summary_definition.js';
+import { words } from '../../words/words.js';
+import { isBefore } from './dates.js';
+import { contradictsNarrative, excerptOf, extensionsOf, isDerived, omissionOf, originalOf, senderOf } from './derived.js';
+import { alike, grouped, inOrderOfAge, line, writtenName } from './entries.js';
+import { written } from './notes.js';
+
+/** @typedef {import('./contents.js').Entry} Entry */
+/** @typedef {Record<string, any>} Line */
+
+/** @type {(entry: Entry) => boolean} */
+const isNameless = ({ resource }) => isDerived(resource) && !resource.medicationReference && !writtenName(resource.code ?? resource.medicationCodeableConcept);
+
+/** @type {(excerpts: Entry[], about: (text: string) => Line) => Line[]} */
+const linesOf = (excerpts, about) => alike(excerpts.map(written).sort(inOrderOfAge), (/** @type {Line} */ { text, hospital }) => [text, hospital])
+  .map((same) => line(same, { title: same[0].title, blocks: same[0].blocks, ...about(same[0].text) }));
+
+/**
+ * Return a section's narratives: those `inSight`, and the `folded` ones.
+ * @param {string} id
+ * @param {Entry[]} entries All that are not withdrawn.
+ * @param {string[]} quoted The originals whose passage the section has already.
+ */
+export function narrativesOf(id, entries, quoted) {
+  const { types } = SECTIONS[id];
+  const excerpts = entries.filter(excerptOf).sort(inOrderOfAge);
+  /** @type {Entry[][]} */
+  const bySender = [...grouped(excerpts.filter((each) => excerptOf(each) === id), senderOf).values()];
+  const newest = bySender.flatMap((same) => same.filter((each) => !isBefore(each, same[0])));
+  const doubted = new Set(entries.filter((each) => types.includes(each.type) && !omissionOf(each) && (contradictsNarrative(each) || isNameless(each))).map(senderOf));
+  const hasGap = (/** @type {Entry} */ { resource }) => extensionsOf(resource, 'unconverted').some(({ valueCode }) => types.includes(valueCode));
+  const inSight = excerpts.filter((each) => hasGap(each) || (doubted.has(senderOf(each)) && newest.includes(each)));
+  return {
+    inSight: linesOf(inSight.filter((each) => !quoted.includes(originalOf(each))), (passage) => ({ passage, mark: 'check', notes: [words('chart.passage')] })),
+    folded: linesOf(newest.filter((each) => !inSight.includes(each)), () => ({})),
+  };
+}

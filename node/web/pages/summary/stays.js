@@ -1,0 +1,61 @@
+// Stays in hospital: which go on, and which one an order, a diagnosis or a letter belongs to.
+import { ONGOING_STAY_STATUSES, STAY_CLASSES } from '../../js/summary_definition.js';
+import { words } from '../../words/words.js';
+import { dated, isBefore } from './dates.js';
+import { alike, dayWords, inOrderOfAge, line, list, string, unique } from './entries.js';
+import { phaseOf } from './timing.js';
+
+/** @typedef {import('./contents.js').Entry} Entry */
+/** @typedef {import('./elements.js').Fhir} Fhir */
+/** @typedef {Entry & { end: import('./dates.js').Dated, goesOn: boolean, isOver: boolean, isEmergency: boolean }} Stay */
+/** @typedef {(entry: Entry, reference: Fhir) => Fhir | undefined} Find */
+
+const CLASSES = new Map(Object.entries(STAY_CLASSES));
+
+/** @type {(resource: Fhir) => string | undefined} */
+export const stayClass = ({ class: stated }) => [stated?.code, stated?.display].map((each) => CLASSES.get(string(each).toUpperCase())).find(Boolean);
+
+/**
+ * Return the stays that have begun, the newest first.
+ * @param {Entry[]} encounters
+ * @returns {Stay[]}
+ */
+export function staysOf(encounters) {
+  const begun = encounters.filter(({ resource }) => stayClass(resource) && !['planned', 'cancelled', 'entered-in-error'].includes(resource.status));
+  return begun.sort(inOrderOfAge).map((entry) => {
+    const { resource, now } = entry;
+    const isOver = resource.status === 'finished' || phaseOf(resource.period, now) < 0;
+    const goesOn = !isOver && ONGOING_STAY_STATUSES.includes(resource.status);
+    return { ...entry, end: dated(string(resource.period?.end), now), isOver, goesOn, isEmergency: stayClass(resource) === 'EMER' };
+  });
+}
+
+/** @type {(entry: Entry, stay: Stay, find: Find) => boolean} Whether an entry names a stay, by reference or by visit number. */
+export function namesStay(entry, stay, find) {
+  const { encounter, context } = entry.resource;
+  const numbers = unique(list(stay.resource.identifier).map((each) => string(each?.value)));
+  return entry.hospital === stay.hospital
+    && list(encounter ?? context?.encounter ?? context).some((each) => numbers.includes(each?.identifier?.value) || find(entry, each) === stay.resource);
+}
+
+/** @type {(entry: Entry, stays: Stay[], find: Find) => Stay | undefined} The stay that an entry names, or else its hospital's stay at that time. */
+export const stayOf = (entry, stays, find) => stays.find((stay) => namesStay(entry, stay, find))
+  ?? stays.find((stay) => stay.hospital === entry.hospital && stay.at <= entry.until && (stay.goesOn || (stay.end.when && !isBefore(stay.end, entry))));
+
+/** @param {Stay} stay */
+export function stayDates({ when, end, goesOn }) {
+  if (goesOn && when) return words('chart.since', { day: dayWords(when) });
+  const [low, high] = unique([when, end.when].filter(Boolean).map(dayWords));
+  return high ? words('records.between', { low, high }) : low ?? words('chart.undated');
+}
+
+/** @param {Stay} stay */
+export const stayTitle = ({ isEmergency, hospital }) => words(isEmergency ? 'banner.inEmergencyCare' : 'banner.inpatient', { hospital });
+
+/**
+ * Return a line for each stay that its hospital has not ended.
+ * @param {Stay[]} stays
+ */
+export const currentStays = (stays) => alike(stays.filter(({ goesOn }) => goesOn), stayTitle)
+  .map((same) => line(same, { title: stayTitle(same[0]), notes: [stayDates(same[0])] }))
+  .sort((a, b) => a.title.localeCompare(b.title));

@@ -1,0 +1,58 @@
+"""``$summary`` finds the current facts of the vectors that the pages pass too (``chart_lists.test.mjs``)."""
+
+import json
+import re
+from datetime import datetime
+
+import pytest
+
+from node.formats.analysis.identity_keys import title_of
+from node.formats.summary.entries import SummaryEntry
+from node.formats.summary.sections import build_sections
+from node.formats.xml_tree import parse_xml
+from tests.support.source_tree import ROOT
+
+VECTORS = json.loads((ROOT / "tests/cases/current_facts.json").read_text())
+NOW_MS = int(datetime.fromisoformat(VECTORS["now"]).timestamp() * 1000)
+CODES = {
+    "alerts": "104605-1",
+    "allergies": "48765-2",
+    "medicines": "10160-0",
+    "problems": "11450-4",
+    "results": "30954-2",
+}
+DOUBT = re.compile("Not on the|Stopped at|Ended .* at|Also current")
+
+
+def summarise(records):
+    entries = [
+        SummaryEntry(each["resource"] | {"id": str(place)}, title_of(each["resource"]), each["hospital"])
+        for place, each in enumerate(records)
+    ]
+    return {each["code"]["coding"][0]["code"]: each for each in build_sections(entries, {}, NOW_MS)}
+
+
+@pytest.mark.parametrize("case", VECTORS["cases"], ids=lambda case: case["name"])
+def test_the_entries_are_the_current_facts_in_any_order_of_arrival(case):
+    for records in (case["records"], case["records"][::-1]):
+        section = summarise(records)[CODES[case["section"]]]
+
+        _, *rows = parse_xml(section["text"]["div"].encode()).findall(".//{*}tr")
+        cells = [[cell.text or "" for cell in row] for row in rows[: len(section.get("entry", ()))]]
+        found = [f"{row[0]}: {row[-1]}{' (doubted)' if DOUBT.match(row[1]) else ''}" for row in cells]
+        assert sorted(found) == case["current"]
+
+
+def with_one_wrong_element(value):
+    if isinstance(value, list):
+        yield from ([each] for each in (7, *with_one_wrong_element(value[0])))
+    elif isinstance(value, dict):
+        for name in value.keys() - {"resourceType"}:
+            yield from (value | {name: each} for each in (None, "x", [[]], {}, *with_one_wrong_element(value[name])))
+
+
+def test_an_element_of_the_wrong_kind_does_not_prevent_the_summary():
+    for case in VECTORS["cases"]:
+        *others, last = case["records"]
+        for resource in with_one_wrong_element(last["resource"]):
+            assert CODES["allergies"] in summarise([*others, last | {"resource": resource}])

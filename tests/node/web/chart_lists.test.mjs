@@ -1,0 +1,110 @@
+// The chart of lists, stays and reports, as custodians derive them from C-CDA and HL7 v2.
+import assert from 'node:assert/strict';
+import { readFileSync } from 'node:fs';
+import test from 'node:test';
+import { openChart, sightOf } from './chart_page.mjs';
+import { summarise } from '../../../node/web/pages/summary/summary.js';
+
+// `$summary` passes the same vectors, in test_summary_vectors.py.
+const VECTORS = JSON.parse(readFileSync(new URL('../../cases/current_facts.json', import.meta.url), 'utf8'));
+for (const { name, section, records, current } of VECTORS.cases) {
+  test(name, () => {
+    for (const arrived of [records, [...records].reverse()]) {
+      const { lines } = summarise(arrived.map((each, place) => ({ ...each, record: `r-${place}` })), VECTORS.now).sections.find(({ id }) => id === section);
+      const found = lines.filter(({ group }) => !group).map(({ title, hospitals, mark }) => `${title}: ${hospitals.join(', ')}${mark === 'check' ? ' (doubted)' : ''}`);
+      assert.deepEqual(found.sort(), current);
+    }
+  });
+}
+
+const BEFORE = '2026-09-01';
+const DISCHARGE = '2026-12-17';
+const VISIT = { identifier: { value: 'V1' } };
+const STAY = { resourceType: 'Encounter', status: 'finished', class: { code: 'IMP' }, identifier: [VISIT.identifier], period: { start: '2026-12-10', end: DISCHARGE } };
+const north = (content) => ({ hospital: 'North', content });
+const south = (content) => ({ hospital: 'South', content });
+const coded = (code, system) => ({ coding: [{ system, code }] });
+const mark = (name, date) => ({ url: `urn:caretrace:${name}`, extension: [{ url: 'date', valueDateTime: date }, { url: 'complete', valueBoolean: true }] });
+const medicine = (text, more) => ({ resourceType: 'MedicationRequest', status: 'active', medicationCodeableConcept: { text }, ...more });
+const listed = (text, date, more) => medicine(text, { meta: { tag: coded('ccda', 'urn:caretrace:derived').coding, extension: [mark('list', date)] }, ...more });
+const excerpt = (code, text, start, more) => ({
+  resourceType: 'DocumentReference', description: 'Section', category: [coded(code, 'urn:caretrace:excerpt')], context: { period: { start }, encounter: [VISIT] },
+  content: [{ attachment: { contentType: 'text/plain', data: btoa(text) } }], ...more,
+});
+const result = (text, code, more) => ({ resourceType: 'Observation', code: { text, ...coded(code, 'http://loinc.org') }, effectiveDateTime: DISCHARGE, ...more });
+const seen = async (records, options) => sightOf((await openChart(records, options)).page);
+
+test('the chart begins with the last stay elsewhere, its letter, and what became of the medicines', async () => {
+  const { page } = await openChart([
+    ...['Warfarin 5 mg', 'Metoprolol 50 mg', 'Metformin 1 g'].map((name) => south(listed(name, BEFORE))),
+    ...['Apixaban 5 mg', 'Metoprolol 25 mg', 'Metformin 1 g'].map((name) => north(listed(name, DISCHARGE))),
+    ...[STAY, { resourceType: 'Condition', code: { text: 'Urosepsis' }, encounter: VISIT }, excerpt('hospital-course', 'She recovered.', DISCHARGE)].map(north),
+    north({ resourceType: 'Composition', title: 'Discharge summary', date: DISCHARGE }),
+    south({ ...STAY, status: 'in-progress', period: { start: '2026-12-25' } }),
+  ]);
+  assert.equal(sightOf(page.all('.panel')[0]).text, 'Inpatient at North, 10 Dec 2026 to 17 Dec 2026 Urosepsis Discharge summary She recovered. '
+    + 'New Apixaban 5 mg Changed Metoprolol 25 mg before: Metoprolol 50 mg No longer listed Warfarin 5 mg');
+});
+
+test('no medicine is called new if nothing is known of the time before the stay', async () => {
+  assert.doesNotMatch((await seen([STAY, listed('Metformin', DISCHARGE)].map(north))).text, /New/);
+});
+
+test('no list is said to lack a medicine while some medicines cannot be opened', async () => {
+  const records = [south(listed('Warfarin', BEFORE)), north(STAY), north(listed('Apixaban', DISCHARGE)), { hospital: 'East', content: medicine('Warfarin') }];
+  assert.doesNotMatch((await seen(records, { silent: 'East' })).text, /Not on the|No longer/);
+  assert.match((await seen(records.slice(0, 3), { unopened: 300 })).text, /No longer listed Warfarin/);
+});
+
+test('an omitted medicine stands under its list, and a ward order under its stay for six months', async () => {
+  const ward = (name, authoredOn) => medicine(name, { authoredOn, category: [coded('inpatient')] });
+  const omitted = listed('Warfarin', BEFORE, { status: 'unknown', extension: [mark('omitted', DISCHARGE)] });
+  const { text } = await seen([STAY, omitted, ward('Heparin', '2026-12-11'), ward('Morphine', '2026-01-01')].map(north));
+  assert.match(text, /Not on the list of 17 Dec 2026 \(North\) .* Warfarin .* During the stay at North, 10 Dec 2026 to 17 Dec 2026 .* Heparin .* ended \(1\)/);
+});
+
+test('a dose is said once, and only a small number without a unit counts tablets', async () => {
+  const dosed = (name, doseQuantity, text) => north(listed(name, BEFORE, { dosageInstruction: [{ text, doseAndRate: [{ doseQuantity }] }] }));
+  const { entries } = await seen([dosed('A Tablet', { value: 1 }), dosed('B Tablet', { value: 500 }), dosed('C', { value: 70, unit: 'mg' }, '70 mg; every 24 hours')]);
+  assert.deepEqual(entries.map(({ amount }) => amount), ['1 tablet', '500 (no unit stated)', '70 mg; every 24 hours']);
+});
+
+test('the newest narrative is one click away, and in sight beside a contradicted or nameless entry', async () => {
+  const narratives = [excerpt('medicines', 'Old text', BEFORE), excerpt('medicines', 'New text', DISCHARGE)];
+  const withEntry = async (more) => (await seen([...narratives, listed('Warfarin', BEFORE, more)].map(north))).text.match(/(Old|New|Original) text/g);
+  assert.deepEqual(await withEntry({}), ['Original text']);
+  assert.deepEqual(await withEntry({ extension: [{ url: 'urn:caretrace:contradiction', valueCode: 'dose' }] }), ['New text']);
+  assert.deepEqual(await withEntry({ medicationCodeableConcept: coded('855332') }), ['New text']);
+});
+
+test('an allergy that did not convert is in sight, also without its original', async () => {
+  const extension = [{ url: 'urn:caretrace:unconverted', valueCode: 'AllergyIntolerance' }];
+  assert.match((await seen([north(excerpt('unconverted', 'Penicillin', BEFORE, { extension }))])).text, /^Allergies Check.*Allergies in documents.*Penicillin/);
+});
+
+test('a converted message is no note', async () => {
+  assert.doesNotMatch((await seen([{ ...north('MSH|^~\\&|LAB\rPID|1'), unconverted: [] }])).text, /MSH|Notes/);
+});
+
+test('one LOINC code is one series, whatever its local names', async () => {
+  const creatinine = (name, value, effectiveDateTime) => result(name, '2160-0', { effectiveDateTime, valueQuantity: { value, unit: 'mg/dL' } });
+  const { entries } = await seen([south(creatinine('Creatinine, serum', 0.9, BEFORE)), north(creatinine('CREA', 1.6, DISCHARGE))]);
+  assert.deepEqual(entries.map(({ text }) => text), ['CREA 1.6 mg/dL none given 17 Dec 2026 North up from 0.9 (1 Sept 2026, South)']);
+});
+
+test('each organism has its own table, whether a message or FHIR relates them', async () => {
+  const culture = (text, more) => result('Culture', '600-7', { valueCodeableConcept: { text }, interpretation: [coded('A')], ...more });
+  const tested = (flag, more) => result('Meropenem', '6652-2', { valueString: '2', interpretation: [coded(flag)], ...more });
+  const parts = Object.entries({ organism: 'E. coli', test: 'Meropenem', order: 'M1' }).map(([url, valueString]) => ({ url, valueString }));
+  const { entries } = await seen([
+    culture('E. coli', { identifier: [{ value: 'M1' }] }), tested('S', { extension: [{ url: 'urn:caretrace:isolate', extension: parts }] }),
+    culture('Klebsiella', { hasMember: [{ reference: 'Observation/k' }] }), tested('R', { id: 'k' }),
+  ].map(north));
+  assert.deepEqual(entries.map(({ text }) => text.replace(/ abnormal.*North/, ':')),
+    ['Abnormal Culture E. coli: Meropenem susceptible 2', 'Abnormal Culture Klebsiella: Meropenem resistant 2']);
+});
+
+test('only the allergies repeat a gap of the whole chart, and no section says that there is none', async () => {
+  const { text } = await seen([north(medicine('Warfarin'))], { incomplete: [{ member: 'South', cause: 'possible_match', types: [] }] });
+  assert.deepEqual(text.match(/\w+ incomplete|South|in shared records/g), ['Allergies incomplete']);
+});
