@@ -18,7 +18,7 @@ from caretrace.keys.private_file import PrivateFileError, read_private
 from node.config import BucketSettings, Config, ConfigError
 from node.home import Home, load_config
 from node.hospital.member.custodian import Custodian
-from node.hospital.records.ingest.registrations import PENDING_ROW_KIND
+from node.hospital.records.ingest.registrations import PENDING_REGISTRATIONS
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.folder import BlobFolder
 from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
@@ -110,7 +110,7 @@ def downgrade_store_to_files(home: Home, environment: Mapping[str, str], encrypt
     with lock_home(home), closing(CustodyStore(StorePaths.of(home, config))) as store:
         if store.get(DERIVED_MARK):
             raise VaultError("this home has derived records, and earlier releases would serve them despite exclusions")
-        if count := len([*store.items(PENDING_ROW_KIND)]):
+        if count := len([*store.items(PENDING_REGISTRATIONS.name)]):
             raise RegistrationsPendingError(
                 f"the ledger has not registered all accepted records; pending transactions: {count}"
             )

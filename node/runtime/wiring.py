@@ -86,6 +86,7 @@ from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.mounts import mount_guards, required_writable_folders
+from node.hospital.vault.table_rules import Components
 from node.hospital.vault.tombstones import TombstoneFile
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.protocol import version_in_force
@@ -105,7 +106,7 @@ from node.ledger.replication.peer_info import (
 from node.ledger.views.access import has_care_relationship
 from node.ledger.views.index import LedgerIndex
 from node.proxy import configured_proxy
-from node.runtime.adoptions import PredecessorBackupImporter
+from node.runtime.adoptions import PredecessorBackupImporter, Successor
 from node.runtime.at_rest import EncryptionMigration
 from node.runtime.disk_proof import DiskHeartbeat
 from node.runtime.ledger import LedgerAndVoteLog
@@ -213,9 +214,14 @@ class NodeComponents(ReplicaComponents):
         self._make_source(home)
         self._make_research(home)
         self._make_trade(home)
-        self.adoptions = PredecessorBackupImporter(home, self)
+        successor = Successor(home, self.context, genesis, self.erasures, self.trade_problem, self.list_components)
+        self.adoptions = PredecessorBackupImporter(successor)
         self.write_watch = WritableFolderWatch(required_writable_folders(home, config))
         self._register_components()
+
+    def list_components(self) -> Components:
+        """Return the components that may own a table."""
+        return Components(*vars(self).values(), *self.workers, self.messages.store)
 
     def _open_stores(self, home: Home, encryption_key: bytes, encryption_secrets: Sequence[bytes]) -> None:
         self._mounts = mount_guards(home, self.config)

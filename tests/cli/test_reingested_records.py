@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from caretrace.protocol.ids import IdKind
-from node.hospital.records.ingest.registrations import _NEW_ID
+from node.hospital.records.ingest.registrations import NEW_IDS
 from tests.support.operated_nodes import Operated
 
 OLD = b"o" * 32
@@ -14,7 +14,7 @@ def test_a_patient_reads_a_record_by_its_old_id_and_is_told_the_new_one(newest: 
     newest.ask("key", "new", "rita", "--no-passphrase")
     newest.ask("patient", "register", "--as", "rita", "--node", "north")
     new = newest.ask("record", "add", str(note), "--patient", "rita", "--category", "note", "--node", "north")["record"]
-    newest.nodes["north"].data_keys.put_value(_NEW_ID + OLD, IdKind.RECORD.parse(new))
+    NEW_IDS.open(newest.nodes["north"].data_keys).put(OLD, IdKind.RECORD.parse(new))
 
     read = newest.run("record", "get", IdKind.RECORD.id(OLD), "--as", "rita", "--node", "north")
 

@@ -11,9 +11,32 @@ import msgspec
 from nacl.utils import random
 
 from node.hospital.access_log.databases import LogDatabases, normalise_patient_id
-from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
+from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore
+from node.hospital.vault.table_rules import Keep, Key, With
+from node.hospital.vault.tables import PlainTable
 
 SECRET_BYTES = 32
+_OWN_COMMAND = Keep("the access log forgets a patient with its own command")
+_PATIENTS = PlainTable(
+    "logpatient",
+    Key[bytes]("row id"),
+    bytes,
+    content="a patient's id and secret in the [access log](access-log.md#files), under the log's key",
+    on_damage="fail",
+    at_merger=With("own_log/"),
+    at_forget=_OWN_COMMAND,
+    after_restore="backup",
+)
+_INDEX = PlainTable(
+    "logindex",
+    Key[bytes]("keyed hash"),
+    bytes,
+    content="index of `logpatient`, under the log's key",
+    on_damage="fail",
+    at_merger=With("logpatient"),
+    at_forget=_OWN_COMMAND,
+    after_restore="backup",
+)
 
 
 class LoggedPatient(NamedTuple):
@@ -30,8 +53,8 @@ class LogPatientIndex:
         """Read nothing yet."""
         self._files = files
         self._store = store
-        self._by_row_id = ErasableRows(store, "logpatient")
-        self._by_value = ErasableRows(store, "logindex")
+        self._by_row_id = _PATIENTS.rows(store)
+        self._by_value = _INDEX.rows(store)
 
     def get(self, row_id: int) -> LoggedPatient | None:
         """Return the patient with a row id; None if they are forgotten."""

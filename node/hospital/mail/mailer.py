@@ -48,7 +48,9 @@ from node.hospital.people.staff import StaffListService
 from node.hospital.records.release.guardian_limits import GuardianRecordFilter
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.small_files import sqlite_transaction, vacuum_database
-from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore, ErasableRows
+from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore
+from node.hospital.vault.table_rules import BY_PATIENT, With
+from node.hospital.vault.tables import PlainTable
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.contracts.signers import DELEGATES, may_act_for_patient
 from node.ledger.views.delegates import find_delegate_restrictions
@@ -131,6 +133,18 @@ class NotificationBatch(NamedTuple):
     notifications: list[QueuedNotification]
 
 
+_MAIL_KEYS = PlainTable(
+    "mail",
+    BY_PATIENT,
+    bytes,
+    content="the key of a person's entries in `mail.db`",
+    on_damage="fail",
+    at_merger=With("mail.db"),
+    at_forget=With("mail.db"),
+    after_restore="backup",
+)
+
+
 class MailStore:
     """Stores people's addresses and the unsent news in one SQLite file, encrypted to the member's key.
 
@@ -142,7 +156,7 @@ class MailStore:
 
     def __init__(self, path: Path, custodian: Custodian, store: CustodyStore) -> None:
         """Use a file, and the member's keys."""
-        self._keys = ErasableRows(store, "mail")
+        self._keys = _MAIL_KEYS.rows(store)
         self._path = path
         self._custodian = custodian
 

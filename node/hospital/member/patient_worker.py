@@ -3,25 +3,25 @@
 import logging
 from abc import abstractmethod
 from collections.abc import Iterable, Sequence
-from typing import ClassVar, NamedTuple, TypeVar
+from typing import ClassVar, NamedTuple
 
 import trio
 from typing_extensions import override
 
-from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, encode
+from caretrace.protocol.codec import Uint
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.errors import DataKeyDamagedError
+from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Drop, Import, Key, Merger, Stage
+from node.hospital.vault.tables import ValueFamily
 from storage.database import HistoryIncompleteError
 
 BLOCKS_AT_ONCE = 64
 RANGES_MAX = 16
 """Pruned blocks never arrive, so the oldest ranges are dropped."""
 
-T = TypeVar("T")
 
 log = logging.getLogger("caretrace.custody")
 
@@ -33,8 +33,16 @@ class _Position(NamedTuple):
     unread: tuple[tuple[Uint, Uint], ...] = ()
 
 
-_PATIENTS: Form[tuple[bytes, ...]] = Form(tuple[Bytes32, ...], 16 << 20)
-_POSITION: Form[_Position] = Form(_Position, 32 * RANGES_MAX)
+_POSITIONS = ValueFamily(
+    "position of ",
+    Key[bytes]("name of a queue"),
+    _Position,
+    content="up to which block a worker has queued its patients",
+    on_damage="rebuild",
+    at_merger=Drop("the successor has its own"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
 
 
 class PersistentPatientWorker(Worker[bytes]):
@@ -45,7 +53,29 @@ class PersistentPatientWorker(Worker[bytes]):
     """
 
     stored_as: ClassVar[bytes]
+    _queue: ClassVar[ValueFamily[bytes, list[bytes]]]
     rescan_s = 300.0
+
+    def __init_subclass__(cls) -> None:
+        """Declare the worker's queue."""
+        super().__init_subclass__()
+        if "stored_as" in vars(cls):
+            cls._queue = ValueFamily(
+                cls.stored_as.decode(),
+                SINGLE,
+                list[bytes],
+                content=f"the queue of the worker `{cls.name}`",
+                on_damage="rebuild",
+                at_merger=Import(cls._adopt_queue, Stage.AFTER_DATA_KEYS),
+                at_forget=NO_NAMES,
+                after_restore="backup",
+            )
+
+    @classmethod
+    async def _adopt_queue(cls, merger: Merger) -> None:
+        if patients := await in_thread(cls._queue.open(merger.old).get, ONLY, reads_only=True):
+            for worker in merger.component.all(cls):
+                worker.enqueue(*patients)
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         """Read nothing before ``run``."""
@@ -64,11 +94,11 @@ class PersistentPatientWorker(Worker[bytes]):
     async def pending_jobs(self) -> set[bytes]:
         """Return the stored patients, and those of the blocks that this node has missed. Store the new position."""
         ledger = self._context.ledger
-        name = b"position of " + self.stored_as
+        positions = _POSITIONS.open(self._data_keys)
         position = stored = self._position
         if position is None:
-            self._stored = {*await self._load(self.stored_as, _PATIENTS, ())}
-            position = await self._load(name, _POSITION, _Position(self._start_height))
+            self._stored = set(await in_thread(self._queue.open(self._data_keys).get, ONLY, reads_only=True) or ())
+            position = await in_thread(positions.get, self.stored_as, reads_only=True) or _Position(self._start_height)
             position = _Position(self._start_height, (*position.unread, (position.height + 1, self._start_height)))
         patients = set[bytes]()
         unread = []
@@ -79,7 +109,7 @@ class PersistentPatientWorker(Worker[bytes]):
         position = _Position(ledger.head.height, tuple(unread[-RANGES_MAX:]))
         await self._store({*self.pending, *patients})
         if position != stored:
-            await in_thread(self._data_keys.put_value, name, encode(position))
+            await in_thread(positions.put, self.stored_as, position)
         self._position = position
         return self._stored
 
@@ -110,17 +140,9 @@ class PersistentPatientWorker(Worker[bytes]):
             )
         return patients
 
-    async def _load(self, name: bytes, form: Form[T], otherwise: T) -> T:
-        try:
-            content = await in_thread(self._data_keys.get_value, name, reads_only=True)
-            return form.decode(content) if content else otherwise
-        except (DataKeyDamagedError, DecodeError) as error:
-            log.warning("cannot read the %s: %s", name.decode(), error)
-            return otherwise
-
     async def _store(self, unfinished: set[bytes], tried: Sequence[bytes] = ()) -> None:
         async with self._storing:
             patients = self._stored - {*tried} | unfinished
             if patients != self._stored:
-                await in_thread(self._data_keys.put_value, self.stored_as, encode(sorted(patients)))
+                await in_thread(self._queue.open(self._data_keys).put, ONLY, sorted(patients))
                 self._stored = patients

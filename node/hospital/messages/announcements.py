@@ -21,6 +21,8 @@ from node.hospital.messages.store import MessageStore
 from node.hospital.messages.watermarks import AnnouncementWatermarks
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
+from node.hospital.vault.table_rules import BY_PATIENT, Erase, Rebuild
+from node.hospital.vault.tables import Table
 from node.ledger.contracts.entries import PEOPLE, latest_successor_or_self
 from node.ledger.views.index import CATCH_UP_S, LedgerIndex
 from storage.index_store import IndexUnavailableError
@@ -53,6 +55,16 @@ class MemberWithMessages(msgspec.Struct, frozen=True):
     mailed_ms: int
 
 
+_SENDERS = Table(
+    "senders",
+    BY_PATIENT,
+    list[MemberWithMessages],
+    content="the hospitals that have announced messages for a reader",
+    on_damage="fail",
+    at_merger=Rebuild("the hospitals' next announcements"),
+    at_forget=Erase(),
+    after_restore="backup",
+)
 ANNOUNCEMENT_SERVICE: PeerRpcMethod[MessageAnnouncement, bool] = PeerRpcMethod(
     "custody.message-waits", Form(MessageAnnouncement, 256), Form(bool, 8), 10.0, lambda _: False
 )
@@ -75,7 +87,7 @@ class AnnouncementWorker(RowFollowingWorker):
     ) -> None:
         """Announce the messages in ``store``."""
         super().__init__(context, data_keys, store.feed)
-        self._rows = data_keys.rows("senders")
+        self._rows = _SENDERS.open(data_keys)
         self._messages = store
         self._send_mail = send_mail
         self._changing = trio.Lock()
@@ -248,12 +260,11 @@ class AnnouncementWorker(RowFollowingWorker):
                 *(each for each in known if each != old),
                 MemberWithMessages(member, patient, announcement.news_ms),
             ]
-            await in_thread(self._rows.put, reader, msgspec.msgpack.encode(senders))
+            await in_thread(self._rows.put, reader, senders)
 
     async def senders(self, reader: bytes) -> list[MemberWithMessages]:
         """Return the members that have announced messages for a reader."""
-        row = await in_thread(self._rows.get, reader, reads_only=True)
-        return msgspec.msgpack.decode(row, type=list[MemberWithMessages]) if row else []
+        return await in_thread(self._rows.get, reader, reads_only=True) or []
 
     async def forget(self, reader: bytes) -> None:
         """Destroy a reader's announcements."""

@@ -15,13 +15,14 @@ from node.hospital.records.release.guardian_limits import NOTHING_CLOSED, Guardi
 from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.id_set import StoredIdSet
+from node.hospital.vault.table_rules import BY_PATIENT, Erase, Import, Rebuild, Stage
+from node.hospital.vault.tables import PlainTable, Table
 from node.ledger.contracts.signers import DELEGATES, may_read_as_patient_or_delegate
 from node.ledger.views.delegates import find_delegate_restrictions
 
 WORDS_MAX = 4000
 DUE_MS = 28 * 86_400_000
 """GDPR Article 12(3) gives a month for the answer to a request. This is the shortest month."""
-_KIND = "messages"
 
 MessageText = Annotated[str, msgspec.Meta(max_length=WORDS_MAX)]
 _Line = Annotated[str, msgspec.Meta(max_length=512)]
@@ -101,16 +102,16 @@ class MessageStore:
         """``limits`` and ``chart_holds`` say who must not get a patient's notices."""
         self.on_change: Callable[[bytes], None] = lambda _: None
         self._context = context
-        self._rows = data_keys.rows(_KIND)
+        self._rows = _MESSAGES.open(data_keys)
         self._limits = limits
         self._chart_holds = chart_holds
         self._changing = trio.Lock()
-        self._with_open_requests = StoredIdSet(data_keys.store, "requesting")
-        self.feed = ChangeFeed(self._rows, _KIND)
+        self._with_open_requests = StoredIdSet(data_keys.store, _REQUESTING.name)
+        self.feed = ChangeFeed(self._rows.rows, _MESSAGES.name)
 
     async def of(self, patient: bytes) -> list[StoredMessage]:
         """Return all messages about a patient, the oldest first."""
-        return _decode(await in_thread(self._rows.get, patient, reads_only=True))
+        return await in_thread(self._rows.get, patient, reads_only=True) or []
 
     async def open_counts(self) -> dict[bytes, int]:
         """Return each patient who has open requests, with their number."""
@@ -119,14 +120,16 @@ class MessageStore:
 
     def _count_open_requests(self) -> dict[bytes, int]:
         rows = chain(self.feed.peek(), self.feed.load(self._with_open_requests))
-        return {patient: count for patient, row in rows if (count := _count_open(_decode(row)))}
+        return {patient: count for patient, row in rows if (count := _count_open(_MESSAGES.decode(row)))}
 
     async def index_open_requests(self, patients: Iterable[bytes]) -> None:
         """List those of these patients who have open requests, and remove all who no longer have one."""
 
         def index() -> None:
             listed = {*self._with_open_requests}
-            waiting = {patient for patient, row in self.feed.load({*patients, *listed}) if _count_open(_decode(row))}
+            waiting = {
+                patient for patient, row in self.feed.load({*patients, *listed}) if _count_open(_MESSAGES.decode(row))
+            }
             self._with_open_requests.update(waiting - listed)
             for patient in listed - waiting:
                 self._with_open_requests.discard(patient)
@@ -136,11 +139,11 @@ class MessageStore:
 
     async def list_patients(self) -> list[bytes]:
         """Return all patients who have messages. This reads all rows."""
-        return await in_thread(lambda: [patient for patient, _ in self._rows.items()], reads_only=True)
+        return await in_thread(lambda: [patient for patient, _ in self._rows.rows.items()], reads_only=True)
 
     async def sweep(self, limit: int) -> tuple[list[bytes], bool]:
         """Return the next patients of a pass over all who have messages, and whether it has more."""
-        return await in_thread(self._rows.sweep_names, limit)
+        return await in_thread(self._rows.rows.sweep_names, limit)
 
     async def change(self, patient: bytes, change: Change, *, erases: bool = False) -> None:
         """Replace a patient's messages. With ``erases``, the earlier ones are destroyed at once."""
@@ -152,11 +155,11 @@ class MessageStore:
         self.on_change(patient)
 
     def _keep(self, patient: bytes, messages: list[StoredMessage], erases: bool) -> None:
-        with self._rows.store.transaction():
+        with self._rows.transaction():
             if erases:
                 self._rows.erase(patient)
             if messages:
-                self._rows.put(patient, msgspec.msgpack.encode(messages))
+                self._rows.put(patient, messages)
             else:
                 self._with_open_requests.discard(patient)
 
@@ -178,8 +181,8 @@ class MessageStore:
 
     async def adopt(self, old: DataKeyStore) -> None:
         """Add the messages in a predecessor's store."""
-        for patient, row in await in_thread(lambda: [*old.rows(_KIND).items()], reads_only=True):
-            await self.add(patient, *_decode(row))
+        for patient, row in await in_thread(lambda: [*_MESSAGES.open(old).items()], reads_only=True):
+            await self.add(patient, *row)
 
     # --- Who sees what ------------------------------------------------------------------------------------------------
 
@@ -210,13 +213,26 @@ class MessageStore:
         return [each for each in messages if each.author == reader or not (each.author or is_limited)]
 
 
-def erase_messages_in(data_keys: DataKeyStore, patient: bytes) -> None:
-    """Destroy a patient's messages in a predecessor's store. This blocks."""
-    data_keys.rows(_KIND).erase(patient)
-
-
-def _decode(row: bytes | None) -> list[StoredMessage]:
-    return msgspec.msgpack.decode(row, type=list[StoredMessage]) if row else []
+_MESSAGES = Table(
+    "messages",
+    BY_PATIENT,
+    list[StoredMessage],
+    content="a patient's [messages](messages.md)",
+    on_damage="fail",
+    at_merger=Import(lambda merger: merger.component(MessageStore).adopt(merger.old), Stage.AFTER_DATA_KEYS),
+    at_forget=Erase(),
+    after_restore="backup",
+)
+_REQUESTING = PlainTable(
+    "requesting",
+    BY_PATIENT,
+    bytes,
+    content="says that a patient has open requests",
+    on_damage="rebuild",
+    at_merger=Rebuild("`messages`"),
+    at_forget=Erase(),
+    after_restore="backup",
+)
 
 
 def _count_open(messages: Iterable[StoredMessage]) -> int:

@@ -5,6 +5,7 @@
 | ``vault`` | stores ciphertexts: small ones as rows, large ones as files |
 | ``data_keys`` | stores data keys, label keys and named values, as encrypted rows (``row_encryption``) |
 | ``tables``, ``table_rules`` | declares typed tables, with what damage, a merger, forgetting and a restore do |
+| ``key_tables`` | declares the rows of ``vault`` and ``data_keys`` |
 | ``store`` | reads, writes and erases rows. ``ErasableRows`` has those of one kind |
 | ``change_feed`` | tells a reader which rows of one kind are new to it |
 | ``id_set``, ``due_queue`` | a set of ids, and a queue by due time, as rows |

@@ -3,16 +3,15 @@
 import logging
 from collections.abc import Callable, Iterable
 
-import msgspec
-
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.hospital.vault.tables import Table
 
 HOUR_S = 3600
 HOURS_MAX = 1000
 """After a longer pause, the rows are listed instead of being looked up hour by hour."""
 
-_Entries = set[tuple[int, bytes]]
+DueEntries = set[tuple[int, bytes]]
 
 log = logging.getLogger("caretrace.custody")
 
@@ -20,10 +19,11 @@ log = logging.getLogger("caretrace.custody")
 class DueQueue:
     """Ids that wait for a time, in seconds since 1970. Only one task may use it."""
 
-    def __init__(self, data_keys: DataKeyStore, kind: str, on_loss: Callable[[], None]) -> None:
+    def __init__(self, data_keys: DataKeyStore, table: Table[bytes, DueEntries], on_loss: Callable[[], None]) -> None:
         """``on_loss`` is called before a damaged row is removed. It must have all ids added again."""
-        self._rows = data_keys.rows(kind)
-        self._cursor = f"first hour of {kind}"
+        self._rows = table.open(data_keys)
+        self._store = data_keys.store
+        self._cursor = f"first hour of {table.name}"
         self._on_loss = on_loss
 
     def add(self, name: bytes, due_s: int) -> None:
@@ -41,28 +41,27 @@ class DueQueue:
             entries = self._load(hour)
             if (later := {(due_s, name) for due_s, name in entries if due_s > now_s}) != entries:
                 self._save(hour, later)
-        if self._rows.store.get_metadata(self._cursor) != now_s // HOUR_S:
-            self._rows.store.set_metadata(self._cursor, now_s // HOUR_S)
+        if self._store.get_metadata(self._cursor) != now_s // HOUR_S:
+            self._store.set_metadata(self._cursor, now_s // HOUR_S)
 
     def _hours_until(self, now_s: int) -> Iterable[int]:
-        first = self._rows.store.get_metadata(self._cursor)
+        first = self._store.get_metadata(self._cursor)
         last = now_s // HOUR_S
         if first is not None and last - first <= HOURS_MAX:
             return range(first, last + 1)
-        return [hour for name, _ in self._rows.items() if (hour := int.from_bytes(name)) <= last]
+        return [hour for name, _ in self._rows.rows.items() if (hour := int.from_bytes(name)) <= last]
 
-    def _load(self, hour: int) -> _Entries:
+    def _load(self, hour: int) -> DueEntries:
         try:
-            row = self._rows.get(hour.to_bytes(8))
-            return msgspec.msgpack.decode(row, type=_Entries) if row else set()
-        except (RowDamagedError, DataKeyDamagedError, msgspec.DecodeError) as error:
+            return self._rows.get_or_fail(hour.to_bytes(8)) or set()
+        except (RowDamagedError, DataKeyDamagedError) as error:
             log.error("a queue in the store is damaged, and the node builds it again; check the disk: %s", error)
             self._on_loss()
             self._save(hour, set())
             return set()
 
-    def _save(self, hour: int, entries: _Entries) -> None:
+    def _save(self, hour: int, entries: DueEntries) -> None:
         if entries:
-            self._rows.put(hour.to_bytes(8), msgspec.msgpack.encode(entries))
+            self._rows.put(hour.to_bytes(8), entries)
         else:
             self._rows.remove(hour.to_bytes(8))

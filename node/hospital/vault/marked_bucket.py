@@ -8,7 +8,9 @@ from typing import Literal
 
 from node.hospital.vault.errors import BlobNotFoundError, DiskMissingError, StoreMismatchError, VaultUnreachableError
 from node.hospital.vault.mounts import MARKER
-from node.hospital.vault.store import CustodyStore, ErasableRows
+from node.hospital.vault.store import CustodyStore
+from node.hospital.vault.table_rules import NO_NAMES, Drop, Key
+from node.hospital.vault.tables import PlainTable
 from node.hospital.vault.vault import BlobBackend, BlobFileWriter
 
 _MARKER_BYTES_MAX = 1024
@@ -26,7 +28,7 @@ class OwnershipCheckedBucket:
         """Send no request yet."""
         self._bucket = bucket
         self._url = url
-        self._notes = ErasableRows(store, "marked")
+        self._notes = _MARKED.rows(store)
         self._marker = f"CareTrace keeps the records of {member} here, in network {chain_id.hex()}.\n".encode()
         self._is_doubted = False
         self.state: Literal["unknown", "marked", "unmarked", "wrong"] = "unknown"
@@ -108,3 +110,15 @@ class OwnershipCheckedBucket:
     def _mismatch(self, found: bytes | None) -> StoreMismatchError:
         what = "has the marker of another node" if found else "does not have this node's marker and records"
         return StoreMismatchError(f"{self._url} {what}: check vault.url (docs/operating/repair.md, A wrong bucket)")
+
+
+_MARKED = PlainTable(
+    "marked",
+    Key[bytes]("`vault`"),
+    bytes,
+    content="says that the bucket has this node's marker",
+    on_damage="fail",
+    at_merger=Drop("the successor has its own"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)

@@ -1,6 +1,6 @@
 """The terms in which a table says what its keys are, and what a merger and ``patient forget`` do to its rows."""
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum, auto
 from typing import Any, Generic, NamedTuple, TypeVar
@@ -17,7 +17,11 @@ class Components:
 
     def __init__(self, *components: object) -> None:
         """Take at most one object of each class."""
-        self._components = components
+        self._components = {id(each): each for each in components}.values()
+
+    def __iter__(self) -> Iterator[object]:
+        """Yield all components."""
+        return iter(self._components)
 
     def __call__(self, kind: type[T]) -> T:
         """Return the component of a class."""
@@ -25,9 +29,9 @@ class Components:
             return each
         raise LookupError(f"there is no {kind.__name__}")
 
-    def all(self, kind: type[T]) -> set[T]:
+    def all(self, kind: type[T]) -> list[T]:
         """Return the components of a class that only some nodes have."""
-        return {each for each in self._components if isinstance(each, kind)}
+        return [each for each in self if isinstance(each, kind)]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -166,6 +170,7 @@ class Keep:
 
 
 NO_NAMES = Keep("it has no name, birth date or address")
+PART_OF_RECORD = Keep("the records stay until they are erased")
 
 
 @dataclass(frozen=True)

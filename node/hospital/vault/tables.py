@@ -42,8 +42,8 @@ log = logging.getLogger("caretrace.custody")
 
 
 @dataclass(frozen=True, eq=False)
-class Declaration(ABC, Generic[K, T]):
-    """A kind of row, or a family of named values.
+class Declaration(Generic[K, T]):
+    """A kind of row, or a family of named values. Only the rows that ``vault`` itself writes need no subclass.
 
     Attributes:
         name: it is stored, so never change it.
@@ -68,6 +68,10 @@ class Declaration(ABC, Generic[K, T]):
         assert self.name not in DECLARED, f"the table {self.name} is declared twice"
         assert self.at_forget != Erase() or self.key.forgotten, f"{self.name} must say how to find a patient's keys"
         DECLARED[self.name] = self
+
+
+class TypedDeclaration(Declaration[K, T], ABC):
+    """A declaration through which its rows are read and written."""
 
     @abstractmethod
     def open(self, data_keys: DataKeyStore) -> "StoredValues[K, T]":
@@ -111,7 +115,7 @@ class Declaration(ABC, Generic[K, T]):
         return ((key, value) for former, key in self.key.adopted(merger) if (value := old.get(former)) is not None)
 
 
-class Table(Declaration[K, T]):
+class Table(TypedDeclaration[K, T]):
     """Encrypted rows of one kind, which can be listed. The name has up to 16 small letters.
 
     A key has 1 to 48 bytes, which anyone with the store's files can read. A text key is stored as its keyed digest.
@@ -140,7 +144,7 @@ class PlainTable(Table[bytes, T]):
         return ErasableRows(store, self.name)
 
 
-class ValueFamily(Declaration[K, T]):
+class ValueFamily(TypedDeclaration[K, T]):
     """Named values, which cannot be listed. Each is stored under a keyed hash of the family's name and its key."""
 
     @override
@@ -155,8 +159,8 @@ class StoredValues(ABC, Generic[K, T]):
         transaction: makes this thread's writes, to all tables, one transaction.
     """
 
-    def __init__(self, declared: Declaration[K, T], data_keys: DataKeyStore) -> None:
-        """Use ``Declaration.open``."""
+    def __init__(self, declared: TypedDeclaration[K, T], data_keys: DataKeyStore) -> None:
+        """Use ``TypedDeclaration.open``."""
         self._declared = declared
         self._data_keys = data_keys
         self.transaction = data_keys.store.transaction
@@ -257,6 +261,6 @@ def erase_in_all_tables(patient: ForgottenPatient) -> None:
         run(patient)
     with patient.data_keys.store.transaction():
         for table, rule in erased:
-            if table.key.forgotten and not rule.run:
+            if isinstance(table, TypedDeclaration) and table.key.forgotten and not rule.run:
                 for key in table.key.forgotten(patient):
                     table.open(patient.data_keys).erase(key)

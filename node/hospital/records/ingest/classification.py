@@ -34,6 +34,8 @@ from node.hospital.records.store.held_records import (
     read_record_categories_and_dates,
 )
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import PART_OF_RECORD, Key, Merge, Merger
+from node.hospital.vault.tables import ValueFamily
 from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.contracts.protocol import version_in_force
@@ -164,6 +166,22 @@ class _LabelPropagation:
 # The node remembers which guessed topics a hospital has corrected, so that it does not guess them again.
 
 
+def _first_versions(merger: Merger) -> Iterable[tuple[bytes, bytes]]:
+    return ((first, first) for first in {load_versions(merger.state, record)[0] for record in merger.records})
+
+
+_RULED_OUT = ValueFamily(
+    "denied topics ",
+    Key[bytes]("record", adopted=_first_versions),
+    str,
+    content="the topics that a record and its corrections are not about",
+    on_damage="fail",
+    at_merger=Merge[str](lambda own, adopted: " ".join(sorted({*own.split(), *adopted.split()}))),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
+
+
 class RuledOutLabelStore:
     """Topics that a record is not about: labels, or the category ``genetics``. All methods block on the disk."""
 
@@ -174,14 +192,14 @@ class RuledOutLabelStore:
 
     def find(self, record: bytes) -> tuple[str, ...]:
         """Return the topics that were denied for a record, or for a record that it corrects."""
-        found = self._data_keys.get_value(self._name(record))
-        return tuple(found.decode().split()) if found else ()
+        found = _RULED_OUT.open(self._data_keys).get(self._first_version(record))
+        return tuple(found.split()) if found else ()
 
     def keep(self, record: bytes, topics: Iterable[str]) -> None:
         """Store all topics that were denied for a record and its corrections. They replace the stored ones."""
         denied = tuple(sorted(set(topics)))
         if denied != self.find(record):
-            self._data_keys.put_value(self._name(record), " ".join(denied).encode())
+            _RULED_OUT.open(self._data_keys).put(self._first_version(record), " ".join(denied))
 
     def applied(self, record: bytes, metadata: RecordMetadata) -> RecordMetadata:
         """Return the metadata for a record's correction, without denied topics that were only guessed again."""
@@ -193,8 +211,8 @@ class RuledOutLabelStore:
         )
         return replace(metadata, categories=categories, sensitivities=labels, not_about=tuple(sorted(denied)))
 
-    def _name(self, record: bytes) -> bytes:
-        return b"denied topics " + load_versions(self._ledger.state, record)[0]
+    def _first_version(self, record: bytes) -> bytes:
+        return load_versions(self._ledger.state, record)[0]
 
 
 # --- Misfiled records -------------------------------------------------------------------------------------------------

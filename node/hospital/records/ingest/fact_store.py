@@ -20,7 +20,6 @@ from threading import Lock
 from typing import Any
 from weakref import WeakValueDictionary
 
-import msgspec
 import trio
 from msgspec import structs
 
@@ -54,6 +53,8 @@ from node.hospital.records.store.identity_index import (
 from node.hospital.records.store.record_identity import VersionedRecord
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
+from node.hospital.vault.table_rules import ONLY, PART_OF_RECORD, Drop, Key
+from node.hospital.vault.tables import ValueFamily
 from node.ledger.contracts.entries import (
     PEOPLE,
     RECORDS,
@@ -77,12 +78,40 @@ SMALL_BYTES_MAX = 4 << 20
 AGAIN_S = 60.0
 _RECORDS_MAX = 1 << 40
 _PER_TURN = 20
-_POINTER = b"record called "
 _ORIGIN = "index of facts"
 _COMPLETE = b"\x02"
 """The value under ``ALL_READ``. Release 0.5.0 stored 1, also if it had skipped the records of missing blocks."""
 
-_decode = msgspec.msgpack.Decoder(VersionDeduplicationFacts).decode
+_POINTERS = ValueFamily(
+    "record called ",
+    Key[bytes]("digests of a resource's id"),
+    bytes,
+    content="the record, of any patient, that last came under this id",
+    on_damage="fail",
+    at_merger=Drop("the digests have another key"),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
+_EARLIER_RESOURCES = ValueFamily(
+    "resource ",
+    Key[bytes]("DID, id"),
+    list[Any],
+    content="the record of a resource, as earlier releases stored it",
+    on_damage="fail",
+    at_merger=Drop("`facts of` has replaced it"),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
+_EARLIER_SOURCES = ValueFamily(
+    "source ",
+    Key[bytes]("DID, id"),
+    bytes,
+    content="like `resource`, in an older form",
+    on_damage="fail",
+    at_merger=Drop("`facts of` has replaced it"),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
 
 
 class DeduplicationFactStore:
@@ -160,12 +189,7 @@ class DeduplicationFactStore:
 
     def find(self, version: bytes) -> VersionDeduplicationFacts | None:
         """Return what is stored about a version; None if nothing is, or if the file is damaged."""
-        try:
-            stored = self.data_keys.get_value(FACTS + version)
-            return None if stored is None else _decode(stored)
-        except (DataKeyDamagedError, msgspec.DecodeError) as error:
-            log.error("the facts of record %s are damaged: %s", version.hex(), error)
-            return None
+        return FACTS.open(self.data_keys).get(version)
 
     def keep(self, version: bytes, known: VersionDeduplicationFacts) -> None:
         """Store what is known about a version. Call it before the ledger can register the version.
@@ -181,7 +205,7 @@ class DeduplicationFactStore:
             if RECORDS.get(self.ledger.state, version):
                 index.open(self._origin)
                 index.mark_changed(version)
-            self.data_keys.put_value(FACTS + version, msgspec.msgpack.encode(known))
+            FACTS.open(self.data_keys).put(version, known)
             if index.is_current or index.has(version):
                 index.add(version, known)
 
@@ -190,7 +214,7 @@ class DeduplicationFactStore:
         self.keep(version, known)
         if known.facts and not known.facts.withdrawn:
             for name in _pointers(known.facts):
-                self.data_keys.put_value(name, IdKind.RECORD.parse(known.first))
+                _POINTERS.open(self.data_keys).put(name, IdKind.RECORD.parse(known.first))
 
     def keep_content(
         self, version: bytes, patient: bytes, first: str, facts: DeduplicationKeys, resource: Any = None
@@ -223,7 +247,7 @@ class DeduplicationFactStore:
 
     def find_in_all_charts(self, facts: DeduplicationKeys) -> set[bytes]:
         """Return the records of any patient that were last delivered under a name of this resource."""
-        return {found for name in _pointers(facts) if (found := self.data_keys.get_value(name))}
+        return {found for name in _pointers(facts) if (found := _POINTERS.open(self.data_keys).get(name))}
 
     def with_lost_address(self, document: VersionedRecord, new: DeduplicationKeys) -> VersionedRecord:
         """Give a record a resource's address if it came under that before.
@@ -233,7 +257,7 @@ class DeduplicationFactStore:
         name = "" if new.has_position else new.address.name
         if not (name and any(each.name == name and not each.system for each in document.addresses)):
             return document
-        first = self.data_keys.get_value(_pointers(new)[0])
+        first = _POINTERS.open(self.data_keys).get(_pointers(new)[0])
         if first is None or IdKind.RECORD.id(first) != document.record:
             return document
         newest = structs.replace(document.newest, aliases=(*document.newest.aliases, new.address))
@@ -262,9 +286,9 @@ class DeduplicationFactStore:
         first = self.first_of(version)
         known = self.find(version)
         for name in _pointers(known.facts) if known and known.facts else ():
-            if self.data_keys.get_value(name) == IdKind.RECORD.parse(first):
-                self.data_keys.erase_value(name)
-        self.data_keys.erase_value(FACTS + version)
+            if _POINTERS.open(self.data_keys).get(name) == IdKind.RECORD.parse(first):
+                _POINTERS.open(self.data_keys).erase(name)
+        FACTS.open(self.data_keys).erase(version)
         # The empty entry also hides the names that an earlier release has stored.
         self.keep(version, VersionDeduplicationFacts(patient, first, None))
         index = self._index(patient)
@@ -284,9 +308,9 @@ class DeduplicationFactStore:
             elements = ("code", "medicationCodeableConcept", "medicationReference", "vaccineCode", "type")
             code = json.dumps(next(filter(None, map(resource.get, elements)), None), sort_keys=True)
             place += b" about " + blake2b(code.encode(), digest_size=32).digest()
-        if stored := self.data_keys.get_value(b"resource " + place):
-            return bytes(msgspec.msgpack.decode(stored)[0])
-        return self.data_keys.get_value(b"source " + place)
+        if stored := _EARLIER_RESOURCES.open(self.data_keys).get(place):
+            return bytes(stored[0])
+        return _EARLIER_SOURCES.open(self.data_keys).get(place)
 
     async def withdrawals(self, corrections: Mapping[bytes, bytes]) -> set[bytes]:
         """Return the corrections that withdraw their record as entered in error. Each is given with its record."""
@@ -299,9 +323,9 @@ class DeduplicationFactStore:
         """Give all records of earlier releases their facts, once. ``on_patient`` gets each of their patients."""
         while True:
             try:
-                if await in_thread(self.data_keys.get_value, ALL_READ) != _COMPLETE:
+                if await in_thread(ALL_READ.open(self.data_keys).get, ONLY) != _COMPLETE:
                     await self.read_all(on_patient)
-                    await in_thread(self.data_keys.put_value, ALL_READ, _COMPLETE)
+                    await in_thread(ALL_READ.open(self.data_keys).put, ONLY, _COMPLETE)
                 return
             except VaultError as error:
                 log.warning("records of earlier releases cannot be read now; the node retries: %s", error)
@@ -411,7 +435,7 @@ def _pointers(facts: DeduplicationKeys) -> list[bytes]:
     names = [f"{name} {server or system}"] if name and not facts.has_position else []
     if facts.numbers:
         names.append(f"{min(facts.numbers)} {min(facts.codes or facts.words or {''})} {facts.moment or facts.day}")
-    return [_POINTER + each.encode(errors="replace") for each in names]
+    return [each.encode(errors="replace") for each in names]
 
 
 def record_reference(record: str) -> str:

@@ -28,6 +28,8 @@ from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, VaultUnreachableError
 from node.hospital.vault.store import deferred_fsync
+from node.hospital.vault.table_rules import BY_RECORD, PART_OF_RECORD, Drop, Import, Merger, Stage
+from node.hospital.vault.tables import Table, ValueFamily
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.execution.includable import TransactionRejection
@@ -41,9 +43,6 @@ LIFETIME_S = 600
 PROMPT_MS = 60_000
 """A sender waits this long for the ledger. It may not learn of a later refusal."""
 REFUSED_DAYS = 30
-PENDING_ROW_KIND = "owed"
-"""The kind of the rows with registrations."""
-_NEW_ID = b"new id of "
 _DAY_MS = 86_400_000
 
 
@@ -64,7 +63,33 @@ class PendingRegistration(msgspec.Struct, frozen=True, kw_only=True):
     refused_ms: int = 0
 
 
-_decode = msgspec.msgpack.Decoder(PendingRegistration).decode
+def _adopt_registrations(merger: Merger) -> None:
+    """Take over the registrations of records that the predecessor had accepted."""
+    for key, pending in load_pending_registrations(merger.old).items():
+        if merger.own.has(pending.records[0]) and not RECORDS.get(merger.state, pending.records[0]):
+            merger.component(RecordRegistrationWorker).store(pending, key)
+
+
+PENDING_REGISTRATIONS = Table(
+    "owed",
+    BY_RECORD,
+    PendingRegistration,
+    content="a [registration](records.md#registration) that the ledger has not decided",
+    on_damage="fail",
+    at_merger=Import(_adopt_registrations, Stage.DATA_KEYS),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
+NEW_IDS = ValueFamily(
+    "new id of ",
+    BY_RECORD,
+    bytes,
+    content="the id of a record that had to be registered again",
+    on_damage="fail",
+    at_merger=Drop("the old id is on no ledger, so the row cannot be found"),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
 
 
 def legacy_registration(record: bytes, not_after_s: int) -> PendingRegistration:
@@ -77,13 +102,13 @@ def legacy_registration(record: bytes, not_after_s: int) -> PendingRegistration:
 
 def load_pending_registrations(data_keys: DataKeyStore) -> dict[bytes, PendingRegistration]:
     """Return the stored registrations, oldest first, each by the id that its first record had when it was accepted."""
-    stored = ((key, _decode(content)) for key, content in data_keys.rows(PENDING_ROW_KIND).items())
+    stored = PENDING_REGISTRATIONS.open(data_keys).items()
     return dict(sorted(stored, key=lambda each: each[1].accepted_ms))
 
 
 def current_record_id(data_keys: DataKeyStore, record: bytes) -> bytes:
     """Return a record's current id, which changes if it had to be registered again. This blocks."""
-    while newer := data_keys.get_value(_NEW_ID + record):
+    while newer := NEW_IDS.open(data_keys).get(record):
         record = newer
     return record
 
@@ -110,7 +135,7 @@ class RecordRegistrationWorker(Worker[bytes]):
         super().__init__(context)
         self._vault = vault
         self._data_keys = data_keys
-        self._rows = data_keys.rows(PENDING_ROW_KIND)
+        self._rows = PENDING_REGISTRATIONS.open(data_keys)
         self.on_new_ids: Callable[[bytes, Mapping[bytes, bytes]], Awaitable[None]] | None = None
         self._on_decided = on_decided
         self._changing = trio.Lock()
@@ -160,7 +185,7 @@ class RecordRegistrationWorker(Worker[bytes]):
 
     def store(self, registration: PendingRegistration, key: bytes = b"") -> None:
         """Store a registration, in the transaction that stores its records. This blocks."""
-        self._rows.put(key or registration.records[0], msgspec.msgpack.encode(registration))
+        self._rows.put(key or registration.records[0], registration)
 
     async def submit(self, *registrations: PendingRegistration) -> TransactionRejection | None:
         """Submit new, stored registrations. If this node rejects some, remove their records and return one reason."""
@@ -253,7 +278,7 @@ class RecordRegistrationWorker(Worker[bytes]):
             if key in self._registrations and RECORDS.get(state, self._registrations[key].records[0])
         ]:
             with deferred_fsync():  # If a row comes back, it is settled again.
-                await in_thread(self._rows.remove, *done)
+                await in_thread(self._rows.rows.remove, *done)
         for key in done:
             self._forget(key)
 
@@ -356,8 +381,8 @@ class RecordRegistrationWorker(Worker[bytes]):
                 with suppress(BlobNotFoundError, DataKeyDamagedError):
                     data_keys.keep(new, data_keys.get(old))
                     data_keys.destroy(old)
-                data_keys.put_value(_NEW_ID + old, new)
-                data_keys.erase_value(FACTS + old)
+                NEW_IDS.open(data_keys).put(old, new)
+                FACTS.open(data_keys).erase(old)
             self.store(registration, key)
 
     async def _discard(self, key: bytes) -> None:
@@ -371,7 +396,7 @@ class RecordRegistrationWorker(Worker[bytes]):
         with self._data_keys.store.transaction():
             for record in registration.records:
                 destroy_record(self._vault, self._data_keys, record)
-                self._data_keys.erase_value(FACTS + record)
+                FACTS.open(self._data_keys).erase(record)
             self._rows.remove(key)
 
     def _load(self) -> dict[bytes, PendingRegistration]:

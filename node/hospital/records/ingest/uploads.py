@@ -55,12 +55,14 @@ from node.hospital.records.store.held_records import (
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultFullError
 from node.hospital.vault.store import deferred_fsync
+from node.hospital.vault.table_rules import BY_RECORD, PART_OF_RECORD, Key, Merge, Merger, prefer_own
+from node.hospital.vault.tables import ValueFamily
 from node.hospital.vault.vault import SMALL_BYTES_MAX, BlobWriter, Vault
 from node.ledger.contracts.entries import RECORDS, is_member_or_successor
 from node.ledger.contracts.policy import DAY_MAX, UNDATED
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record import max_records_per_transaction
-from node.ledger.contracts.record_state import load_record_classification, possible_day_range
+from node.ledger.contracts.record_state import load_record_classification, load_versions, possible_day_range
 
 # --- Uploads ----------------------------------------------------------------------------------------------------------
 
@@ -70,6 +72,8 @@ JOINT_BYTES_MAX = SMALL_BYTES_MAX // 2
 """The ciphertext of such a content is a row, so a transaction that fails leaves no file behind."""
 
 _Storing = Callable[[], None]
+_IN_ERROR = "entered-in-error"
+_VERIFICATIONS = {"AllergyIntolerance": "allergyintolerance-verification", "Condition": "condition-ver-status"}
 
 
 class UploadError(Exception):
@@ -579,42 +583,53 @@ def _fitting(sizes_bytes: Sequence[int], count_max: int) -> Iterator[range]:
 # The ledger does not show which corrections withdraw a record as entered in error, so the node marks them.
 
 
-_WITHDRAWS = b"withdraws "
-_BY_NEXT = b"withdrawn by the correction of "
-"""The name that earlier releases used. It does not name the correction, so a refused one also marked the next one."""
-_IN_ERROR = "entered-in-error"
-_VERIFICATIONS = {"AllergyIntolerance": "allergyintolerance-verification", "Condition": "condition-ver-status"}
-
-
 def _mark_correction(data_keys: DataKeyStore, record: bytes, corrected: bytes, *, withdraws: bool) -> None:
     """Store whether a correction withdraws a record. Call it before the ledger can commit the correction.
 
     Raises:
         VaultFullError: nothing changed.
     """
-    if withdraws or data_keys.get_value(_BY_NEXT + corrected):
-        data_keys.put_value(_WITHDRAWS + record, b"\x01" if withdraws else b"\x00")
+    if withdraws or _BY_NEXT.open(data_keys).get(corrected):
+        _WITHDRAWS.open(data_keys).put(record, b"\x01" if withdraws else b"\x00")
 
 
 def is_entered_in_error_version(data_keys: DataKeyStore, record: bytes, corrected: bytes) -> bool:
     """Tell whether a correction says that the record was entered in error."""
-    noted = data_keys.get_value(_WITHDRAWS + record)
-    return (data_keys.get_value(_BY_NEXT + corrected) if noted is None else noted) == b"\x01"
+    noted = _WITHDRAWS.open(data_keys).get(record)
+    return (_BY_NEXT.open(data_keys).get(corrected) if noted is None else noted) == b"\x01"
 
 
-def copy_entered_in_error_mark(data_keys: DataKeyStore, old: bytes, new: bytes, to: DataKeyStore | None = None) -> None:
-    """Copy a correction's withdrawal mark to its new id, or ``to`` the store of a successor."""
-    if noted := data_keys.get_value(_WITHDRAWS + old):
-        (to or data_keys).put_value(_WITHDRAWS + new, noted)
+def copy_entered_in_error_mark(data_keys: DataKeyStore, old: bytes, new: bytes) -> None:
+    """Copy a correction's withdrawal mark to its new id."""
+    if noted := _WITHDRAWS.open(data_keys).get(old):
+        _WITHDRAWS.open(data_keys).put(new, noted)
 
 
-def inherit_entered_in_error_mark(
-    own: DataKeyStore, old: DataKeyStore, versions: tuple[bytes, ...], record: bytes
-) -> None:
-    """Copy a predecessor's mark that one of a record's ``versions`` withdraws the one before."""
-    place = versions.index(record)
-    if place and is_entered_in_error_version(old, record, versions[place - 1]):
-        _mark_correction(own, record, versions[place - 1], withdraws=True)
+def _previous_versions(merger: Merger) -> Iterable[tuple[bytes, bytes]]:
+    return ((each, each) for record in merger.records for each in load_versions(merger.state, record)[:-1])
+
+
+_WITHDRAWS = ValueFamily(
+    "withdraws ",
+    BY_RECORD,
+    bytes,
+    content="whether a correction says that its record was entered in error",
+    on_damage="fail",
+    at_merger=Merge(prefer_own),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
+# It does not name the correction, so a refused one also marked the next one.
+_BY_NEXT = ValueFamily(
+    "withdrawn by the correction of ",
+    Key[bytes]("record", adopted=_previous_versions),
+    bytes,
+    content="like `withdraws`, as earlier releases stored it",
+    on_damage="fail",
+    at_merger=Merge(prefer_own),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
 
 
 def as_entered_in_error(content: bytes) -> bytes:

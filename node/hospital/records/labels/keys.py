@@ -34,6 +34,8 @@ from node.hospital.records.labels.usage import (
 )
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
+from node.hospital.vault.table_rules import BY_PATIENT, PART_OF_RECORD, Import, Merger
+from node.hospital.vault.tables import Declaration
 from node.ledger.contracts.entries import CONSENTS, RECORDS
 
 log = logging.getLogger("caretrace.custody")
@@ -187,3 +189,22 @@ class LabelKeyStore(Worker[bytes]):
 
     def _use(self) -> _Use:
         return _Use(self._context.ledger.head.header.height, self._context.now_s() + LANDING_S)
+
+
+async def _adopt_label_keys(merger: Merger) -> None:
+    own = merger.component(LabelKeyStore)
+    for patient in merger.patients:
+        if key := await in_thread(merger.old.find_label_key, patient):
+            await own.adopt(patient, key)
+
+
+LABEL_KEYS = Declaration(
+    "label",
+    BY_PATIENT,
+    bytes,
+    content="the key of a patient's [labels](records.md#rows)",
+    on_damage="fail",
+    at_merger=Import(_adopt_label_keys),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)

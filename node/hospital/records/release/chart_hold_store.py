@@ -14,11 +14,11 @@ from caretrace.protocol.codec import Bytes32, Bytes64, MemberName, Uint, Value, 
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultFullError, VaultUnreachableError
+from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Rebuild
+from node.hospital.vault.tables import Table, ValueFamily
 
 log = logging.getLogger("caretrace.custody")
 
-_KIND = "closure"
-_SUMMARY = "summary of closures"
 _EMPTY_DIGEST = bytes(32)
 
 
@@ -66,12 +66,16 @@ class ChartHoldStore:
         damage_count: how often this run has learned of damage.
     """
 
-    def __init__(self, data_keys: DataKeyStore, is_chart: Callable[[bytes], bool]) -> None:
+    def __init__(
+        self, data_keys: DataKeyStore, table: Table[bytes, list[StoredHold]], is_chart: Callable[[bytes], bool]
+    ) -> None:
         """``is_chart`` tells whether a subject may be a chart."""
         self.damage_count = 0
         self._damaged: set[bytes] = set()
-        self._data_keys = data_keys
-        self._rows = data_keys.rows(_KIND)
+        self._store = data_keys.store
+        self._summaries = _SUMMARY.open(data_keys)
+        self._rows = table.open(data_keys)
+        self._kind = table.name
         self._is_chart = is_chart
         self._lock = RLock()
         self._summary: _HoldSummary | None = None
@@ -84,13 +88,12 @@ class ChartHoldStore:
             RowDamagedError, DataKeyDamagedError: they cannot be read.
         """
         try:
-            row = self._rows.get(subject)
+            return self._rows.get(subject) or []
         except (RowDamagedError, DataKeyDamagedError):
             if subject not in self._damaged:
                 self._damaged.add(subject)
                 self.note_damage()
             raise
-        return _decode(row) if row else []
 
     def note_damage(self) -> None:
         """Have the summary computed again from the intact rows. This does not block."""
@@ -102,7 +105,7 @@ class ChartHoldStore:
         with self._lock:
             before = self._load_intact([subject])
             summary = self._summarise()
-            self._rows.put(subject, msgspec.msgpack.encode(holds))
+            self._rows.put(subject, holds)
             self._update(summary, subject, before, holds)
             self._damaged.discard(subject)
 
@@ -128,31 +131,30 @@ class ChartHoldStore:
         """Store the summary for the next start, if possible. The node's status reports a full or damaged store."""
         with self._lock, suppress(RowDamagedError, DataKeyDamagedError, VaultFullError, VaultUnreachableError):
             if (summary := self._summary) and summary.row_count and not self._is_saved:
-                _, last_slot = self._rows.store.count_after(_KIND, 0)
-                self._data_keys.put_value(_SUMMARY.encode(), msgspec.msgpack.encode(summary))
-                self._rows.store.set_metadata(_SUMMARY, last_slot)
+                _, last_slot = self._store.count_after(self._kind, 0)
+                self._summaries.put(ONLY, summary)
+                self._store.set_metadata(_SUMMARY.name, last_slot)
                 self._is_saved = True
 
     def _summarise(self) -> _HoldSummary:
         if not (summary := self._summary or self._load_summary()):
             summary = _HoldSummary()
             for subject, row in self._rows.items():
-                self._update(summary, subject, [], _decode(row))
+                self._update(summary, subject, [], row)
         self._summary = summary
         return summary
 
     def _load_summary(self) -> _HoldSummary | None:
         """Return the stored summary if no row was written, lost or found damaged since."""
-        store = self._rows.store
-        if self.damage_count or not (slot := store.get_metadata(_SUMMARY)) or any(self._rows.names_written_after(slot)):
+        store = self._store
+        if (
+            self.damage_count
+            or not (slot := store.get_metadata(_SUMMARY.name))
+            or any(self._rows.rows.names_written_after(slot))
+        ):
             return None
-        try:
-            content = self._data_keys.get_value(_SUMMARY.encode())
-        except (RowDamagedError, DataKeyDamagedError) as error:
-            log.warning("the summary of chart holds is damaged, and is computed again: %s", error)
-            return None
-        summary = msgspec.msgpack.decode(content, type=_HoldSummary) if content else None
-        self._is_saved = summary is not None and summary.row_count == store.count_after(_KIND, 0)[0]
+        summary = self._summaries.get(ONLY)
+        self._is_saved = summary is not None and summary.row_count == store.count_after(self._kind, 0)[0]
         return summary if self._is_saved else None
 
     def _update(self, summary: _HoldSummary, subject: bytes, before: list[StoredHold], after: list[StoredHold]) -> None:
@@ -180,10 +182,13 @@ class ChartHoldStore:
         return holds
 
 
-def read_all_holds(data_keys: DataKeyStore) -> list[SignedHold]:
-    """Return all intact holds in a store."""
-    return [each.signed for _, row in data_keys.rows(_KIND).items() for each in _decode(row)]
-
-
-def _decode(row: bytes) -> list[StoredHold]:
-    return msgspec.msgpack.decode(row, type=list[StoredHold])
+_SUMMARY = ValueFamily(
+    "summary of closures",
+    SINGLE,
+    _HoldSummary,
+    content="digests of the holds, and which are undelivered, for a fast start",
+    on_damage="rebuild",
+    at_merger=Rebuild("`closure`"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)

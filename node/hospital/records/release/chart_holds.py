@@ -33,6 +33,8 @@ from node.hospital.records.release.chart_hold_store import (
 )
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.hospital.vault.table_rules import Import, Keep, Key, Stage
+from node.hospital.vault.tables import Table
 from node.ledger.contracts.entries import (
     MEMBER_KEYS,
     MEMBER_NAMES,
@@ -89,7 +91,7 @@ class ChartHolds(Worker[str]):
         self._notify_of_reads = notify_of_reads
         self._data_keys = data_keys
         # A ledger that is behind knows neither the chart nor the record.
-        self._holds = ChartHoldStore(data_keys, lambda subject: RECORDS.get(context.state, subject) is None)
+        self._holds = ChartHoldStore(data_keys, HOLDS, lambda subject: RECORDS.get(context.state, subject) is None)
         self._damaged_count = 0
         self._changing = trio.Lock()
         # The members whose holds this run has fetched, and those that have all of this member's.
@@ -171,7 +173,8 @@ class ChartHolds(Worker[str]):
 
     async def adopt(self, old: DataKeyStore) -> None:
         """Add the holds in a predecessor's store."""
-        await self._accept(await in_thread(read_all_holds, old, reads_only=True))
+        rows = await in_thread(lambda: [*HOLDS.open(old).values()], reads_only=True)
+        await self._accept([each.signed for row in rows for each in row])
 
     def _others(self) -> tuple[str, ...]:
         state = self._context.state
@@ -318,3 +321,15 @@ def _has_made(state: StateReader, member: str, versions: Iterable[bytes]) -> boo
 
 def _preimage(chain_id: bytes, hold: ChartHold) -> bytes:
     return b"CARETRACE/closure/1" + chain_id + encode(hold)
+
+
+HOLDS = Table(
+    "closure",
+    Key[bytes]("DID or record"),
+    list[StoredHold],
+    content="the members' [chart holds](records.md#chart-holds)",
+    on_damage="fail",
+    at_merger=Import(lambda merger: merger.component(ChartHolds).adopt(merger.old), Stage.RESTRICTIONS),
+    at_forget=Keep("the hold still applies"),
+    after_restore="peers",
+)

@@ -44,6 +44,7 @@ from node.hospital.records.store.erasure import destroy_record
 from node.hospital.records.store.held_records import ALL_READ, WholePartLinkService
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, VaultError
+from node.hospital.vault.table_rules import ONLY
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import (
     MEMBERS,
@@ -429,7 +430,7 @@ class RecordCopyService:
         details, first = await self._details(record, held)
         await self.wholes.follow(held.entry.patient)
         if is_member_or_successor(self._context.member, held.entry.custodian, self._context.state):
-            await in_thread(self._data_keys.erase_value, ALL_READ)
+            await in_thread(ALL_READ.open(self._data_keys).erase, ONLY)
         while True:
             copied, source = await self._from_any(record, held, RecordCopyKeyResponse, first=first)
             try:

@@ -17,7 +17,9 @@ from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
 from node.hospital.records.store.erasure import AGAIN_S, RecordErasureWorker
 from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.due_queue import DueQueue
+from node.hospital.vault.due_queue import DueEntries, DueQueue
+from node.hospital.vault.table_rules import PART_OF_RECORD, Key, Rebuild
+from node.hospital.vault.tables import Table
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.contracts.record_state import holder_entries_of, load_holders
 from node.ledger.views.rendering import walk_linked_list
@@ -42,7 +44,7 @@ class CopyConsentWorker(RowFollowingWorker):
         self._erasures = erasures
         self._patients = data_keys.patients_with_copies
         self._touched = self._patients.change_feed("patients with copies")
-        self._due = DueQueue(data_keys, "copydue", self._feed.rewind)
+        self._due = DueQueue(data_keys, DUE_CHECKS, self._feed.rewind)
         # Patients whose copies have changed. They wait for the rescan, or each copy would have its whole chart checked.
         self._changed = set[bytes]()
 
@@ -148,3 +150,15 @@ def _period_boundaries(provision: Provision) -> Iterator[int]:
         yield provision.period.end + 1
     for child in provision.provisions:
         yield from _period_boundaries(child)
+
+
+DUE_CHECKS = Table(
+    "copydue",
+    Key[bytes]("hour"),
+    DueEntries,
+    content="the patients whose copies are [checked](records.md#giving-up-a-copy) in that hour",
+    on_damage="rebuild",
+    at_merger=Rebuild("`copy`"),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)

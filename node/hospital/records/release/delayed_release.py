@@ -18,6 +18,8 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.labels.tags import decode_label_tags, has_unreadable_labels
 from node.hospital.records.store.held_records import find_label_key
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import BY_RECORD, PART_OF_RECORD, Merge, prefer_own
+from node.hospital.vault.tables import ValueFamily
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, is_member_or_successor
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record import RELEASES, clinician_by_key
@@ -30,7 +32,16 @@ RELEASE_TIMEOUT_S = 20.0
 """The command line waits for 30 seconds. It can only show the reason if this is less."""
 WAITS = "record.waits"
 """The refusal code while a patient has to wait."""
-_RELEASED = b"released "
+_RELEASED = ValueFamily(
+    "released ",
+    BY_RECORD,
+    bytes,
+    content="the clinician who has released a delayed record, on protocol version 0",
+    on_damage="fail",
+    at_merger=Merge(prefer_own),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
 
 
 class DelayedReleaseError(Exception):
@@ -96,7 +107,7 @@ class DelayedReleases:
         # Attack: a hospital corrects a record repeatedly, so that its patient can never read the newest version.
         begun_ms = min([entry.time_ms, *(each.time_ms for each in earlier if each and is_labelled(each.tags))])
         until_ms = begun_ms + WAIT_MS_MAX
-        return None if now_ms >= until_ms or self._data_keys.get_value(_RELEASED + record) else until_ms
+        return None if now_ms >= until_ms or _RELEASED.open(self._data_keys).get(record) else until_ms
 
     async def release(self, record: bytes, signing_key: bytes, signature: bytes) -> None:
         """Release a waiting record to its patient. A clinician of this hospital must have signed ``release_preimage``.
@@ -126,7 +137,7 @@ class DelayedReleases:
         except SignatureError as error:
             raise DelayedReleaseError(error.code, str(error)) from None
         if version_in_force(state) < 1:
-            await in_thread(self._data_keys.put_value, _RELEASED + record, did)
+            await in_thread(_RELEASED.open(self._data_keys).put, record, did)
             return
         # From version 1 on, the release is a transaction on the ledger, so that the patient sees who released the
         # record.
@@ -141,9 +152,3 @@ class DelayedReleases:
         # Another clinician may have released it at the same time.
         if refused and refused[0] != "release.known":
             raise DelayedReleaseError(*refused)
-
-
-def inherit_clinician_release(own: DataKeyStore, old: DataKeyStore, record: bytes) -> None:
-    """Copy a clinician's release of a delayed record from a predecessor's store."""
-    if clinician := old.get_value(_RELEASED + record):
-        own.put_value(_RELEASED + record, clinician)

@@ -18,10 +18,12 @@ from caretrace.keys.encryption import SealError
 from caretrace.protocol.declaring import StateReader
 from node.formats.conversion.facts import ConversionGap
 from node.hospital.records.store.derivation_rules import SourceFactStatement
-from node.hospital.records.store.identity_index import FACTS, VersionDeduplicationFacts
+from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.rows import DERIVED_MARK
+from node.hospital.vault.table_rules import BY_RECORD, NO_NAMES, PART_OF_RECORD, Import, Key, Merger, With
+from node.hospital.vault.tables import MARK, Table, ValueFamily
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
 from node.ledger.contracts.record_state import load_holders, load_versions
 from node.ledger.views.rendering import walk_linked_list
@@ -31,9 +33,6 @@ log = logging.getLogger("caretrace.custody")
 T = TypeVar("T")
 Row = TypeVar("Row")
 
-_HISTORY = b"statements about "
-_ORIGINAL = b"conversion of "
-_TOMBSTONE = b"erased with its original "
 _DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
 
 
@@ -132,12 +131,11 @@ class DerivationTable:
 
     def find_original(self, first: bytes) -> SourceConversionState | None:
         """Return the conversion of a record, by its first version; None if it was never converted."""
-        stored = self._data_keys.get_value(_ORIGINAL + first)
-        return msgspec.msgpack.decode(stored, type=SourceConversionState) if stored else None
+        return _ORIGINALS.open(self._data_keys).get(first)
 
     def store_original(self, first: bytes, converted: SourceConversionState) -> None:
         """Replace the conversion of a record."""
-        self._data_keys.put_value(_ORIGINAL + first, msgspec.msgpack.encode(converted))
+        _ORIGINALS.open(self._data_keys).put(first, converted)
 
     def find_history(self, name: str) -> ClinicalFactHistory | None:
         """Return the statements about a fact; None if there are none."""
@@ -145,30 +143,25 @@ class DerivationTable:
 
     def find_history_by_digest(self, digest: str) -> ClinicalFactHistory | None:
         """Do the same for a name as a record's stored identity keys have it."""
-        stored = self._data_keys.get_value(_HISTORY + digest.encode())
-        return msgspec.msgpack.decode(stored, type=ClinicalFactHistory) if stored else None
+        return HISTORIES.open(self._data_keys).get(digest)
 
     def store_history(self, *histories: ClinicalFactHistory) -> None:
         """Replace the statements about some facts."""
         if histories:
             self._mark_store()
         for history in histories:
-            self._data_keys.put_value(self._history_row(history.name), msgspec.msgpack.encode(history))
+            HISTORIES.open(self._data_keys).put(self._data_keys.digest(history.name), history)
 
     def _mark_store(self) -> None:
         with suppress(RowDamagedError):
             if self._data_keys.store.get(DERIVED_MARK):
                 return
-        kind, _, name = DERIVED_MARK.partition("-")
-        self._data_keys.rows(kind).put(bytes.fromhex(name), b"\x01")
-
-    def _history_row(self, name: str) -> bytes:
-        return _HISTORY + self._data_keys.digest(name).encode()
+        _STORE_MARK.open(self._data_keys).put(b"\x00", MARK)
 
     def originals_of(self, version: bytes) -> tuple[str, list[bytes]]:
         """Return a derived version's type, and the versions of originals that state it, the last to arrive first."""
-        stored = self._data_keys.get_value(FACTS + version)
-        keys = msgspec.msgpack.decode(stored, type=VersionDeduplicationFacts).facts if stored else None
+        stored = FACTS.open(self._data_keys).get_or_fail(version)
+        keys = stored.facts if stored else None
         history = self.find_history_by_digest(keys.address.name) if keys else None
         if keys is None or history is None:
             return "", []
@@ -180,7 +173,7 @@ class DerivationTable:
 
     def has_tombstone(self, version: bytes) -> bool:
         """Tell whether a derived version was destroyed with its original. The ledger does not know that."""
-        return self._data_keys.get_value(_TOMBSTONE + version) is not None
+        return _TOMBSTONES.open(self._data_keys).get(version) is not None
 
     def is_destroyed(self, version: bytes, entry: RecordEntry) -> bool:
         """Like ``has_tombstone``, for any record. A damaged tombstone is still one."""
@@ -191,7 +184,7 @@ class DerivationTable:
 
     def store_tombstone(self, version: bytes) -> None:
         """Note that a derived version is destroyed on purpose."""
-        self._data_keys.put_value(_TOMBSTONE + version, b"\x01")
+        _TOMBSTONES.open(self._data_keys).put(version, MARK)
 
     def histories_of(self, first: bytes) -> Iterator[ClinicalFactHistory]:
         """Yield the history of each fact that an original has stated."""
@@ -205,7 +198,7 @@ class DerivationTable:
             if history.statements:
                 self.store_history(history)
             else:
-                self._data_keys.erase_value(self._history_row(history.name))
+                HISTORIES.open(self._data_keys).erase(self._data_keys.digest(history.name))
 
     def adopt_chart(self, predecessor: "DerivationTable", state: StateReader, patient: bytes) -> None:
         """Copy what a predecessor's table has about a patient's records."""
@@ -230,3 +223,50 @@ def read_row_unless_damaged(find: Callable[[T], Row | None], name: T) -> Row | N
     except DataKeyDamagedError as error:
         log.error("the derivation table is damaged; run caretrace record review --convert: %s", error)
         return None
+
+
+def _adopt_conversions(merger: Merger) -> None:
+    for patient in merger.patients:
+        DerivationTable(merger.own).adopt_chart(DerivationTable(merger.old), merger.state, patient)
+
+
+_ORIGINALS = ValueFamily(
+    "conversion of ",
+    BY_RECORD,
+    SourceConversionState,
+    content="the facts and gaps of a [converted](conversion.md) message or document",
+    on_damage="fail",
+    at_merger=Import(_adopt_conversions),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
+HISTORIES = ValueFamily(
+    "statements about ",
+    Key[str]("keyed digest of a fact"),
+    ClinicalFactHistory,
+    content="what each original has stated about a fact",
+    on_damage="fail",
+    at_merger=With("conversion of"),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
+_TOMBSTONES = ValueFamily(
+    "erased with its original ",
+    BY_RECORD,
+    bytes,
+    content="says that a derived version was destroyed on purpose",
+    on_damage="fail",
+    at_merger=With("conversion of"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_STORE_MARK = Table(
+    "derived",
+    Key[bytes]("`00`"),
+    bytes,
+    content="says that the store has had derived records",
+    on_damage="rebuild",
+    at_merger=With("conversion of"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)

@@ -53,6 +53,8 @@ from node.hospital.records.store.part_links import Link, load_whole_part_links, 
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
 from node.hospital.vault.lru_cache import BoundedCache
+from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Drop
+from node.hospital.vault.tables import ValueFamily
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import (
     CONSENTS,
@@ -91,7 +93,16 @@ log = logging.getLogger("caretrace.custody")
 # --- Listing and opening ----------------------------------------------------------------------------------------------
 
 
-ALL_READ = b"all records have their facts"
+ALL_READ = ValueFamily(
+    "all records have their facts",
+    SINGLE,
+    bytes,
+    content="says that no record lacks its `facts of`",
+    on_damage="rebuild",
+    at_merger=Drop("the successor has its own"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
 """Marks that the facts of all records were read. Remove it when a lost record returns: it may lack facts."""
 JUST_FILED_MAX = 16_384
 JUST_PARSED_MAX = 16
@@ -152,7 +163,7 @@ class HeldRecords:
 
     def mark_recovered(self) -> None:
         """Mark that a lost record was recovered, so that the node reads its facts at the next start."""
-        self.data_keys.erase_value(ALL_READ)
+        ALL_READ.open(self.data_keys).erase(ONLY)
 
     def kept(self, record: bytes) -> "StoredRecordInfo | None":
         """Return the location of a record, and what this member knows about it; None if it does not keep it."""

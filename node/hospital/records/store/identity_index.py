@@ -23,11 +23,11 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
 from node.hospital.vault.rows import INDEX
 from node.hospital.vault.store import deferred_fsync
+from node.hospital.vault.table_rules import BY_RECORD, PART_OF_RECORD, Rebuild
+from node.hospital.vault.tables import Table, ValueFamily
 
 log = logging.getLogger("caretrace.custody")
 
-FACTS = b"facts of "
-"""Begins the name under which the data keys have the facts of a version (``fact_store``)."""
 PAGE_VERSIONS = 512
 UNSAVED_MAX = 32
 """With so many new or changed versions, the pages are written. Until then, their facts are opened one by one."""
@@ -167,7 +167,7 @@ class StoredDeduplicationIndex(DeduplicationIndex):
         self.unopened: dict[int, list[bytes]] = {}
         self.is_current = False
         self.changing = RLock()
-        self._rows = data_keys.rows(INDEX)
+        self._rows = INDEX_PAGES.open(data_keys).rows
         self._name = patient
         self._find = find
         self._origin = ""
@@ -339,3 +339,25 @@ class StoredDeduplicationIndex(DeduplicationIndex):
 
     def _page_name(self, number: int) -> bytes:
         return self._name + number.to_bytes(4)
+
+
+FACTS = ValueFamily(
+    "facts of ",
+    BY_RECORD,
+    VersionDeduplicationFacts,
+    content="keyed digests by which a version is recognised when it comes again",
+    on_damage="rebuild",
+    at_merger=Rebuild("the records"),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)
+INDEX_PAGES = Table(
+    INDEX,
+    Key[bytes]("DID, page"),
+    bytes,
+    content="[the index of facts](#the-index-of-facts) and [the index for searches](#the-index-for-searches)",
+    on_damage="rebuild",
+    at_merger=Rebuild("the records"),
+    at_forget=PART_OF_RECORD,
+    after_restore="backup",
+)

@@ -9,8 +9,6 @@ from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
-import msgspec
-
 from caretrace.protocol.declaring import StateReader
 from node.hospital.records.store.identity_index import FACTS, VersionDeduplicationFacts
 from node.hospital.vault.data_keys import DataKeyStore
@@ -146,7 +144,6 @@ def content_digest(data_keys: DataKeyStore, version: bytes) -> str:
 
 def _facts_of(data_keys: DataKeyStore, version: bytes) -> VersionDeduplicationFacts | None:
     try:
-        stored = data_keys.get_value(FACTS + version)
-        return msgspec.msgpack.decode(stored, type=VersionDeduplicationFacts) if stored else None
-    except (DataKeyDamagedError, msgspec.DecodeError):
+        return FACTS.open(data_keys).get_or_fail(version)
+    except DataKeyDamagedError:
         return None

@@ -32,6 +32,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.records.store.held_records import HeldRecords, read_record_categories_and_dates
+from node.hospital.records.store.identity_index import INDEX_PAGES
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError, VaultUnreachableError
 from node.hospital.vault.rows import INDEX
@@ -148,7 +149,7 @@ class SearchIndex(Worker[bytes]):
         super().__init__(context)
         self._held = held
         self._store = held.data_keys.store
-        self._rows = held.data_keys.rows(INDEX)
+        self._rows = INDEX_PAGES.open(held.data_keys).rows
         self._chart_indexes: dict[bytes, _ChartIndex] = {}
         self._entry_count = 0
         self._listing = Lock()

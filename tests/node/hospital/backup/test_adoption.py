@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from contextlib import closing
 from datetime import timedelta
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import trio
@@ -40,10 +39,11 @@ from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner
 from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.supply_chain.epcis.store import EventStore
 from node.hospital.vault.errors import VaultFullError
+from node.hospital.vault.table_rules import Components
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders
-from node.runtime.adoptions import PredecessorBackupImporter
+from node.runtime.adoptions import PredecessorBackupImporter, Successor
 from tests.node.hospital.records.test_registrations import accept_without_quorum, first_block_after, settle
 from tests.support.api_server import until
 from tests.support.backup_home import NOW, ignored
@@ -117,25 +117,21 @@ class Merger(Hospitals):
     async def take_in(self) -> list[str]:
         """Start east's node, let it take in what it can, and return its warnings."""
         east = self.east
-        same = ("custodian", "data_keys", "vault", "label_keys", "wholes", "known", "key_boxes", "staff", "own_log")
-        parts = SimpleNamespace(
-            **{name: getattr(east, name) for name in (*same, "mailer", "trade", "context", "forgetting")},
-            uploads=east.deposits,
-            chart_holds=east.closures,
-            messages=east.messages,
-            config=SimpleNamespace(name="east"),
-            opened=SimpleNamespace(ledger=self.chain.kept),
-            genesis=self.chain.genesis,
-            patient_names=self.names(east),
-            mrn_index=east.patient_numbers,
-            capture=SimpleNamespace(store=None),
-            trade_problem="",
-            patient_transfers=PatientTransferWorker(east.context, east.data_keys, east.labels, east.key_boxes),
-            stale_keys=ErasedRecordKeyCleaner(east.context, east.vault, east.data_keys, lambda: None),
-        )
-        async with erasing(self.chain, east) as parts.erasures:
-            adoptions = PredecessorBackupImporter(self.home, parts)
-            parts.workers = [parts.erasures, east.deposits.registrations, *east.trade.followers]
+        async with erasing(self.chain, east) as erasures:
+            components = Components(
+                erasures,
+                self.names(east),
+                PatientTransferWorker(east.context, east.data_keys, east.labels, east.key_boxes),
+                ErasedRecordKeyCleaner(east.context, east.vault, east.data_keys, lambda: None),
+                east.mailer,
+                east.trade,
+                *vars(east).values(),
+                *east.trade.followers,
+                east.deposits.registrations,
+                east.messages.store,
+            )
+            successor = Successor(self.home, east.context, self.chain.genesis, erasures, "", lambda: components)
+            adoptions = PredecessorBackupImporter(successor)
             await adoptions.step()
         return list(adoptions.warnings.values())
 

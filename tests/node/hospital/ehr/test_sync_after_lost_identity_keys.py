@@ -13,7 +13,7 @@ async def test_a_correction_replaces_a_record_that_has_lost_its_facts(tmp_path):
         town.ehr.put(PENICILLIN)
         town.grant()
         await town.settle()
-        town.north.data_keys.erase_value(FACTS + await town.record_of(PENICILLIN))
+        FACTS.open(town.north.data_keys).erase(await town.record_of(PENICILLIN))
         town.north.known.drop_indexes()
 
         town.ehr.put(entry(ALLERGY, "a1", "Latex"))

@@ -19,7 +19,7 @@ from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.release.release_policy import DERIVED
-from node.hospital.records.store.derivation_table import DerivationTable
+from node.hospital.records.store.derivation_table import HISTORIES, DerivationTable
 from node.ledger.contracts.entries import RECORDS
 from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, encoded, hl7_message, letter, oru
@@ -376,7 +376,7 @@ async def test_an_original_is_a_gap_until_a_restarted_node_has_converted_it(town
 async def test_a_fact_whose_row_is_lost_is_a_gap_until_its_original_is_converted_again(town):
     original = await town.ingest(oru(("K", 4.1, "F"), ("Na", 140, "F")))
     table = town.north.held.derivations
-    town.north.data_keys.erase_value(table._history_row([*table.find_original(original).records][1]))
+    HISTORIES.open(town.north.data_keys).erase(town.north.data_keys.digest([*table.find_original(original).records][1]))
     assert await town.search(RESULT) == ["K 4.1", "gap"]
 
     await RecordConverter(town.north.filing).convert(original, again=True)

@@ -402,7 +402,7 @@ async def test_an_equal_length_is_no_reason_to_discard_a_version_whose_digest_is
     record = (await add(play, b"HIV positive"))["record"]
     await add(play, b"HIV negative", amends=record)
     remove_content(play.node, first := parse_typed_id("r", record))
-    play.node.data_keys.erase_value(FACTS + first)
+    FACTS.open(play.node.data_keys).erase(first)
 
     findings = play.node.inspection.run(lambda *_: None, discards=True)
 
