@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from functools import cached_property, partial
+from inspect import iscoroutinefunction
 from pathlib import Path
 from typing import NamedTuple
 
@@ -209,15 +210,16 @@ class _Adoption:
         await in_thread(move_restored_files, self._old.key_file.parent, *self._old.databases)
         await in_thread(move_restored_access_log, self._old.key_file.parent, self._old.access_log_folder)
         # First, so that nothing of a patient whom the predecessor has forgotten since this backup arrives here.
-        forget_mail = partial(in_thread, self._mail.forget)
-        data = PatientDataStores(self._keys, self._numbers, self._names, self._notes, forget_mail, self._log.forget)
+        data = PatientDataStores(
+            self._keys, self._numbers, self._names, self._notes, self._forget_mail, self._log.forget
+        )
         await self._component(PatientErasureService).replay_in(self._member, data)
         await self._take_accounts()
         merger = await in_thread(self._describe_merger, reads_only=True)
         for stage in Stage:
             if stage == Stage.DATA_KEYS:
                 await self._take_records(merger, older)
-            await merge_all_tables(merger, stage)
+            await _merge_tables(merger, stage)
         await self._rescan(merger.patients)
         await self._component(Mailer).subscriptions.adopt(self._mail)
         await in_thread(self._take_log)
@@ -231,6 +233,9 @@ class _Adoption:
             gone = folder.with_name(f".{folder.stem}.done")
             await in_thread(partial(shutil.rmtree, gone, ignore_errors=True))
             await in_thread(shutil.rmtree, folder.rename(gone))
+
+    async def _forget_mail(self, person: bytes) -> bool:
+        return await in_thread(self._mail.forget, person)
 
     async def _take_accounts(self) -> None:
         await in_thread(self._take_logins)
@@ -365,7 +370,7 @@ def _all_records(keys: DataKeyStore) -> set[bytes]:
     return {*keys.records(), *keys.pending()}
 
 
-async def merge_all_tables(merger: Merger, stage: Stage) -> None:
+async def _merge_tables(merger: Merger, stage: Stage) -> None:
     """Import the declared tables of one stage."""
     done = set[Step]()
     for table in [*DECLARED.values()]:
@@ -374,6 +379,7 @@ async def merge_all_tables(merger: Merger, stage: Stage) -> None:
             await in_thread(table.merge, rule, merger)
         elif isinstance(rule, Import | Rebuild) and rule.stage == stage and rule.run and rule.run not in done:
             done.add(rule.run)
-            # An async function only makes its coroutine in the thread.
-            if coroutine := await in_thread(rule.run, merger):
-                await coroutine
+            if iscoroutinefunction(rule.run):
+                await rule.run(merger)
+            else:
+                await in_thread(rule.run, merger)

@@ -40,6 +40,12 @@ BELOW_THE_FEATURES = (
             {"node/http_client.py"},
             id="an HTTP client: use node.http_client",
         ),
+        pytest.param(
+            r"data_keys\.rows\(|\.put_value\b",
+            # The replay only follows the changes of four declared tables.
+            {"node/hospital/vault/tables.py", "node/hospital/people/tombstone_replay.py"},
+            id="an undeclared row: use a Table",
+        ),
         pytest.param(r"peers\.request\(", set(), id="a request by hand: use a PeerRpcMethod"),
         pytest.param(
             r"sqlite3\.connect\(",

@@ -56,6 +56,7 @@ class PersistentPatientWorker(Worker[bytes]):
     _queue: ClassVar[ValueFamily[bytes, list[bytes]]]
     rescan_s = 300.0
 
+    @override
     def __init_subclass__(cls) -> None:
         """Declare the worker's queue."""
         super().__init_subclass__()

@@ -15,7 +15,7 @@ from node.hospital.records.release.guardian_limits import NOTHING_CLOSED, Guardi
 from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.id_set import StoredIdSet
-from node.hospital.vault.table_rules import BY_PATIENT, Erase, Import, Rebuild, Stage
+from node.hospital.vault.table_rules import BY_PATIENT, Erase, Import, Merger, Rebuild, Stage
 from node.hospital.vault.tables import PlainTable, Table
 from node.ledger.contracts.signers import DELEGATES, may_read_as_patient_or_delegate
 from node.ledger.views.delegates import find_delegate_restrictions
@@ -213,13 +213,17 @@ class MessageStore:
         return [each for each in messages if each.author == reader or not (each.author or is_limited)]
 
 
+async def _adopt_messages(merger: Merger) -> None:
+    await merger.component(MessageStore).adopt(merger.old)
+
+
 _MESSAGES = Table(
     "messages",
     BY_PATIENT,
     list[StoredMessage],
     content="a patient's [messages](messages.md)",
     on_damage="fail",
-    at_merger=Import(lambda merger: merger.component(MessageStore).adopt(merger.old), Stage.AFTER_DATA_KEYS),
+    at_merger=Import(_adopt_messages, Stage.AFTER_DATA_KEYS),
     at_forget=Erase(),
     after_restore="backup",
 )

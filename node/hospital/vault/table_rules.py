@@ -100,7 +100,7 @@ SINGLE = Key[bytes]("", adopted=lambda _: [(ONLY, ONLY)])
 
 
 Step = Callable[[Merger], Awaitable[None] | None]
-"""A step of a merger. It runs in a thread, unless it is async, and once, also if several tables name it."""
+"""A step of a merger. It runs in a thread, unless it is an ``async def``, and once for all tables that name it."""
 
 
 class Stage(IntEnum):

@@ -29,11 +29,10 @@ from node.hospital.records.release.chart_hold_store import (
     ChartHoldStore,
     SignedHold,
     StoredHold,
-    read_all_holds,
 )
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
-from node.hospital.vault.table_rules import Import, Keep, Key, Stage
+from node.hospital.vault.table_rules import Import, Keep, Key, Merger, Stage
 from node.hospital.vault.tables import Table
 from node.ledger.contracts.entries import (
     MEMBER_KEYS,
@@ -173,8 +172,7 @@ class ChartHolds(Worker[str]):
 
     async def adopt(self, old: DataKeyStore) -> None:
         """Add the holds in a predecessor's store."""
-        rows = await in_thread(lambda: [*HOLDS.open(old).values()], reads_only=True)
-        await self._accept([each.signed for row in rows for each in row])
+        await self._accept(await in_thread(_read_all_holds, old, reads_only=True))
 
     def _others(self) -> tuple[str, ...]:
         state = self._context.state
@@ -273,7 +271,7 @@ class ChartHolds(Worker[str]):
         return () if request.after is None else await in_thread(self._page, peer, request.after, reads_only=True)
 
     def _page(self, peer: str, after: bytes) -> tuple[SignedHold, ...]:
-        later = [each for each in read_all_holds(self._data_keys) if each.closure.subject > after]
+        later = [each for each in _read_all_holds(self._data_keys) if each.closure.subject > after]
         wanted = [each for each in later if self._is_exchanged_with(peer, each.closure.member)]
         subjects = set(nsmallest(PAGE_LENGTH, {each.closure.subject for each in wanted}))
         return tuple(each for each in wanted if each.closure.subject in subjects)
@@ -323,13 +321,21 @@ def _preimage(chain_id: bytes, hold: ChartHold) -> bytes:
     return b"CARETRACE/closure/1" + chain_id + encode(hold)
 
 
+def _read_all_holds(data_keys: DataKeyStore) -> list[SignedHold]:
+    return [each.signed for row in HOLDS.open(data_keys).values() for each in row]
+
+
+async def _adopt_holds(merger: Merger) -> None:
+    await merger.component(ChartHolds).adopt(merger.old)
+
+
 HOLDS = Table(
     "closure",
     Key[bytes]("DID or record"),
     list[StoredHold],
     content="the members' [chart holds](records.md#chart-holds)",
     on_damage="fail",
-    at_merger=Import(lambda merger: merger.component(ChartHolds).adopt(merger.old), Stage.RESTRICTIONS),
+    at_merger=Import(_adopt_holds, Stage.RESTRICTIONS),
     at_forget=Keep("the hold still applies"),
     after_restore="peers",
 )

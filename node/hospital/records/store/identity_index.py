@@ -19,6 +19,7 @@ from typing_extensions import override
 
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.store.record_identity import deduplication_index_keys
+from node.hospital.vault import table_rules
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
 from node.hospital.vault.rows import INDEX
@@ -353,7 +354,7 @@ FACTS = ValueFamily(
 )
 INDEX_PAGES = Table(
     INDEX,
-    Key[bytes]("DID, page"),
+    table_rules.Key[bytes]("DID, page"),
     bytes,
     content="[the index of facts](#the-index-of-facts) and [the index for searches](#the-index-for-searches)",
     on_damage="rebuild",

@@ -13,11 +13,11 @@ from caretrace.protocol.record import HoldRecord
 from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.hospital.records.release import chart_hold_store
 from node.hospital.records.release.chart_holds import DIGEST_SERVICE, HOLDS_SERVICE, HoldExchangeRequest
 from node.hospital.records.release.copies import RecordCopyError
 from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.hospital.vault.store import ErasableRows
+from node.hospital.vault.tables import Table
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.patience import PATIENCE_S
@@ -160,7 +160,7 @@ async def test_a_start_and_a_new_freeze_read_no_more_with_ten_times_the_holds(to
         for node in town.nodes.values():
             node.closures.rescan()
             await node.closures.step()
-        with patch.object(chart_hold_store, "_decode", wraps=chart_hold_store._decode) as decode:
+        with patch.object(Table, "decode", autospec=True, side_effect=Table.decode) as decode:
             north = town.start("north").closures
             east = town.start("east").closures
             await east.step()
