@@ -173,6 +173,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     ``mllp`` is ``HOST:PORT`` for HL7 version 2 from ``mllp_senders``, or ``off``. ``mllp_authority`` is the assigning
     authority of the hospital's MRNs. ``mllp_number_types`` are their types. An admission declares a treatment of
     ``treatment_days``; none with 0. ``mllp_store`` are the message types whose clinical content becomes records.
+    ``mllp_ack`` says whether AA means that the ledger has a message, or that the inbox has.
     ``protected_patients`` says what permits access to the records of patients whom the EHR protects.
     """
 
@@ -194,6 +195,9 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     placeholder_names: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     mllp_number_types: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ("MR", "MRN", "PI", "PT")
     mllp_store: Annotated[tuple[str, ...], msgspec.Meta(max_length=16)] = ()
+    mllp_ack: Literal["committed", "received"] = "committed"
+    mllp_inbox_mib: Annotated[int, msgspec.Meta(ge=32, le=65_536)] = 1024
+    mllp_test_messages: bool = False
     protected_patients: ProtectionPolicy = "closed"
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
     follow_up_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 0

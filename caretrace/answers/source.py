@@ -14,6 +14,7 @@ class SourceStatus(Struct, kw_only=True):
 
     ``followed`` charts are kept in sync. ``waiting`` charts are not copied yet, the oldest since ``delay_seconds``.
     ``messages`` counts the clinical ones since the start: ``stored``, ``repeated``, ``withheld`` and ``discarded``.
+    ``inbox_waiting`` and ``inbox_parked`` count those that are not carried out yet.
     """
 
     fhir: str | None
@@ -22,6 +23,8 @@ class SourceStatus(Struct, kw_only=True):
     mllp: str | None
     last_message: Time | None
     messages: Omittable[dict[str, int]] = UNSET
+    inbox_waiting: int = 0
+    inbox_parked: int = 0
     followed: int
     waiting: int
     delay_seconds: int
@@ -75,3 +78,33 @@ class Withdrawals(Struct, kw_only=True):
     """How many current records were withdrawn."""
 
     withdrawn: int
+
+
+class InboxMessage(Struct, kw_only=True):
+    """An HL7 v2 message that is not carried out yet, with its MSH-9, MSH-10 and MRNs.
+
+    Its ``state`` is ``waiting`` or ``parked``. ``code`` and ``detail`` say why the last attempt has failed.
+    """
+
+    message: str
+    received: Time
+    type: str
+    control_id: str
+    numbers: list[str]
+    state: str
+    code: str | None
+    detail: str | None
+
+
+class InboxListing(Struct, kw_only=True):
+    """Some messages of the inbox, and the counts of all."""
+
+    messages: list[InboxMessage]
+    waiting: int
+    parked: int
+
+
+class InboxChange(Struct, kw_only=True):
+    """How many messages are tried again, or were discarded."""
+
+    count: int

@@ -12,7 +12,7 @@ ResourceName = Annotated[str, Meta(pattern=rf"\A{RESOURCE_NAME}\Z")]
 
 
 class ProblemsQuestion(Struct, frozen=True, omit_defaults=True):
-    """How many problems to list at most."""
+    """How many problems or messages to list at most."""
 
     limit: int | None = None
 
@@ -35,8 +35,24 @@ class DeletedResources(Struct, forbid_unknown_fields=True):
     system: ShortText = ""
 
 
+class MessagesToRetry(Struct, forbid_unknown_fields=True):
+    """The ids of messages in the inbox, or their beginnings."""
+
+    messages: Annotated[list[ShortText], Meta(max_length=100)] = []
+
+
+class MessagesToDiscard(Struct, forbid_unknown_fields=True):
+    """The ids of messages in the inbox, or their beginnings, and whether their charts lack something without them."""
+
+    messages: Annotated[list[ShortText], Meta(min_length=1, max_length=100)]
+    leaves_gap: bool = True
+
+
 SOURCE = Operation("GET /v1/source", NoQuestion, answers.SourceStatus)
 PROBLEMS = Operation("GET /v1/source/problems", ProblemsQuestion, answers.SourceProblems)
+INBOX = Operation("GET /v1/source/inbox", ProblemsQuestion, answers.InboxListing)
+RETRY_MESSAGES = Operation("POST /v1/source/inbox/retries", MessagesToRetry, answers.InboxChange)
+DISCARD_MESSAGES = Operation("POST /v1/source/inbox/discards", MessagesToDiscard, answers.InboxChange)
 COPIED_FILE = Operation("GET /v1/source/files", OfPatient, answers.SourceFile)
 PULL_FILE = Operation("POST /v1/source/files", FileToPull, answers.SourceFile)
 WITHDRAW_DELETED = Operation("POST /v1/source/deletions", DeletedResources, answers.Withdrawals)

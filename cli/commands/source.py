@@ -28,14 +28,19 @@ from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.source import (
     COPIED_FILE,
+    DISCARD_MESSAGES,
     FILE_EXPORT,
+    INBOX,
     PROBLEMS,
     PULL_FILE,
     REPORT_EXPORT,
+    RETRY_MESSAGES,
     SOURCE,
     WITHDRAW_DELETED,
     DeletedResources,
     FileToPull,
+    MessagesToDiscard,
+    MessagesToRetry,
     ProblemsQuestion,
 )
 from caretrace.protocol.ids import IdKind
@@ -198,6 +203,7 @@ def show_ehr_sync_status(session: Session) -> CommandResult:
         ("HL7 v2", found.mllp or "off"),
         ("last message", found.last_message or (found.mllp and "none since the node started")),
         *((f"messages {outcome}", count) for outcome, count in (found.messages or {}).items()),
+        ("inbox", found.mllp and f"{found.inbox_waiting} waiting, {found.inbox_parked} parked"),
         ("charts in sync", found.followed),
         ("charts waiting", waiting),
         ("problems", f"{found.problems}: caretrace source problems" if found.problems else 0),
@@ -281,6 +287,62 @@ def _questions(found: Sequence[SourceProblem]) -> list[str]:
         if each.code == "record.unclear"
         for record in (*each.candidates, "new")
     ]
+
+
+# --- The HL7 v2 inbox -------------------------------------------------------------------------------------------------
+
+
+@source.command("inbox", example="caretrace source inbox --node north")
+@click.option("--limit", type=click.IntRange(1, 10_000), default=200, help="How many at most.  [200]")
+@with_read_only_session
+def list_inbox_messages(session: Session, limit: int) -> CommandResult:
+    """List the HL7 v2 messages that are not carried out yet, and why.
+
+    A waiting message needs nobody. A parked one is tried again when its patient is registered, or when the registration
+    desk has decided. The control id (MSH-10) finds a message in your integration engine.
+    """
+    found, _ = call_operation(session, INBOX, ProblemsQuestion(limit))
+    rows = [
+        [
+            each.message[:10],
+            each.received,
+            printable(each.type),
+            printable(each.control_id),
+            printable(", ".join(mrn.partition("|")[2] for mrn in each.numbers)),
+            f"{each.state}: {printable(each.detail)}" if each.detail else each.state,
+        ]
+        for each in found.messages
+    ]
+    text = format_table(["MESSAGE", "RECEIVED", "TYPE", "CONTROL ID", "MRN", "STATE"], rows, "the inbox is empty")
+    unlisted = found.waiting + found.parked - len(rows)
+    notes = [f"{unlisted} more; use --limit"] if unlisted else []
+    notes += ["the desk's open questions: caretrace patient worklist"] if found.parked else []
+    sentence = f"The inbox has {found.waiting:,} waiting and {format_count(found.parked, 'parked message')}."
+    return CommandResult(msgspec.to_builtins(found), text, "\n".join(notes)).listing(
+        found.messages, sentence, StatusMark.WARNING if found.parked else None
+    )
+
+
+@source.command("retry", example="caretrace source retry 3fa2c81b07 --node north")
+@click.argument("messages", metavar="[MESSAGE]...", nargs=-1)
+@with_read_only_session
+def retry_inbox_messages(session: Session, messages: tuple[str, ...]) -> CommandResult:
+    """Have messages of the inbox tried again now. Without any, all that have failed."""
+    done, _ = call_operation(session, RETRY_MESSAGES, MessagesToRetry([*messages]))
+    text = f"node tries {format_count(done.count, 'message')} again"
+    note = "to see the result: caretrace source inbox" if done.count else ""
+    return CommandResult(msgspec.to_builtins(done), f"the {text}", note).with_sentence(f"The {text}.")
+
+
+@source.command("discard", example="caretrace source discard 3fa2c81b07 --node north")
+@click.argument("messages", metavar="MESSAGE...", nargs=-1, required=True)
+@click.option("--no-gap", is_flag=True, help="The chart lacks nothing without them: they are wrong, or another's.")
+@with_read_only_session
+def discard_inbox_messages(session: Session, messages: tuple[str, ...], no_gap: bool) -> CommandResult:
+    """Destroy messages of the inbox. Readers see a gap for their clinical content until they are sent again."""
+    done, _ = call_operation(session, DISCARD_MESSAGES, MessagesToDiscard([*messages], leaves_gap=not no_gap))
+    count = format_count(done.count, "message")
+    return CommandResult(msgspec.to_builtins(done), f"discarded {count}").with_sentence(f"Discarded {count}.")
 
 
 # --- Bulk Data --------------------------------------------------------------------------------------------------------

@@ -232,6 +232,45 @@ tests:
             exp_annotations:
               summary: "north has refused entries or messages of its EHR."
               action: "caretrace source problems lists them. Searches say that these files are incomplete."
+  - name: a message that waits in the inbox raises an alarm after 15 minutes
+    interval: 1m
+    input_series:
+      - {series: 'caretrace_inbox_delay_seconds{instance="north"}', values: "0+60x20"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: CareTraceInboxBehind, exp_alerts: []}
+      - eval_time: 17m
+        alertname: CareTraceInboxBehind
+        exp_alerts:
+          - exp_labels: {severity: page, instance: north}
+            exp_annotations:
+              summary: "An HL7 v2 message has waited at north for more than 15 minutes."
+              action: "caretrace source inbox shows why. Readers see a gap until it is carried out."
+  - name: an inbox that is nearly full raises an alarm
+    interval: 1m
+    input_series:
+      - {series: 'caretrace_inbox_used_ratio{instance="north"}', values: "0+0.05x20"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: CareTraceInboxNearlyFull, exp_alerts: []}
+      - eval_time: 18m
+        alertname: CareTraceInboxNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: page, instance: north}
+            exp_annotations:
+              summary: "The HL7 v2 inbox of north is more than 80% full."
+              action: "caretrace source inbox shows what waits. A full inbox stops the feed; source.mllp_inbox_mib sets its size."
+  - name: a silent feed raises an alarm after two hours
+    interval: 1m
+    input_series:
+      - {series: 'caretrace_feed_silent_seconds{instance="north"}', values: "0+60x130"}
+    alert_rule_test:
+      - {eval_time: 110m, alertname: CareTraceFeedSilent, exp_alerts: []}
+      - eval_time: 125m
+        alertname: CareTraceFeedSilent
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: north}
+            exp_annotations:
+              summary: "north has received no HL7 v2 message for two hours."
+              action: "Check the integration engine, and caretrace source problems. Readers see no gap for messages that have not arrived."
   - name: background work raises an alarm after six hours
     interval: 1m
     input_series:

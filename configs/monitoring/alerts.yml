@@ -216,6 +216,24 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has refused entries or messages of its EHR."
           action: "caretrace source problems lists them. Searches say that these files are incomplete."
+      - alert: CareTraceInboxBehind
+        expr: caretrace_inbox_delay_seconds > 900
+        labels: {severity: page}
+        annotations:
+          summary: "An HL7 v2 message has waited at {{ $labels.instance }} for more than 15 minutes."
+          action: "caretrace source inbox shows why. Readers see a gap until it is carried out."
+      - alert: CareTraceInboxNearlyFull
+        expr: caretrace_inbox_used_ratio > 0.8
+        labels: {severity: page}
+        annotations:
+          summary: "The HL7 v2 inbox of {{ $labels.instance }} is more than 80% full."
+          action: "caretrace source inbox shows what waits. A full inbox stops the feed; source.mllp_inbox_mib sets its size."
+      - alert: CareTraceFeedSilent
+        expr: caretrace_feed_silent_seconds > 7200
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has received no HL7 v2 message for two hours."
+          action: "Check the integration engine, and caretrace source problems. Readers see no gap for messages that have not arrived."
       - alert: CareTraceWorkLate
         expr: caretrace_work_delay_seconds > 21600
         labels: {severity: ticket}

@@ -71,6 +71,13 @@ GAUGES = {
     "mail_delay_seconds": GaugeDefinition("How long the oldest message to a patient has waited."),
     "source_down": GaugeDefinition("1 if the hospital's EHR cannot be reached, or refuses the node's login."),
     "source_delay_seconds": GaugeDefinition("How long the oldest chart has waited to be copied from the EHR."),
+    "inbox_waiting": GaugeDefinition("HL7 v2 messages in the inbox that the node is still to carry out."),
+    "inbox_parked": GaugeDefinition(
+        "HL7 v2 messages in the inbox that wait for the registration desk or the operator."
+    ),
+    "inbox_delay_seconds": GaugeDefinition("How long the oldest HL7 v2 message that is not parked has waited."),
+    "inbox_used_ratio": GaugeDefinition("How full the HL7 v2 inbox is. At 1, the node takes no more messages."),
+    "feed_silent_seconds": GaugeDefinition("The time since the last HL7 v2 message, or the start. 0 without a feed."),
     "source_problems": GaugeDefinition(
         "Entries of the EHR that were not ingested, and its messages that were refused."
     ),
@@ -166,6 +173,11 @@ class GaugeCollector(Collector):
             "source_down": bool(parts.ehr.ehr.outage),
             "source_delay_seconds": (source := parts.ehr.metrics()).delay_s,
             "source_problems": source.problems,
+            "inbox_waiting": (inbox := parts.ehr.inbox.metrics()).waiting,
+            "inbox_parked": inbox.parked,
+            "inbox_delay_seconds": inbox.delay_s,
+            "inbox_used_ratio": inbox.used,
+            "feed_silent_seconds": parts.ehr.admissions.silence_s(),
         }
 
     def _labelled_values(self) -> dict[str, list[tuple[tuple[str, ...], float]]]:

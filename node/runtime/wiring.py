@@ -424,7 +424,10 @@ class NodeComponents(ReplicaComponents):
         self.network.on_connected(self.gaps.on_connected)
         people = (self.patient_search, self.registrar, self.forgetting, self.chart_matcher)
         self.ehr: EhrConnector = EhrConnector(home, self.config, self.context, self.ingest, *people, self.gaps)
-        self.release_policies.permit_checks.append(self.ehr.coverage.refresh_before_release)
+        self.release_policies.permit_checks += [
+            self.ehr.coverage.refresh_before_release,
+            self.ehr.unprocessed.check_read,
+        ]
         self.linked.matches = self.ehr.matches.known_matches
         self.ehr.lost_mrns.backup_ms = _restored_backup_ms(home)
         self.network.on_connected(self.ehr.discovery.on_connected)

@@ -21,7 +21,12 @@ from testnet.votes import vote_for
 
 GENERATED_PATIENTS = 3
 _POLL_S = 0.2
-_BACKLOGS = ("mempool_transactions", 'work_pending{follower="conversions"}', 'work_pending{follower="registrations"}')
+_BACKLOGS = (
+    "inbox_waiting",
+    "mempool_transactions",
+    'work_pending{follower="conversions"}',
+    'work_pending{follower="registrations"}',
+)
 
 
 class _PendingSetup(msgspec.Struct):
@@ -40,6 +45,7 @@ def pilot_settings(cluster: Cluster, hospital: Hospital) -> dict[SettingPath, ob
         ("discovery_partners",): [each.name for each in (NORTH, SOUTH) if each != hospital],
         ("source", "mllp"): cluster.place(hospital.name).mllp,
         ("source", "mllp_authority"): hospital.authority,
+        ("source", "mllp_ack"): "received",
         ("source", "mllp_national_authority"): NATIONAL_AUTHORITY,
     }
     if hospital == NORTH:

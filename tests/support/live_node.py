@@ -396,7 +396,7 @@ class MemberNode:
     def new_source(self, config: Config, **more: Callable[[float], object]) -> EhrConnector:
         people = (self.patient_search, self.registrar, self.forgetting, self.namesakes)
         source = EhrConnector(Home(self.folder), config, self.context, self.filing, *people, self.gaps, **more)
-        self.clearance.permit_checks.append(source.coverage.refresh_before_release)
+        self.clearance.permit_checks += [source.coverage.refresh_before_release, source.unprocessed.check_read]
         self.linked.matches = source.matches.known_matches
         return source
 

@@ -386,6 +386,8 @@ def configure_hl7(setup: SetupWizard) -> str:
         mllp_senders=(*senders.replace(",", " ").split(),),
         mllp_authority=authority,
         mllp_store=stored,
+        # The sender of a running feed may rely on what its acknowledgements mean.
+        mllp_ack="received" if old.mllp == "off" else old.mllp_ack,
     )
     changes["patient_number_system",] = system
     changes |= _ask_about_registration(setup)

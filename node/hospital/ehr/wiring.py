@@ -20,14 +20,25 @@ from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.fhir.workers import FullSyncWorker, PeriodicSyncWorker, PrioritySyncWorker
 from node.hospital.ehr.gaps import ChartGapExchange
 from node.hospital.ehr.hl7.adt import AdtCleanupWorker, AdtHandler
+from node.hospital.ehr.hl7.inbox import Hl7Inbox
 from node.hospital.ehr.hl7.message_store import Hl7MessageStore
 from node.hospital.ehr.hl7.mllp import MllpListener
+from node.hospital.ehr.hl7.parked import ParkedMessageWorker
+from node.hospital.ehr.hl7.receiver import Hl7Receiver
+from node.hospital.ehr.hl7.unprocessed import UnprocessedMessageEffects
 from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.identity.matched_charts import MatchedChartFinder
 from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.identity.treatments import VisitTreatmentDeclarer
-from node.hospital.ehr.progress import EXPORT_FAILED, HOSPITAL, SyncProblem, SyncStateStore
+from node.hospital.ehr.progress import (
+    EXPORT_FAILED,
+    HOSPITAL,
+    PROBLEMS_MAX,
+    SyncProblem,
+    SyncStateStore,
+    make_sync_problem,
+)
 from node.hospital.ehr.worklist import IdentityReviewWorklist
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import Worker
@@ -41,6 +52,7 @@ from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.ingest.request import IngestComponents
 
 LATE_S = 900.0
+INBOX_NEARLY_FULL = 0.8
 
 
 class EhrSyncMetrics(NamedTuple):
@@ -98,12 +110,26 @@ class EhrConnector:
         self.workers: list[Worker[Any]] = [*self._copying, *([self.upkeep] if system else ())]
         self.workers += [self.coverage.rereads] if settings.fhir else []
         self.exports = BulkImporter(ehr, system, data_keys, numbers, registrar, intake, pulls, merges, inventories)
-        self.messages = Hl7MessageStore(settings, filing, index, pulls, progress)
-        self.admissions = AdtHandler(context, config, index, pulls, progress, self._want, self.messages)
-        self.listener = MllpListener(
-            settings.mllp_senders, self.admissions.handle_message, self.admissions.report_disconnect
-        )
+        self._connect_feed(home, config, context, filing)
         self._connect_index(context, config, search, gaps)
+
+    def _connect_feed(self, home: Home, config: Config, context: MemberContext, ingest: IngestComponents) -> None:
+        """Lead HL7 v2 messages from the listener through the inbox to the index and the charts."""
+        settings = self.settings
+        index = self.index
+        progress = self.progress
+        data_keys = ingest.fact_store.data_keys
+        self.messages = Hl7MessageStore(settings, ingest, index, self.pulls, progress)
+        handler = AdtHandler(context, config, index, self.pulls, progress, self._want, self.messages)
+        self.inbox = inbox = Hl7Inbox(context, data_keys, handler, index.store.registrar, settings.mllp_inbox_mib << 20)
+        parked = ParkedMessageWorker(context, inbox, index.store, self.pulls, progress)
+        index.on_change = parked.check_mrns
+        self.workers += [parked, inbox] if self.system else []
+        self.unprocessed = UnprocessedMessageEffects(context, settings, inbox, parked, self.messages, index, self.pulls)
+        self.admissions = receiver = Hl7Receiver(
+            context, settings, data_keys, handler, inbox, progress, is_test_network=home.is_in_test_network
+        )
+        self.listener = MllpListener(settings.mllp_senders, receiver.handle_message, receiver.report_disconnect)
 
     def _connect_index(
         self, context: MemberContext, config: Config, search: PatientSearch, gaps: ChartGapExchange
@@ -120,7 +146,7 @@ class EhrConnector:
         self.answering = (self.matches, DiscoveryResponder(context, config, index, self.discovery, search, directory))
         if self.system:
             coverage = self.coverage.of if self.settings.fhir else self.coverage.of_exports
-            gaps.own = partial(self.matches.add_identity_gaps, partial(self.messages.add_message_gaps, coverage))
+            gaps.own = partial(self.matches.add_identity_gaps, partial(self.unprocessed.add_gaps, coverage))
             self.workers += [self.discovery, *([self.discovery.consenting] if registrar.is_on else ())]
         if registrar.is_on:
             self.workers.append(self.lost_mrns)
@@ -146,6 +172,10 @@ class EhrConnector:
         await self.upkeep.do()
         files = await self.progress.load()
         found = [(None if did == HOSPITAL else did, each) for did, file in files.items() for each in file.problems]
+        failed = [(each, each.failure) for each in (await self.inbox.load()).entries.values() if each.failure]
+        for entry, failure in failed[-PROBLEMS_MAX:]:
+            problem = make_sync_problem(f"Message/{entry.control_id}", failure.code, failure.detail, entry.received_ms)
+            found.append((await self.index.chart_of(*entry.mrns), problem))
         return sorted(found, key=lambda each: -each[1].time_ms)
 
     def metrics(self) -> EhrSyncMetrics:
@@ -155,7 +185,7 @@ class EhrConnector:
             followed=self.progress.idle_count + sum(bool(each.readings) for each in files),
             waiting=len({patient for each in self._copying for patient in each.pending}),
             delay_s=max((each.delay_s() for each in self._copying), default=0.0),
-            problems=sum(len(each.problems) for each in files),
+            problems=sum(len(each.problems) for each in files) + self.inbox.metrics().parked,
         )
 
     def warning(self) -> str:
@@ -163,6 +193,11 @@ class EhrConnector:
         figures = self.metrics()
         if self.ehr.outage:
             return f"the EHR cannot be read: {self.ehr.outage}"
+        inbox = self.inbox.metrics()
+        if inbox.used > INBOX_NEARLY_FULL:
+            return f"the HL7 v2 inbox is {inbox.used:.0%} full: caretrace source inbox"
+        if inbox.delay_s > LATE_S:
+            return f"HL7 v2 messages have waited {inbox.delay_s / 60:.0f} minutes: caretrace source inbox"
         if figures.delay_s > LATE_S:
             return f"charts have waited {figures.delay_s / 60:.0f} minutes for the EHR: caretrace source status"
         return (

@@ -42,6 +42,7 @@ from node.servers.api.ehr import EhrRoutes
 from node.servers.api.emergency import EmergencyRoutes
 from node.servers.api.epcis import EpcisRoutes
 from node.servers.api.fhir import FhirRoutes
+from node.servers.api.hl7_inbox import Hl7InboxRoutes
 from node.servers.api.ledger import BlockStreamRoutes, LedgerLookupRoutes, TransactionRoutes, VerificationRoutes
 from node.servers.api.logins import LoginProofRoutes
 from node.servers.api.mail import MailSubscriptionRoutes
@@ -113,6 +114,7 @@ ROUTE_GROUPS = (
     *(IngestRoutes, ClassificationReviewRoutes, RecordMixupRoutes),
     RefusedRecordRoutes,
     EhrRoutes,
+    Hl7InboxRoutes,
     *(RecordRoutes, CopyAndErasureRoutes, CorrectionRoutes),
     *(
         PeopleRoutes,

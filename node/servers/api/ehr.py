@@ -73,6 +73,7 @@ class EhrRoutes:
         """Whether the node can read the EHR, and how far behind it is."""
         ehr = self._ehr
         await ehr.progress.load()
+        queue = await ehr.inbox.load()
         figures = ehr.metrics()
         received_ms = ehr.admissions.received_ms
         return SourceStatus(
@@ -82,6 +83,8 @@ class EhrRoutes:
             mllp=None if ehr.settings.mllp == "off" else ehr.settings.mllp,
             last_message=None if received_ms is None else format_time_ms(received_ms),
             messages=dict(ehr.messages.counts) or msgspec.UNSET,
+            inbox_waiting=queue.waiting_count,
+            inbox_parked=len(queue.parked),
             followed=figures.followed,
             waiting=figures.waiting,
             delay_seconds=round(figures.delay_s),

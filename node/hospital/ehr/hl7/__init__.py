@@ -1,4 +1,14 @@
-"""The HL7 v2 feed (docs/operating/hl7.md).
+"""The HL7 v2 feed (docs/operating/hl7.md). A message passes these modules from top to bottom.
 
-``mllp`` receives messages, and ``adt`` handles each. ``message_store`` stores those with clinical content.
+| module | job |
+|---|---|
+| ``mllp`` | reads the frames of a connection |
+| ``receiver`` | checks a message, puts it into the inbox, and acknowledges it |
+| ``inbox`` | carries out, retries and parks messages. ``inbox_store`` has its rows, and ``inbox_queue`` their order |
+| ``parked`` | decides when a parked message is tried again |
+| ``adt`` | updates the master patient index and the visits |
+| ``announcements`` | says what is to be copied from the FHIR server |
+| ``message_store`` | stores clinical content as a record, unless ``repeats`` finds nothing new in it |
+
+``unprocessed`` turns the messages in the inbox into gaps and restrictions for readers. ``errors`` reports refusals.
 """

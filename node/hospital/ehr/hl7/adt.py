@@ -16,11 +16,11 @@ from typing_extensions import override
 from caretrace.keys.did import encode_did
 from node.config import Config
 from node.formats.fhir.patient_matching import is_placeholder_identifier, traits_of
-from node.formats.hl7v2.ack import Hl7Rejection, build_ack
-from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient, control_id, parse_hl7_event
-from node.hospital.ehr.fhir.sync import RESULTS, ChartSynchroniser
+from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient
+from node.hospital.ehr.fhir.sync import ChartSynchroniser
+from node.hospital.ehr.hl7.announcements import announced_types
+from node.hospital.ehr.hl7.errors import INVALID, NO_MRN, Hl7MessageError, report_feed_problem
 from node.hospital.ehr.hl7.message_store import Hl7MessageStore
-from node.hospital.ehr.hl7.mllp import Hl7MessageError
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import HOSPITAL, SyncProblem, SyncStateStore, make_sync_problem
 from node.hospital.ehr.stays.tracker import ADMISSIONS, DISCHARGES, VISIT_MOVES, MessageSubject, VisitTracker
@@ -32,27 +32,21 @@ from node.hospital.people.mpi_store import MRN_TYPE, find_chart_by_mrns
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.labels.service import LabelKeyUnavailableError
-from node.hospital.vault.errors import VaultError
 
 MERGES = ("A18", "A30", "A34", "A36", "A39", "A40")
 RENUMBERINGS = ("A46", "A47")
 LINK = "A24"
 UNLINK = "A37"
+_WITH_MRG = (*MERGES, *RENUMBERINGS, *VISIT_MOVES)
+RELATING_EVENTS = (*_WITH_MRG, LINK, UNLINK)
 MERGED = "source.merged"
-_INVALID = "source.message_invalid"
 MESSAGES_KEPT_MS = 7 * 86_400_000
-_NEWS = {"ORU": (*RESULTS, "DocumentReference"), "OUL": RESULTS, "MDM": ("DocumentReference",)}
-"""The types that a kind of message may announce. Any other message may announce all."""
 
 log = logging.getLogger("caretrace.source")
 
 
 class AdtHandler:
-    """Processes one hospital's HL7 v2 messages.
-
-    Attributes:
-        received_ms: when the last message arrived; None if none has since the start.
-    """
+    """Carries out one hospital's HL7 v2 messages. A second call for a message has no second effect."""
 
     def __init__(
         self,
@@ -76,65 +70,59 @@ class AdtHandler:
         self._enqueue_sync = enqueue_sync
         self._store = store
         self._visits = VisitTracker(context, index, synchroniser, progress.histories)
-        self.received_ms: int | None = None
 
-    async def handle_message(self, message: bytes, fault: str = "") -> bytes:
-        """Carry out a message, unless it came with a ``fault``. Return its acknowledgement; empty if none is wanted."""
-        self.received_ms = self._context.wall_ms()
-        rejection = None
-        name = f"Message/{control_id(message)}"
-        try:
-            await self._carry_out(await in_thread(_read, message, fault), message)
-            async with self._progress.change(HOSPITAL) as progress:
-                progress.replace_problems([name], ())
-        except (Hl7MessageError, PatientRegistrationError) as error:
-            rejection = Hl7Rejection(error.code, str(error), error.is_transient)
-            await self._keep(make_sync_problem(name, error.code, error, self._context.wall_ms()))
-        except VaultError as error:
-            rejection = Hl7Rejection(error.code, "the node cannot use its disk now; send it again", is_transient=True)
-            log.error("cannot process an HL7 message from the EHR: %s", error)
-        return build_ack(message, rejection, self._context.wall_ms())
+    def check(self, notice: Hl7Event) -> tuple[str, ...]:
+        """Return all of this hospital's MRNs in a message. This does no I/O.
 
-    async def report_disconnect(self, sender: str, why: str) -> None:
-        """Note that a sender was disconnected."""
-        await self._keep(make_sync_problem(f"Sender/{sender}", "source.sender", why, self._context.wall_ms()))
-
-    async def _keep(self, found: SyncProblem) -> None:
-        try:
-            async with self._progress.change(HOSPITAL) as progress:
-                if not any((each.entry, each.code) == (found.entry, found.code) for each in progress.problems):
-                    log.warning("%s of the EHR: %s; see: caretrace source problems", found.kind.lower(), found.code)
-                progress.replace_problems([found.entry], [found])
-        except VaultError as error:
-            log.error("a problem with the EHR's messages (%s) cannot be stored: %s", found.code, error)
-
-    async def _carry_out(self, notice: Hl7Event, message: bytes) -> None:
-        """Check the whole message, act on each of its patients, and then store its clinical content."""
-        if not notice.is_production:
-            raise Hl7MessageError(_INVALID, "the message is for training or debugging (MSH-11)")
+        Raises:
+            Hl7MessageError: the message lacks something.
+        """
         event = notice.event if notice.kind == "ADT" else ""
-        if not notice.subjects and event in (*ADMISSIONS, *DISCHARGES, *MERGES, *RENUMBERINGS, *VISIT_MOVES):
-            raise Hl7MessageError(_INVALID, "the message has no PID segment")
+        if not notice.subjects and event in (*ADMISSIONS, *DISCHARGES, *_WITH_MRG):
+            raise Hl7MessageError(INVALID, "the message has no PID segment")
         if len(notice.subjects) < 2 and event in (LINK, UNLINK):
-            raise Hl7MessageError(_INVALID, "the message has no PID segment for each of its two patients")
+            raise Hl7MessageError(INVALID, "the message has no PID segment for each of its two patients")
+        mrns = list[str]()
+        for each in notice.subjects:
+            mrns += (*self.own_mrns(each.identifiers), *self._former_mrns(event, each))
+        return (*dict.fromkeys(mrns),)
+
+    def _former_mrns(self, event: str, stated: Hl7Patient) -> list[str]:
+        if event in RENUMBERINGS and self._changes_other_identifier(stated):
+            return []
+        if event in _WITH_MRG:
+            return self.own_mrns(stated.merged, "MRG-1")
+        if event and {each.value for each in stated.merged} - {each.value for each in stated.identifiers}:
+            raise Hl7MessageError(INVALID, f"{event} with another patient in MRG-1 is not supported; send A40 or A47")
+        return []
+
+    def _changes_other_identifier(self, stated: Hl7Patient) -> bool:
+        """Tell whether MRG-1 has only identifiers of other authorities, whose new values are in PID-3."""
+        own = {self._system, self._settings.mllp_authority}
+        others = {name for each in stated.identifiers if own.isdisjoint(each.authorities) for name in each.authorities}
+        return bool(stated.merged) and all(others & each.authorities for each in stated.merged)
+
+    async def carry_out(self, notice: Hl7Event, message: bytes) -> None:
+        """Act on each patient of a message that has passed ``check``, and then store its clinical content.
+
+        Raises:
+            Hl7MessageError, PatientRegistrationError, VaultError: it is not done.
+        """
+        event = notice.event if notice.kind == "ADT" else ""
         subjects = [await self._read_subject(notice, event, each) for each in notice.subjects]
         for subject in subjects:
             update_index = partial(self._update_index, notice, subject, subjects)
             await self._visits.follow(notice, subject, subjects.index(subject), update_index)
-            if chart := await self._index.chart_of(*subject.mrns):
+            if self._synchroniser.kinds and (chart := await self._index.chart_of(*subject.mrns)):
                 await self._follow_news(notice, chart)
-        await self._store.store_message(message, notice.kind, [(each.mrns, each.report) for each in subjects])
+        await self._store.store_message(message, notice, [(each.mrns, each.report) for each in subjects])
 
     async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> MessageSubject:
-        charts = {each: await self._index.chart_of(each) for each in self._own(stated.identifiers, "PID-3")}
+        charts = {each: await self._index.chart_of(each) for each in self.own_mrns(stated.identifiers)}
         mrns = sorted(charts, key=lambda each: not charts[each])
-        former = []
-        if event in (*MERGES, *RENUMBERINGS, *VISIT_MOVES):
-            former = self._own(stated.merged, "MRG-1")
-            # Some senders repeat the retired MRN in PID-3.
-            mrns = [each for each in mrns if each not in former] or mrns
-        elif event and {each.value for each in stated.merged} - {each.value for each in stated.identifiers}:
-            raise Hl7MessageError(_INVALID, f"{event} with another patient in MRG-1 is not supported; send A40 or A47")
+        former = self._former_mrns(event, stated)
+        # Some senders repeat the retired MRN in PID-3.
+        mrns = [each for each in mrns if each not in former] or mrns
         if event in ADMISSIONS and (chart := charts[mrns[0]]) and len(mrns) > 1:
             matched = (await in_thread(self._index.relations.relations, chart)).matched
             if {*charts.values()} - {None, chart, *matched}:
@@ -165,21 +153,23 @@ class AdtHandler:
     async def _sync_announced_types(self, notice: Hl7Event, chart: bytes) -> None:
         if await self._synchroniser.due_types(chart) is not None:
             async with self._progress.change(chart) as progress:
-                kinds = (each for each in self._synchroniser.kinds if each in _NEWS.get(notice.kind, (each,)))
+                kinds = announced_types(notice.kind, notice.event, self._synchroniser.kinds)
                 progress.mark_changed(kinds, with_parts=notice.is_correction)
             self._enqueue_sync(chart)
 
     async def _update_index(
         self, notice: Hl7Event, subject: MessageSubject, subjects: Sequence[MessageSubject]
     ) -> None:
-        if notice.event in (*MERGES, *RENUMBERINGS):
+        if notice.event in RENUMBERINGS and not subject.former:
+            await self._correct_identifier(subject)
+        elif notice.event in (*MERGES, *RENUMBERINGS):
             await self._merge(subject, "merge" if notice.event in MERGES else "renumber")
         elif notice.event in (LINK, UNLINK):
             await (self._link if notice.event == LINK else self._unlink)(subject, subjects)
         elif notice.kind == "ADT":
             await self._index.apply(subject.report)
 
-    def _own(self, identifiers: Sequence[Hl7Identifier], field: str) -> list[str]:
+    def own_mrns(self, identifiers: Sequence[Hl7Identifier], field: str = "PID-3") -> list[str]:
         """Return the hospital's MRNs. An identifier without an assigning authority counts only if it is alone."""
         names = {self._system, self._settings.mllp_authority} - {""}
         kinds = self._settings.mllp_number_types
@@ -195,7 +185,7 @@ class AdtHandler:
         else:
             stated = ", ".join(sorted({name for each in identifiers for name in each.authorities})) or "none"
             advice = f"Set source.mllp_authority; the message names {stated}"
-        raise Hl7MessageError("source.message_no_number", f"{field} has no MRN of this hospital. {advice}")
+        raise Hl7MessageError(NO_MRN, f"{field} has no MRN of this hospital. {advice}")
 
     async def _merge(self, subject: MessageSubject, how: Literal["merge", "renumber"]) -> None:
         index = self._index
@@ -217,8 +207,18 @@ class AdtHandler:
                     f"join them, run: caretrace patient move-number {quote(old)} --to {encode_did(survivor)} "
                     "--reason merged"
                 )
-                await self._keep(make_sync_problem(f"Merge/{old}", MERGED, detail, self._context.wall_ms(), [mrn]))
+                problem = make_sync_problem(f"Merge/{old}", MERGED, detail, self._context.wall_ms(), [mrn])
+                await report_feed_problem(self._progress, problem)
         await index.apply(replace(report, may_hold=False))
+
+    async def _correct_identifier(self, subject: MessageSubject) -> None:
+        """Replace the national identifier that MRG-1 names. All other traits must pass the overlay check."""
+        mrn = subject.mrns[0]
+        entry = await in_thread(self._index.store.load, mrn)
+        old = self._report_of(mrn, subject.stated._replace(identifiers=subject.stated.merged)).person.national_id
+        if old and old == entry.person.national_id and not entry.state.hold:
+            await self._index.confirm_person(mrn, replace(entry.person, national_id=subject.report.person.national_id))
+        await self._index.apply(subject.report)
 
     async def _link(self, subject: MessageSubject, subjects: Sequence[MessageSubject]) -> None:
         await self._index.apply(subject.report)
@@ -295,12 +295,3 @@ def _awaits_review(index: MasterPatientIndex, merged: Sequence[str]) -> bool:
     """Tell whether two merged MRNs have two charts, about which nobody has decided. This blocks."""
     one, other = (find_chart_by_mrns(index.store.mrn_index, [each]) for each in merged)
     return bool(one and other and one != other and index.relations.relations(one).grade_of(other) in (None, "possible"))
-
-
-def _read(message: bytes, fault: str) -> Hl7Event:
-    if fault:
-        raise Hl7MessageError(_INVALID, fault)
-    try:
-        return parse_hl7_event(message)
-    except ValueError as error:
-        raise Hl7MessageError(_INVALID, str(error)) from None

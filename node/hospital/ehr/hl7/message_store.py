@@ -1,51 +1,73 @@
 """Stores the HL7 v2 messages that have clinical content, for a hospital whose EHR does not offer that as FHIR.
 
-A stored message is an original, which ``node.hospital.records.conversion.converter`` converts. One that is not stored
-is a gap.
+A stored message is an original, which ``node.hospital.records.conversion.converter`` converts.
 """
 
-import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
-import msgspec
-import trio
-from msgspec.structs import replace
-
+from caretrace.protocol.ids import IdKind
 from node.config import EhrSettings
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
-from node.formats.conversion.facts import ANY_TYPE
-from node.formats.conversion.originals import ParsedOriginal, convert_cda_or_hl7v2, parse_original
+from node.formats.conversion.facts import ClinicalFactStatus, Conversion
+from node.formats.conversion.originals import ParsedOriginal, assign_fact_ids, convert_cda_or_hl7v2, parse_original
 from node.formats.fhir.elements import FhirError
+from node.formats.hl7v2.content import clinical_segments, possible_types, reports_wrong_patient
 from node.formats.hl7v2.digest import message_content_digest
+from node.formats.hl7v2.events import Hl7Event
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
-from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
-from node.hospital.ehr.hl7.mllp import Hl7MessageError
+from node.hospital.ehr.hl7.errors import (
+    DISCARDED,
+    INVALID,
+    NO_CHART,
+    Hl7MessageError,
+    StayNotStoredError,
+    clear_feed_problem,
+    report_feed_problem,
+)
+from node.hospital.ehr.hl7.inbox_store import DiscardedMessages
+from node.hospital.ehr.hl7.repeats import AdtStatements, RepeatedAdtFilter, statements_in
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
-from node.hospital.ehr.progress import HOSPITAL, SyncStateStore, make_sync_problem
+from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
 from node.hospital.people.unclaimed import PatientRegistrationError
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.conversion.planner import fact_id_scope
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import COMMIT_S
 from node.hospital.records.ingest.planner import IngestEntryError, IngestError, IngestErrorKind, IngestItem
-from node.hospital.records.ingest.request import IMPORT, IngestComponents, IngestEntry, IngestOptions
+from node.hospital.records.ingest.request import IMPORT, IngestComponents, IngestEntry, IngestOptions, IngestResult
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadError
 from node.hospital.records.labels.service import InvalidLabelError, LabelKeyUnavailableError
 from node.hospital.records.release.release_policy import FROZEN
+from node.hospital.records.store.derivation_table import DerivationTable
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.record_state import load_versions
 
-DISCARDED = "source.message_discarded"
-UNSTORED_MAX = 256
-"""An MRN lists so many unstored messages. Further ones stay a gap even if they are sent again."""
-
-_CLINICAL = re.compile(rb"[\r\n] *(?:AL1|IAM|DG1|PRB|PR1|ORC|OB[RX]|RX[A-Z]|TXA)")
 _ORDERS = {"ServiceRequest"}
-_UNSTORED = b"messages not stored for "
+_ADMINISTRATIVE_KINDS = ("BAR", "DFT", "OMG", "OMI", "OML", "ORM", "SIU")
+"""Bills, orders and appointments. Their diagnoses, allergies and observations only repeat the chart."""
 _Patient = tuple[Sequence[str], mpi.DemographicsReceived]
 """The MRNs and the demographics in a PID segment."""
-_Coverage = Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]]
+
+
+class _ClinicalMessage(NamedTuple):
+    """A converted message, with the FHIR ``types`` that it states. ``name`` identifies its record."""
+
+    content: bytes
+    name: str
+    types: tuple[str, ...]
+    original: ParsedOriginal | None
+    conversions: list[Conversion]
+
+
+def message_name(message: bytes) -> str:
+    """Return the name by which a resend finds a message's record."""
+    return f"urn:caretrace:message:{message_content_digest(message)}"
 
 
 class Hl7MessageStore:
@@ -71,60 +93,117 @@ class Hl7MessageStore:
         self._progress = progress
         self._data_keys = components.fact_store.data_keys
         self._ingest = IngestService(components)
-        self._noting = trio.Lock()
+        self._discarded = DiscardedMessages(self._data_keys)
+        self._repeats = RepeatedAdtFilter(self._data_keys)
         self.counts = Counter[str]()
 
-    async def store_message(self, message: bytes, kind: str, patients: Sequence[_Patient]) -> None:
+    async def store_message(self, message: bytes, notice: Hl7Event, patients: Sequence[_Patient]) -> None:
         """Return when the ledger has a message, or it is not to be stored.
 
         Raises:
             Hl7MessageError, VaultError: it must be stored, and is not.
         """
-        is_wanted = kind in map(str.upper, self._settings.mllp_store)
+        is_wanted = notice.kind in map(str.upper, self._settings.mllp_store)
         if self._settings.fhir and not is_wanted:
             return
-        types, original = await in_thread(_read_clinical_content, message)
-        if not types:
+        if (clinical := await in_thread(self._convert, message, notice.kind)) is None:
             return
         mrns = {each for some, _ in patients for each in some}
-        name = f"urn:caretrace:message:{message_content_digest(message)}"
+        is_only_stay = notice.kind == "ADT" and not clinical_segments(message)
+        if not is_wanted:
+            if not is_only_stay:
+                await self._discard(clinical, notice.kind, mrns)
+            return
+        # Its event has given the patient a chart if they are to have one.
+        if is_only_stay and (len(patients) != 1 or not await self._index.chart_of(*mrns)):
+            return
         try:
-            outcome = await (self._store(message, original, name, kind, patients) if is_wanted else self._discard(kind))
-        except Hl7MessageError:
-            await self._note_missing(mrns, name, types)
-            raise
+            outcome = await self._store(clinical, notice, patients)
+        except Hl7MessageError as error:
+            if error.is_transient:
+                raise
+            if notice.kind == "ADT" and (chart := await self._index.chart_of(*mrns)):
+                await in_thread(self._repeats.reset, chart)
+            raise (StayNotStoredError(error.code, str(error)) if is_only_stay else error) from None
         self.counts[outcome] += 1
-        await self._note_missing(mrns, name, [] if is_wanted else types)
+        await in_thread(self._discarded.remove, mrns, self._data_keys.digest(clinical.name))
+        await clear_feed_problem(self._progress, f"Messages/{notice.kind}")
 
-    async def _discard(self, kind: str) -> str:
-        detail = f'clinical messages are acknowledged, but not stored. Add "{kind:.8}" to source.mllp_store'
-        problem = make_sync_problem(f"Messages/{kind:.8}", DISCARDED, detail, self._components.wall_ms())
-        async with self._progress.change(HOSPITAL) as progress:
-            progress.replace_problems([problem.entry], [problem])
-        return "discarded"
+    def misfiled_by(self, chart: bytes, message: bytes) -> Iterator[bytes]:
+        """Yield the versions of the results that a message calls another patient's, and of their originals. Blocks."""
+        records = IngestRecordLookup(self._components.fact_store, chart)
+        derivations = DerivationTable(self._data_keys)
+        clinical = self._convert(message, "ORU")
+        for conversion in clinical.conversions if clinical else ():
+            for fact, own_id in assign_fact_ids(conversion, fact_id_scope(chart, IMPORT)):
+                is_wrong = fact.stage == ClinicalFactStatus.WRONG_PATIENT
+                for version in records.ids(records.named(f"{fact.type}/{own_id}")) if is_wrong else ():
+                    yield version
+                    for original in derivations.originals_of(version)[1]:
+                        yield from load_versions(self._components.ledger.state, original)
 
-    async def _store(
-        self, message: bytes, original: ParsedOriginal | None, name: str, kind: str, patients: Sequence[_Patient]
-    ) -> str:
+    def _convert(self, message: bytes, kind: str) -> _ClinicalMessage | None:
+        """Return None for a message without clinical content. A mere order says nothing yet."""
+        if not possible_types(message, kind):
+            return None
+        original = parse_original(message)
+        conversions = original.conversions if original else convert_cda_or_hl7v2(message)
+        stated = {fact.type for each in conversions for fact in each.facts}
+        types = sorted(stated.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS)
+        return _ClinicalMessage(message, message_name(message), (*types,), original, conversions) if types else None
+
+    async def _discard(self, clinical: _ClinicalMessage, kind: str, mrns: set[str]) -> None:
+        types = clinical.types
+        if kind in _ADMINISTRATIVE_KINDS:
+            types = tuple(each for each in types if each.startswith("Medication"))
+        if types:
+            await in_thread(self._discarded.add, mrns, self._data_keys.digest(clinical.name), types)
+            detail = f'clinical messages are acknowledged, but not stored. Add "{kind:.8}" to source.mllp_store'
+            problem = make_sync_problem(f"Messages/{kind:.8}", DISCARDED, detail, self._components.wall_ms())
+            await report_feed_problem(self._progress, problem)
+            self.counts["discarded"] += 1
+
+    async def _store(self, clinical: _ClinicalMessage, notice: Hl7Event, patients: Sequence[_Patient]) -> str:
         if len({mrns[0] for mrns, _ in patients}) != 1:
-            raise Hl7MessageError("source.message_invalid", "a message with clinical content must have one patient")
+            raise Hl7MessageError(INVALID, "a message with clinical content must have one patient")
         mrns, report = patients[0]
         if (chart := await self._index.chart_of(*mrns) or await self._register_patient(mrns, report)) is None:
             if await in_thread(self._must_have_no_chart, mrns):
                 return "withheld"
-            raise Hl7MessageError(
-                "patient.unknown", "no chart has the MRN in PID-3; register the patient, and send it again"
-            )
+            raise Hl7MessageError(NO_CHART, "no chart has the MRN in PID-3; the message waits for the registration")
         obstacle = await self._synchroniser.why_blocked(chart)
         if obstacle == FROZEN or (not obstacle and await in_thread(self._index.store.is_held, chart)):
-            detail = "the patient's identity is in doubt; resend the message after the registration desk's review"
+            detail = "the patient's identity is in doubt; the message waits for the registration desk"
             raise Hl7MessageError("patient.unconfirmed", detail)
-        if bool(obstacle) or await in_thread(self._is_erased, chart, name):
+        if bool(obstacle) or await in_thread(self._is_erased, chart, clinical.name):
             return "withheld"
-        outcome = await self._ingest_message(message, original, name, chart, mrns)
-        async with self._progress.change(HOSPITAL) as progress:
-            progress.replace_problems([f"Messages/{kind}"], ())
-        return outcome
+        stated = None
+        if notice.kind == "ADT":
+            stated = await in_thread(statements_in, clinical.content, clinical.conversions[0], mrns[0], notice.visit)
+            if await in_thread(self._is_repeat, chart, stated):
+                return "repeated"
+        if (made := await self._ingest_message(clinical, chart, mrns)) is None:
+            return "withheld"
+        await self._complete(clinical, IdKind.RECORD.parse(made.first))
+        is_new = made.answer not in ("same", "older")
+        if stated and is_new:
+            await in_thread(self._repeats.remember, chart, stated, made.first)
+        elif stated:  # A crash may have come between its record and ``remember``.
+            await in_thread(self._repeats.reset, chart)
+        return "stored" if is_new else "repeated"
+
+    def _is_repeat(self, chart: bytes, stated: AdtStatements) -> bool:
+        return self._repeats.is_repeat(chart, stated, IngestRecordLookup(self._components.fact_store, chart).current)
+
+    async def _complete(self, clinical: _ClinicalMessage, record: bytes) -> None:
+        """Raise a transient error unless a message may leave the inbox."""
+        if RECORDS.get(self._components.ledger.state, record) is None:
+            raise Hl7MessageError("tx.not_committed", "the ledger does not have its record yet", is_transient=True)
+        if reports_wrong_patient(clinical.content):  # Until its conversion, only the inbox withholds those results.
+            try:
+                await RecordConverter(self._components).convert(record)
+            except (IngestError, UploadError, LabelKeyUnavailableError) as error:
+                raise Hl7MessageError(error.code, str(error), is_transient=True) from None
 
     async def _register_patient(self, mrns: Sequence[str], report: mpi.DemographicsReceived) -> bytes | None:
         """Give an outpatient a chart, if an admission would. This declares no treatment, and changes no stored name."""
@@ -155,18 +234,19 @@ class Hl7MessageStore:
         return any(map(self._components.fact_store.is_erased, chart.ids(chart.named(name))[-1:]))
 
     async def _ingest_message(
-        self, message: bytes, original: ParsedOriginal | None, name: str, chart: bytes, mrns: Sequence[str]
-    ) -> str:
+        self, clinical: _ClinicalMessage, chart: bytes, mrns: Sequence[str]
+    ) -> IngestResult | None:
+        """Wait for a message's record. Return None if the patient has erased it, or does not permit it."""
         about = RecordMetadata(patient=chart, categories=())
         delivery = IngestItem(
-            content=message,
+            content=clinical.content,
             resource=None,
             facts=NO_IDENTITY_KEYS,
             about=about,
-            source=name,
+            source=clinical.name,
             unless_named=True,
             is_unclassified=True,
-            original=original,
+            original=clinical.original,
         )
         try:
             (made,) = await self._ingest.ingest(
@@ -174,7 +254,7 @@ class Hl7MessageStore:
             )
         except IngestError as error:
             if error.code == "record.erased":
-                return "withheld"
+                return None
             is_passing = error.kind in (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT)
             raise Hl7MessageError(error.code, str(error), is_transient=is_passing) from None
         except (IngestEntryError, UploadError, LabelKeyUnavailableError) as error:
@@ -188,57 +268,6 @@ class Hl7MessageStore:
             )
         ):
             if refusal[0] == "record.not_permitted":
-                return "withheld"
+                return None
             raise Hl7MessageError(*refusal, is_transient=refusal[0].startswith("tx."))
-        return "repeated" if made.answer in ("same", "older") else "stored"
-
-    # --- Gaps ---------------------------------------------------------------------------------------------------------
-
-    async def add_message_gaps(
-        self, coverage: _Coverage, chart: bytes, query: SyncCoverageQuery
-    ) -> ChartSyncCoverage | None:
-        """Return this hospital's ``coverage`` of a chart, with the types of the messages that it has not stored."""
-        found = await coverage(chart, query)
-        if self._settings.mllp == "off" or (found is not None and not self._settings.mllp_store):
-            return found  # Searches or exports bring the facts, and report their own gaps.
-        lists = [
-            await in_thread(self._missing, each, reads_only=True) for each in await self._synchroniser.mrns_of(chart)
-        ]
-        types = {each for missing in lists for some in missing.values() for each in some}
-        is_read = types and (
-            query.is_own or self._synchroniser.triggers.of(chart, is_requested=False, with_demands=False)
-        )
-        if not is_read:
-            return found
-        found = found or ChartSyncCoverage()
-        gap = CoverageGap("refused", () if ANY_TYPE in types else (*sorted(types),))
-        return replace(found, lacks=(*found.lacks, gap))
-
-    def _missing(self, mrn: str) -> dict[str, list[str]]:
-        stored = self._data_keys.get_value(_UNSTORED + mrn.encode())
-        return msgspec.msgpack.decode(stored, type=dict[str, list[str]]) if stored else {}
-
-    async def _note_missing(self, mrns: set[str], name: str, types: list[str]) -> None:
-        """List a message as missing by its MRNs: the chart may come later. Without ``types``, take it off."""
-
-        def note(mrn: str) -> None:
-            missing = self._missing(mrn)
-            key = self._data_keys.digest(name)
-            if types:
-                key = key if key in missing or len(missing) < UNSTORED_MAX else ""
-                missing[key] = sorted({*missing.get(key, ()), *types})
-            if types or missing.pop(key, []):
-                self._data_keys.put_value(_UNSTORED + mrn.encode(), msgspec.msgpack.encode(missing))
-
-        async with self._noting:
-            for mrn in mrns:
-                await in_thread(note, mrn)
-
-
-def _read_clinical_content(message: bytes) -> tuple[list[str], ParsedOriginal | None]:
-    """Return the FHIR types of a message's clinical content, and the parsed message. A mere order says nothing yet."""
-    if not _CLINICAL.search(message):
-        return [], None
-    conversions = original.conversions if (original := parse_original(message)) else convert_cda_or_hl7v2(message)
-    types = {fact.type for each in conversions for fact in each.facts}
-    return sorted(types.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS), original
+        return made

@@ -1,4 +1,4 @@
-"""Receives HL7 v2 messages over MLLP, and acknowledges each one after processing it.
+"""Receives HL7 v2 messages over MLLP, and sends their acknowledgements.
 
 MLLP has no authentication or encryption, and an admission lets clinicians read. So only the listed senders may connect.
 """
@@ -21,18 +21,8 @@ MESSAGE_S = 60.0
 """How long the rest of a message may take. Between two messages, a sender may be silent for any time."""
 
 
-class FramingError(Exception):
-    """A sender has violated MLLP framing, or a limit of this listener."""
-
-
-class Hl7MessageError(Exception):
-    """A message is not carried out. With ``is_transient``, the sender should send it again."""
-
-    def __init__(self, code: str, detail: str, *, is_transient: bool = False) -> None:
-        """Give the stable code and the reason."""
-        super().__init__(detail)
-        self.code = code
-        self.is_transient = is_transient
+class DisconnectError(Exception):
+    """The connection must end: its sender has violated MLLP or a limit, or its message cannot be kept."""
 
 
 class MllpFrame(NamedTuple):
@@ -74,14 +64,14 @@ class MllpListener:
             sender = stream.socket.getpeername()[0]
             try:
                 await self._converse(stream, sender)
-            except FramingError as error:
+            except DisconnectError as error:
                 await self._report(sender, str(error))
 
     async def _converse(self, stream: trio.SocketStream, sender: str) -> None:
         if not any(ipaddress.ip_address(sender.partition("%")[0]) in each for each in self._senders):
-            raise FramingError("the sender is not in source.mllp_senders")
+            raise DisconnectError("the sender is not in source.mllp_senders")
         if self._connections == CONNECTIONS_MAX:
-            raise FramingError(f"{CONNECTIONS_MAX} connections are open already")
+            raise DisconnectError(f"{CONNECTIONS_MAX} connections are open already")
         # Otherwise the connections of a sender that was switched off would stay open for good.
         stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self._connections += 1
@@ -98,7 +88,7 @@ async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Mll
     """Yield the messages of a connection until it ends.
 
     Raises:
-        FramingError: says what is wrong.
+        DisconnectError: says what is wrong.
     """
     waiting = bytearray()
     searched = 0
@@ -110,7 +100,7 @@ async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Mll
             waiting = waiting.lstrip(b"\r\n\0 ")
             deadline = trio.current_time() + MESSAGE_S
         if waiting and not waiting.startswith(START):
-            raise FramingError("a message does not begin with the byte 0x0b of MLLP; TLS is not supported here")
+            raise DisconnectError("a message does not begin with the byte 0x0b of MLLP; TLS is not supported here")
         if (end := waiting.find(END[:1], searched)) >= 0:
             yield MllpFrame(bytes(waiting[1:end]), too_large if end - 1 > MESSAGE_BYTES_MAX else fault)
             waiting = waiting[end + 1 :]
@@ -126,7 +116,7 @@ async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Mll
         with trio.move_on_at(deadline if waiting else math.inf):
             piece = bytes(await stream.receive_some())
         if not piece and waiting:
-            raise FramingError(fault or "a message is incomplete: its MLLP end byte did not arrive")
+            raise DisconnectError(fault or "a message is incomplete: its MLLP end byte did not arrive")
         if not piece:
             return
         waiting += piece

@@ -34,10 +34,12 @@ class MasterPatientIndex:
 
     Attributes:
         resync: has a chart copied from the EHR again.
+        on_change: is called with the MRN of each event.
         separate_records: removes MRNs from a chart, with the records that came under them.
     """
 
     resync: Callable[[bytes], Awaitable[None]]
+    on_change: Callable[[str], Awaitable[None]]
     separate_records: Callable[[bytes, Sequence[str]], Awaitable[object]]
 
     def __init__(
@@ -64,6 +66,7 @@ class MasterPatientIndex:
     async def apply(self, event: mpi.IndexEvent) -> None:
         """Store an event, and carry out its effects."""
         await self.run_effects(await in_thread(self.store.apply, event))
+        await self.on_change(event.mrn)
 
     async def run_effects(self, effects: Iterable[mpi.IndexEffect]) -> None:
         """Carry out the effects of a stored event."""

@@ -133,6 +133,11 @@ def without_added_elements(delivery: IngestItem) -> Json:
     return {name: each for name, each in (delivery.resource or {}).items() if name not in _ADDED_ELEMENTS}
 
 
+def fact_id_scope(patient: bytes, system: str) -> str:
+    """Return the scope in which ``assign_fact_ids`` names the facts that a system delivers for a chart."""
+    return f"{patient.hex()} {'' if system == IMPORT else system}"
+
+
 def _digest_sender(conversion: Conversion, scope: str) -> str:
     return new_content_hasher(f"{scope} {conversion.sender}".encode()).hexdigest()[:16]
 
@@ -222,7 +227,7 @@ class ConversionPlanner:
         return self._plan
 
     def _scope_of(self, system: str) -> str:
-        return f"{self._chart.patient.hex()} {'' if system == IMPORT else system}"
+        return fact_id_scope(self._chart.patient, system)
 
     def _read_original(self, version: bytes) -> tuple[bytes, str]:
         """Return content and sending system. The content is empty if the version states nothing."""

@@ -239,7 +239,8 @@ async def test_a_message_that_is_refused_is_named_to_its_sender_and_to_the_opera
     assert (code, words in said, words in problem.detail, town.chain.kept.head.height) == ("AE", True, True, height)
     assert owner(town, "5007") is None
     town.chain.time_ms += 8 * 86_400_000
-    assert await town.problems() == []
+    is_parked = problem.code == "source.message_no_number"
+    assert len(await town.problems()) == is_parked
 
 
 async def test_a_message_is_to_be_sent_again_while_the_ledger_stands_still(town, autojump_clock):

@@ -1,0 +1,46 @@
+"""Why an HL7 v2 message is not carried out, and how the operator learns of it."""
+
+import logging
+
+from node.hospital.ehr.progress import HOSPITAL, SyncProblem, SyncStateStore
+from node.hospital.vault.errors import VaultError
+
+INVALID = "source.message_invalid"
+NO_MRN = "source.message_no_number"
+NO_CHART = "patient.unknown"
+DISCARDED = "source.message_discarded"
+
+log = logging.getLogger("caretrace.source")
+
+
+class Hl7MessageError(Exception):
+    """A message is not carried out. With ``is_transient``, the inbox tries again soon. Otherwise it parks it."""
+
+    def __init__(self, code: str, detail: str, *, is_transient: bool = False) -> None:
+        """Give the stable code and the reason."""
+        super().__init__(detail)
+        self.code = code
+        self.is_transient = is_transient
+
+
+class StayNotStoredError(Hl7MessageError):
+    """An ADT event without clinical content has taken effect, so its sender gets AA. Only its Encounter is missing."""
+
+
+async def report_feed_problem(progress: SyncStateStore, found: SyncProblem) -> None:
+    """Add a problem to ``caretrace source problems``."""
+    try:
+        async with progress.change(HOSPITAL) as state:
+            if not any((each.entry, each.code) == (found.entry, found.code) for each in state.problems):
+                log.warning("%s of the EHR: %s; see: caretrace source problems", found.kind.lower(), found.code)
+            state.replace_problems([found.entry], [found])
+    except VaultError as error:
+        log.error("a problem with the EHR's messages (%s) cannot be stored: %s", found.code, error)
+
+
+async def clear_feed_problem(progress: SyncStateStore, entry: str) -> None:
+    """Remove a problem, if it is listed."""
+    before = (await progress.load()).get(HOSPITAL)
+    if before and any(each.entry == entry for each in before.problems):
+        async with progress.change(HOSPITAL) as state:
+            state.replace_problems([entry], ())

@@ -1,0 +1,259 @@
+"""The durable inbox of the HL7 v2 feed. Integration engines seldom repeat a message, so the node keeps the queue.
+
+A message stays until it is carried out. While the ledger or the disk fails, it is tried again, and its patient's later
+messages wait. A refused message is parked: later ones pass it, and it is tried again when its patient's entry changes.
+"""
+
+import logging
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import trio
+from msgspec.structs import replace
+from typing_extensions import override
+
+from node.formats.hl7v2.events import Hl7Event, parse_hl7_event
+from node.hospital.ehr.hl7.adt import AdtHandler
+from node.hospital.ehr.hl7.errors import (
+    DISCARDED,
+    Hl7MessageError,
+    StayNotStoredError,
+)
+from node.hospital.ehr.hl7.inbox_queue import InboxQueue
+from node.hospital.ehr.hl7.inbox_store import DiscardedMessages, InboxEntry, InboxStore, MessageFailure
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import SingleJobWorker
+from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import VaultError, VaultFullError, VaultUnreachableError
+
+MESSAGES_MAX = 100_000
+"""Their entries are in memory."""
+RETRY_S = 5.0
+TURN_S = 20.0
+"""How long a sender that waits for the commit waits for its patient's earlier messages."""
+_DISK_FAILURE = "the node cannot use its disk now"
+
+log = logging.getLogger("caretrace.source")
+
+
+class InboxFullError(VaultFullError):
+    """The inbox has reached one of its limits."""
+
+    code = "source.inbox_full"
+
+
+class InboxMetrics(NamedTuple):
+    """Counts of messages, the age of the oldest waiting one, and the share of the inbox that is used."""
+
+    waiting: int
+    parked: int
+    delay_s: float
+    used: float
+
+
+class Hl7Inbox(SingleJobWorker):
+    """Carries out the messages in one hospital's inbox. Those of different patients run together, and share blocks."""
+
+    name = "source_inbox"
+    follows_blocks = False
+    needs_current_ledger = True
+    retry_s = 1.0
+
+    def __init__(
+        self,
+        context: MemberContext,
+        data_keys: DataKeyStore,
+        handler: AdtHandler,
+        registrar: PatientRegistrar,
+        bytes_max: int,
+    ) -> None:
+        """Read nothing yet."""
+        super().__init__(context)
+        self.store = InboxStore(data_keys)
+        self.discarded = DiscardedMessages(data_keys)
+        self._handler = handler
+        self._registrar = registrar
+        self._bytes_max = bytes_max
+        self._queue = InboxQueue()
+        self._is_loaded = False
+        self._serial = 0
+        self._changing = trio.Lock()
+        self._watchers = trio.lowlevel.ParkingLot()
+
+    async def load(self) -> InboxQueue:
+        """Return the entries, which only this class changes. The first call reads them."""
+        if not self._is_loaded:
+            await self._read_entries()
+        return self._queue
+
+    async def _read_entries(self) -> None:
+        async with self._changing:
+            if not self._is_loaded:
+                for entry in await in_thread(self.store.entries, reads_only=True):
+                    self._queue.put(entry)
+                    self._serial = entry.serial
+                self._is_loaded = True
+
+    async def add(self, entry: InboxEntry, message: bytes) -> None:
+        """Sync a message to the disk. A resend of one that is here has it tried again.
+
+        Raises:
+            VaultError: the message is not kept.
+        """
+        queue = await self.load()
+        async with self._changing:
+            if entry.id in queue.entries:
+                self.retry([entry.id])
+                return
+            if len(queue.entries) >= MESSAGES_MAX or queue.size_bytes + entry.size_bytes > self._bytes_max:
+                raise InboxFullError("the inbox is full; see: caretrace source inbox")
+            self._serial += 1
+            entry = replace(entry, serial=self._serial)
+            await in_thread(self.store.add, entry, message)
+            queue.put(entry)
+        self._wake_up()
+
+    def retry(self, ids: Iterable[str]) -> None:
+        """Have some messages tried again at once."""
+        for entry in filter(None, map(self._queue.entries.get, ids)):
+            if entry.id not in self._queue.running:
+                self._queue.put(replace(entry, failure=None))
+                self._wake_up()
+
+    async def discard(self, name: str, *, leaves_gap: bool) -> bool:
+        """Destroy a message. Return False if it is running, or is not here any more."""
+        queue = await self.load()
+        async with self._changing:
+            if (entry := queue.entries.get(name)) is None or name in queue.running:
+                return False
+            queue.put(replace(entry, failure=MessageFailure(DISCARDED, "it is being discarded", "refused")))
+            queue.running.add(name)  # Nothing retries it meanwhile.
+            try:
+                await in_thread(self.discarded.add, entry.mrns if leaves_gap else (), entry.content, entry.types)
+                await in_thread(self.store.erase, entry)
+            except BaseException:
+                queue.put(entry)
+                raise
+            else:
+                queue.remove(entry)
+            finally:
+                queue.running.remove(name)
+                self._wake_up()
+        return True
+
+    async def carry_out_now(self, name: str) -> MessageFailure | None:
+        """Carry out a message, and first those before it, for a caller who waits. Return why it is still here."""
+        queue = self._queue
+        deadline = trio.current_time() + TURN_S
+        while (entry := queue.entries.get(name)) and not entry.is_parked:
+            first = queue.first_before(entry)
+            if first.id != name and trio.current_time() > deadline:
+                return MessageFailure("http.busy", "earlier messages of this patient are still waiting", "transient")
+            if first.id not in queue.running:
+                queue.start(first)
+                await self._run(first)
+            while first.id in queue.running:
+                await self._watchers.park()
+            if (after := queue.entries.get(first.id)) and after.failure and not after.is_parked:
+                return after.failure
+        return entry.failure if entry else None
+
+    def metrics(self) -> InboxMetrics:
+        """Count from memory."""
+        queue = self._queue
+        return InboxMetrics(queue.waiting_count, len(queue.parked), self.delay_s(), self.used_share())
+
+    def used_share(self) -> float:
+        """Return how much of the nearer limit is used, from 0 to 1."""
+        return max(len(self._queue.entries) / MESSAGES_MAX, self._queue.size_bytes / self._bytes_max)
+
+    @override
+    def pending_count(self) -> int:
+        """Count the waiting messages."""
+        return self._queue.waiting_count or super().pending_count()
+
+    @override
+    def delay_s(self) -> float:
+        """Return how long the oldest message that is not parked has waited."""
+        now_ms = self._context.wall_ms()
+        entries = self._queue.entries.values() if self._queue.waiting_count else ()
+        return max(now_ms - next((each.received_ms for each in entries if not each.is_parked), now_ms), 0) / 1000
+
+    @override
+    async def do(self) -> bool:
+        """Start each message as soon as it has its turn, until none is running."""
+        queue = await self.load()
+        # A restored inbox may have messages of patients who have objected since.
+        if queue.waiting_count and await self._registrar.lacks_tombstones():
+            return False
+        async with trio.open_nursery() as nursery:
+            while self._start_next(nursery):
+                with trio.move_on_after(self.retry_s):
+                    await self._watchers.park()
+        return not queue.waiting_count
+
+    def _start_next(self, nursery: trio.Nursery) -> bool:
+        self._queue.end_pauses(trio.current_time())
+        while entry := self._queue.take_next():
+            self._queue.start(entry)
+            nursery.start_soon(self._run, entry)
+        return bool(self._queue.running)
+
+    def _wake_up(self) -> None:
+        self._watchers.unpark_all()
+        self.enqueue(None)
+
+    async def _run(self, entry: InboxEntry) -> None:
+        """Make one attempt at an entry that the caller has started in the queue."""
+        try:
+            if failure := await self._attempt(entry):
+                await self._record_failure(self._queue.entries[entry.id], failure)
+            else:
+                self._queue.remove(entry)
+        finally:
+            self._queue.finish(entry)
+            self._wake_up()
+
+    async def _attempt(self, entry: InboxEntry) -> MessageFailure | None:
+        try:
+            if found := await in_thread(self._read, entry, reads_only=True):
+                await self._carry_out(entry, *found)
+            await in_thread(self.store.remove, entry)
+        except StayNotStoredError as error:
+            return MessageFailure(error.code, str(error), "stay")
+        except (Hl7MessageError, PatientRegistrationError) as error:
+            return MessageFailure(error.code, str(error), "transient" if error.is_transient else "refused")
+        except (VaultFullError, VaultUnreachableError) as error:
+            return MessageFailure(error.code, _DISK_FAILURE, "transient")
+        except VaultError as error:
+            return MessageFailure(error.code, "a row of the store is damaged; see: caretrace vault verify", "refused")
+        except Exception:  # Otherwise this message would stop the feed, also after a restart.
+            log.exception("message %s of the inbox has caused an internal error", entry.id)
+            return MessageFailure("source.failed", "the node has a bug; please report its log", "refused")
+        return None
+
+    def _read(self, entry: InboxEntry) -> tuple[Hl7Event, bytes] | None:
+        message = self.store.message(entry)
+        return (parse_hl7_event(message), message) if message else None
+
+    async def _carry_out(self, entry: InboxEntry, notice: Hl7Event, message: bytes) -> None:
+        if not entry.mrns:  # The settings may have been corrected since.
+            entry = replace(entry, mrns=self._handler.check(notice))
+            self._queue.put(entry)
+        await self._handler.carry_out(notice, message)
+        for each in self._queue.of_mrns(entry.mrns) if self._queue.parked else ():
+            if each.is_parked and each.content == entry.content:  # The sender has mended it.
+                await self.discard(each.id, leaves_gap=False)
+
+    async def _record_failure(self, entry: InboxEntry, failure: MessageFailure) -> None:
+        failed = replace(entry, failure=failure)
+        if failed.is_parked:
+            try:
+                await in_thread(self.store.update, failed)
+            except VaultError as error:
+                failed = replace(entry, failure=MessageFailure(error.code, _DISK_FAILURE, "transient"))
+        if entry.failure is None:
+            log.warning("an HL7 message is not carried out yet (%s); see: caretrace source inbox", failure.code)
+        self._queue.put(failed, trio.current_time() + RETRY_S)

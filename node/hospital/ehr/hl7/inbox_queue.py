@@ -1,0 +1,145 @@
+"""Decides which message of the inbox is next. It does no I/O.
+
+The messages of one MRN run one at a time, in the order of their arrival. A merge is in the queues of both its MRNs.
+A parked message is in no queue, and returns to its old place.
+"""
+
+from bisect import bisect_left, insort
+from collections import Counter
+from collections.abc import Iterable
+from heapq import heappop, heappush
+
+from node.hospital.ehr.hl7.inbox_store import InboxEntry
+
+RUNNING_MAX = 16
+ROUTINE_MAX = 12
+"""Results may use so many of the places. The others stay free for admissions."""
+
+
+def _queue_names(entry: InboxEntry) -> tuple[str, ...]:
+    return entry.mrns or ("",)
+
+
+class InboxQueue:
+    """The entries of an inbox.
+
+    Attributes:
+        entries: all entries by id, in the order of their arrival.
+        parked, restricting, running: the ids of some of them.
+        size_bytes: the size of their messages.
+    """
+
+    def __init__(self) -> None:
+        """Begin empty."""
+        self.entries = dict[str, InboxEntry]()
+        self.parked = set[str]()
+        self.restricting = set[str]()
+        self.running = set[str]()
+        self.size_bytes = 0
+        self._ids_by_mrn = dict[str, set[str]]()
+        self._queues = dict[str, list[tuple[int, str]]]()
+        self._urgent_counts = Counter[str]()
+        self._running_by_mrn = dict[str, InboxEntry]()
+        self._retry_at = dict[str, float]()
+        self._candidates = list[tuple[bool, int, str]]()
+        """A heap of the entries that have been first in a queue, the urgent ones first. Some are outdated."""
+
+    @property
+    def waiting_count(self) -> int:
+        """How many entries are not parked."""
+        return len(self.entries) - len(self.parked)
+
+    def of_mrns(self, mrns: Iterable[str]) -> list[InboxEntry]:
+        """Return the entries with one of some MRNs, in no order."""
+        return [self.entries[each] for each in {one for mrn in mrns for one in self._ids_by_mrn.get(mrn, ())}]
+
+    def put(self, entry: InboxEntry, retry_at: float | None = None) -> None:
+        """Add or replace an entry. Before ``retry_at``, neither it nor those behind it are next."""
+        if before := self.entries.get(entry.id):
+            self._unlist(before)
+        self.entries[entry.id] = entry
+        self.size_bytes += entry.size_bytes
+        if entry.restricts_reads:
+            self.restricting.add(entry.id)
+        for mrn in entry.mrns:
+            self._ids_by_mrn.setdefault(mrn, set()).add(entry.id)
+        if entry.is_parked:
+            self.parked.add(entry.id)
+            return
+        if retry_at is not None:
+            self._retry_at[entry.id] = retry_at
+        for mrn in _queue_names(entry):
+            insort(self._queues.setdefault(mrn, []), (entry.serial, entry.id))
+            self._urgent_counts[mrn] += entry.is_urgent
+        self._offer_heads(entry)
+
+    def remove(self, entry: InboxEntry) -> None:
+        """Remove an entry."""
+        self._unlist(self.entries.pop(entry.id))
+
+    def _unlist(self, entry: InboxEntry) -> None:
+        self.size_bytes -= entry.size_bytes
+        self.restricting.discard(entry.id)
+        self.parked.discard(entry.id)
+        self._retry_at.pop(entry.id, None)
+        for mrn in entry.mrns:
+            self._ids_by_mrn[mrn].remove(entry.id)
+            if not self._ids_by_mrn[mrn]:
+                del self._ids_by_mrn[mrn]
+        for mrn in () if entry.is_parked else _queue_names(entry):
+            queue = self._queues[mrn]
+            del queue[bisect_left(queue, (entry.serial, entry.id))]
+            self._urgent_counts[mrn] -= entry.is_urgent
+            if not queue:
+                del self._queues[mrn], self._urgent_counts[mrn]
+        self._offer_heads(entry)
+
+    def first_before(self, entry: InboxEntry) -> InboxEntry:
+        """Return an entry that runs, or must run, before a waiting one. If there is none, return that one."""
+        while entry.id not in self.running and (earlier := self._blocker(entry)):
+            entry = earlier
+        return entry
+
+    def _blocker(self, entry: InboxEntry) -> InboxEntry | None:
+        for mrn in _queue_names(entry):
+            first = self._running_by_mrn.get(mrn) or self.entries[self._queues[mrn][0][1]]
+            if first.id != entry.id:
+                return first
+        return None
+
+    def end_pauses(self, now: float) -> None:
+        """Let the entries whose ``retry_at`` has come be next again."""
+        for each in [each for each, time in self._retry_at.items() if time <= now]:
+            del self._retry_at[each]
+            self._offer_heads(self.entries[each])
+
+    def take_next(self) -> InboxEntry | None:
+        """Return an entry that may run now, if there is a place for it. The caller must ``start`` it."""
+        while self._candidates:
+            is_routine, _, name = self._candidates[0]
+            if len(self.running) >= (ROUTINE_MAX if is_routine else RUNNING_MAX):
+                break
+            heappop(self._candidates)
+            entry = self.entries.get(name)
+            is_idle = name not in self.running and name not in self._retry_at
+            if entry and is_idle and not entry.is_parked and not self._blocker(entry):
+                return entry
+        return None
+
+    def start(self, entry: InboxEntry) -> None:
+        """Hold an entry's MRNs until ``finish``."""
+        self.running.add(entry.id)
+        self._running_by_mrn |= dict.fromkeys(_queue_names(entry), entry)
+
+    def finish(self, entry: InboxEntry) -> None:
+        """Release the MRNs of an entry, whatever has become of it."""
+        self.running.remove(entry.id)
+        for mrn in _queue_names(entry):
+            del self._running_by_mrn[mrn]
+        self._offer_heads(entry)
+
+    def _offer_heads(self, entry: InboxEntry) -> None:
+        for mrn in _queue_names(entry):
+            if queue := self._queues.get(mrn):
+                # A result is urgent if an admission waits behind it.
+                heappush(self._candidates, (not self._urgent_counts[mrn], *queue[0]))

@@ -1,0 +1,106 @@
+"""Has parked messages tried again when their patient's entry has changed, and drops those that no chart waits for."""
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+
+from typing_extensions import override
+
+from node.hospital.ehr.fhir.sync import ChartSynchroniser
+from node.hospital.ehr.hl7.errors import DISCARDED, NO_CHART, NO_MRN, report_feed_problem
+from node.hospital.ehr.hl7.inbox import Hl7Inbox
+from node.hospital.ehr.hl7.inbox_store import InboxEntry
+from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import Worker
+from node.hospital.people.mpi_store import MpiStore
+
+CHECKS_AT_ONCE = 200
+UNASSIGNED_DAYS = 30
+UNASSIGNED_SHARE_MAX = 0.5
+"""Messages without a chart expire after that time, or when the inbox is so full. Many patients never get a chart."""
+
+
+class ParkedMessageWorker(Worker[str]):
+    """Its jobs are the ids of parked messages. It checks them in turn, and those of a changed or read MRN at once."""
+
+    name = "source_parked"
+    rescan_s = 30.0
+    needs_current_ledger = True
+
+    def __init__(
+        self,
+        context: MemberContext,
+        inbox: Hl7Inbox,
+        index_store: MpiStore,
+        synchroniser: ChartSynchroniser,
+        progress: SyncStateStore,
+    ) -> None:
+        """Each message is tried once after a start: the settings or the release may have changed."""
+        super().__init__(context)
+        self._inbox = inbox
+        self._index_store = index_store
+        self._synchroniser = synchroniser
+        self._progress = progress
+        self._unchecked = deque[str]()
+        self._tried_in = dict[str, int]()
+        """By id, the hash of the situation before a message's last retry."""
+
+    async def check_mrns(self, *mrns: str) -> None:
+        """Have a patient's parked messages checked."""
+        queue = await self._inbox.load()
+        if queue.parked:
+            self.enqueue(*(each.id for each in queue.of_mrns(mrns) if each.is_parked))
+
+    @override
+    async def pending_jobs(self) -> list[str]:
+        """Return the next parked messages, the oldest first."""
+        queue = await self._inbox.load()
+        if not self._unchecked:
+            self._unchecked.extend(each for each in queue.entries if each in queue.parked)
+            self._tried_in = {name: each for name, each in self._tried_in.items() if name in queue.entries}
+        return [self._unchecked.popleft() for _ in range(min(CHECKS_AT_ONCE, len(self._unchecked)))]
+
+    @override
+    async def work(self, keys: Sequence[str]) -> Iterable[str]:
+        """Retry the messages whose situation is new. Drop the others if they have expired."""
+        queue = await self._inbox.load()
+        situations = dict[tuple[str, ...], int]()
+        changed = dict[str, int]()
+        for entry in [queue.entries[each] for each in keys if each in queue.parked]:
+            if entry.mrns not in situations:
+                situations[entry.mrns] = await self._situation(entry.mrns)
+            if self._tried_in.get(entry.id) != situations[entry.mrns]:
+                changed[entry.id] = situations[entry.mrns]
+            elif self._has_expired(entry):
+                await self._drop(entry)
+        # All at once, so that they keep their order.
+        self._inbox.retry(changed)
+        self._tried_in |= changed
+        return ()
+
+    async def _situation(self, mrns: Sequence[str]) -> int:
+        """Hash what decides about a patient's messages. That costs far less than an attempt."""
+        entries = [await in_thread(self._index_store.load, each, reads_only=True) for each in mrns]
+        obstacles = [
+            (await self._synchroniser.why_blocked(each.chart), await in_thread(self._index_store.is_held, each.chart))
+            for each in entries
+            if each.chart
+        ]
+        registrar = self._index_store.registrar
+        objection = await in_thread(registrar.objections.find, mrns)
+        return hash(repr((entries, obstacles, objection, await in_thread(registrar.is_forgotten, mrns))))
+
+    def _has_expired(self, entry: InboxEntry) -> bool:
+        if entry.failure is None or entry.failure.code not in (NO_CHART, NO_MRN):
+            return False
+        # If only this machine's clock jumps ahead, nothing expires.
+        now_ms = min(self._context.wall_ms(), self._context.ledger.head.header.time_ms)
+        is_old = entry.received_ms < now_ms - UNASSIGNED_DAYS * 86_400_000
+        return is_old or self._inbox.used_share() > UNASSIGNED_SHARE_MAX
+
+    async def _drop(self, entry: InboxEntry) -> None:
+        if await self._inbox.discard(entry.id, leaves_gap=True):
+            detail = "it has expired, because it belongs to no chart. If its patient gets one, send it again"
+            problem = make_sync_problem(f"Message/{entry.control_id}", DISCARDED, detail, self._context.wall_ms())
+            await report_feed_problem(self._progress, problem)

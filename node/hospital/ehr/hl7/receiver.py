@@ -1,0 +1,131 @@
+"""Puts each HL7 v2 message into the inbox, and acknowledges it as ``source.mllp_ack`` says."""
+
+from msgspec.structs import replace
+
+from node.config import EhrSettings
+from node.formats.hl7v2.ack import Hl7Rejection, build_ack
+from node.formats.hl7v2.content import possible_types, reports_wrong_patient
+from node.formats.hl7v2.events import Hl7Event, control_id, parse_hl7_event
+from node.hospital.ehr.hl7.adt import RELATING_EVENTS, AdtHandler
+from node.hospital.ehr.hl7.errors import INVALID, NO_MRN, Hl7MessageError, clear_feed_problem, report_feed_problem
+from node.hospital.ehr.hl7.inbox import Hl7Inbox, InboxFullError
+from node.hospital.ehr.hl7.inbox_store import InboxEntry, MessageFailure
+from node.hospital.ehr.hl7.message_store import message_name
+from node.hospital.ehr.hl7.mllp import DisconnectError
+from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import VaultError
+
+
+class Hl7Receiver:
+    """Answers one hospital's HL7 v2 senders.
+
+    Attributes:
+        received_ms: when the last message arrived; None if none has since the start.
+    """
+
+    def __init__(
+        self,
+        context: MemberContext,
+        settings: EhrSettings,
+        data_keys: DataKeyStore,
+        handler: AdtHandler,
+        inbox: Hl7Inbox,
+        progress: SyncStateStore,
+        *,
+        is_test_network: bool,
+    ) -> None:
+        """A node of a test network takes messages for training too."""
+        self._wall_ms = context.wall_ms
+        self._settings = settings
+        self._digest = data_keys.digest
+        self._handler = handler
+        self._inbox = inbox
+        self._progress = progress
+        self._takes_tests = is_test_network or settings.mllp_test_messages
+        self._started_ms = context.wall_ms()
+        self.received_ms: int | None = None
+
+    def silence_s(self) -> float:
+        """Return the time since the last message, or since the start; 0 without a feed."""
+        since_ms = self.received_ms or self._started_ms
+        return 0 if self._settings.mllp == "off" else max(self._wall_ms() - since_ms, 0) / 1000
+
+    async def handle_message(self, message: bytes, fault: str = "") -> bytes:
+        """Take a message, unless it came with a ``fault``. Return its acknowledgement; empty if none is wanted.
+
+        Raises:
+            DisconnectError: the message cannot be kept. Engines repeat it after a lost connection, but not after AR.
+        """
+        self.received_ms = self._wall_ms()
+        name = f"Message/{control_id(message)}"
+        try:
+            rejection = await self._take(message, fault)
+            await clear_feed_problem(self._progress, name)
+        except Hl7MessageError as error:
+            rejection = Hl7Rejection(error.code, str(error))
+            await report_feed_problem(self._progress, make_sync_problem(name, error.code, error, self._wall_ms()))
+        except VaultError as error:
+            why = str(error) if isinstance(error, InboxFullError) else "the node cannot use its disk now"
+            if self._settings.mllp_ack == "received":
+                raise DisconnectError(why) from error
+            rejection = Hl7Rejection(error.code, f"{why}; send it again", is_transient=True)
+            await report_feed_problem(self._progress, make_sync_problem(name, error.code, why, self._wall_ms()))
+        return build_ack(message, rejection, self._wall_ms())
+
+    async def report_disconnect(self, sender: str, why: str) -> None:
+        """Report that a sender was disconnected."""
+        problem = make_sync_problem(f"Sender/{sender}", "source.sender", why, self._wall_ms())
+        await report_feed_problem(self._progress, problem)
+
+    async def _take(self, message: bytes, fault: str) -> Hl7Rejection | None:
+        if fault:
+            raise Hl7MessageError(INVALID, fault)
+        entry = await in_thread(self._describe, message)
+        await self._inbox.add(entry, message)
+        is_waiting = self._settings.mllp_ack == "committed"
+        failure = await self._inbox.carry_out_now(entry.id) if is_waiting else entry.failure
+        if failure is None or failure.kind == "stay":
+            return None
+        return Hl7Rejection(failure.code, failure.detail, failure.kind == "transient")
+
+    def _parse(self, message: bytes) -> Hl7Event:
+        try:
+            notice = parse_hl7_event(message)
+        except ValueError as error:
+            raise Hl7MessageError(INVALID, str(error)) from None
+        if not (notice.is_production or self._takes_tests):
+            advice = "On a test system, set source.mllp_test_messages"
+            raise Hl7MessageError(INVALID, f"the message is for training or debugging (MSH-11). {advice}")
+        return notice
+
+    def _describe(self, message: bytes) -> InboxEntry:
+        """Return a message's entry. Raise ``Hl7MessageError`` for one that could never be carried out."""
+        notice = self._parse(message)
+        content = self._digest(message_name(message))
+        is_stored = notice.kind in map(str.upper, self._settings.mllp_store)
+        entry = InboxEntry(
+            id=self._digest(f"{notice.fingerprint} {content}"),
+            content=content,
+            received_ms=self._wall_ms(),
+            size_bytes=len(message),
+            kind=notice.kind[:8],
+            event=notice.event[:8],
+            control_id=control_id(message),
+            types=(*sorted(possible_types(message, notice.kind)),) if is_stored else (),
+            relates_mrns=notice.kind == "ADT" and notice.event in RELATING_EVENTS,
+            reports_wrong_patient=is_stored and reports_wrong_patient(message),
+        )
+        try:
+            mrns = self._handler.check(notice)
+        except Hl7MessageError as error:
+            if error.code != NO_MRN:
+                raise
+            # It is kept, because the usual cause is a wrong setting.
+            values = tuple(each.value for patient in notice.subjects for each in patient.identifiers)
+            return replace(entry, identifiers=values, failure=MessageFailure(error.code, str(error), "refused"))
+        protected = (each for each in notice.subjects if any(each.protections.values()))
+        protects = tuple(mrn for each in protected for mrn in self._handler.own_mrns(each.identifiers))
+        return replace(entry, mrns=mrns, protects=protects)

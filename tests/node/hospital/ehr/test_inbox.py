@@ -1,0 +1,260 @@
+"""A sender never repeats an answered message. The inbox carries each out once, and readers know what still waits."""
+
+from random import Random
+
+import hl7
+import pytest
+
+from node.config import CONVERTED_MESSAGES
+from node.hospital.ehr.hl7 import inbox
+from node.hospital.ehr.hl7.inbox_queue import ROUTINE_MAX, InboxQueue
+from node.hospital.ehr.hl7.inbox_store import InboxEntry, MessageFailure
+from node.hospital.ehr.hl7.mllp import DisconnectError
+from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.unclaimed import RegistrationOptOut
+from node.hospital.vault.errors import VaultFullError
+from tests.support.clinical_files import hl7_message, oru
+from tests.support.converting_town import converting_town
+from tests.support.mock_ehr import SYSTEM
+from tests.support.small_ledger import Actor
+
+FEED = {"mllp": "127.0.0.1:2575", "mllp_store": (*CONVERTED_MESSAGES,), "mllp_ack": "received"}
+POTASSIUM = ("K", 6.8, "F")
+IDA = "9123||Holm^Ida||19800101"
+
+
+@pytest.fixture
+async def town(tmp_path):
+    async with converting_town(tmp_path, **FEED) as made:
+        yield made
+
+
+async def receive(town, message):
+    ack = await town.north.source.admissions.handle_message(message)
+    return str(hl7.parse(ack.decode()).segment("MSA")[1])
+
+
+async def work(town):
+    await town.town.settle()
+    await town.settle()
+
+
+async def send(town, *messages):
+    assert {await receive(town, each) for each in messages} == {"AA"}
+    await work(town)
+
+
+def stored(town):
+    return town.north.source.inbox.store.entries()
+
+
+async def check_parked(town):
+    for each in town.north.source.workers:
+        each.rescan()
+    await work(town)
+
+
+async def test_a_received_message_is_a_gap_until_it_is_carried_out_also_after_a_restart(town):
+    height = town.chain.kept.head.height
+    assert [await receive(town, oru(POTASSIUM)) for _ in range(2)] == ["AA", "AA"]
+    assert (town.chain.kept.head.height, len(stored(town))) == (height, 1)
+    await town.start(**FEED)
+    assert (await town.town.search("Observation"), await town.search("Condition")) == (([], ["source.copying"]), [])
+
+    await work(town)
+
+    assert (await town.search("Observation"), stored(town)) == (["K 6.8"], [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("mode", "code"), [("received", "AA"), ("committed", "AE")])
+async def test_what_came_during_a_hold_arrives_after_the_desks_decision(town, mode, code):
+    await town.start(**FEED | {"mllp_ack": mode})
+    other = "4711||Sommer^Greta||19510209"
+    await send(town, hl7_message("ADT^A08"), hl7_message("ADT^A08", "PV1|1|I", person=other))
+    held = (oru(POTASSIUM, person=other), hl7_message("ADT^A08", "AL1|1|DA|^Heparin", person=other))
+    assert {await receive(town, each) for each in held} == {code}
+    await work(town)
+    assert all(patient for patient, _ in await town.north.source.problems())
+
+    (task,) = (await town.north.source.worklist.show_tasks()).tasks
+    await town.north.source.worklist.decide_task(task.task, "same", "Eva")
+    await work(town)
+
+    assert (await town.search("Observation"), await town.search("AllergyIntolerance")) == (["K 6.8"], ["Heparin"])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("leaves_gap", [True, False])
+async def test_later_messages_pass_a_parked_one_which_the_operator_can_discard(town, leaves_gap):
+    await send(town, hl7_message("ADT^A08"), oru(("Na", 120, "F"), person="4711||Holm^Ida||19800101"), oru(POTASSIUM))
+    assert await town.search("Observation") == ["K 6.8", "gap"]
+
+    assert await town.north.source.inbox.discard(stored(town)[0].id, leaves_gap=leaves_gap)
+
+    assert (await town.search("Observation"), stored(town)) == (["K 6.8", *["gap"] * leaves_gap], [])
+
+
+@pytest.mark.slow
+async def test_what_was_refused_for_a_wrong_setting_arrives_after_its_correction(town):
+    assert await receive(town, oru(POTASSIUM, person="4711^^^KIS^MR||Sommer^Pia||19510209")) == "AE"
+
+    await town.start(**FEED, mllp_authority="KIS")
+    await work(town)
+
+    assert await town.search("Observation") == ["K 6.8"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("is_crowded", "found"), [(False, "K 6.8"), (True, "gap")])
+async def test_a_result_waits_for_its_patients_chart_unless_it_expires(town, monkeypatch, is_crowded, found):
+    monkeypatch.setattr(inbox, "MESSAGES_MAX", 1 if is_crowded else 10)
+    await send(town, oru(POTASSIUM, person=IDA))
+    for _ in range(2):
+        await check_parked(town)
+    await town.town.link(ida := Actor("ida"), "9123")
+    town.town.grant(ida)
+    await check_parked(town)
+
+    assert (await town.search("Observation", ida.key), len(await town.town.problems())) == ([found], is_crowded)
+
+
+@pytest.mark.slow
+async def test_an_erasure_or_an_objection_removes_a_patients_messages(town):
+    await send(town, oru(POTASSIUM, person=IDA), oru(POTASSIUM, person="9124||Berg^Una||19700202"))
+    await check_parked(town)
+
+    await town.north.forgetting.forget("names", b"", [f"{SYSTEM}|9123"])
+    assert [each.mrns for each in stored(town)] == [(f"{SYSTEM}|9124",)]
+    town.north.registrar.objections.add(RegistrationOptOut(f"{SYSTEM}|9124", ChangeAttribution(0, "desk", "")))
+    await check_parked(town)
+
+    assert (stored(town), await town.town.problems()) == ([], [])
+
+
+@pytest.mark.parametrize("full", ["disk", "inbox"])
+async def test_no_message_gets_aa_from_a_full_disk_or_inbox(town, monkeypatch, full):
+    def fail(*_, **__):
+        raise VaultFullError("no space left")
+
+    await receive(town, oru(("Na", 140, "F")))
+    receivers = [town.north.source.admissions]
+    await town.start(**FEED | {"mllp_ack": "committed"})
+    if full == "disk":
+        monkeypatch.setattr("node.hospital.vault.store._commit", fail)
+    else:
+        monkeypatch.setattr(inbox, "MESSAGES_MAX", 1)
+
+    assert await receive(town, oru(POTASSIUM)) == "AR"
+    with pytest.raises(DisconnectError, match=full):
+        await receivers[0].handle_message(oru(POTASSIUM))
+
+
+@pytest.mark.slow
+async def test_a_result_of_the_wrong_patient_is_withheld_as_soon_as_that_is_received(town):
+    await send(town, oru(POTASSIUM, ("Na", 140, "F")))
+    records = [await town.record_of("Observation", each) for each in ("K 6.8", "Na 140")]
+
+    await receive(town, oru(("K", 6.8, "W"), sent="20260302080000"))
+    assert [await town.can_read(each) for each in records] == [False, True]
+
+    await town.town.settle()
+    assert (await town.can_read(records[0]), stored(town)) == (False, [])
+
+
+@pytest.mark.slow
+async def test_a_protection_closes_a_chart_as_soon_as_it_is_received(town):
+    await town.start(registers=True, **FEED)
+    await send(town, oru(POTASSIUM, person=IDA))
+    chart = await town.north.source.index.chart_of(f"{SYSTEM}|9123")
+    await town.town.open_emergency(chart)
+    (result,), _ = await town.resources("Observation", chart)
+
+    await receive(town, hl7_message("ADT^A08", f"PD1{'|' * 12}Y", person=IDA))
+
+    assert "patient.protected" in (await town.town.gateway.send("ito", "GET", f"/Observation/{result['id']}")).text
+
+
+@pytest.mark.slow
+async def test_an_adt_message_is_stored_only_if_it_says_something_new(town):
+    said = [["Latex"], ["Latex"], [], ["Latex"], ["Latex", "Kiwi"], ["Latex"], ["Latex"]]
+    counts = []
+    for minute, allergies in enumerate(said):
+        visit = (f"EVN||20260301080{minute}", f"PV1|1|I|Bed {minute}{'|' * 16}V1{'|' * 25}202603010700")
+        await send(town, hl7_message("ADT^A08", *visit, *(f"AL1|1|DA|^{each}" for each in allergies)))
+        counts.append(town.north.source.messages.counts["stored"])
+
+    assert counts == [1, 1, 1, 1, 2, 3, 3]
+
+
+async def test_the_diagnosis_of_an_order_or_a_bill_is_no_gap(town):
+    reflux = "DG1|1||K21.9^Reflux^I10"
+    await send(town, hl7_message("ORM^O01", "ORC|NW|2", "OBR|1|2||Na", reflux), hl7_message("DFT^P03", reflux))
+
+    assert (await town.search("Condition"), await town.town.problems()) == ([], [])
+
+
+async def test_a_test_system_takes_messages_for_training(town):
+    training = oru(POTASSIUM).replace(b"|P|", b"|T|", 1)
+    assert await receive(town, training) == "AE"
+
+    await town.start(mllp_test_messages=True, **FEED)
+
+    assert await receive(town, training) == "AA"
+
+
+# --- The order --------------------------------------------------------------------------------------------------------
+
+
+def entry(serial, *mrns, kind="ORU", **more):
+    usual = {"content": "", "received_ms": 0, "size_bytes": 1, "event": "", "control_id": ""}
+    return InboxEntry(id=str(serial), serial=serial, kind=kind, mrns=mrns, **usual, **more)
+
+
+def start_all(queue):
+    started = []
+    while found := queue.take_next():
+        queue.start(found)
+        started.append(found)
+    return started
+
+
+def test_an_admission_goes_before_other_patients_results_but_not_before_its_own():
+    queue = InboxQueue()
+    for serial in range(100):
+        queue.put(entry(serial, f"N{serial}"))
+    assert len(start_all(queue)) == ROUTINE_MAX
+
+    queue.put(entry(100, "N99", kind="ADT"))
+    queue.put(entry(101, "new", kind="ADT"))
+
+    assert [each.serial for each in start_all(queue)] == [99, 101]
+
+
+@pytest.mark.seeds(20)
+def test_each_message_runs_in_its_patients_order_whatever_fails(seed):
+    random = Random(seed)
+    queue = InboxQueue()
+    running = []
+    for now in range(2000):
+        if now < 100:
+            queue.put(
+                entry(now, *random.sample("abcdef", random.choice((1, 1, 2))), kind=random.choice(("ADT", "ORU")))
+            )
+        if queue.parked and random.random() < 0.2:
+            parked = queue.entries[min(queue.parked)]
+            queue.put(entry(parked.serial, *parked.mrns))
+        queue.end_pauses(now)
+        for each in start_all(queue):
+            rivals = [other for other in queue.of_mrns(each.mrns) if other != each and not other.is_parked]
+            assert all(other.serial > each.serial and other not in running for other in rivals)
+            running.append(each)
+        if running:
+            ended = running.pop(random.randrange(len(running)))
+            if kind := random.choice(("", "", "transient", "refused")):
+                queue.put(entry(ended.serial, *ended.mrns, failure=MessageFailure("", "", kind)), now + 5)
+            else:
+                queue.remove(ended)
+            queue.finish(ended)
+
+    assert (queue.entries, queue.size_bytes) == ({}, 0)
