@@ -1,6 +1,6 @@
 """Measures the headline figures, and writes their medians into docs/performance.md and README.md.
 
-Each program creates its own networks. This tree makes the load at the gateways, so that it is the same for both.
+Each program runs its own networks. This tree makes the load at the gateways, so that it is the same for both.
 """
 
 import argparse
@@ -14,21 +14,33 @@ import tempfile
 import time
 import traceback
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
+import tomlkit
+
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, NodeClient
 from caretrace.client.locator import TESTNET_FILE
 from caretrace.protocol.versions import RELEASED
 from storage.database import AREAS, STATE, opened_copy
-from testnet.cluster import ClusterNode, interrupting_on_termination, load_cluster, send_signal
+from testnet.cluster import (
+    ClusterNode,
+    await_hospital_systems,
+    interrupting_on_termination,
+    load_cluster,
+    send_signal,
+    start_gateways,
+)
+from testnet.commands import create_network, stop_network
 from testnet.gateway_bench import GatewayBenchmark
 from testnet.machine import describe_machine
+from testnet.pilot.network import complete_pilot, configure_pilot
+from testnet.pilot_bench.cases import PILOT_CASES, PilotOptions, run_pilot_case
 
 ROOT = Path(__file__).resolve().parent.parent
 RUNS_FILE = ROOT / "build" / "measurements.json"
@@ -40,7 +52,9 @@ LEDGER_CASES = {
     "receipt": ("--seconds", "8", "--signers", "8", "--rate", "10", "--warm-up", "1"),
 }
 CASES = (*GATEWAY_CASES, *LEDGER_CASES)
-COMPARED_CASES = ("bulk", "distant", "unpaged", "transactions")
+COMPARED_CASES = ("bulk", "distant", "unpaged", "transactions", *PILOT_CASES)
+PILOT_OPTIONS = PilotOptions(seconds=60, victim=None, results=20_000)
+PILOT_BEGIN = "<!-- figures of the pilot -->"
 
 
 class Figure(NamedTuple):
@@ -68,6 +82,19 @@ FIGURES = (
     Figure("Transactions at full load", "transactions", "committed_per_second", "a second", is_in_readme=True),
     Figure("Processor time for each of them", "transactions", "cpu_ms_per_tx", "ms"),
     Figure("From a transaction to its verified receipt", "receipt", "p50", "ms"),
+)
+PILOT_FIGURES = (
+    Figure("A distant chart at the peak, p95", "peak", "chart_p95_s", "s"),
+    Figure("The longest emergency at the peak", "peak", "emergency_longest_s", "s"),
+    Figure("The custodian's processor time at the peak", "peak", "custodian_cores", "cores"),
+    Figure("Searches that got 503 or no response", "peak", "searches_unavailable", "searches"),
+    Figure("Violated checks of the history", "peak", "violations", "checks"),
+    Figure("Wait for the ACK of an ORU", "feed", "ack_ms", "ms"),
+    Figure("ORUs stored and converted", "feed", "per_second", "a second"),
+    Figure("Ten results become final, against new ones", "feed", "final_ratio", "times"),
+    Figure("An ORU at 20,000 results, against 500", "growth", "oru_ratio", "times"),
+    Figure("A first screen at 20,000 results, against 500", "growth", "screen_ratio", "times"),
+    Figure("The custodian's memory with that chart", "growth", "custodian_mib", "MiB"),
 )
 
 
@@ -130,11 +157,40 @@ def measure_ledger(program: Program) -> Iterator[tuple[str, Json]]:
             yield case, metrics | metrics["latency_ms"]
 
 
+def measure_pilot(program: Program) -> Iterator[tuple[str, Json]]:
+    """This tree creates each network, and runs the EHR: release 0.8.0 has no ``--pilot``."""
+    for case in (each for each in PILOT_CASES if each in program.cases):
+        with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
+            cluster = create_network(Path(folder), 4, None, is_relayed=True, has_gateways=True, is_pilot=True)
+            configure_pilot(cluster, has_patients=False)
+            for node in cluster.places:
+                remove_unknown_settings(node.home / "config.toml", program)
+            try:
+                only_the_ehr = replace(cluster, places=(), provider="")
+                start_gateways(only_the_ehr)
+                await_hospital_systems(only_the_ehr)
+                program.run_command("testnet", "up", "--dir", folder)
+                complete_pilot(cluster, lambda _: None)
+                yield case, run_pilot_case(case, cluster, PILOT_OPTIONS, program.run_command)
+            finally:
+                stop_network(cluster)
+
+
+def remove_unknown_settings(file: Path, program: Program) -> None:
+    """Remove what a program's source does not declare, such as ``mllp_ack`` for release 0.8.0."""
+    declared = (program.checkout / "node" / "config.py").read_text()
+    settings = tomlkit.parse(file.read_text())
+    for table in (settings, settings.get("source", {})):
+        for name in [name for name in table if f"\n    {name}: " not in declared]:
+            del table[name]
+    file.write_text(settings.as_string())
+
+
 def measure_programs(programs: Sequence[Program], runs: int, limit_s: float) -> bool:
     """Measure by turns, and save each result at once. Return whether all runs have succeeded in time."""
     began_s = time.monotonic()
     is_complete = True
-    took_s = dict.fromkeys((measure_gateways, measure_ledger), 0.0)
+    took_s = dict.fromkeys((measure_gateways, measure_ledger, measure_pilot), 0.0)
     for run, measure in [(run, measure) for run in range(runs) for measure in took_s]:
         if (step_began_s := time.monotonic()) + took_s[measure] > began_s + limit_s:
             print(f"a part of run {run + 1} is left out for lack of time; raise --minutes", file=sys.stderr)
@@ -169,10 +225,10 @@ def format_median(values: Sequence[float], unit: str) -> str:
     return f"{format_number(median(values))} {unit}" if values else "not measured"
 
 
-def format_figures(own: Program, other: Program | None = None) -> str:
+def format_figures(own: Program, other: Program | None = None, figures: Sequence[Figure] = FIGURES) -> str:
     """Return the table of all figures, and with another program also its figures and the ratio of the medians."""
     rows = []
-    for figure in FIGURES:
+    for figure in figures:
         values = own.list_values(figure.case, figure.metric)
         row = [figure.title, f"`{figure.case}`", format_median(values, figure.unit)]
         row.append("; ".join(map(format_number, values)))
@@ -197,15 +253,19 @@ def describe_hardware() -> str:
     )
 
 
-def replace_figures(page: Path, text: str) -> None:
+def replace_figures(page: Path, text: str, begin: str = BEGIN) -> None:
     """Replace what stands between the markers of a page, if it has them."""
-    before, marker, rest = page.read_text().partition(BEGIN)
+    before, marker, rest = page.read_text().partition(begin)
     if marker:
-        page.write_text(f"{before}{BEGIN}\n\n{text}\n\n{rest[rest.index(END) :]}")
+        page.write_text(f"{before}{begin}\n\n{text}\n\n{rest[rest.index(END) :]}")
 
 
 def write_pages(own: Program, hardware: str, root: Path) -> None:
     about = f"CareTrace {version('caretrace')} with protocol version {own.protocol}, on {hardware}"
+    if own.cases == PILOT_CASES:
+        table = format_figures(own, figures=PILOT_FIGURES)
+        replace_figures(root / "docs" / "performance.md", f"{table}\n\n{about}", PILOT_BEGIN)
+        return
     replace_figures(root / "docs" / "performance.md", f"{format_figures(own)}\n\n{about}")
     headlines = [each for each in FIGURES if each.is_in_readme]
     rows = [(each.title, format_median(own.list_values(each.case, each.metric), each.unit)) for each in headlines]
@@ -217,20 +277,29 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/measure", description=__doc__)
     parser.add_argument("--beside", type=Path, metavar="CHECKOUT", help="compare with this checkout, by turns")
     parser.add_argument("--runs", type=int, default=3, help="runs of each case (3)")
-    parser.add_argument("--minutes", type=float, help="leave out runs that would end later (10; 14 with --beside)")
-    parser.add_argument("--case", action="append", choices=CASES, help="measure only this, and change no page")
+    parser.add_argument(
+        "--minutes", type=float, help="leave out runs that would end later (10; 14 with --beside; 60 for the pilot)"
+    )
+    parser.add_argument(
+        "--case", action="append", choices=(*CASES, *PILOT_CASES), help="measure only this, and change no page"
+    )
+    parser.add_argument("--pilot", action="store_true", help="measure the cases of the reference pilot instead")
     options = parser.parse_args()
     if options.beside and not (options.beside / ".venv/bin/caretrace").exists():
         parser.error(f"{options.beside} is not installed; run its scripts/setup first")
-    own = Program(ROOT, options.case or CASES)
+    own = Program(ROOT, options.case or (PILOT_CASES if options.pilot else CASES))
     hardware = describe_hardware()
     other = options.beside and Program(options.beside.resolve(), [each for each in own.cases if each in COMPARED_CASES])
-    limit_s = 60 * (options.minutes or (14 if other else 10))
+    usual_minutes = 14 if other else 10
+    if {*own.cases} & {*PILOT_CASES}:
+        usual_minutes = 60
+    limit_s = 60 * (options.minutes or usual_minutes)
+    figures = [each for each in FIGURES + PILOT_FIGURES if each.case in own.cases]
     RUNS_FILE.parent.mkdir(exist_ok=True)
     try:
         is_complete = measure_programs([own, other] if other else [own], options.runs, limit_s)
     finally:
-        print(f"{format_figures(own, other)}\n\n{hardware}\nAll metrics are in {RUNS_FILE}.")
+        print(f"{format_figures(own, other, figures)}\n\n{hardware}\nAll metrics are in {RUNS_FILE}.")
         if own.runs and not options.case:
             write_pages(own, hardware, ROOT)
     sys.exit(0 if is_complete else 1)

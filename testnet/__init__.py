@@ -3,4 +3,5 @@
 ``commands`` is ``caretrace testnet``, and ``cluster`` manages the processes. ``relay``, ``tampering`` and ``byzantine``
 inject faults. ``people`` and ``openid_provider`` provide test users and their logins. ``bench`` and ``gateway_bench``
 are the benchmarks, with ``aging``, ``machine``, ``population`` and ``plain_server``.
+``pilot`` is the reference pilot, ``histories`` invents its patients, and ``pilot_bench`` puts load on it.
 """

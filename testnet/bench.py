@@ -1,6 +1,7 @@
 """``caretrace bench``: creates a test network in a new folder, puts load on it, measures every node, and removes it.
 
-``gateway_bench`` reads and ingests records. This file has the command, and the load of bare transactions.
+``gateway_bench`` reads and ingests records, and ``pilot_bench`` loads the reference pilot. This file has the command,
+and the load of bare transactions.
 """
 
 import math
@@ -36,7 +37,8 @@ from cli.options import INPUT_FOLDER
 from cli.options import engine as engine_option
 from cli.summary import StatusMark
 from testnet.cluster import Cluster, ClusterNode, interrupting_on_termination
-from testnet.commands import create_or_start_network, stop_network
+from testnet.commands import create_or_start_network, require_pilot_options, stop_network
+from testnet.demo_runner import DemoRunner
 from testnet.gateway_bench import CASES, DISTANT, GatewayBenchmark, format_metric_rows
 from testnet.machine import (
     MachineProfile,
@@ -46,6 +48,8 @@ from testnet.machine import (
     measure_signature_rate,
     memory_mib,
 )
+from testnet.pilot.network import complete_pilot
+from testnet.pilot_bench.cases import PILOT_CASES, PilotOptions, format_pilot_rows, run_pilot_case
 from testnet.population import (
     BenchPopulation,
     add_records,
@@ -254,6 +258,7 @@ def _read_after_a_block(node: NodeClient, place: ClusterNode) -> NodeUsage:
 
 _SETTLE_S = 30.0
 RECORDS = "records"
+PILOT = "pilot"
 TRANSACTIONS = "transactions"
 _OF_TRANSACTIONS = ("seconds", "warm_up_s", "rate", "signers")
 
@@ -271,14 +276,14 @@ class LoadPlan:
 @click.command(
     cls=CliCommand,
     example="caretrace bench\ncaretrace bench --case read --case chart --age 1000000\ncaretrace bench --seconds 30\n"
-    "caretrace bench --rate 10 --seconds 20 --json",
+    "caretrace bench --rate 10 --seconds 20 --json\ncaretrace bench --case peak --seconds 60 --kill north",
 )
 @click.option(
     "--case",
     "cases",
     multiple=True,
-    type=click.Choice([RECORDS, *CASES, TRANSACTIONS]),
-    help="What to measure; records is all but transactions.  [everything]",
+    type=click.Choice([RECORDS, *CASES, *PILOT_CASES, TRANSACTIONS]),
+    help="What to measure; records is all from bulk to screen.  [records and transactions]",
 )
 @click.option(
     "--chart-times",
@@ -292,7 +297,13 @@ class LoadPlan:
     default=3000,
     show_default=True,
     type=click.IntRange(10, 100_000),
-    help="Records of the patient in the case history.",
+    help="Records of the patient in the cases history and growth.",
+)
+@click.option(
+    "--kill",
+    "victim",
+    type=click.Choice(["north", "south", "east"]),
+    help="Kill this node halfway through the case peak.",
 )
 @click.option("--nodes", "node_count", default=4, show_default=True, type=click.IntRange(3, 16), help="How many nodes.")
 @engine_option
@@ -327,6 +338,7 @@ def bench(
     *,
     cases: tuple[str, ...],
     history: int,
+    victim: str | None,
     chart_times: int,
     base_port: int | None,
     node_count: int,
@@ -346,6 +358,10 @@ def bench(
     searches for allergies. The case distant reads a chart with round trips of 80 ms, unpaged asks for all of it at
     once, and screen opens its first screen on the staff pages. The baseline, plain, reads from SQLite alone.
 
+    Three cases run on the reference pilot. The case peak is the busiest hour of a large hospital, for --seconds. It
+    fails if a fact is lost, doubled, silently omitted, read without a trace, or read after a revocation. The case feed
+    sends HL7 v2 results without a pause, and growth compares a long chart with a short one.
+
     The case transactions sends grants and access requests to the nodes. With --seconds, --warm-up, --rate or --signers
     and without --case, only this case runs.
     """
@@ -353,6 +369,11 @@ def bench(
     of_records = [each for each in CASES if each in cases or RECORDS in cases]
     if of_records and protocol < (needed := DECLARED[EnrolWithKeeper].since):
         raise usage_error(f"logins require --protocol {needed} or newer", f"use --case {TRANSACTIONS}")
+    of_pilot = [each for each in PILOT_CASES if each in cases]
+    if of_pilot:
+        require_pilot_options(node_count, protocol)
+    if victim and "peak" not in cases:
+        raise usage_error("--kill applies only to the case peak", "add --case peak")
     place = Path(tempfile.mkdtemp(prefix="caretrace-bench-", dir=folder))
     network = partial(
         _running, count=node_count, engine=engine, protocol=protocol, base_port=base_port, age=aged_entries
@@ -369,19 +390,31 @@ def bench(
                 with network(place / name, has_gateways=True, is_relayed=is_relayed) as cluster:
                     job = GatewayBenchmark(cluster, history, chart_times)
                     fields[RECORDS] = fields.get(RECORDS, {}) | job.run(some, _tell)
-                    fields["divergence"] = _settle(
-                        [NodeClient(each.name, each.socket, 30.0) for each in cluster.places]
-                    )
+                    fields["divergence"] = _settle(_clients(cluster))
+        for case in of_pilot:
+            with network(place / case, has_gateways=True, is_relayed=True, is_pilot=True) as cluster:
+                _tell(f"measuring the case {case}")
+                options = PilotOptions(seconds, victim, history)
+                metrics = run_pilot_case(case, cluster, options, DemoRunner(cluster.folder).run)
+                fields.setdefault(PILOT, {})[case] = metrics
+                fields["divergence"] = fields["divergence"] or _settle(_clients(cluster))
         if TRANSACTIONS in cases and not fields["divergence"]:
-            with network(place / "t" if of_records else place, has_gateways=False) as cluster:
+            with network(place / "t" if of_records or of_pilot else place, has_gateways=False) as cluster:
                 fields |= _measure(cluster, machine, LoadPlan(warm_up_s, seconds, rate, signers))
     finally:
         shutil.rmtree(place, ignore_errors=True)
+    return _result(fields)
+
+
+def _result(fields: dict[str, Any]) -> CommandResult:
+    text = _report_text(fields)
+    failed = CommandResult(fields, text, exit_code=Exit.ERROR)
     if fields["divergence"] is not None:
-        failed = CommandResult(fields, _report_text(fields), exit_code=Exit.ERROR)
         return failed.with_heading("The nodes have ended with different ledgers.", StatusMark.BAD)
-    return CommandResult(fields, _report_text(fields)).with_heading(
-        f"Measured {node_count} nodes on this machine.", StatusMark.GOOD
+    if any(metrics.get("violations") for metrics in fields.get(PILOT, {}).values()):
+        return failed.with_heading("The network has violated a rule under load.", StatusMark.BAD)
+    return CommandResult(fields, text).with_heading(
+        f"Measured {fields['nodes']} nodes on this machine.", StatusMark.GOOD
     )
 
 
@@ -402,9 +435,18 @@ def _running(
     age: int,
     has_gateways: bool,
     is_relayed: bool = False,
+    is_pilot: bool = False,
 ) -> Iterator[Cluster]:
     cluster = create_or_start_network(
-        folder, count, engine, base_port, _tell, protocol=protocol, has_gateways=has_gateways, is_relayed=is_relayed
+        folder,
+        count,
+        engine,
+        base_port,
+        _tell,
+        protocol=protocol,
+        has_gateways=has_gateways,
+        is_relayed=is_relayed,
+        is_pilot=is_pilot,
     )
     try:
         if age:
@@ -414,9 +456,14 @@ def _running(
             stop_network(cluster)
             fill_state_with_expired_permits(cluster, age)
             create_or_start_network(folder, count, engine, base_port, _tell, is_relayed=is_relayed)
+        complete_pilot(cluster, _tell)
         yield cluster
     finally:
         stop_network(cluster)
+
+
+def _clients(cluster: Cluster) -> list[NodeClient]:
+    return [NodeClient(place.name, place.socket, 30.0) for place in cluster.places]
 
 
 def _tell(message: str) -> None:
@@ -424,7 +471,7 @@ def _tell(message: str) -> None:
 
 
 def _measure(cluster: Cluster, machine: MachineProfile, plan: LoadPlan) -> dict[str, Any]:
-    nodes = [NodeClient(place.name, place.socket, 30.0) for place in cluster.places]
+    nodes = _clients(cluster)
     genesis = cluster.genesis()
     _tell(f"setting up {plan.signers} patients, each with a record and a consent")
     load = LoadState(people=_populate(nodes, genesis, plan.signers), genesis=genesis, nodes=nodes)
@@ -547,6 +594,7 @@ def _report_text(fields: dict[str, Any]) -> str:
             ("protocol version", fields["protocol"]),
             *([("aged by", f"{fields['aged_entries']:,} state entries")] if fields["aged_entries"] else ()),
             *format_metric_rows(fields.get(RECORDS, {})),
+            *format_pilot_rows(fields.get(PILOT, {})),
             *(_transaction_lines(fields) if "committed" in fields else ()),
             ("divergence", fields["divergence"] or "none"),
         )

@@ -58,7 +58,9 @@ class ChartPageClient:
         for each in read:
             key = bytes.fromhex(each["key"])
             commitment = bytes.fromhex(each["permit"]["commitment"])
-            json.loads(b"".join(decrypt_stream(key, [b64decode(each["content"])], commitment)))
+            content = b"".join(decrypt_stream(key, [b64decode(each["content"])], commitment))
+            if content.startswith(b"{"):  # Originals are HL7 v2 or XML.
+                json.loads(content)
         return len(read)
 
     def _request(self, path: str, body: Json | None = None) -> Json:

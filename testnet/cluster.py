@@ -426,7 +426,7 @@ def _wait(is_done: Callable[[], bool], timeout_s: float) -> bool:
 GATEWAYS = 2
 """The number of hospitals with a gateway."""
 _PHYSICIAN = "ito"
-_PROGRAM = "laboratory"
+SERVICE_CLIENT = "laboratory"
 _GATEWAY_START_S = 60.0
 _LOOK_S = 0.1
 _ASK_S = 10.0
@@ -441,14 +441,14 @@ def prepare_gateways(cluster: Cluster) -> None:
 
     folder = _gateways_folder(cluster)
     folder.mkdir(mode=0o700)
-    key = ECKey.generate_key("P-256", parameters={"kid": _PROGRAM, "alg": "ES256", "use": "sig"})
+    key = ECKey.generate_key("P-256", parameters={"kid": SERVICE_CLIENT, "alg": "ES256", "use": "sig"})
     _service_client_key(cluster).touch(mode=0o600)
     _service_client_key(cluster).write_text(json.dumps(key.as_dict(private=True)))
     public = json.dumps({"keys": [key.as_dict(private=False)]})
     for node in cluster.places:
         if node.gateway:
             home = Home(node.home)
-            keys = home.key_file.with_name(f"{_PROGRAM}.json")
+            keys = home.key_file.with_name(f"{SERVICE_CLIENT}.json")
             keys.write_text(public)
             with home.config_file.open("a", encoding="utf-8") as settings:
                 settings.write(_gateway_settings(cluster, node, keys))
@@ -468,7 +468,7 @@ def _gateway_settings(cluster: Cluster, node: ClusterNode, keys: Path) -> str:
         *(f'{theirs} = "{ours}"' for theirs, ours in OFFICES.items()),
         "[gateway.roles]",
         *(f'{theirs} = "{ours}"' for theirs, ours in ROLES.items()),
-        f"[gateway.programs.{_PROGRAM}]",
+        f"[gateway.programs.{SERVICE_CLIENT}]",
         f'keys = "{keys.relative_to(node.home)}"',
         'scopes = ["system/*.crus", "system/AuditEvent.c", "__declare-treatments"]',
     ]
@@ -581,9 +581,9 @@ def _service_client_token(cluster: Cluster, token_url: str) -> Any:
     from joserfc.jwk import ECKey
 
     now_s = int(time.time())
-    claims = {"iss": _PROGRAM, "sub": _PROGRAM, "aud": token_url, "iat": now_s, "exp": now_s + _ASSERTION_S}
+    claims = {"iss": SERVICE_CLIENT, "sub": SERVICE_CLIENT, "aud": token_url, "iat": now_s, "exp": now_s + _ASSERTION_S}
     key = ECKey.import_key(json.loads(_service_client_key(cluster).read_text()))
-    assertion = jwt.encode({"alg": "ES256", "kid": _PROGRAM}, claims | {"jti": token_hex(16)}, key)
+    assertion = jwt.encode({"alg": "ES256", "kid": SERVICE_CLIENT}, claims | {"jti": token_hex(16)}, key)
     form = {"grant_type": "client_credentials", "client_assertion_type": _JWT_BEARER, "client_assertion": assertion}
     # A network of an earlier release grants only the first scope.
     scope = "system/*.crs system/*.u system/AuditEvent.c __declare-treatments"
@@ -609,7 +609,7 @@ def _gateways_folder(cluster: Cluster) -> Path:
 
 
 def _service_client_key(cluster: Cluster) -> Path:
-    return _gateways_folder(cluster) / f"{_PROGRAM}.jwk"
+    return _gateways_folder(cluster) / f"{SERVICE_CLIENT}.jwk"
 
 
 def _pid_file(cluster: Cluster, name: str) -> Path:

@@ -134,7 +134,7 @@ def create_or_start_network(
         if is_relayed and not cluster.is_relayed:
             raise ClusterError(f"the network in {folder} was created without a relay; create another one with --dir")
     else:
-        cluster = _create_network(
+        cluster = create_network(
             folder,
             count,
             base_port,
@@ -186,7 +186,7 @@ def stop_network(cluster: Cluster) -> None:
         stop_relay(cluster)
 
 
-def _create_network(
+def create_network(
     folder: Path,
     count: int,
     base_port: int | None,

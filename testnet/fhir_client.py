@@ -53,7 +53,7 @@ class FhirClient:
             response = self._connection.getresponse()
             if response.status >= 300:
                 raise FhirRequestError(
-                    f"the gateway answered {response.status} for {path}: {response.read(1000)!r}", response.status
+                    f"the gateway answered {response.status} for {path}: {response.read()[:1000]!r}", response.status
                 )
             yield response
         except (OSError, HTTPException) as error:

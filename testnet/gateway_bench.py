@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Literal, get_args
@@ -36,9 +36,9 @@ from testnet.cluster import (
     why_not_started,
 )
 from testnet.fhir_client import FhirClient, service_client
-from testnet.machine import cpu_seconds, memory_mib, process_cpu_seconds, signature_check_seconds
+from testnet.machine import cpu_seconds_by_process, memory_mib, process_cpu_seconds, signature_check_seconds
 from testnet.population import make_signed_envelope, post_and_wait, register_member_population
-from testnet.relay import LinkImpairment, NetworkFaults, set_network_faults
+from testnet.relay import ROUND_TRIP_MS, distant_hospitals
 
 Case = Literal["bulk", "large", "read", "readers", "chart", "posts", "history", "plain", "distant", "unpaged", "screen"]
 CASES: tuple[Case, ...] = get_args(Case)
@@ -58,7 +58,6 @@ CHART = {"AllergyIntolerance": 10, "MedicationRequest": 80, "Condition": 60, "Ob
 PAGE_LENGTH = 200
 LONGEST_PAGE = 1000
 LARGE_MB = 200
-ROUND_TRIP_MS = 80
 INDEX_SAVED_S = 4.0
 """Twice the time for which a node gathers changes before it saves its index for searches."""
 ALLERGIES = 2
@@ -231,7 +230,7 @@ class GatewayBenchmark:
     def chart(self) -> Figures:
         """Search for all records of a patient: first for the allergies, and then for the other types at once."""
         search = partial(self._search_chart, self._physician(0), is_paged=True)
-        return self._measure_chart(search, round_trip_ms=0)
+        return self._measure_chart(search, is_distant=False)
 
     def distant(self) -> Figures:
         """Run the case ``chart`` with a long round-trip time between all hospitals."""
@@ -254,22 +253,18 @@ class GatewayBenchmark:
 
         return self._measure_chart(load)
 
-    def _measure_chart(self, read: Callable[[BenchPatient], Figures], round_trip_ms: int = ROUND_TRIP_MS) -> Figures:
+    def _measure_chart(self, read: Callable[[BenchPatient], Figures], *, is_distant: bool = True) -> Figures:
         """Ingest a new chart, and measure its first read."""
         (chart,) = register_bench_patients(self._cluster, 1)
         with closing(_laboratory(self._cluster)) as laboratory:
             for kind, count in self._chart_counts.items():
                 self._ingest(laboratory, chart, kind, count)
-        if round_trip_ms:
-            # The relay delays a packet at both of its ends.
-            far = {each.name: LinkImpairment(round_trip_ms // 4, 0, 0, 0) for each in self._cluster.places}
-            set_network_faults(self._cluster, NetworkFaults(slow=far))
-        time.sleep(INDEX_SAVED_S)
-        before = self._read_sizes()
-        figures = self._measure(sum(self._chart_counts.values()), partial(read, chart), is_read=True)
-        if round_trip_ms:
-            set_network_faults(self._cluster, NetworkFaults())
-            figures["round_trip_ms"] = round_trip_ms
+        with distant_hospitals(self._cluster) if is_distant else nullcontext():
+            time.sleep(INDEX_SAVED_S)
+            before = self._read_sizes()
+            figures = self._measure(sum(self._chart_counts.values()), partial(read, chart), is_read=True)
+        if is_distant:
+            figures["round_trip_ms"] = ROUND_TRIP_MS
         return figures | {name: size - before[name] for name, size in self._read_sizes().items()}
 
     def _search_chart(self, login: FhirClient, chart: BenchPatient, *, is_paged: bool) -> Figures:
@@ -381,7 +376,7 @@ class GatewayBenchmark:
         """Run a load, and divide its costs by ``count``. After reads, blocks go on until all are confirmed."""
         check_s = signature_check_seconds()
         height = self._node.get("/v1/status", Json)["height"]
-        used_s = used_s or self._cpu_seconds
+        used_s = used_s or partial(cpu_seconds_by_process, self._cluster)
         before = used_s()
         began = time.time()
         figures = load()
@@ -411,12 +406,6 @@ class GatewayBenchmark:
             status = self._node.get("/v1/status", Json)
             if time.time() - status["time_ms"] / 1000 >= QUIET_S and not status["mempool"]:
                 return status
-
-    def _cpu_seconds(self) -> dict[str, float]:
-        places = self._cluster.places
-        gateways = {f"gateway {each.name}": gateway_pid(self._cluster, each) for each in places if each.gateway}
-        nodes = {each.name: cpu_seconds(each) for each in places}
-        return nodes | {name: process_cpu_seconds(pid) for name, pid in gateways.items()}
 
     def _physician(self, number: int) -> FhirClient:
         """Return a new login of a physician who is enrolled, and has read something before."""

@@ -10,7 +10,7 @@ from statistics import median
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.signatures import public_key_of, sign, verify_signature
 from cli.commands.doctor import measure_fsync_ms
-from testnet.cluster import Cluster, ClusterError, ClusterNode
+from testnet.cluster import Cluster, ClusterError, ClusterNode, gateway_pid
 
 _VERIFICATIONS = 10_000  # A virtual machine's speed varies by a tenth from one fifth of a second to the next.
 
@@ -91,6 +91,13 @@ def cpu_seconds(node: ClusterNode) -> float:
     if pid is None:
         raise ClusterError(f"{node.name} ended during the benchmark")
     return process_cpu_seconds(pid)
+
+
+def cpu_seconds_by_process(cluster: Cluster) -> dict[str, float]:
+    """Return the processor time of each node and each gateway."""
+    gateways = {f"gateway {each.name}": gateway_pid(cluster, each) for each in cluster.places if each.gateway}
+    nodes = {each.name: cpu_seconds(each) for each in cluster.places}
+    return nodes | {name: process_cpu_seconds(pid) for name, pid in gateways.items()}
 
 
 def process_cpu_seconds(pid: int) -> float:

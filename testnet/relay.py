@@ -9,8 +9,8 @@ import subprocess
 import sys
 import time
 from collections import deque
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -23,6 +23,7 @@ from testnet.cluster import Cluster, ClusterError, load_cluster
 # --- Settings ---------------------------------------------------------------------------------------------------------
 
 
+ROUND_TRIP_MS = 80
 _SOCKET_NAME = "relay.sock"
 _LOG_NAME = "relay.log"
 _MESSAGE_BYTES_MAX = 1 << 20
@@ -128,6 +129,18 @@ def stop_relay(cluster: Cluster) -> None:
         deadline = time.monotonic() + _START_S
         while relay_socket(cluster.folder).exists() and time.monotonic() < deadline:
             time.sleep(_LOOK_S)
+
+
+@contextmanager
+def distant_hospitals(cluster: Cluster) -> Iterator[None]:
+    """Give all connections between the hospitals a round trip of ``ROUND_TRIP_MS``."""
+    # The relay delays a packet at both of its ends.
+    delays = {each.name: LinkImpairment(ROUND_TRIP_MS // 4, 0, 0, 0) for each in cluster.places}
+    set_network_faults(cluster, NetworkFaults(slow=delays))
+    try:
+        yield
+    finally:
+        set_network_faults(cluster, NetworkFaults())
 
 
 def set_network_faults(cluster: Cluster, faults: NetworkFaults) -> RelayReport:

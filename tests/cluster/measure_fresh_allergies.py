@@ -5,6 +5,7 @@ prints a line of JSON for each step, with the median and the longest time in sec
 more than half a second.
 """
 
+import json
 import statistics
 import sys
 import time
@@ -12,7 +13,7 @@ from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.cluster.measure_gateway import Software, tell, timed
+from testnet.fhir_client import FhirClient
 from tests.support.mock_ehr import SYSTEM, MockEhr, entry, mock_ehr, patient
 from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, running_network
@@ -21,6 +22,11 @@ ALLERGY = "AllergyIntolerance"
 LATER_S_MAX = 0.5
 TIMES = 9
 NORTH = ("--node", "north")
+
+
+def tell(step: str, seconds: list[float]) -> None:
+    times = {"median_s": round(statistics.median(seconds), 2), "longest_s": round(max(seconds), 2)}
+    sys.stdout.write(json.dumps({"what": step, "times": len(seconds), **times}) + "\n")
 
 
 def measure(network: RunningNetwork, ehr: MockEhr) -> float:
@@ -49,13 +55,15 @@ def measure(network: RunningNetwork, ehr: MockEhr) -> float:
     network.ask("consent", "grant", "--patient", "pia", "--to", "south", "--purpose", "TREAT", *NORTH)
     network.ask("source", "pull", "4711", *NORTH)
     south = network.ask("testnet", "status")["nodes"][1]
-    physician = Software(south["fhir"], south["token"])
+    physician = FhirClient(south["fhir"], south["token"])
 
     def total() -> int | None:
         return physician.ask(f"/{ALLERGY}?patient={did}").get("total")
 
-    def search(expected: int) -> None:
+    def time_search(expected: int) -> float:
+        began = time.monotonic()
         assert total() == expected
+        return time.monotonic() - began
 
     def series(step: str, *, is_changing: bool = False) -> float:
         until(total)
@@ -66,7 +74,7 @@ def measure(network: RunningNetwork, ehr: MockEhr) -> float:
                 add_allergy()
                 known += 1
             time.sleep(1.2)
-            seconds.append(timed(search, known))
+            seconds.append(time_search(known))
         tell(step, seconds)
         return statistics.median(seconds)
 

@@ -14,7 +14,7 @@ from caretrace.protocol.genesis import load_file
 from cli.main import caretrace
 from node.home import Home, load_config
 from testnet.cluster import Cluster, load_cluster
-from testnet.commands import _create_network, _refuse_changes
+from testnet.commands import _refuse_changes, create_network
 from testnet.relay import start_relay, stop_relay
 from tests.support.program import PATIENCE_S
 from tests.support.running_network import base_port
@@ -34,7 +34,7 @@ def refused(*arguments: str, exit_code: int = 1) -> dict[str, Any]:
 @pytest.fixture(scope="module")
 def founded(tmp_path_factory: pytest.TempPathFactory) -> Cluster:
     """Five hospitals founded in a folder; none of them runs."""
-    return _create_network(tmp_path_factory.mktemp("t") / "net", 5, base_port())
+    return create_network(tmp_path_factory.mktemp("t") / "net", 5, base_port())
 
 
 def test_every_hospital_has_a_home_of_its_own_and_its_organisation_key_lies_outside(founded: Cluster) -> None:
@@ -144,7 +144,7 @@ def test_a_damaged_file_of_a_network_is_not_answered_with_a_command_that_refuses
 
 
 def test_a_network_with_a_relay_has_a_way_of_its_own_from_each_node_to_each_other(tmp_path: Path) -> None:
-    cluster = _create_network(tmp_path / "net", 4, base_port(), is_relayed=True)
+    cluster = create_network(tmp_path / "net", 4, base_port(), is_relayed=True)
 
     ways = [address for place in cluster.places for _, address in place.reach]
     assert cluster.is_relayed
@@ -170,7 +170,7 @@ def test_cables_cannot_be_hurt_where_there_is_no_relay(founded: Cluster) -> None
 @pytest.fixture
 def relayed(tmp_path: Path) -> Iterator[str]:
     """The folder of a network whose relay runs, and no node."""
-    cluster = _create_network(tmp_path / "net", 4, base_port(), is_relayed=True)
+    cluster = create_network(tmp_path / "net", 4, base_port(), is_relayed=True)
     process = start_relay(cluster)
     assert process is not None
     yield str(cluster.folder)
@@ -240,7 +240,7 @@ def test_an_unknown_node_is_named_and_no_cable_cut(relayed: str) -> None:
 
 
 def test_a_relay_that_has_ended_is_said_to_be_down(tmp_path: Path) -> None:
-    cluster = _create_network(tmp_path / "net", 4, base_port(), is_relayed=True)
+    cluster = create_network(tmp_path / "net", 4, base_port(), is_relayed=True)
     folder = str(cluster.folder)
 
     assert "the relay is not running" in refused("heal", "--dir", folder)["message"]

@@ -1,0 +1,7 @@
+"""The cases of ``caretrace bench`` that run on the reference pilot.
+
+``cases``          runs them, and describes their results
+``ward``           North's patients and their results, and South's physicians
+``peak``           the mixed load of a peak hour
+``history_check``  judges what the clients of that load have seen
+"""

@@ -1,0 +1,174 @@
+"""Runs the benchmark's cases on a reference pilot with a relay, and describes their results."""
+
+import statistics
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from functools import partial
+from itertools import cycle
+from typing import Any, NamedTuple
+
+from caretrace.client.errors import CareTraceError
+from testnet.chart_page import ChartPageClient
+from testnet.cluster import Cluster
+from testnet.gateway_bench import INDEX_SAVED_S
+from testnet.histories.codes import CHEMISTRY
+from testnet.histories.hl7 import result_message
+from testnet.histories.model import Panel
+from testnet.machine import cpu_seconds_by_process, memory_mib
+from testnet.pilot.feeds import MllpSender
+from testnet.pilot.network import await_backlogs
+from testnet.pilot_bench.peak import PeakLoad, RunCommand
+from testnet.pilot_bench.ward import RESULTS, Inpatient, Ward, facts_of
+from testnet.relay import distant_hospitals
+
+PILOT_CASES = ("peak", "feed", "growth")
+"""Each needs a new network."""
+
+_FED_PATIENTS = 12
+_FED_MESSAGES = 60
+_SHORT_CHART_DIVISOR = 40
+_PANELS_PER_LONG_MESSAGE = 50
+_REPEATS = 5
+_IDLE_REPEATS = 3
+_USUAL_BACKLOG_S = 1.0
+_RESOLUTION_MS = 1.0
+
+Metrics = dict[str, Any]
+
+
+class PilotOptions(NamedTuple):
+    """The duration of ``peak``, the node that it kills, and the results in the long chart of ``growth``."""
+
+    seconds: float
+    victim: str | None
+    results: int
+
+
+def run_pilot_case(case: str, cluster: Cluster, options: PilotOptions, run_command: RunCommand) -> Metrics:
+    """Return the metrics of a case."""
+    ward = Ward(cluster)
+    if case == "peak":
+        return PeakLoad(ward, options.seconds, options.victim, run_command).run()
+    with closing(MllpSender(ward.north.mllp)) as sender:
+        feed = _SerialFeed(ward, sender)
+        return feed.measure_rate() if case == "feed" else feed.measure_growth(options.results)
+
+
+class _SerialFeed:
+    """One sender of ORU messages, which waits for each acknowledgement."""
+
+    def __init__(self, ward: Ward, sender: MllpSender) -> None:
+        self._ward = ward
+        self._sender = sender
+
+    def measure_rate(self) -> Metrics:
+        """Send without a pause. Then compare the cost of single messages: new results, and their final versions."""
+        ward = self._ward
+        patients = [ward.new_patient() for _ in range(_FED_PATIENTS)]
+        with ThreadPoolExecutor() as pool:
+            list(pool.map(ward.admit_at_both, patients))
+        physician = ward.new_physician(patients[0])
+        await_backlogs(ward.cluster)
+        burst = list(zip(cycle(patients), (ward.new_panel() for _ in range(_FED_MESSAGES))))
+        preliminary = [(each, ward.new_panel("preliminary")) for each in patients[:_REPEATS]]
+        final = [(patient, ward.final_version(panel)) for patient, panel in preliminary]
+        with distant_hospitals(ward.cluster):
+            began = time.monotonic()
+            waits_s = [self._send(*each) for each in burst]
+            await_backlogs(ward.cluster)
+            took_s = time.monotonic() - began
+            new_ms = self._median_cpu_ms([partial(self._send, *each) for each in preliminary])
+            final_ms = self._median_cpu_ms([partial(self._send, *each) for each in final])
+        for patient in patients:
+            sent = facts_of(*(panel for each, panel in burst + final if each is patient))
+            found = [each.fact for each in ward.final_search(patient, physician, RESULTS).delivered]
+            if sorted(found) != sorted(sent):
+                raise CareTraceError("bench.failed", f"the results of {patient.mrn} are not those that were sent")
+        return {
+            "ack_ms": round(statistics.median(waits_s) * 1000, 1),
+            "per_second": round(len(burst) / took_s, 1),
+            "new_cpu_ms": new_ms,
+            "final_cpu_ms": final_ms,
+            "final_ratio": round(final_ms / new_ms, 2),
+        }
+
+    def measure_growth(self, results: int) -> Metrics:
+        """Compare the cost of a message and of a first screen in a short chart and in a long one."""
+        short = self._measure_chart(results // _SHORT_CHART_DIVISOR)
+        long = self._measure_chart(results)
+        return {
+            "short": short,
+            "long": long,
+            "oru_ratio": round(long["oru_cpu_ms"] / short["oru_cpu_ms"], 2),
+            "screen_ratio": round(long["screen_cpu_ms"] / short["screen_cpu_ms"], 2),
+            "custodian_mib": memory_mib(self._ward.north.pid, "VmRSS"),
+        }
+
+    def _measure_chart(self, results: int) -> Metrics:
+        ward = self._ward
+        patient = ward.new_patient()
+        ward.admit_with_consent(patient)
+        panels = [ward.new_panel() for _ in range(results // len(CHEMISTRY))]
+        for first in range(0, len(panels), _PANELS_PER_LONG_MESSAGE):
+            self._send(patient, *panels[first : first + _PANELS_PER_LONG_MESSAGE])
+            await_backlogs(ward.cluster)
+        time.sleep(INDEX_SAVED_S)
+        oru_ms = self._median_cpu_ms([partial(self._send, patient, ward.new_panel()) for _ in range(_REPEATS)])
+        time.sleep(INDEX_SAVED_S)
+        page = ChartPageClient(f"http://{ward.south.gateway}")
+
+        def load_screen() -> None:
+            if not page.load_first_screen(patient.did):
+                raise CareTraceError("bench.failed", f"the first screen of {patient.mrn} is empty")
+
+        screen_ms = self._median_cpu_ms([load_screen] * _REPEATS)
+        return {"results": len(facts_of(*panels)), "oru_cpu_ms": oru_ms, "screen_cpu_ms": screen_ms}
+
+    def _send(self, patient: Inpatient, *panels: Panel) -> float:
+        """Return the wait for the acknowledgement, in seconds."""
+        message = result_message(patient.person, patient.stay, *panels)
+        began = time.monotonic()
+        self._sender.send(message)
+        return time.monotonic() - began
+
+    def _median_cpu_ms(self, operations: list[Callable[[], object]]) -> float:
+        """Return the processor time of all nodes and gateways for one operation, with the work that follows it."""
+        idle_ms = self._median_gross_cpu_ms([lambda: None] * _IDLE_REPEATS)
+        return round(max(_RESOLUTION_MS, self._median_gross_cpu_ms(operations) - idle_ms), 1)
+
+    def _median_gross_cpu_ms(self, operations: list[Callable[[], object]]) -> float:
+        cluster = self._ward.cluster
+        used_s = []
+        for operation in operations:
+            before_s = sum(cpu_seconds_by_process(cluster).values())
+            operation()
+            time.sleep(_USUAL_BACKLOG_S)  # Asking for the backlog costs processor time too.
+            await_backlogs(cluster)
+            used_s.append(sum(cpu_seconds_by_process(cluster).values()) - before_s)
+        return statistics.median(used_s) * 1000
+
+
+def format_pilot_rows(metrics: dict[str, Metrics]) -> list[tuple[str, str]]:
+    """Return the name and the text of each metric, and of each rule of the history check."""
+    in_the_long_chart = " times the cost, with {long[results]} results against {short[results]}"
+    templates = (
+        ("peak", "peak: a chart, p95 in s", "{chart_p95_s}"),
+        ("peak", "peak: longest emergency in s", "{emergency_longest_s}"),
+        ("peak", "peak: an ACK, p95 in s", "{ack_p95_s}"),
+        ("peak", "peak: searches", "{searches}; {searches_with_gaps} with a gap, {searches_unavailable} unavailable"),
+        ("peak", "peak: the custodian", "{custodian_cores} cores, {custodian_mib} MiB; done {drained_after_s} s later"),
+        ("feed", "a serial feed of ORUs", "{ack_ms} ms for an ACK; {per_second} converted a second"),
+        ("feed", "results become final", "{final_ratio} times the {new_cpu_ms} ms of processor time for new ones"),
+        ("growth", "an ORU, long chart", "{oru_ratio}" + in_the_long_chart),
+        ("growth", "first screen, long chart", "{screen_ratio}" + in_the_long_chart),
+        ("growth", "the custodian, long chart", "{custodian_mib} MiB"),
+    )
+    rows = [(name, text.format(**metrics[case])) for case, name, text in templates if case in metrics]
+    for rule, result in metrics.get("peak", {}).get("rules", {}).items():
+        if result["violated"]:
+            rows.append((rule, f"VIOLATED in {result['violated']} of {result['checked']}: {result['examples'][0]}"))
+        else:
+            rows.append((rule, f"held in {result['checked']} of {result['checked']}"))
+    return rows
