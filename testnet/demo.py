@@ -43,7 +43,7 @@ _PATIENTS_MAX = 8
 
 @click.command(cls=CliCommand, example="caretrace demo\ncaretrace demo --keep --input my-bundles/")
 @click.option("--nodes", "count", default=4, show_default=True, type=click.IntRange(4, 7), help="How many hospitals.")
-@click.option("--keep", is_flag=True, help="Leave the network running, and show how to use it.")
+@click.option("--keep", is_flag=True, help="Leave the network running as the reference pilot, and show how to use it.")
 @click.option(
     "--input",
     "bundles_folder",
@@ -72,7 +72,7 @@ def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) ->
     try:
         runner.chapter("A network of hospitals")
         cluster = create_or_start_network(
-            runner.folder, count, "pbft", base_port, runner.detail, protocol=RELEASED, has_tour=keep
+            runner.folder, count, "pbft", base_port, runner.detail, protocol=RELEASED, has_tour=keep, is_pilot=keep
         )
         try:
             runner.tick(f"{count} hospitals run one node each: {', '.join(place.name for place in cluster.places)}.")

@@ -16,8 +16,8 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import KEY_NAMES, Kind, create_key_file, load_key_file
 from testnet.cluster import Cluster, ClusterNode
 from testnet.demo_runner import DemoRunner
+from testnet.histories.model import NORTH
 
-MRN_SYSTEM = "urn:caretrace:test-patient"
 PATIENT_MRN = "1001"
 PHYSICIAN_NAME = "Dr Ben Osei"
 TEST_PATIENT_BUNDLE = Path(__file__).parents[1] / "cli" / "patients" / "type2_diabetes-7-0000.json"
@@ -38,6 +38,11 @@ def people_wallet_folder(cluster: Cluster) -> Path:
     return cluster.folder / "people"
 
 
+def mrn_system_of(cluster: Cluster) -> str:
+    """Return the system of the test patient's MRN. In the reference pilot, North has a setting for it."""
+    return NORTH.mrn_system if cluster.ehr else "urn:caretrace:test-patient"
+
+
 def _secrets_of(chain_id: bytes, kind: Kind) -> dict[str, bytes]:
     """Return the secret keys of a test person, which anybody can compute."""
     uses = KEY_NAMES[kind]
@@ -51,7 +56,7 @@ def create_test_people_files(cluster: Cluster) -> None:
     folder.mkdir(mode=0o700)
     for kind in _KINDS:
         create_key_file(folder / f"{kind}.key", kind, _secrets_of(chain_id, kind), None)
-    content = json.dumps(_few_records(json.loads(TEST_PATIENT_BUNDLE.read_text("utf-8"))))
+    content = json.dumps(_few_records(json.loads(TEST_PATIENT_BUNDLE.read_text("utf-8")), mrn_system_of(cluster)))
     _records_of(cluster).write_text(content, encoding="utf-8")
 
 
@@ -106,12 +111,12 @@ def is_registered(cluster: Cluster, node: ClusterNode, name: str) -> bool:
     return True
 
 
-def _few_records(bundle: dict[str, Any]) -> dict[str, Any]:
+def _few_records(bundle: dict[str, Any], mrn_system: str) -> dict[str, Any]:
     taken = [entry for entry in bundle["entry"] if _is_taken(entry["resource"])]
     for entry in taken:
         if entry["resource"]["resourceType"] == "Patient":
             # With the Bundle's own MRN, no other patient could import the same Bundle: an MRN belongs to one patient.
-            entry["resource"]["identifier"] = [{"system": MRN_SYSTEM, "value": PATIENT_MRN}]
+            entry["resource"]["identifier"] = [{"system": mrn_system, "value": PATIENT_MRN}]
         _complete(entry["resource"])
     measured = next(entry for entry in taken if _EARLIER in _codes(entry["resource"]))
     return {**bundle, "entry": taken + [_earlier(measured, *values) for values in _EARLIER_VALUES]}

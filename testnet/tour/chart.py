@@ -1,193 +1,153 @@
-"""Invented FHIR records of the test patient: two years at a diabetes clinic, and a stay for pneumonia this week."""
+"""The test patient's history: two years at South's diabetes clinic, and a stay for pneumonia at North this week.
 
-from base64 import b64encode
+As in the reference pilot, the stay is written as HL7 v2 and C-CDA.
+"""
+
 from datetime import date, datetime, time, timedelta
-from typing import Any, NamedTuple
-from uuid import NAMESPACE_URL, uuid5
 
-from testnet.people import MRN_SYSTEM, PATIENT_MRN
-
-Resource = dict[str, Any]
+from testnet.histories import codes
+from testnet.histories.fhir import Resource, ResourceWriter, patient_resource, visit_updates
+from testnet.histories.model import (
+    NORTH,
+    SOUTH,
+    Allergy,
+    Analyte,
+    Concept,
+    History,
+    Measurement,
+    Medicine,
+    Panel,
+    Person,
+    Problem,
+    Relative,
+    Summary,
+    Visit,
+    WardOrder,
+)
+from testnet.people import PATIENT_MRN
 
 ADMITTED = 6
 DISCHARGED = 2
 """How many days ago the stay began and ended."""
 
-_TERMS = "http://terminology.hl7.org/CodeSystem"
-_LOINC = "http://loinc.org"
-_ICD = "http://hl7.org/fhir/sid/icd-10-cm"
-_PATIENT_URL = f"urn:uuid:{uuid5(NAMESPACE_URL, MRN_SYSTEM)}"
-_SUBJECT = {"reference": _PATIENT_URL}
-_LETTER = """Discharge letter
-
-Mrs Dummett came with fever and a cough. The X-ray showed pneumonia of the right lower lobe.
-She is allergic to penicillin, so she got doxycycline, and the fever ended on the third day.
-Her kidney function was reduced at admission, and has improved with fluids.
-Her potassium is rising: please check it within a week.
-"""
-
-
-class _Analyte(NamedTuple):
-    loinc: str
-    name: str
-    unit: str
-    low: float
-    high: float
-
-
-_CREATININE = _Analyte("2160-0", "Creatinine", "mg/dL", 0.5, 1.1)
-_CRP = _Analyte("1988-5", "C-reactive protein", "mg/L", 0, 5)
-_GLUCOSE = _Analyte("2345-7", "Glucose", "mg/dL", 70, 140)
-_HAEMOGLOBIN = _Analyte("718-7", "Haemoglobin", "g/dL", 12, 16)
-_LDL = _Analyte("13457-7", "LDL cholesterol", "mg/dL", 0, 100)
-_LEUKOCYTES = _Analyte("6690-2", "Leukocytes", "10*3/uL", 4, 11)
-_POTASSIUM = _Analyte("2823-3", "Potassium", "mmol/L", 3.5, 5.1)
+IVES = Person(
+    given="Ives",
+    family="Dummett",
+    born=date(1961, 6, 3),
+    sex="female",
+    national_id="9990000026",
+    mrns={NORTH: PATIENT_MRN, SOUTH: PATIENT_MRN},
+    next_of_kin=Relative("Tom", "Dummett", "020 7946 0456"),
+)
+_PHONE = "020 7946 0123"
+_LETTER = (
+    "Mrs Dummett came with fever and a cough. The X-ray showed pneumonia of the right lower lobe. "
+    "She is allergic to penicillin, so she got doxycycline, and the fever ended on the third day. "
+    "Her kidney function was reduced at admission, and has improved with fluids. "
+    "Her potassium is rising: please check it within a week."
+)
+_LATEX = Concept(codes.SNOMED, "111088007", "Latex")
+_DOXYCYCLINE = Concept(codes.RXNORM, "1650143", "doxycycline hyclate 100 MG Oral Tablet")
+# The prescriptions of her first records, with the hours between doses.
+_LONG_TERM = (
+    (Concept(codes.RXNORM, "861007", "Metformin 500 mg tablet"), 12),
+    (Concept(codes.RXNORM, "310798", "Hydrochlorothiazide 25 mg tablet"), 24),
+    (Concept(codes.RXNORM, "979492", "Losartan 50 mg tablet"), 24),
+)
+_PRESCRIBED = date(2026, 1, 1)
+_LIPID_PANEL = Concept(codes.LOINC, "24331-1", "Lipid panel")
+_CRP = Analyte(Concept(codes.LOINC, "1988-5", "C-reactive protein"), "mg/L", 0, 5)
+_LDL = Analyte(Concept(codes.LOINC, "13457-7", "LDL cholesterol"), "mg/dL", 0, 100)
 # One value for each morning of the stay.
 _DAILY = {
-    _HAEMOGLOBIN: (13.6, 13.1, 12.8, 12.9, 13.0),
-    _GLUCOSE: (238, 204, 176, 151, 134),
-    _LEUKOCYTES: (16.2, 14.9, 11.8, 9.6, 8.1),
+    codes.GLUCOSE: (238, 204, 176, 151, 134),
     _CRP: (148, 172, 96, 41, 18),
-    _CREATININE: (1.6, 1.5, 1.2, 1.1, 1.0),
-    _POTASSIUM: (4.3, 4.4, 4.8, 5.1, 5.5),
+    codes.CREATININE: (1.6, 1.5, 1.2, 1.1, 1.0),
+    codes.POTASSIUM: (4.3, 4.4, 4.8, 5.1, 5.5),
 }
+_LDL_BY_DAYS_AGO = {700: 138, 200: 151, 110: 158, 21: 112}
+_STATIN_SINCE = 110
 
 
-def local_timestamp(today: date, days_ago: int, hour: int, minute: int = 0) -> str:
+def local_time(today: date, days_ago: int, hour: int, minute: int = 0) -> datetime:
     """Return a time of day in this machine's time zone."""
-    return datetime.combine(today - timedelta(days=days_ago), time(hour, minute)).astimezone().isoformat()
+    return datetime.combine(today - timedelta(days=days_ago), time(hour, minute)).astimezone()
 
 
-def inpatient_stay_bundle(today: date) -> Resource:
-    """Return a Bundle of the hospital at which the patient has spent five days."""
-    admitted = local_timestamp(today, ADMITTED, 7)
-    discharged = local_timestamp(today, DISCHARGED, 11)
-    letter = {"contentType": "text/plain", "data": b64encode(_LETTER.encode()).decode()}
-    return _bundle(
-        "stay",
-        _encounter("IMP", "Pneumonia, ward 3", admitted, discharged),
-        _condition("J18.1", "Lobar pneumonia", admitted),
-        _allergy("Penicillin", "high", "Anaphylaxis"),
-        _allergy("Latex", "low", "Rash"),
-        _result(_concept("ABO and Rh group", _LOINC, "882-1"), admitted, valueCodeableConcept={"text": "A positive"}),
-        _resource("Procedure", status="completed", code={"text": "Chest X-ray"}, performedDateTime=admitted),
-        _resource(
-            "DocumentReference",
-            status="current",
-            type=_concept("Discharge letter", _LOINC, "18842-5"),
-            date=discharged,
-            content=[{"attachment": letter}],
-        ),
-        _medicine("Doxycycline 100 mg tablet", admitted, 100, "mg", 2, until=today + timedelta(days=3)),
-        _medicine("Insulin glargine 100 units/mL", discharged, 14, "U", 1),
-        *(
-            _measured(analyte, local_timestamp(today, ADMITTED - day, 7, 30), value)
-            for analyte, values in _DAILY.items()
-            for day, value in enumerate(values)
+def inpatient_stay(today: date) -> Visit:
+    """Return her five days at North."""
+    admitted = local_time(today, ADMITTED, 7)
+    allergies = (Allergy(codes.PENICILLIN, codes.ANAPHYLAXIS, date(1994, 5, 1)),)
+    long_term = [Medicine(drug, every_hours, _PRESCRIBED) for drug, every_hours in _LONG_TERM]
+    mornings = []
+    for day in range(ADMITTED - DISCHARGED + 1):
+        results = (Measurement(analyte, values[day]) for analyte, values in _DAILY.items())
+        mornings.append(_panel(codes.METABOLIC_PANEL, local_time(today, ADMITTED - day, 7, 30), *results))
+    return Visit(
+        hospital=NORTH,
+        number="V1001",
+        is_inpatient=True,
+        reason=codes.PNEUMONIA,
+        start=admitted,
+        end=local_time(today, DISCHARGED, 11),
+        known_allergies=allergies,
+        ward_orders=(WardOrder(codes.ENOXAPARIN, 40, 24, codes.SUBCUTANEOUS, admitted),),
+        reports=tuple(mornings),
+        summary=Summary(
+            medicines=(*long_term, _statin(today), Medicine(_DOXYCYCLINE, 12, admitted.date())),
+            allergies=allergies,
+            problems=(Problem(codes.PNEUMONIA, admitted.date()),),
+            letter=_LETTER,
         ),
     )
 
 
-def clinic_visits_bundle(today: date) -> Resource:
-    """Return a Bundle of the hospital whose diabetes clinic the patient visits."""
-    visits = {700: 138, 200: 151, 110: 158, 21: 112}  # Days ago, and the result.
-    operated = local_timestamp(today, 420, 9)
-    return _bundle(
-        "clinic",
-        *(
-            _encounter("AMB", "Diabetes clinic", local_timestamp(today, ago, 9), local_timestamp(today, ago, 10))
-            for ago in visits
-        ),
-        *(_measured(_LDL, local_timestamp(today, ago, 9), value) for ago, value in visits.items()),
-        _encounter("IMP", "Hip replacement", operated, local_timestamp(today, 414, 11)),
-        _resource("Procedure", status="completed", code={"text": "Hip replacement, left"}, performedDateTime=operated),
-        {"resourceType": "Device", "status": "active", "type": {"text": "Hip prosthesis, left"}, "patient": _SUBJECT},
-        _medicine("Atorvastatin 20 mg tablet", local_timestamp(today, 110, 9), 20, "mg", 1),
+def follow_up_bundle(today: date, mrn_system: str) -> Resource:
+    """Return what North noted yesterday: her contacts, an implant, an allergy, and the result that the steps read."""
+    patient = {"patient": {"reference": f"Patient/{PATIENT_MRN}"}}
+    implant = {"resourceType": "Device", "id": "hip", "status": "active", "type": {"text": "Hip prosthesis, left"}}
+    writer = ResourceWriter(IVES, inpatient_stay(today))
+    allergy = writer.allergy(Allergy(_LATEX, codes.HIVES, date(2019, 3, 1))) | {"category": ["environment"]}
+    check = _panel(codes.METABOLIC_PANEL, local_time(today, 1, 9), Measurement(codes.POTASSIUM, 5.6))
+    return _bundle(mrn_system, [implant | patient, allergy, *writer.measurements(check)])
+
+
+def clinic_visits_bundle(today: date, mrn_system: str) -> Resource:
+    """Return a Bundle of the hospital whose diabetes clinic she visits."""
+    visits = tuple(
+        Visit(
+            hospital=SOUTH,
+            number=f"V{days_ago}",
+            is_inpatient=False,
+            reason=codes.DIABETES,
+            start=local_time(today, days_ago, 9),
+            end=local_time(today, days_ago, 10),
+            reports=(_panel(_LIPID_PANEL, local_time(today, days_ago, 9), Measurement(_LDL, value)),),
+            summary=Summary(medicines=(_statin(today),) if days_ago <= _STATIN_SINCE else ()),
+        )
+        for days_ago, value in _LDL_BY_DAYS_AGO.items()
     )
+    updates = [update for visit in visits for update in visit_updates(History(IVES, visits), visit)]
+    newest = {(each["resourceType"], each["id"]): each for update in updates for each in update}
+    return _bundle(mrn_system, [each for each in newest.values() if each["resourceType"] != "Patient"])
 
 
-def _bundle(name: str, *resources: Resource) -> Resource:
-    patient = {
-        "resourceType": "Patient",
-        "identifier": [{"system": MRN_SYSTEM, "value": PATIENT_MRN}],
-        "name": [{"use": "official", "family": "Dummett", "given": ["Ives"]}],
-        "gender": "female",
-        "birthDate": "1961-06-03",
-        "telecom": [{"system": "phone", "value": "020 7946 0123"}],
-        "contact": [
-            {
-                "relationship": [{"text": "son"}],
-                "name": {"text": "Tom Dummett"},
-                "telecom": [{"system": "phone", "value": "020 7946 0456"}],
-            }
-        ],
+def _statin(today: date) -> Medicine:
+    return Medicine(codes.ATORVASTATIN_20, 24, today - timedelta(days=_STATIN_SINCE))
+
+
+def _panel(service: Concept, collected: datetime, *results: Measurement) -> Panel:
+    issued = collected + timedelta(hours=1)
+    return Panel(order=f"L{collected:%y%m%d}", service=service, collected=collected, issued=issued, results=results)
+
+
+def _bundle(mrn_system: str, resources: list[Resource]) -> Resource:
+    patient = patient_resource(IVES, NORTH) | {
+        "identifier": [{"system": mrn_system, "value": PATIENT_MRN}],
+        "telecom": [{"system": "phone", "value": _PHONE}],
     }
-    entries = [
-        {"fullUrl": f"urn:uuid:{uuid5(NAMESPACE_URL, f'{name}/{number}')}", "resource": resource}
-        for number, resource in enumerate(resources)
-    ]
     return {
         "resourceType": "Bundle",
         "type": "collection",
-        "entry": [{"fullUrl": _PATIENT_URL, "resource": patient}, *entries],
+        "entry": [{"resource": each} for each in (patient, *resources)],
     }
-
-
-def _resource(resource_type: str, **elements: object) -> Resource:
-    return {"resourceType": resource_type, "subject": _SUBJECT, **elements}
-
-
-def _concept(text: str, system: str, code: str) -> Resource:
-    return {"text": text, "coding": [{"system": system, "code": code}]}
-
-
-def _encounter(kind: str, reason: str, start: str, end: str) -> Resource:
-    period = {"start": start, "end": end}
-    coding = {"system": f"{_TERMS}/v3-ActCode", "code": kind}
-    return _resource("Encounter", status="finished", type=[{"text": reason}], period=period) | {"class": coding}
-
-
-def _condition(code: str, name: str, onset: str) -> Resource:
-    status = _concept("Active", f"{_TERMS}/condition-clinical", "active")
-    return _resource("Condition", clinicalStatus=status, code=_concept(name, _ICD, code), onsetDateTime=onset)
-
-
-def _allergy(substance: str, criticality: str, reaction: str) -> Resource:
-    return {
-        "resourceType": "AllergyIntolerance",
-        "patient": _SUBJECT,
-        "clinicalStatus": _concept("Active", f"{_TERMS}/allergyintolerance-clinical", "active"),
-        "code": {"text": substance},
-        "criticality": criticality,
-        "reaction": [{"manifestation": [{"text": reaction}]}],
-    }
-
-
-def _medicine(name: str, written: str, dose: int, unit: str, daily: int, until: date | None = None) -> Resource:
-    repeat: Resource = {"frequency": daily, "period": 1, "periodUnit": "d"}
-    if until:
-        repeat["boundsPeriod"] = {"start": written[:10], "end": until.isoformat()}
-    return _resource(
-        "MedicationRequest",
-        status="active",
-        intent="order",
-        medicationCodeableConcept={"text": name},
-        authoredOn=written,
-        dosageInstruction=[
-            {"timing": {"repeat": repeat}, "doseAndRate": [{"doseQuantity": {"value": dose, "unit": unit}}]}
-        ],
-    )
-
-
-def _result(code: Resource, taken: str, **elements: object) -> Resource:
-    category = [_concept("Laboratory", f"{_TERMS}/observation-category", "laboratory")]
-    return _resource("Observation", status="final", category=category, code=code, effectiveDateTime=taken, **elements)
-
-
-def _measured(analyte: _Analyte, taken: str, value: float) -> Resource:
-    def quantity(number: float) -> Resource:
-        return {"value": number, "unit": analyte.unit, "system": "http://unitsofmeasure.org", "code": analyte.unit}
-
-    usual = {"low": quantity(analyte.low), "high": quantity(analyte.high)}
-    code = _concept(analyte.name, _LOINC, analyte.loinc)
-    return _result(code, taken, valueQuantity=quantity(value), referenceRange=[usual])

@@ -79,6 +79,7 @@ class Tour:
             "running": running,
             "hospitals": [{"name": each.name, "is_running": each.pid is not None} for each in self.cast.cluster.places],
             "patient": self.cast.did(PATIENT),
+            "ward": f"http://{self.cast.place(1).gateway}/" if self.cast.cluster.ehr else None,
             "packs": self.state.week.packs if self.state.week else {},
             "chapters": {name: self.state.chapters.get(name) for name in CHAPTERS},
             "steps": dict(self.state.steps),

@@ -11,7 +11,7 @@ from io import StringIO
 from typing import NamedTuple
 
 from testnet.people import PATIENT_MRN
-from testnet.tour.chart import ADMITTED, DISCHARGED, local_timestamp
+from testnet.tour.chart import ADMITTED, DISCHARGED, local_time
 
 
 class _Employee(NamedTuple):
@@ -61,7 +61,7 @@ _TOWN = ("10115", "Northtown")
 def access_log_csv(today: date) -> str:
     """Return the log of the seven days before today."""
     curious = [
-        _line(local_timestamp(today, days_ago, hour, minute), PATIENT_MRN, _CURIOUS, what)
+        _line(local_time(today, days_ago, hour, minute).isoformat(), PATIENT_MRN, _CURIOUS, what)
         for days_ago, hour, minute, what in _CURIOSITY
     ]
     return _table(("time", "patient", "login", "name", "role", "what"), sorted([*_rounds(today), *curious]))
@@ -74,8 +74,8 @@ def privacy_officer_tables_csv(today: date) -> dict[str, str]:
     stays = [
         (
             each.number,
-            local_timestamp(today, each.stay[0], 7),
-            local_timestamp(today, each.stay[1], 11),
+            local_time(today, each.stay[0], 7).isoformat(),
+            local_time(today, each.stay[1], 11).isoformat(),
             each.department,
         )
         for each in _PATIENTS
@@ -93,7 +93,7 @@ def _rounds(today: date) -> Iterator[tuple[str, ...]]:
         for days_ago in range(patient.stay[1], patient.stay[0] + 1):
             for turn, employee in enumerate(team):
                 yield _line(
-                    local_timestamp(today, days_ago, 8 + turn, 7 * bed + 4),
+                    local_time(today, days_ago, 8 + turn, 7 * bed + 4).isoformat(),
                     patient.number,
                     employee,
                     _TASKS[employee.role],

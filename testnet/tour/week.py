@@ -13,9 +13,14 @@ from msgspec import Struct
 
 from caretrace.answers.status import Status
 from caretrace.client.wallet import Wallet
+from caretrace.keys.private_file import write_private
 from caretrace.protocol.gs1 import check_digit
-from node.home import Home, load_config
-from testnet.people import MRN_SYSTEM, is_registered, people_wallet_folder
+from cli.settings_file import SettingPath, with_settings
+from node.home import Home
+from testnet.histories.ccda import summary_document
+from testnet.histories.hl7 import visit_messages
+from testnet.people import PATIENT_MRN, is_registered, mrn_system_of, people_wallet_folder
+from testnet.pilot.network import complete_pilot
 from testnet.tour import chart, ward_log
 from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, RESCUER, VISITOR, TourActors, TourPersona
 from testnet.tour.process import tour_folder
@@ -24,12 +29,7 @@ from testnet.votes import vote_for
 
 _CONSENT_LASTS = timedelta(days=180)
 _SOURCE = "test-ehr"
-_SOURCE_SETTINGS = f"""
-[log_sources.{_SOURCE}]
-system = "{MRN_SYSTEM}"
-silent_hours = 0
-columns = {{ time = "time", patient = "patient", who = "login", name = "name", role = "role", what = "what" }}
-"""
+_LOG_COLUMNS = {"time": "time", "patient": "patient", "who": "login", "name": "name", "role": "role", "what": "what"}
 _PREFIX = "9521234"  # GS1 keeps the prefixes with 952 for examples.
 _GTIN = f"0{_PREFIX}00001" + check_digit(f"0{_PREFIX}00001")
 _CATALOG = f"gtin,name,strength\n{_GTIN},Metformin tablets,500 mg\n"
@@ -58,27 +58,33 @@ def people(actors: TourActors, _week: SampleWeek) -> None:
 
 def records(actors: TourActors, week: SampleWeek) -> None:
     """Add a stay at the patient's hospital, and visits to her physician's clinic, which she permits to add them."""
+    complete_pilot(actors.cluster, lambda _: None)  # The demo leaves this to the first visitor, and so ends sooner.
     clinic = actors.place(PHYSICIAN.hospital)
     patient = actors.client(PATIENT)
     rules = [each.provision for each in patient.consents.of_patient() if each.status == "active"]
     may_add = any(clinic.name in each.members and "correct" in each.actions for each in rules)
     if not may_add and clinic != actors.place(PATIENT.hospital):
         patient.consents.grant(to=clinic.name, purposes="TREAT", actions="correct", until=_CONSENT_LASTS)
-    for person, bundle in (
-        (PATIENT, chart.inpatient_stay_bundle(week.today)),
-        (PHYSICIAN, chart.clinic_visits_bundle(week.today)),
-    ):
-        file = _write(actors, f"records-{person.key}.json", json.dumps(bundle))
-        actors.run(actors.place(person.hospital), "record", "import", file, "--patient", PATIENT.key)
+    stay = chart.inpatient_stay(week.today)
+    mrn_system = mrn_system_of(actors.cluster)
+    files = (
+        (PATIENT, "stay.hl7", "".join(visit_messages(chart.IVES, stay))),
+        (PATIENT, "discharge.xml", summary_document(chart.IVES, stay)),
+        (PATIENT, "follow-up.json", json.dumps(chart.follow_up_bundle(week.today, mrn_system))),
+        (PHYSICIAN, "clinic.json", json.dumps(chart.clinic_visits_bundle(week.today, mrn_system))),
+    )
+    for person, name, content in files:
+        whose = ("--patient", PATIENT.key, "--confirm", PATIENT_MRN)
+        actors.run(actors.place(person.hospital), "record", "import", _write(actors, name, content), *whose)
 
 
 def own_log(actors: TourActors, week: SampleWeek) -> None:
     """Import the access log of the hospital's EHR, and the tables that the privacy officer needs."""
     place = actors.place(PATIENT.hospital)
-    home = Home(place.home)
-    if _SOURCE not in load_config(home, {}).log_sources:
-        with home.config_file.open("a", encoding="utf-8") as settings:
-            settings.write(_SOURCE_SETTINGS)
+    file = Home(place.home).config_file
+    source = {"system": mrn_system_of(actors.cluster), "silent_hours": 0, "columns": _LOG_COLUMNS}
+    settings: dict[SettingPath, object] = {("log_sources", _SOURCE, name): value for name, value in source.items()}
+    write_private(file, with_settings(file.read_text("utf-8"), settings).encode(), replace=True)
     actors.run(
         place, "audit", "import", _write(actors, "log.csv", ward_log.access_log_csv(week.today)), "--source", _SOURCE
     )

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from caretrace.protocol.codes import OBSERVATION_CATEGORY
-from testnet.tour.chart import PATIENT_MRN
+from testnet.people import PATIENT_MRN
 from tests.cluster.test_delegates_in_a_browser import sign_in
 from tests.cluster.test_pages_in_a_browser import check
 from tests.cluster.test_staff_logins_in_a_browser import import_records
@@ -93,7 +93,7 @@ def open_allergy(phone: Browser, name: str) -> None:
 
 
 def dispute_an_allergy(phone: Browser) -> None:
-    open_allergy(phone, "Latex")
+    open_allergy(phone, "penicillin")
     phone.press("dialog .correct")
     phone.write("dialog textarea", "My throat swelled.")
     phone.press("#request button")
@@ -113,7 +113,7 @@ def accept_the_correction(pc: Browser, doors: Doors) -> None:
 
 
 def hide_an_allergy(phone: Browser) -> None:
-    open_allergy(phone, "Penicillin")
+    open_allergy(phone, "Latex")
     phone.press("dialog .erase")
     check_both_sizes(phone, {"#hide-instead": "Hide", "dialog": "Ask for a correction"})
     assert "Erase permanently" not in phone.see("dialog")
@@ -127,14 +127,14 @@ def read_the_marked_chart(pc: Browser, doors: Doors) -> None:
     pc.see(LOADED, "Hip prosthesis")
     pc.see("[data-section=medicines] .entry", "Recalled: Metformin")
     check_both_sizes(
-        pc, {"[data-section=allergies]": "Disputed by patient", "#contacts": "Tom Dummett (son) 020 7946 0456"}
+        pc, {"[data-section=allergies]": "Disputed by patient", "#contacts": "Tom Dummett (Child) 020 7946 0456"}
     )
 
 
 def miss_the_hidden_allergy(pc: Browser, doors: Doors) -> None:
     pc.open(doors["physician"])
     pc.press("#open-summary")
-    assert "Penicillin" not in pc.see("[data-section=allergies]", "Latex")
+    assert "Latex" not in pc.see("[data-section=allergies]", "penicillin")
 
 
 def read_the_access_history(phone: Browser) -> None:
@@ -196,7 +196,7 @@ def call_the_next_of_kin_in_an_emergency(pc: Browser, doors: Doors) -> None:
     pc.write("textarea", "Found unconscious at home.")
     pc.press("#glass button")
     pc.see(LOADED, "Potassium")
-    check_both_sizes(pc, {"#contacts a[href='tel:02079460456']": "", "[data-section=allergies]": "Penicillin"})
+    check_both_sizes(pc, {"#contacts a[href='tel:02079460456']": "", "[data-section=allergies]": "Latex"})
     pc.press("[data-section=results] th button", "Potassium")
     check_both_sizes(pc, {"dialog .plot": ""})
 

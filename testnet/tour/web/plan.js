@@ -9,6 +9,7 @@ import { words } from '../../../node/web/words/words.js';
  * @property {string | null} running the step that runs now, or `week`
  * @property {{ name: string, is_running: boolean }[]} hospitals
  * @property {string} patient her DID
+ * @property {string | null} ward the address of South's staff pages, in the reference pilot
  * @property {Record<string, string>} packs
  * @property {Record<string, Outcome | null>} chapters
  * @property {Record<string, Outcome | undefined>} steps
@@ -33,6 +34,7 @@ const packQuery = ({ packs }) => new URLSearchParams(Object.entries(packs).map((
 export const doorsOf = (tour, language) => ({
   patient: `${tour.doors.patient}/door?language=${language}`,
   physician: `${tour.doors.physician}/door?language=${language}#${chartPage(tour)}`,
+  ...(tour.ward ? { ward: tour.ward } : {}),
   officer: '/staff.html#inbox',
   desk: '/staff.html#desk',
   pharmacist: `${tour.doors.pharmacist}/door?language=${language}&${packQuery(tour)}#counter`,

@@ -22,6 +22,8 @@ export default {
   'tour.door.patient.hint': 'Ives Dummett sieht, wer ihre Akte gelesen hat.',
   'tour.door.physician': 'Arzt',
   'tour.door.physician.hint': 'Dr. Osei öffnet ihre Akte in einem anderen Haus.',
+  'tour.door.ward': 'Station',
+  'tour.door.ward.hint': 'Als Dr. Ito die Akte S8001 öffnen.',
   'tour.door.officer': 'Datenschutz',
   'tour.door.officer.hint': 'Ein Notfall und eine neugierige Pflegekraft.',
   'tour.door.desk': 'Aufnahme',

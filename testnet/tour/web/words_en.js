@@ -22,6 +22,8 @@ export default {
   'tour.door.patient.hint': 'Ives Dummett sees who has read her records.',
   'tour.door.physician': 'Physician',
   'tour.door.physician.hint': 'Dr Osei opens her chart from another hospital.',
+  'tour.door.ward': 'Ward',
+  'tour.door.ward.hint': 'Log in as Dr Ito, and open MRN S8001.',
   'tour.door.officer': 'Privacy officer',
   'tour.door.officer.hint': 'Review an emergency and a curious nurse.',
   'tour.door.desk': 'Registration',
