@@ -20,9 +20,10 @@ class WorklistPerson(Struct, kw_only=True):
 class WorklistTask(Struct, kw_only=True):
     """Whether ``first`` and ``second`` are one person.
 
-    The ``kind`` is ``match``, ``merge``, ``overlay``, ``link``, ``unmerge``, ``account`` or ``lost_mrn``. ``agrees``
-    and ``differs`` name traits. ``records`` were withdrawn, and must be sent again. ``decisions`` are the possible
-    ones, of ``same``, ``different`` and ``done``.
+    The ``kind`` is ``match``, ``duplicate``, ``merge``, ``move``, ``not_moved``, ``overlay``, ``link``, ``unmerge``,
+    ``account`` or ``lost_mrn``. One chart's list also has the decided ones: ``matched`` and ``separated``.
+    ``agrees`` and ``differs`` name traits. ``records`` were withdrawn, and must be sent again. ``decisions`` are the
+    possible ones, of ``same``, ``different`` and ``done``.
     """
 
     task: str
@@ -47,3 +48,21 @@ class DiscoveryResult(Struct, kw_only=True):
 
     member: str
     outcome: str
+
+
+class OwnChart(Struct, kw_only=True):
+    """Another chart of a patient, at the hospital ``member``. ``patient`` is its DID, if she may know it.
+
+    The ``status`` is ``linked`` (by her), ``claimed`` (with a key that she has not linked), ``unclaimed``, or
+    ``emptied`` (a duplicate whose records were moved to her chart, and whose own copies are blocked).
+    """
+
+    member: str
+    patient: str | None
+    status: str
+
+
+class OwnCharts(Struct, kw_only=True):
+    """A patient's other charts, as far as this hospital knows them."""
+
+    charts: list[OwnChart]

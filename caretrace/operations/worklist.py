@@ -2,21 +2,22 @@
 
 from typing import Literal
 
-from msgspec import Struct
+from msgspec import UNSET, Struct, UnsetType
 
 from caretrace.answers.emergency import LinkedFiles
-from caretrace.answers.worklist import DiscoveryResult, Worklist
+from caretrace.answers.worklist import DiscoveryResult, OwnCharts, Worklist
 from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
 
 Decision = Literal["same", "different", "done"]
 
 
 class TaskDecision(Struct, forbid_unknown_fields=True):
-    """The desk's decision about a task, and who has made it."""
+    """The desk's decision about a task, and who has made it. ``patient`` is the chart for which it was listed."""
 
     task: ShortText
     decision: Decision
     by: ShortText = ""
+    patient: ShortText | UnsetType = UNSET
 
 
 class HospitalToAsk(Struct, forbid_unknown_fields=True):
@@ -31,3 +32,4 @@ WORKLIST = Operation("GET /v1/patient-files/worklist", NoQuestion, Worklist)
 DECIDE_TASK = Operation("POST /v1/patient-files/worklist", TaskDecision, Worklist)
 ASK_HOSPITAL = Operation("POST /v1/patient-files/discoveries", HospitalToAsk, DiscoveryResult)
 MATCHED_CHARTS = Operation("GET /v1/patient-files/matches", OfPatient, LinkedFiles)
+OWN_CHARTS = Operation("GET /v1/patient-files/own", OfPatient, OwnCharts)

@@ -3,12 +3,13 @@
 import shlex
 
 import click
+import msgspec
 
 from caretrace.answers.record import Record
 from caretrace.client.errors import usage_error
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import call_operation, fetch_person, find_signer_and_patient
-from caretrace.client.people import linked_dids
+from caretrace.client.own_charts import PatientAccount, describe_uncovered, find_account
 from caretrace.client.record_lists import list_records
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -19,11 +20,12 @@ from caretrace.operations.operation import OfPatient
 from caretrace.protocol.consent import CLOSING, Exclude, ExclusionSet
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
+from cli.access_log import build_listing_auth_query
 from cli.command import CliCommand, CommandResult
-from cli.layout import format_fields, short_id
+from cli.layout import format_fields, printable, short_id
 from cli.lookup import grantees
 from cli.options import with_signing_session
-from cli.summary import format_count
+from cli.summary import StatusMark, format_count
 from cli.writing import confirm_cosigning
 
 GUARDIANS_ERASE_SINCE = 5
@@ -41,14 +43,45 @@ def close_chart_and_request_erasure(session: Session, who: str | None, patient: 
     An exclusion keeps everybody out, also in emergencies, and hospitals copy nothing more from their own systems. A
     hospital may have to keep a record by law, and keeps its own systems as they are. The trail stays on the ledger.
 
+    This covers the charts that you have linked, if the wallet has their keys. It names your other charts, which stay.
+
     If the command is interrupted, run it again. consent end-exclusion opens the file for new records.
     """
     key, did, ward = find_signer_and_patient(session, patient, who)
     if ward:
         _require_guardian(session, did, key)
+    account = PatientAccount([], []) if ward else find_account(session, key)
+    linked = [(session.asking_as(encode_did(each.did)), each, encode_did(each.did)) for each in account.linked_keys]
     if not yes:
         told = {"patient": session.wallet.shown(did), "records to erase": len(_unerased(session, did))}
+        told |= {f"records of the linked {each.name}": len(_unerased(asking, other)) for asking, each, other in linked}
         confirm_cosigning(told, "Close this file, also for emergencies, and erase its records? Nobody can undo that")
+    fields = _close_chart(session, key, did, ward)
+    others = [_close_chart(*each, None) for each in linked]
+    count = sum(len(each["erasures"]) for each in (fields, *others))
+    text = format_fields((fields | {"erasures": f"{count} asked for"}).items())
+    # A guardian gets no list of charts, and another hospital's node may know of none.
+    listed = [] if any(account) else list_records(session, did, **build_listing_auth_query(session, key, did)).gaps
+    gaps = [each for each in listed if each.cause == "linked"]
+    left = [*map(describe_uncovered, account.uncovered), *(each.words() for each in gaps)]
+    notes = [f"not erased: {printable(each)}" for each in dict.fromkeys(left)]
+    for signer, closed in zip((key, *account.linked_keys), (fields, *others), strict=True):
+        command = f"caretrace consent end-exclusion {closed['exclusion']} --as {shlex.quote(signer.name)}"
+        notes.append(f"to open the file again: {command}")
+    notes += ["each hospital's answer: caretrace record erasure RECORD"] if count else []
+    notes += ["records that the hospital closes to guardians are not erased"] if ward else []
+    more = {"linked": others, "not_erased": account.uncovered, "incomplete": gaps}
+    fields |= {name: msgspec.to_builtins(each) for name, each in more.items() if each}
+    sentence = f"Closed the file, and requested the erasure of {format_count(count, 'record')}."
+    return CommandResult(fields, text, "\n".join(notes)).with_sentence(
+        f"{sentence} Another chart is not erased." if left else sentence,
+        short_id(fields["exclusion"]),
+        mark=StatusMark.WARNING if left else StatusMark.GOOD,
+    )
+
+
+def _close_chart(session: Session, key: Key, did: str, ward: bytes | None) -> Json:
+    """Close one chart and request its erasure. Return the exclusion and the records."""
     secrets = session.open(key)
     if (exclusion := _closing_exclusion(session, did)) is None:
         (made,) = commit_each(session, key, secrets, "consent.exclude", [Exclude(CLOSING, True, ward)])
@@ -67,18 +100,7 @@ def close_chart_and_request_erasure(session: Session, who: str | None, patient: 
     fields: Json = {"patient": did, "exclusion": exclusion, "erasures": erased}
     if ward and (closed or list_records(session, did).is_withheld):
         fields["withheld"] = True
-    notes = [f"to open the file again: caretrace consent end-exclusion {exclusion} --as {shlex.quote(key.name)}"]
-    notes += ["each hospital's answer: caretrace record erasure RECORD"] if erased else []
-    notes += ["records that the hospital closes to guardians are not erased"] if ward else []
-    for other in () if ward else filter(None, linked_dids(session, did).values()):
-        notes.append(
-            f"the linked file {session.wallet.shown(other)} is closed too; to erase it, repeat this with its key"
-        )
-    return CommandResult(
-        fields, format_fields((fields | {"erasures": f"{len(erased)} asked for"}).items()), "\n".join(notes)
-    ).with_sentence(
-        f"Closed the file, and requested the erasure of {format_count(len(erased), 'record')}.", short_id(exclusion)
-    )
+    return fields
 
 
 def _require_guardian(session: Session, patient: str, key: Key) -> None:

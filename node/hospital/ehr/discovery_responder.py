@@ -34,7 +34,7 @@ from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.identity_rules import LinkGrade, grade_match, normalise_identifier
 from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.patient_search import PatientSearch
-from node.hospital.people.person import BY_MERGE
+from node.hospital.people.person import BY_MERGE, may_inherit_match, merged_group
 from node.hospital.people.search_log import SearchLogEntry
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.ledger.contracts.people import was_registered_without_key
@@ -168,10 +168,12 @@ class DiscoveryResponder:
         if decided in ("distinct", "ended"):
             before = before if not before or before.grade == "distinct" else ChartLink(chart, decided)
             decided = None
-        if before and before.grade == "distinct" and (before.by or not decided):
+        if before and before.grade == "distinct" and (before.by not in ("", BY_MERGE) or not decided):
             return before
         is_confirmed = decided == "match" or bool(before and before.grade == "match" and before.is_confirmed)
-        link = ChartLink(chart, "match", by=before.by if before else "", is_confirmed_there=is_confirmed)
+        link = ChartLink(
+            chart, "match", by=before.by if before and before.grade == "match" else "", is_confirmed_there=is_confirmed
+        )
         if queried is None or (own := await discoverable_demographics(self._store, chart)) is None:
             return link if is_confirmed else before
         has_mrn = bool({*self._own_mrns_in(queried)} & {*await in_thread(self._store.mrns_of, chart)})
@@ -189,18 +191,22 @@ class DiscoveryResponder:
     def _leave_to_desk(self, links: list[ChartLink], request: DiscoveryRequest) -> list[ChartLink]:
         """Downgrade the matches if several people match, or a chart needs the desk. Merged charts are one person."""
         matched = {each.chart for each in links if each.grade == "match"}
-        is_one_person = any(matched <= {chart, *self._relations.relations(chart).matched} for chart in matched)
+        is_one_person = any(matched <= {*merged_group(self._relations, chart)} for chart in matched)
         if is_one_person and not request.needs_desk and not any(map(self._discovery.needs_desk, matched)):
             return links
         return [replace(e, grade="possible") if e.chart in matched and not e.is_confirmed else e for e in links]
 
     def _with_duplicates(self, links: list[ChartLink], asking: bytes) -> list[ChartLink]:
-        """Add the charts that this hospital has merged with a match."""
+        """Add the charts that this hospital has merged with a match. They lose it if that match is undone."""
         found = {each.chart: each for each in links}
-        for link in (each for each in links if each.grade == "match"):
-            for other in self._relations.relations(link.chart).matched:
-                is_open = other not in found or found[other].grade == "possible"
-                if is_open and self._may_link(other, asking) and self._store.mrns_of(other):
+        direct = [each for each in links if each.by != BY_MERGE]
+        for link in (each for each in direct if each.grade == "distinct"):
+            for other in merged_group(self._relations, link.chart).keys() & found.keys():
+                if found[other].by == BY_MERGE or found[other].grade == "possible":
+                    found[other] = ChartLink(other, "distinct", by=BY_MERGE)
+        for link in (each for each in direct if each.grade == "match"):
+            for other in merged_group(self._relations, link.chart):
+                if may_inherit_match(found.get(other)) and self._may_link(other, asking):
                     found[other] = ChartLink(other, "match", by=BY_MERGE)
         return [*found.values()]
 

@@ -29,6 +29,7 @@ from node.hospital.ehr.hl7.unprocessed import UnprocessedMessageEffects
 from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.identity.matched_charts import MatchedChartFinder
 from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
+from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.identity.treatments import VisitTreatmentDeclarer
 from node.hospital.ehr.progress import (
@@ -49,6 +50,7 @@ from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrar
+from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.records.ingest.request import IngestComponents
 
 LATE_S = 900.0
@@ -98,6 +100,7 @@ class EhrConnector:
         self.index = index = MasterPatientIndex(
             context, entries, relations, restrictions, treatments, self.discovery, progress.histories
         )
+        self.moves = MrnMoveService(MrnMover(filing), index, search.on_move)
         self.merges = merges = PatientMergeReconciler(index, intake, targets, progress, restrictions)
         self.pulls = pulls = ChartSynchroniser(context, settings, ehr, registrar, intake, targets, merges, progress)
         self.files = FullSyncWorker(context, data_keys, pulls)
@@ -141,7 +144,7 @@ class EhrConnector:
         index.separate_records = self.merges.separate
         directory = EhrPatientDirectory(context, self.ehr, index) if self.settings.fhir else None
         self.lost_mrns = ChartsMissingMrnScanner(context, registrar.lost_mrns)
-        self.worklist = IdentityReviewWorklist(context, index, self.merges, self.progress, self.lost_mrns)
+        self.worklist = IdentityReviewWorklist(context, index, self.merges, self.moves, self.progress, self.lost_mrns)
         self.matches = MatchedChartFinder(context, index, self.pulls.triggers)
         self.answering = (self.matches, DiscoveryResponder(context, config, index, self.discovery, search, directory))
         if self.system:

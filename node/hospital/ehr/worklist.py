@@ -15,17 +15,22 @@ from node.formats.fhir.patient_matching import Demographics
 from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest
+from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import SyncStateStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
+from node.hospital.people.duplicates import find_duplicates
 from node.hospital.people.identity_rules import Trait, compare_traits
+from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
+from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.person import BY_MERGE
 from node.ledger.contracts.signers import is_unclaimed_patient
 
 TASKS_SHOWN = 100
-_URGENCY = ("overlay", "match", "merge", "lost_mrn", "unmerge", "account", "link")
+_URGENCY = ("overlay", "match", "duplicate", "merge", "lost_mrn", "unmerge", "not_moved", "account", "link", "move")
 
 log = logging.getLogger("caretrace.custody")
 
@@ -51,6 +56,16 @@ class _Task:
     actions: Mapping[Decision, Callable[[], Awaitable[object]]]
 
 
+def _kind_of(link: ChartLink, *, is_local: bool) -> str:
+    if link.grade == "distinct":
+        return "separated"
+    if link.grade == "match":
+        return "move" if link.is_review else "matched"
+    if link.is_suspected_duplicate:
+        return "duplicate"
+    return "merge" if is_local else "match"
+
+
 class IdentityReviewWorklist:
     """The worklist of one hospital."""
 
@@ -59,6 +74,7 @@ class IdentityReviewWorklist:
         context: MemberContext,
         index: MasterPatientIndex,
         merges: PatientMergeReconciler,
+        moves: MrnMoveService,
         progress: SyncStateStore,
         lost: ChartsMissingMrnScanner,
     ) -> None:
@@ -67,12 +83,16 @@ class IdentityReviewWorklist:
         self._index = index
         self._store = index.store
         self._merges = merges
+        self._moves = moves
         self._progress = progress
         self._lost = lost
 
-    async def show_tasks(self) -> Worklist:
-        """Return the open tasks. The names of other hospitals' patients are fetched, and not stored."""
-        tasks = await self._find_tasks(by="")
+    async def show_tasks(self, chart: bytes | None = None) -> Worklist:
+        """Return the open tasks; or all links of a ``chart``, whose decided ones can be undone.
+
+        The names of other hospitals' patients are fetched, and not stored.
+        """
+        tasks = await self._find_tasks("", chart)
         silent = set[str]()
         shown = []
         for name, task in [*tasks.items()][:TASKS_SHOWN]:
@@ -91,13 +111,13 @@ class IdentityReviewWorklist:
             )
         return Worklist(tasks=shown, total=len(tasks))
 
-    async def decide_task(self, name: str, decision: Decision, by: str) -> None:
-        """Carry out the decision of the person ``by``.
+    async def decide_task(self, name: str, decision: Decision, by: str, chart: bytes | None = None) -> None:
+        """Carry out the decision of the person ``by``, about what ``show_tasks`` has listed for ``chart``.
 
         Raises:
             WorklistError: the task has ended or changed, or does not allow this decision.
         """
-        if (task := (await self._find_tasks(by)).get(name.strip().lower())) is None:
+        if (task := (await self._find_tasks(by, chart)).get(name.strip().lower())) is None:
             raise WorklistError("task.not_found", "this task is done, or its entries have changed")
         if decision not in task.actions:
             raise WorklistError("request.invalid", f"the decision for this task can be: {' or '.join(task.actions)}")
@@ -110,8 +130,10 @@ class IdentityReviewWorklist:
         if self._store.registrar.is_on:
             await self._lost.do()
 
-    async def _find_tasks(self, by: str) -> dict[str, _Task]:
+    async def _find_tasks(self, by: str, chart: bytes | None) -> dict[str, _Task]:
         """Return the tasks by their ids. An id changes with the names, so nobody decides about others than they saw."""
+        if chart:
+            return await in_thread(lambda: {self._task_id(each): each for each in self._tasks_of_chart(chart, by)})
         charts = (await self._progress.load()).items()
         unmerged = [(did, each.entry) for did, sync in charts for each in sync.problems if each.code == UNMERGED]
         await self._scan_lost_mrns()
@@ -155,20 +177,55 @@ class IdentityReviewWorklist:
             await self._index.link_charts(other.chart, entry.chart, "match", by)
         await self._index.apply(mpi.MrnReviewChanged(entry.mrn, review, is_open=False))
 
+    async def _unmerge(self, entry: mpi.MpiEntry, other: mpi.MpiEntry, by: str) -> None:
+        await self._index.apply(mpi.MrnRelationReported(entry.mrn, other.mrn, "unlink"))
+        if entry.chart and other.chart:
+            await self._index.link_charts(entry.chart, other.chart, "distinct", by)
+
+    async def _move_records(self, duplicate: bytes, survivor: bytes, mrn: str, by: str) -> None:
+        cause = ChangeAttribution(self._context.wall_ms(), by, "the desk has merged a duplicate chart")
+        if refused := await self._moves.empty_duplicate(duplicate, survivor, cause):
+            review = mpi.MrnReview("not_moved", mrn, tuple(refused))
+            await self._index.apply(mpi.MrnReviewChanged(mrn, review, is_open=True))
+
     def _link_tasks(self, by: str) -> Iterator[_Task]:
         for chart, link in self._index.relations.links_to_review():
-            first = self._entry_of(chart)
-            second = self._entry_of(link.chart)
-            if not first.mrn and (known := self._store.names.by_did(chart)):
-                first = self._store.load(known.number)  # Such as a national identifier.
-            decide = partial(self._index.link_charts, chart, link.chart, by=by)
-            actions: dict[Decision, Callable[[], Awaitable[object]]] = {"different": partial(decide, "distinct")}
-            # Each of two keys keeps control of its chart, so only a move of the MRN joins them.
-            if not (second.mrn and first.has_key and second.has_key):
-                actions = {"same": partial(decide, "match"), **actions}
-            if first.mrn:
-                kind = "merge" if second.mrn else "match"
-                yield _Task(kind=kind, first=first, second=second, traits=dict(link.traits), actions=actions)
+            if task := self._link_task(chart, link, by):
+                yield task
+
+    def _tasks_of_chart(self, chart: bytes, by: str) -> Iterator[_Task]:
+        relations = self._index.relations
+        links = (
+            *relations.relations(chart).graded,
+            *find_duplicates(self._store, relations, self._context.state, chart),
+        )
+        for link in links:
+            is_own_refusal = link.grade == "distinct" and link.by not in ("", BY_MERGE)
+            if (link.grade in ("match", "possible") or is_own_refusal) and (task := self._link_task(chart, link, by)):
+                yield task
+
+    def _link_task(self, chart: bytes, link: ChartLink, by: str) -> _Task | None:
+        """Return what the desk can decide about a link."""
+        first = self._entry_of(chart)
+        second = self._entry_of(link.chart)
+        if not first.mrn and (known := self._store.names.by_did(chart)):
+            first = self._store.load(known.number)  # Such as a national identifier.
+        if not first.mrn or (link.is_suspected_duplicate and link.chart in self._index.person_of(chart).same):
+            return None
+        kind = _kind_of(link, is_local=bool(second.mrn))
+        decide = partial(self._index.link_charts, chart, link.chart, by=by)
+        actions: dict[Decision, Callable[[], Awaitable[object]]] = {}
+        if kind == "move":
+            actions["same"] = partial(self._move_records, link.chart, chart, first.mrn, by)
+        # Each of two keys keeps control of its chart, so only the operator's move of the MRN joins them.
+        elif link.grade != "match" and not (second.mrn and first.has_key and second.has_key):
+            actions["same"] = partial(decide, "match")
+        if link.grade == "match" and second.mrn:
+            actions["different"] = partial(self._unmerge, first, second, by)
+        # A duplicate without an MRN has lost it in a move that was interrupted, and must be finished.
+        elif kind not in ("move", "separated"):
+            actions["different"] = partial(decide, "distinct")
+        return _Task(kind=kind, first=first, second=second, traits=dict(link.traits), actions=actions)
 
     def _unmerge_task(self, chart: bytes, problem_entry: str) -> _Task:
         value = problem_entry.partition("/")[2]

@@ -10,6 +10,7 @@
 | ``protections`` | stores which patients the EHR protects, and whose data was erased |
 | ``linked_charts`` | stores a person's other charts, which ``possible_matches`` and ``links`` find |
 | ``person`` | derives from them which charts are one person's |
+| ``duplicates`` | finds one person under several MRNs of this hospital |
 | ``emergency_links`` | finds linked charts during a break-glass access |
 | ``patient_erasure`` | erases a patient's identifying data, and again after a restore or a merger |
 | ``tombstone``, ``tombstone_effects`` | the record of an erasure or a restriction, and what it changes in a store |

@@ -34,10 +34,11 @@ class ChartLink(msgspec.Struct, frozen=True, omit_defaults=True):
     Attributes:
         by: who has decided it at this hospital; empty if a rule or the other hospital has.
         is_confirmed_there: the other hospital's desk has identified the person.
-        is_review: this hospital's desk must decide it.
+        is_review: this hospital's desk must decide it. For a match: whether to move the other chart's records.
         traits: for each trait that both have, whether it agrees.
         is_suspected_duplicate: both charts are this hospital's, and only their demographics suggest the link.
         is_emptied_duplicate: it was a match, until the MRNs and records of one chart moved to the other.
+        merge_height: the ledger's height when this hospital merged both; 0 if unknown.
     """
 
     chart: bytes
@@ -48,6 +49,7 @@ class ChartLink(msgspec.Struct, frozen=True, omit_defaults=True):
     traits: tuple[tuple[Trait, bool], ...] = ()
     is_suspected_duplicate: bool = False
     is_emptied_duplicate: bool = False
+    merge_height: int = 0
 
     @property
     def is_confirmed(self) -> bool:
@@ -149,8 +151,10 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
 
     def with_link(self, link: ChartLink, *, restricts: bool) -> "StoredChartRelations":
         """Return them with a new or changed link. If it ``restricts``, the other chart's exclusions apply."""
-        others = (each for each in self.graded if each.chart != link.chart)
-        graded = self.graded if link in self.graded else (*others, link)
+        if any((each.chart, each.grade) == (link.chart, link.grade) for each in self.graded):
+            graded = tuple(link if each.chart == link.chart else each for each in self.graded)
+        else:
+            graded = (*(each for each in self.graded if each.chart != link.chart), link)
         if not restricts:
             return msgspec.structs.replace(self, graded=graded)
         possible_matches = tuple(dict.fromkeys((*self.namesakes, link.chart)))

@@ -41,7 +41,7 @@ class SuspectedOverlayHold(Struct, frozen=True):
 class MrnReview(Struct, frozen=True):
     """The desk must check an MRN together with an ``other`` one. ``records`` were withdrawn, and must be sent again."""
 
-    kind: Literal["unmerge", "account", "link"]
+    kind: Literal["unmerge", "account", "link", "not_moved"]
     other: str
     records: tuple[str, ...] = ()
 

@@ -4,7 +4,7 @@ The answer grants nothing. The ledger permits by chart, so an operation covers t
 others as gaps.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -92,6 +92,17 @@ def merged_group(store: ChartRelationStore, chart: bytes) -> dict[bytes, StoredC
                 group[link.chart] = store.relations(link.chart)
                 pending.append(link.chart)
     return group
+
+
+def has_direct_match(group: Iterable[StoredChartRelations], other: bytes) -> bool:
+    """Tell whether one of some merged charts matches another chart by itself."""
+    links = (each.link_to(other) for each in group)
+    return any(link and link.grade == "match" and link.by != BY_MERGE for link in links)
+
+
+def may_inherit_match(link: ChartLink | None) -> bool:
+    """Tell whether a merge may turn a link into a match. It overrides no decision of a desk."""
+    return link is None or link.grade in ("possible", "ended") or (link.grade, link.by) == ("distinct", BY_MERGE)
 
 
 def _links_of(store: ChartRelationStore, chart: bytes, own: StoredChartRelations) -> Iterator[ChartLink]:

@@ -187,6 +187,11 @@ def allow_path_patient_or_delegates(context: AuthorizationContext) -> bool:
     return context.acts_for_patient(parse_did_param(context.path["did"], "did"))
 
 
+def allow_patient_alone(context: AuthorizationContext) -> bool:
+    """Only the patient in the query, and none of her delegates."""
+    return context.caller.did == parse_did_param(context.query.get("patient", ""), "patient")
+
+
 def allow_person_in_path(context: AuthorizationContext) -> bool:
     """Only the person in the path."""
     return context.caller.did == parse_did_param(context.path["did"], "did")

@@ -262,7 +262,6 @@ class MrnMoveRoutes:
         self._services = services
         self._mrn_index = services.mrn_index
         self._mover = MrnMover(services.ingest_components)
-        self._moving = trio.Lock()
 
     @route(operations.NUMBER_HISTORY.name, reveals=DisclosureLevel.IDENTITY)
     async def trace(self, number: Number) -> NumberHistory:
@@ -293,23 +292,14 @@ class MrnMoveRoutes:
         """Move MRNs to the right patient, with the records that came with them. Repeat it while any are ``left``."""
         body = await read_body(request, NumbersToMove)
         target = require_patient_did(self._services, body.patient)
-        async with self._moving:
-            with translate_mpi_errors():
-                cause = build_change_attribution(self._services, request, body.by, body.reason)
-                mrns = await in_thread(lambda: tuple(map(self._whole_number, body.numbers)))
-                move_request = MrnMoveRequest(
-                    numbers=mrns, only=body.only, records=body.records, all=body.all, dry_run=body.dry_run
-                )
-                sources = {each: await self._mover.owner(each) for each in mrns}
-                await self._require_writable(move_request, target, cause)
-                await self._services.registrar.keep_objections(() if body.dry_run else mrns)
-                try:
-                    return await self._mover.move(move_request, target, cause)
-                finally:
-                    self._services.patient_search.on_move(target)
-                    for mrn, source in sources.items():
-                        if source != await self._mover.owner(mrn):
-                            await self._services.ehr.index.follow_move([mrn], source, target)
+        cause = build_change_attribution(self._services, request, body.by, body.reason)
+        with translate_mpi_errors():
+            mrns = await in_thread(lambda: tuple(map(self._whole_number, body.numbers)))
+            move_request = MrnMoveRequest(
+                numbers=mrns, only=body.only, records=body.records, all=body.all, dry_run=body.dry_run
+            )
+            await self._require_writable(move_request, target, cause)
+            return await self._services.ehr.moves.move(move_request, target, cause)
 
     async def _require_writable(self, move_request: MrnMoveRequest, target: bytes, cause: ChangeAttribution) -> None:
         """Refuse a move before it begins, if the ledger would refuse its records."""

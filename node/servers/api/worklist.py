@@ -5,7 +5,7 @@ import logging
 from fastapi import Request
 
 from caretrace.answers.emergency import LinkedFile, LinkedFiles
-from caretrace.answers.worklist import DiscoveryResult, Worklist
+from caretrace.answers.worklist import DiscoveryResult, OwnChart, OwnCharts, Worklist
 from caretrace.keys.did import encode_did
 from caretrace.operations import worklist as operations
 from caretrace.operations.worklist import HospitalToAsk, TaskDecision
@@ -15,6 +15,7 @@ from node.hospital.ehr.identity.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
+from node.ledger.contracts.signers import is_unclaimed_patient
 from node.servers.api import authorization
 from node.servers.api.patient_index import build_change_attribution, require_patient_did, translate_mpi_errors
 from node.servers.api.responses import PatientDid, ProblemError, parse_did_param, read_body
@@ -31,9 +32,13 @@ class IdentityWorklistRoutes:
         self._services = services
 
     @route(operations.WORKLIST.name, reveals=DisclosureLevel.IDENTITY, offices=[DESK], view=OWN_DATA)
-    async def worklist(self) -> Worklist:
-        """The questions of identity that wait for the desk, each with both entries. At most 100 are listed."""
-        return await self._services.ehr.worklist.show_tasks()
+    async def worklist(self, patient: PatientDid = "") -> Worklist:
+        """The questions of identity that wait for the desk, each with both entries. At most 100 are listed.
+
+        With ``patient``: that chart's links and possible duplicates, also the decided ones.
+        """
+        chart = require_patient_did(self._services, patient) if patient else None
+        return await self._services.ehr.worklist.show_tasks(chart)
 
     @route(
         operations.DECIDE_TASK.name,
@@ -46,14 +51,15 @@ class IdentityWorklistRoutes:
         """Decide a task: the ``same`` person, ``different`` people, or ``done``. The response has the other tasks."""
         stated = await read_body(request, TaskDecision)
         by = build_change_attribution(self._services, request, sanitise_text(stated.by) or "operator", "").by
+        chart = require_patient_did(self._services, stated.patient) if stated.patient else None
         try:
             with translate_mpi_errors():
-                await self._services.ehr.worklist.decide_task(sanitise_text(stated.task), stated.decision, by)
+                await self._services.ehr.worklist.decide_task(sanitise_text(stated.task), stated.decision, by, chart)
         except WorklistError as error:
             status = 404 if error.code == "task.not_found" else 400
             hint = "list the tasks: caretrace patient worklist"
             raise ProblemError(status, error.code, str(error), hint=hint) from None
-        return await self.worklist()
+        return await self.worklist(stated.patient or "")
 
     @route(
         operations.ASK_HOSPITAL.name,
@@ -107,6 +113,23 @@ class IdentityWorklistRoutes:
             each for each in gaps if each.cause == "matching" or (each.cause == LINKED and each.member not in found)
         )
         return LinkedFiles(linked=self._show_charts(shown), unanswered=sorted({each.member for each in waiting}))
+
+    @route(operations.OWN_CHARTS.name, reveals=DisclosureLevel.REGISTRATION, people=authorization.allow_patient_alone)
+    async def own_charts(self, patient: PatientDid) -> OwnCharts:
+        """A patient's other charts, which her key does not control. Her delegates do not get them."""
+        state = self._services.ledger.state
+        chart = require_patient_did(self._services, patient)
+        person = await in_thread(self._services.ehr.index.person_of, chart, reads_only=True)
+        statuses = dict.fromkeys(person.auditable, "emptied")
+        statuses |= {each: "unclaimed" if is_unclaimed_patient(state, each) else "claimed" for each in person.same}
+        statuses |= dict.fromkeys(person.linked, "linked")
+        named = {each: encode_did(each) for each in (*person.auditable, *person.linked)}
+        return OwnCharts(
+            charts=[
+                OwnChart(member=sponsor_of_chart(state, each), patient=named.get(each), status=status)
+                for each, status in statuses.items()
+            ]
+        )
 
     def _show_charts(self, charts: list[bytes]) -> list[LinkedFile]:
         state = self._services.ledger.state

@@ -5,6 +5,7 @@ import { sendRequest } from '../js/messages.js';
 import { get, getAll } from '../js/node.js';
 import { words } from '../words/words.js';
 import { actorsOf, isStanding } from './names.js';
+import { otherChartLines } from './own_charts.js';
 import { doing, h, say, summary, sure } from './view.js';
 
 // The same as CLOSING in caretrace/protocol/consent.py.
@@ -88,6 +89,8 @@ export async function closing(here, consents) {
   const isOwn = patient === me.did;
   if (!await mayErase(here)) return null;
   const isClosed = consents.some(isClosing);
+  const others = await otherChartLines(here);
+  const kept = others.length ? [words('close.notAll'), ...others].join(' ') : '';
   const close = doing(async () => {
     say(words('app.signing'));
     if (!isClosed) {
@@ -98,10 +101,11 @@ export async function closing(here, consents) {
     // If an erasure fails, the page must already show the exclusion.
     const hospitals = await eraseAll(here).finally(() => here.show());
     const missed = await askToErase(here, [...new Set(hospitals)], null, {});
-    say(`${words('close.done', { number: hospitals.length })} ${missed}`.trim(), Boolean(missed));
+    say([words('close.done', { number: hospitals.length }), missed, kept].filter(Boolean).join(' '), Boolean(missed || kept));
   });
   const told = isClosed ? ['isClosed'] : ['what', 'danger', 'stays', ...isOwn ? [] : ['guardian']];
   return h('div', { class: 'part', id: 'close-file' }, summary(words('close.title'), h('div', { class: 'stack' },
     told.map((key) => h('p', {}, words(`close.${key}`))),
+    kept ? h('p', { class: 'card alarm', id: 'not-erased' }, kept) : null,
     sure('close', words(isClosed ? 'close.eraseRest' : 'close.button'), words('close.sure'), close))));
 }

@@ -119,7 +119,9 @@ class PatientMergeReconciler:
                 continue
             merged_into = await index.chart_of(found.mrn_of(merge_survivor_of(each).partition("/")[2], self._system))
             relations = await in_thread(index.relations.relations, chart)
-            if not relations.link_to(other) and merged_into in (None, other, chart, *relations.matched):
+            link = relations.link_to(other)
+            is_new = link is None or link.is_suspected_duplicate
+            if is_new and merged_into in (None, other, chart, *relations.matched):
                 await index.apply(MrnRelationReported(survivor, duplicate, "merge"))
 
     async def _require_no_hold(self, patient: bytes) -> None:

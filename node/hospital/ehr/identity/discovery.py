@@ -7,6 +7,7 @@ import logging
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
+from weakref import WeakValueDictionary
 
 import trio
 from msgspec.structs import replace
@@ -32,10 +33,12 @@ from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
+from node.hospital.people.duplicates import find_duplicates
 from node.hospital.people.identity_rules import grade_match
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, StoredChartRelations
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.patient_erasure import PatientErasureService
+from node.hospital.people.person import person_of
 from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.release.guardian_limits import ADULT_AGE, age_on
@@ -46,6 +49,9 @@ from node.ledger.contracts.treatment import other_treating_members
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
 DESK_WAIT_S = 8.0
+READER_WAIT_S = 1.0
+REDISCOVERY_MS = 5 * 60_000
+"""How long a partner's "unknown patient" holds during a treatment. It may get a specimen of hers at any time."""
 
 log = logging.getLogger("caretrace.source")
 
@@ -107,6 +113,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         self._relations = ChartRelationStore(data_keys)
         self._tombstones = tombstones
         self._outdated = set[str]()
+        self._refresh_locks = WeakValueDictionary[bytes, trio.Lock]()
         self.consenting = ConsentingPatientIndex(context, data_keys, store.names, partial(self.request, is_visit=True))
 
     async def request(self, chart: bytes, *, is_visit: bool, is_first: bool = False) -> None:
@@ -120,6 +127,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         members = {sponsor_of_chart(state, each.chart) for each in relations.graded}
         if is_visit and not is_first:
             self.consenting.retry_newest_unnamed()
+            await self._flag_duplicates(chart)
         if traits := await self._traits_of(chart):
             members |= self._partners() if is_visit else set()
             members |= await in_thread(self.consenting.hospitals_for, traits.to_demographics())
@@ -128,6 +136,38 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         if members and is_sponsor_or_custodian(state, self._context.member, chart):
             await self._mark_to_ask(chart, members)
             self.enqueue(chart)
+
+    async def _flag_duplicates(self, chart: bytes) -> None:
+        """Ask the desk about this hospital's other charts that may be the same person's."""
+        for link in await in_thread(find_duplicates, self._index, self._relations, self._context.state, chart):
+            # The gap must not reveal a patient who is protected or has opted out.
+            if all([await discoverable_demographics(self._index, each) for each in (chart, link.chart)]):
+                await self.store_link(chart, link)
+
+    async def refresh(self, chart: bytes) -> None:
+        """Ask the ``overdue_partners`` for a reader, who waits only briefly. The rest is done in the background."""
+        lock = self._refresh_locks.setdefault(chart, trio.Lock())
+        with trio.move_on_after(READER_WAIT_S):
+            async with lock:
+                relations = await in_thread(self._relations.relations, chart, reads_only=True)
+                members = self.overdue_partners(relations) - relations.to_ask
+                if members and await self._traits_of(chart):
+                    try:
+                        await self._mark_to_ask(chart, members)
+                        await self._update_chart(chart, set())
+                    finally:
+                        self.enqueue(chart)
+
+    def overdue_partners(self, relations: StoredChartRelations) -> set[str]:
+        """Return the partners that knew no chart of a patient, and have not been asked for a while."""
+        is_recent = 0 <= self._context.wall_ms() - relations.discovered_ms < REDISCOVERY_MS
+        return set() if is_recent else self._partners_without_chart(relations)
+
+    def _partners_without_chart(self, relations: StoredChartRelations) -> set[str]:
+        state = self._context.state
+        links = (each for each in relations.graded if each.grade in ("match", "possible"))
+        knowing = {sponsor_of_chart(state, each.chart) for each in links}
+        return (self._partners() & relations.discovered_at) - knowing - relations.too_old
 
     async def ask_hospital(self, chart: bytes, member: str) -> None:
         """Have a hospital compare a chart now, because the desk names it. If it is offline, it is asked again later.
@@ -178,7 +218,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         member = self._context.member
         for pair in await in_thread(self._relations.set_link, state, chart, link):
             await self._tombstones.record_possible_match(*pair)
-        if link.grade in ("match", "possible"):
+        if link.grade in ("match", "possible") and not link.is_suspected_duplicate:
             for own, other in ((chart, link.chart), (link.chart, chart)):
                 if sponsor_of_chart(state, own) == member and is_unclaimed_patient(state, other):
                     await self._notices.notify_patient(own, sponsor_of_chart(state, other))
@@ -192,7 +232,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         if (known := self._index.names.by_did(chart)) is None or not known.person.birth_date:
             return False
         person = known.person
-        same = {None, chart, *self._relations.relations(chart).matched}
+        same = {None, *person_of(self._relations, self._context.state, chart).charts}
         rivals = (each for each in self._index.names.by_national_id(person.national_id) if each.did not in same)
         if any(grade_match(person, each.person).grade == "match" for each in rivals):
             return True
@@ -252,6 +292,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             to_ask = frozenset(left) if now.revision == relations.revision else now.to_ask
             answered = asked - {*left}
             too_old = (now.too_old - answered) | (answered & self._outdated)
+            if answered and self._partners_without_chart(now) <= answered:
+                now = replace(now, discovered_ms=self._context.wall_ms())
             return replace(now, to_ask=to_ask, discovered_at=now.discovered_at | answered, too_old=too_old)
 
         await in_thread(self._relations.change, chart, settled)

@@ -5,6 +5,7 @@ reader who goes on to the matches removes that gap. A link grants nothing: each 
 """
 
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -14,6 +15,7 @@ from node.hospital.ehr.identity.discovery import is_sponsor_or_custodian, sponso
 from node.hospital.ehr.identity.discovery_messages import LINKS_MAX, MATCHES_SERVICE, ChartIdentityRequest
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.sync_triggers import SyncTriggers, may_add_records
+from node.hospital.member.batching import run_both
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import is_clinician
@@ -82,7 +84,7 @@ class MatchedChartFinder:
         self, coverage: Coverage, chart: bytes, query: SyncCoverageQuery
     ) -> ChartSyncCoverage | None:
         """Return this hospital's ``coverage`` of a chart, with the gaps that the index knows."""
-        found = await coverage(chart, query)
+        found, _ = await run_both(partial(coverage, chart, query), partial(self._update_links, chart, query.is_own))
         causes = await in_thread(self._gap_causes, chart, query.is_own, reads_only=True)
         if not causes or not (query.is_own or self._triggers.of(chart, is_requested=False, with_demands=False)):
             return found
@@ -90,6 +92,13 @@ class MatchedChartFinder:
             self._index.discovery.enqueue(chart)  # It may have upgraded.
         found = found or ChartSyncCoverage()
         return replace(found, lacks=(*dict.fromkeys((*found.lacks, *(CoverageGap(each, ()) for each in causes))),))
+
+    async def _update_links(self, chart: bytes, is_own: bool) -> None:
+        if is_own:
+            # The merge may be older than her key, or than this release.
+            await self._index.request_record_moves(chart)
+        elif self._index.treatments.current(chart) is not None:
+            await self._index.discovery.refresh(chart)
 
     def _gap_causes(self, chart: bytes, is_own: bool) -> list[str]:
         context = self._context
@@ -103,10 +112,13 @@ class MatchedChartFinder:
         matches = self.known_matches(chart)
         is_reviewed = any(each.hold or any(review.kind != "link" for review in each.reviews) for each in states)
         is_treated = bool(mrns) and self._index.treatments.current(chart) is not None
+        unanswered = relations.to_ask - relations.discovered_at
+        if is_treated:
+            unanswered |= relations.to_ask & self._index.discovery.overdue_partners(relations)
         causes = {
             "identity": is_reviewed or len(matches) < len(person.same),
             "possible_match": not is_own and bool(person.possible),
-            "matching": not is_own and bool(relations.to_ask - relations.discovered_at),
+            "matching": not is_own and bool(unanswered),
             OLD_PARTNER: not is_own and bool(self._index.discovery.unsearched_partners(relations)),
             "not_copied": is_treated and not may_add_records(context.state, chart, context.member, context.wall_ms()),
             LINKED: bool(matches),

@@ -1,8 +1,12 @@
 """Feeds events into the master patient index, and carries out their effects."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from itertools import product
 from typing import Any, assert_never
 
+from msgspec.structs import replace
+
+from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import Demographics, IdentityTraits, traits_of
 from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
@@ -17,10 +21,11 @@ from node.hospital.people.identity_rules import LinkGrade
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore
 from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.people.person import BY_MERGE, Person, person_of
+from node.hospital.people.person import BY_MERGE, Person, has_direct_match, may_inherit_match, merged_group, person_of
 from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.unclaimed import OBJECTED, PatientRegistrationError
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, is_member_or_successor
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, is_member_or_successor
+from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import is_unclaimed_patient
 
 
@@ -29,18 +34,25 @@ def _rests_on_merge(link: ChartLink) -> bool:
     return link.by == BY_MERGE or (link.grade == "possible" and not (link.by or link.traits))
 
 
+def _newest_record_height(state: StateReader, chart: bytes) -> int:
+    patient = PEOPLE.get(state, chart)
+    newest = patient.newest_record if isinstance(patient, Patient) else None
+    return require_record(state, newest).height if newest else 0
+
+
 class MasterPatientIndex:
     """One hospital's index. Its methods raise ``PatientRegistrationError`` and ``VaultError``; they can be repeated.
 
     Attributes:
         resync: has a chart copied from the EHR again.
         on_change: is called with the MRN of each event.
-        separate_records: removes MRNs from a chart, with the records that came under them.
+        separate_records: removes MRNs from a chart, with the records that came under them. It tells whether the
+            desk has a task for that.
     """
 
     resync: Callable[[bytes], Awaitable[None]]
     on_change: Callable[[str], Awaitable[None]]
-    separate_records: Callable[[bytes, Sequence[str]], Awaitable[object]]
+    separate_records: Callable[[bytes, Sequence[str]], Awaitable[bool]]
 
     def __init__(
         self,
@@ -151,16 +163,47 @@ class MasterPatientIndex:
     async def link_charts(self, chart: bytes, other: bytes, grade: LinkGrade, by: str = "") -> None:
         """Store how a chart is related to another one, tell its hospital, and adjust the treatments."""
         link = ChartLink(other, grade, by=by, is_review=grade == "possible")
+        is_local = bool(await in_thread(self.store.mrns_of, other))
+        if is_local and grade == "match":
+            before = (await in_thread(self.relations.relations, chart)).link_to(other)
+            height = before.merge_height if before and before.grade == "match" else self._context.ledger.head.height
+            link = replace(link, merge_height=height)
+        await self._store_link(chart, link)
+        if is_local and grade != "ended":
+            for source, target in ((chart, other), (other, chart)):
+                await self._announce_merge(source, target, is_merged=grade == "match")
+                await self.request_record_moves(target)
+        elif grade in ("match", "distinct"):
+            for merged in (await in_thread(self.person_of, chart)).merged:
+                before = (await in_thread(self.relations.relations, merged)).link_to(other)
+                if grade == "distinct" and before:
+                    await self._store_link(merged, link)
+                elif grade == "match" and merged != other and may_inherit_match(before):
+                    await self._store_link(merged, replace(link, by=BY_MERGE))
+
+    async def request_record_moves(self, chart: bytes) -> None:
+        """Ask the desk to move the records of unclaimed duplicates into a chart with a key, whose owner lacks them."""
+        context = self._context
+        if is_unclaimed_patient(context.state, chart):
+            return
+        for duplicate in (await in_thread(self.person_of, chart, reads_only=True)).merged:
+            link = (await in_thread(self.relations.relations, chart, reads_only=True)).link_to(duplicate)
+            if not link or not link.is_own_match or link.is_review:
+                continue
+            is_writable = may_add_records(context.state, chart, context.member, context.wall_ms())
+            has_mrn = bool(await in_thread(self.store.mrns_of, chart, reads_only=True))
+            if has_mrn and is_writable and is_unclaimed_patient(context.state, duplicate):
+                await self.discovery.store_link(chart, replace(link, is_review=True))
+
+    async def _store_link(self, chart: bytes, link: ChartLink) -> None:
         await self.discovery.store_link(chart, link)
-        for each in (chart, other):
+        people = [await in_thread(self.person_of, each) for each in (chart, link.chart)]
+        for each in dict.fromkeys((chart, link.chart, *(merged for person in people for merged in person.merged))):
             identifiers = await in_thread(self._mrn_index.mrns_of, each)
             if identifiers and self.store.system:
                 await self.discovery.request(each, is_visit=False)
                 await self.resync(each)
             await self.treatments.extend_to_matches(each)
-        if await in_thread(self.store.mrns_of, other) and grade != "ended":
-            await self._share_matches(chart, other, is_merged=grade == "match")
-            await self._share_matches(other, chart, is_merged=grade == "match")
 
     async def review_old_merge(self, duplicate: str, survivor: str) -> None:
         """Give the desk a merge of two charts that release 0.7.0 only noted. The EHR may have undone it since."""
@@ -169,17 +212,20 @@ class MasterPatientIndex:
         if chart and other and chart != other and not (await in_thread(self.relations.relations, chart)).link_to(other):
             await self.link_charts(chart, other, "possible")
 
-    async def _share_matches(self, source: bytes, target: bytes, *, is_merged: bool) -> None:
-        """Give a merged chart the matches that another one has at other hospitals, or take them back."""
-        given, known = [await in_thread(self.relations.relations, each) for each in (source, target)]
-        for other in given.matched:
+    async def _announce_merge(self, source: bytes, target: bytes, *, is_merged: bool) -> None:
+        """Tell the hospitals that have a match of one chart that another one is the same person's, or no longer."""
+        matches = (await in_thread(self.person_of, source)).same
+        foreign = [each for each in matches if not await in_thread(self.store.mrns_of, each)]
+        group = await in_thread(merged_group, self.relations, target)
+        for (chart, known), other in product(group.items(), foreign):
             link = known.link_to(other)
-            if await in_thread(self.store.mrns_of, other) or other == target:
+            if chart == other:
                 continue
-            if is_merged and (link is None or link.grade in ("possible", "ended")):
-                await self.link_charts(target, other, "match", BY_MERGE)
-            elif not is_merged and link and _rests_on_merge(link):
-                await self.link_charts(target, other, "ended")
+            if is_merged and may_inherit_match(link):
+                await self._store_link(chart, ChartLink(other, "match", BY_MERGE))
+            elif not is_merged and link and _rests_on_merge(link) and not has_direct_match(group.values(), other):
+                # Only this grade ends the exclusions, also at a hospital with release 0.8.0.
+                await self._store_link(chart, ChartLink(other, "distinct", BY_MERGE))
 
     async def may_match_shown_code(self, chart: bytes, shown: bytes) -> bool:
         """Tell whether an unclaimed chart can be matched with the DID that its patient shows.
@@ -221,12 +267,25 @@ class MasterPatientIndex:
         relations = await in_thread(self.relations.relations, source)
         if treatment and (relations.grade_of(target) in ("match", "possible") or await self.open_visit_reason(mrns)):
             await self._open_visit(mpi.PatientAdmitted(mrns[0], treatment.reason))
-        for link in relations.graded if is_empty else ():
-            await self.link_charts(source, link.chart, "ended")
-            if link.chart != target and link.grade in ("match", "possible"):
-                await self.link_charts(target, link.chart, link.grade if link.by else "possible", link.by)
+        is_merge = relations.grade_of(target) == "match"
+        # The link between both comes last: while it is a match, the desk can repeat an interrupted merge.
+        for link in sorted(relations.graded, key=lambda each: each.chart == target) if is_empty else ():
+            await self._hand_over_link(link, target, is_merge=is_merge)
+            is_emptied = is_merge and link.chart == target
+            await self._store_link(source, ChartLink(link.chart, "ended", is_emptied_duplicate=is_emptied))
         if is_empty:
             await self.discovery.request(source, is_visit=False)
+
+    async def _hand_over_link(self, link: ChartLink, target: bytes, *, is_merge: bool) -> None:
+        """Give a link of an emptied chart to the one that has its MRNs now."""
+        known = await in_thread(self.relations.relations, target)
+        if link.chart == target or link.grade not in ("match", "possible") or has_direct_match([known], link.chart):
+            return
+        if link.is_suspected_duplicate or (is_merge and link.grade == "match"):
+            await self._store_link(target, link)
+            await self.request_record_moves(target)
+        else:
+            await self.link_charts(target, link.chart, link.grade if link.by else "possible", link.by)
 
     async def open_visit_reason(self, mrns: Sequence[str]) -> Reason | None:
         """Return the kind of the visit that has begun under one of these MRNs, and still needs a treatment."""
@@ -300,18 +359,33 @@ class MasterPatientIndex:
         """Unlink two people. A chart with the MRNs of both keeps the one who fits it, or else the older MRN."""
         one, other, misfits = effect
         await self._restrictions.undo_merge([one], [other])
+        is_mixed = await self._has_records_since_merge(one, other)
         for chart in filter(None, dict.fromkeys([await self.chart_of(one), await self.chart_of(other)])):
             own = await in_thread(self.store.mrns_of, chart)
             treatment = self.treatments.current(chart)
             staying = min((each for each in own if each in (one, other)), key=misfits.__contains__, default=one)
             leaving = other if staying == one else one
             for each in (chart, *await in_thread(self._charts_staying_with, chart, await self.chart_of(leaving))):
-                await self.separate_records(each, [leaving])
+                has_task = await self.separate_records(each, [leaving])
+                if is_mixed and each == chart and not has_task:
+                    await self.apply(mpi.MrnReviewChanged(staying, mpi.MrnReview("unmerge", leaving), is_open=True))
                 await self.undo_merge(each, [leaving], ())
                 await self.resync(each)
             has_visit_left = leaving in own and await self.open_visit_reason([leaving])
             if treatment and has_visit_left and not await self.open_visit_reason([*{*own} - {leaving}]):
                 await self.treatments.end(chart, treatment.reason)
+
+    async def _has_records_since_merge(self, one: str, other: str) -> bool:
+        """Tell whether two merged charts have got a record meanwhile. It may be either person's."""
+        first = await self.chart_of(one)
+        second = await self.chart_of(other)
+        if first is None or second is None:
+            return False
+        link = (await in_thread(self.relations.relations, first)).link_to(second)
+        # The EHR has kept both patients apart if only the desk has merged them.
+        if link is None or link.grade != "match" or link.by:
+            return False
+        return any(_newest_record_height(self._context.state, each) > link.merge_height for each in (first, second))
 
     def _charts_staying_with(self, chart: bytes, leaving: bytes | None) -> list[bytes]:
         """Return this hospital's matches of a chart, except those that matched the ``leaving`` one first. Blocking."""

@@ -9,8 +9,9 @@ import { hospitalsToAsk } from './ask_hospital.js';
 import { checkCard, readScan } from './desk_codes.js';
 import { familySteps } from './desk_family.js';
 import { factsOf, FILES, finder, findPeople, nameForm, nameOf, put, statusOf, typedIn, withFile } from './desk_people.js';
-import { letter, objectionForm } from './unclaimed.js';
-import { worklist } from './worklist.js';
+import { optOutByMrn, optOutStep } from './opt_out.js';
+import { letter } from './unclaimed.js';
+import { chartLinks, worklist } from './worklist.js';
 
 /** @typedef {import('./desk_people.js').Visitor} Visitor */
 
@@ -23,7 +24,7 @@ export async function show(here) {
       <div class="stack no-print">
         <section class="card stack"><h2>${words('desk.who')}</h2>
           ${finder(here, 'find-person', (visitor) => desk.open(visitor), () => desk.close())}</section>
-        <details><summary>${words('unclaimed.object')}</summary>${objectionForm(here)}</details>
+        <details><summary>${words('unclaimed.byMrn')}</summary>${optOutByMrn(here, (visitor, withdraws) => desk.openOptOut(visitor, withdraws))}</details>
       </div>
       ${desk.place}
     </div>${desk.worklist.place}${desk.memory}`;
@@ -83,9 +84,20 @@ class Desk {
     this.memory.elements.chosen.value = person.number;
     put(this.place, html`<section class="card stack">
       <div class="visitor no-print"><h2>${nameOf(person)}</h2>${statusOf(file)}
+        ${file?.objected ? html`<span class="status" id="opted-out">${words('desk.status.optedOut')}</span>` : omitted}
         <button class="plain" id="next-person" @click=${next}>${words('desk.nextPerson')}</button><p class="soft">${factsOf(person)}</p></div>
       ${this.#step}</section>`);
     this.#scan(visitor);
+  }
+
+  /**
+   * Show a person, and ask for the confirmation of their opt-out or its end.
+   * @param {Visitor} visitor
+   * @param {boolean} withdraws
+   */
+  openOptOut(visitor, withdraws) {
+    if (visitor !== this.#visitor) this.open(visitor);
+    this.#go(visitor, 'unclaimed.object', optOutStep(this.here, visitor, withdraws, () => this.#refresh(visitor, visitor.person)));
   }
 
   /**
@@ -149,8 +161,10 @@ class Desk {
     : html`<button id="to-letter" ?hidden=${!file && !this.here.hospitals.registers_without_key} @click=${doing(() => this.#letter(visitor))}>${words(file ? 'desk.showLetter' : 'desk.noPhone')}</button>`}
         <button id="correct" @click=${correct}>${words('desk.correct')}</button>
         ${file ? html`<button id="ask-hospital" @click=${askHospital}>${words('askHospital.title')}</button>` : omitted}
+        <button id="opt-out" @click=${() => this.openOptOut(visitor, Boolean(file?.objected))}>${words('unclaimed.object')}</button>
       </div>
-      ${file || !this.here.hospitals.registers_without_key ? omitted : html`<p class="soft">${words('desk.noPhoneHint')}</p>`}`);
+      ${file || !this.here.hospitals.registers_without_key ? omitted : html`<p class="soft">${words('desk.noPhoneHint')}</p>`}
+      ${file ? chartLinks(here, file.patient, this.worklist.refresh) : omitted}`);
     this.#step.querySelector('input').focus();
   }
 

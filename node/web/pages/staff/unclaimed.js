@@ -1,17 +1,17 @@
-// Files without a key at the desk: the letter with their code, the check before one is given away, and objections.
+// Files without a key at the desk: the letter with their code, and the check before one is given away.
 import { post } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { codeImage } from '../codes.js';
 import { plainField } from '../search.js';
 import { html, omitted } from '../template.js';
-import { choice, doing, say } from '../view.js';
+import { choice } from '../view.js';
 import { factsOf, FILES, nameOf, typedIn } from './desk_people.js';
 
 /**
  * The clerk's name, unless the hospital's login proves it.
  * @param {any} here
  */
-const clerkField = ({ me }) => (me.isByLogin ? omitted : plainField('by', words('unclaimed.clerk'), { required: true }));
+export const clerkField = ({ me }) => (me.isByLogin ? omitted : plainField('by', words('unclaimed.clerk'), { required: true }));
 
 /**
  * The warning, and the fields that say who has checked the person, and by what.
@@ -55,23 +55,4 @@ export async function letter({ names, hospitals }, person, { patient, pages }) {
       ${await codeImage(link, words('letter.code'))}
     </article>
     <div class="row"><button class="main" @click=${() => print()}>${words('letter.print')}</button></div>`;
-}
-
-/**
- * Notes an objection, or its end. It needs no name, so that the hospital need not store one for it.
- * @param {any} here
- */
-export function objectionForm(here) {
-  const note = doing(async (/** @type {HTMLFormElement} */ form) => {
-    const { number, by = '', wish } = typedIn(form);
-    const done = await post(here.me, `${FILES}/objections`, { number, by, withdraw: wish === 'withdraw' });
-    const state = done.unclaimed ? 'closed' : done.closed ? 'closedWithKey' : done.patient ? 'noEffect' : done.known ? 'noted' : 'notedUnknown';
-    form.reset();
-    say(words(`unclaimed.${done.objected ? state : 'withdrawn'}`, { number: done.number.split('|').at(-1) }));
-  });
-  return html`<form class="stack" id="objection" @submit=${note}><p>${words('unclaimed.objectLead')}</p>
-    ${plainField('number', words('search.number'), { required: true })} ${clerkField(here)}
-    <div>${choice('wish', 'object', words('unclaimed.objects'), null, true)} ${choice('wish', 'withdraw', words('unclaimed.withdraws'))}</div>
-    <div class="row"><button class="main">${words('desk.keep')}</button></div>
-  </form>`;
 }

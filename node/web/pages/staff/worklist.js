@@ -1,9 +1,9 @@
 // The desk's worklist: two entries side by side, and whether they are one person.
 import { get, post } from '../../js/node.js';
 import { birthday, hasWords, listed, words } from '../../words/words.js';
-import { html, omitted } from '../template.js';
+import { html, omitted, stateful } from '../template.js';
 import { doing, h, say } from '../view.js';
-import { FILES, put } from './desk_people.js';
+import { factsOf, FILES, nameOf, put } from './desk_people.js';
 import { numberOf } from './desk_rules.js';
 
 /**
@@ -14,18 +14,41 @@ import { numberOf } from './desk_rules.js';
 
 const WORKLIST = `${FILES}/worklist`;
 
+/** @typedef {(task: string, decision: string) => Promise<void>} Decide */
+
 /**
  * The open tasks. The section stays hidden while there are none.
  * @param {any} here
- * @returns {{ place: HTMLElement, refresh: () => Promise<void> }}
  */
 export function worklist(here) {
-  const place = h('section', { id: 'worklist', class: 'stack no-print', hidden: true });
+  return taskList(here, 'worklist', {}, (total) => html`<h2 tabindex="-1">${words('worklist.title', { total })}</h2>`);
+}
+
+/**
+ * The part of a patient's card with their other charts and possible duplicates.
+ * @param {any} here
+ * @param {string} patient
+ * @param {() => unknown} onDecided
+ */
+export function chartLinks(here, patient, onDecided) {
+  return taskList(here, 'chart-links', { patient }, () => html`<h3 tabindex="-1">${words('worklist.ofChart')}</h3>`, onDecided).place;
+}
+
+/**
+ * @param {any} here
+ * @param {string} id
+ * @param {{ patient?: string }} query
+ * @param {(total: number) => unknown} heading
+ * @param {() => unknown} onDecided
+ * @returns {{ place: HTMLElement, refresh: () => Promise<void> }}
+ */
+function taskList(here, id, query, heading, onDecided = () => {}) {
+  const place = h('section', { id, class: 'tasks stack no-print', hidden: true });
 
   /** @param {{ tasks: Task[], total: number }} open */
   function show({ tasks, total }) {
     place.hidden = !total;
-    put(place, html`<h2 tabindex="-1">${words('worklist.title', { total })}</h2>${tasks.map((task) => taskCard(here, task, decide))}`);
+    put(place, html`${heading(total)}${tasks.map((task) => taskCard(here, task, tasks, decide))}`);
   }
 
   function showFailure() {
@@ -33,18 +56,19 @@ export function worklist(here) {
     put(place, html`<p class="card">${words('worklist.failed')}</p>`);
   }
 
-  const refresh = () => get(here.me, WORKLIST).then(show, showFailure);
+  const refresh = () => get(here.me, WORKLIST, query).then(show, showFailure);
 
-  /** @type {(task: string, decision: string) => Promise<void>} */
+  /** @type {Decide} */
   async function decide(task, decision) {
     try {
-      show(await post(here.me, WORKLIST, { task, decision }));
+      show(await post(here.me, WORKLIST, { ...query, task, decision }));
     } catch (error) {
       await refresh();
       throw error;
     }
+    await onDecided();
     say(words('desk.saved'));
-    place.querySelector('h2').focus();
+    place.querySelector('[tabindex]').focus();
   }
 
   refresh();
@@ -54,19 +78,53 @@ export function worklist(here) {
 /**
  * @param {any} here
  * @param {Task} task
- * @param {(task: string, decision: string) => Promise<void>} decide
+ * @param {Task[]} tasks all that are shown
+ * @param {Decide} decide
  */
-function taskCard(here, task, decide) {
+function taskCard(here, task, tasks, decide) {
   /** @type {(key: string, traits: string[]) => unknown} */
   const traitsLine = (key, traits) => (traits.length ? html`<p>${words(key, { traits: listed(traits.map(traitName)) })}</p>` : omitted);
-  return html`<article class="card stack">
+  const rivals = tasks.filter(({ kind, first, second }) => kind === 'match' && first.patient === task.first.patient && second?.member === task.second?.member);
+  const place = rivals.indexOf(task) + 1;
+  return html`<article class="card stack" data-kind=${task.kind}>
     <p>${words(`worklist.kind.${task.kind}`)}</p>
+    ${place && rivals.length > 1 ? html`<p>${words('worklist.rivals', { place, total: rivals.length, hospital: here.names.hospital(task.second?.member) })}</p>` : omitted}
     ${task.second ? sideBySide(here, task, [task.first, task.second]) : html`<p class="ids">${task.first.patient}</p>`}
     ${traitsLine('worklist.agrees', task.agrees)} ${traitsLine('worklist.differs', task.differs)}
     ${task.records.length ? html`<p class="ids">${words('worklist.records', { records: task.records.join(', ') })}</p>` : omitted}
-    <div class="row">${task.decisions.map((decision) =>
-    html`<button data-decision=${decision} @click=${doing(() => decide(task.task, decision))}>${words(`worklist.decision.${decision}`)}</button>`)}</div>
+    ${decisionButtons(here, task, decide)}
   </article>`;
+}
+
+/**
+ * The possible decisions. One about two people is confirmed with both names and birth dates.
+ * @param {any} here
+ * @param {Task} task
+ * @param {Decide} decide
+ */
+function decisionButtons({ names }, { task, kind, first, second, decisions }, decide) {
+  /** @type {(group: string, decision: string) => string} */
+  const keyOf = (group, decision) => (hasWords(`${group}.${decision}.${kind}`) ? `${group}.${decision}.${kind}` : `${group}.${decision}`);
+  /** @param {Entry} entry */
+  const describe = (entry) => `${nameOf(entry)} (${[factsOf({ ...entry, address: null }), names.hospital(entry.member)].filter(Boolean).join(' · ')})`;
+  const buttons = stateful({ chosen: '' }, ({ chosen }, update) => {
+    /** @param {string} decision */
+    async function choose(decision) {
+      if (decision === 'done') return decide(task, decision);
+      update({ chosen: decision });
+      // The focus goes to the question, so that a second Enter confirms nothing.
+      return /** @type {HTMLElement} */ (buttons.querySelector('[tabindex], button')).focus();
+    }
+    if (!chosen || !second) {
+      return html`<div class="row">${decisions.map((decision) =>
+        html`<button data-decision=${decision} @click=${doing(() => choose(decision))}>${words(keyOf('worklist.decision', decision))}</button>`)}</div>`;
+    }
+    return html`<div class="stack question" tabindex="-1">
+      <p><strong>${words(keyOf('worklist.sure', chosen), { first: describe(first), second: describe(second) })}</strong></p>
+      <div class="row"><button class="main" data-confirm @click=${doing(() => decide(task, chosen))}>${words('worklist.confirm')}</button>
+        <button @click=${() => choose('')}>${words('app.back')}</button></div></div>`;
+  });
+  return buttons;
 }
 
 /** @param {string} trait */

@@ -99,7 +99,8 @@ async def test_the_stay_of_a_trauma_patient_follows_the_merge(north, event, move
             "/v1/patient-numbers/moves", numbers=[f"{north.system}|132"], patient=encode_did(uwe.key), reason="merged"
         )
 
-    assert [await north.see("131"), await north.see("132"), await north.tasks()] == [["Heparin", "Latex"]] * 2 + [[]]
+    assert [await north.see("131"), await north.see("132")] == [["Heparin", "Latex"]] * 2
+    assert [each["kind"] for each in await north.tasks()] == ([] if moves else ["move"])
     await north.report("A03", "131", visit="132")
     assert (await north.see("131"), await north.see("132")) == (403, 403)
 

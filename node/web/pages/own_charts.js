@@ -1,0 +1,20 @@
+// Names the patient's other health records, which an action of this account does not reach.
+import { get } from '../js/node.js';
+import { words } from '../words/words.js';
+
+/** @typedef {{ member: string, patient: string | null, status: string }} OwnChart */
+
+/**
+ * Return a sentence for each other chart, with its hospital. Who acts for the patient gets none.
+ * @param {any} here
+ * @param {string[]} ignored the statuses that do not matter for this action
+ * @returns {Promise<string[]>}
+ */
+export async function otherChartLines({ me, names, patient }, ignored = []) {
+  if (patient !== me.did) return [];
+  /** @type {{ charts: OwnChart[] }} */
+  const { charts } = await get(me, '/v1/patient-files/own', { patient });
+  const lines = charts.filter(({ status }) => !ignored.includes(status))
+    .map(({ member, status }) => words(`otherChart.${status}`, { hospital: names.hospital(member) }));
+  return [...new Set(lines)];
+}

@@ -1,0 +1,74 @@
+// Opt-outs at the desk. One closes a chart also for emergencies, so the clerk first sees whose it is.
+import { post } from '../../js/node.js';
+import { words } from '../../words/words.js';
+import { plainField } from '../search.js';
+import { html } from '../template.js';
+import { choice, doing, say } from '../view.js';
+import { factsOf, FILES, findPeople, nameOf, typedIn, withFile } from './desk_people.js';
+import { clerkField } from './unclaimed.js';
+
+/** @typedef {import('./desk_people.js').Visitor} Visitor */
+
+/** @param {{ objected: boolean, unclaimed: boolean, closed: boolean, patient: string | null, known: boolean }} done */
+function outcomeOf(done) {
+  if (!done.objected) return 'withdrawn';
+  if (done.unclaimed) return 'closed';
+  if (done.closed) return 'closedWithKey';
+  if (done.patient) return 'noEffect';
+  return done.known ? 'noted' : 'notedUnknown';
+}
+
+/**
+ * Store what a form says about an MRN, and return the result as a sentence.
+ * @param {any} here
+ * @param {string} number
+ * @param {HTMLFormElement} form
+ */
+async function record({ me }, number, form) {
+  const { by = '', wish } = typedIn(form);
+  const done = await post(me, `${FILES}/objections`, { number, by, withdraw: wish === 'withdraw' });
+  return words(`unclaimed.${outcomeOf(done)}`, { number: done.number.split('|').at(-1) });
+}
+
+/** @param {boolean} withdraws */
+const wishes = (withdraws) => html`<div>${choice('wish', 'object', words('unclaimed.objects'), null, !withdraws)}
+  ${choice('wish', 'withdraw', words('unclaimed.withdraws'), null, withdraws)}</div>`;
+
+/**
+ * The step on a patient's card.
+ * @param {any} here
+ * @param {Visitor} visitor
+ * @param {boolean} withdraws what is chosen at first
+ * @param {() => Promise<unknown>} onSaved
+ */
+export function optOutStep(here, { person }, withdraws, onSaved) {
+  const save = doing(async (/** @type {HTMLFormElement} */ form) => {
+    const result = await record(here, String(person.number), form);
+    await onSaved();
+    say(`${nameOf(person)}: ${result}`);
+  });
+  return html`<form class="stack" id="opt-out-form" @submit=${save}>
+    <p>${words('desk.identity', { who: `${nameOf(person)}, ${factsOf({ ...person, address: null })}` })}</p>
+    ${wishes(withdraws)} <p class="card alarm only-guard">${words('unclaimed.objectLead')}</p> ${clerkField(here)}
+    <div class="row"><button class="main">${words('unclaimed.saveFor', { name: nameOf(person) })}</button></div>
+  </form>`;
+}
+
+/**
+ * The form for somebody of whom the hospital stores no name. The MRN of a known person opens their card instead.
+ * @param {any} here
+ * @param {(visitor: Visitor, withdraws: boolean) => void} openCard
+ */
+export function optOutByMrn(here, openCard) {
+  const save = doing(async (/** @type {HTMLFormElement} */ form) => {
+    const { number, wish } = typedIn(form);
+    const [known] = await findPeople(here, { number });
+    if (known) openCard(await withFile(here, known), wish === 'withdraw');
+    else say(await record(here, number, form));
+    form.reset();
+  });
+  return html`<form class="stack" id="objection" @submit=${save}><p>${words('unclaimed.byMrnLead')}</p>
+    ${plainField('number', words('search.number'), { required: true })} ${clerkField(here)} ${wishes(false)}
+    <div class="row"><button class="main">${words('desk.keep')}</button></div>
+  </form>`;
+}

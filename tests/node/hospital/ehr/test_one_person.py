@@ -1,0 +1,143 @@
+"""One person has several charts: they are found, merged and separated again, and no reader misses one silently."""
+
+import pytest
+
+from caretrace.keys.did import encode_did
+from node.hospital.ehr.identity import discovery
+from node.hospital.records.corrections.misfiled import MrnMover
+from node.hospital.vault.errors import VaultUnreachableError
+from tests.support.two_ehrs import DIAGNOSIS, HIV, WORKLIST, in_region
+
+pytestmark = pytest.mark.slow
+
+
+async def card(site, mrn):
+    await site.region.settle()
+    return (await site.desk(f"{WORKLIST}?patient={encode_did(site.chart(mrn))}"))["tasks"]
+
+
+async def decide_on_card(site, mrn, kind, decision):
+    task = next(each["task"] for each in await card(site, mrn) if each["kind"] == kind)
+    response = await site.desk(WORKLIST, task=task, decision=decision, patient=encode_did(site.chart(mrn)))
+    assert isinstance(response, dict), response
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+@in_region
+async def test_a_report_that_a_partner_writes_during_the_stay_is_found(north, south, is_offline, monkeypatch):
+    monkeypatch.setattr(discovery, "READER_WAIT_S", 600)
+    north.start(discovery_partners=("south",))
+    await north.admit("101", "Ada Berg", national="X123")
+    assert await north.see("101", DIAGNOSIS) == []
+    south.put_patient("901", "Ada Berg", national="X123")
+    south.put_fact("901", "Carcinoma", DIAGNOSIS)
+    await south.report("A28", "901")
+    monkeypatch.setattr(discovery, "REDISCOVERY_MS", 0)
+    if is_offline:
+        del north.region.nodes["south"]
+        assert await north.see("101", DIAGNOSIS) == ["source.matching"]
+        south.start()
+
+    assert await north.see("101", DIAGNOSIS) != [], "the report, or a gap while it is being copied"
+    assert await north.see("101", DIAGNOSIS) == ["Carcinoma"]
+
+
+@pytest.mark.parametrize("merged_by", ["desk", "A40", "FHIR"])
+@in_region
+async def test_a_second_mrn_of_a_known_patient_is_a_gap_and_a_task_until_it_is_merged(north, merged_by):
+    await north.admit("101", "Ada Berg", allergy="Penicillin")
+    await north.admit("102", "Ada Berg")
+    assert await north.see("102") == ["source.possible_match"]
+
+    if merged_by == "desk":
+        await north.decide("duplicate", "same")
+    else:
+        await north.merge("102", "101", "A40" if merged_by == "A40" else "")
+        await north.report("A08", "101")
+
+    assert (await north.see("102"), await north.tasks()) == (["Penicillin"], [])
+
+
+@in_region
+async def test_namesakes_with_two_national_identifiers_and_unidentified_patients_make_no_task(north):
+    await north.admit("101", "Ada Berg", national="X123")
+    await north.admit("102", "Ada Berg", national="Y456")
+    for mrn in ("103", "104"):
+        await north.admit(mrn, "Unknown Male", "1970-01-01")
+
+    assert await north.tasks() == []
+
+
+@pytest.mark.parametrize("second_at", ["north", "south"])
+@in_region
+async def test_the_desk_undoes_each_decision_on_the_patients_card(north, south, second_at):
+    south.start(discovery_partners=("north",))
+    site = getattr(north.region, second_at)
+    await north.admit("101", "Ada Berg", allergy="Penicillin")
+    await site.admit("901", "Ada Berg")
+    await decide_on_card(site, "901", "duplicate" if site is north else "match", "same")
+
+    await decide_on_card(site, "901", "matched", "different")
+    assert (await site.see("901"), await site.tasks()) == ([], [])
+
+    await decide_on_card(site, "901", "separated", "same")
+    assert (await site.see("901"), await site.tasks()) == (["Penicillin"], [])
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+@in_region
+async def test_the_desk_moves_a_merged_duplicates_records_into_her_account(north, south, is_interrupted, monkeypatch):
+    south.start(discovery_partners=("north",))
+    ada = await north.register_with_key("101", "Ada Berg", "X123", allergy="Penicillin")
+    await south.admit("901", "Ada Berg", national="X123")
+    await north.admit("102", "Unknown Female", "", allergy="Latex")
+    await north.region.settle()
+    await north.merge("102", "101")
+
+    async def fail(*_):
+        raise VaultUnreachableError("the disk is gone")
+
+    if is_interrupted:
+        (task,) = await north.tasks()
+        with monkeypatch.context() as patch:
+            patch.setattr(MrnMover, "_move_record", fail)
+            assert await north.desk(WORKLIST, task=task["task"], decision="same") == VaultUnreachableError.code
+        assert "Latex" in await north.see("101")
+    await north.decide("move", "same")
+
+    assert [await north.see("101"), await south.see("901")] == [["Latex", "Penicillin"]] * 2
+    assert (north.chart("102"), await north.tasks(), await south.tasks()) == (ada.key, [], [])
+    own = await north.desk(f"/v1/patient-files/own?patient={encode_did(ada.key)}")
+    assert {each["member"]: each["status"] for each in own["charts"]} == {"north": "emptied", "south": "unclaimed"}
+
+
+@in_region
+async def test_undoing_a_wrong_merge_ends_the_other_womans_exclusion_at_every_hospital(north, south):
+    south.start(discovery_partners=("north",))
+    await north.keep_private(await north.register_with_key("101", "Eva Lang"))
+    await north.admit("102", "Ada Berg", national="X123")
+    south.put_fact("901", "Infection", DIAGNOSIS, meta=HIV)
+    await south.admit("901", "Ada Berg", national="X123")
+    await north.region.settle()
+    await north.merge("102", "101")
+    assert "Infection" not in await south.see("901", DIAGNOSIS)
+
+    await north.unmerge("101", "102")
+    while await north.tasks():
+        await north.decide("unmerge", "done")
+
+    assert (await south.see("901", DIAGNOSIS), await south.tasks()) == (["Infection"], [])
+
+
+@in_region
+async def test_unlinking_a_chart_also_unlinks_its_merged_duplicate(north, south):
+    south.start(discovery_partners=("north",))
+    await north.admit("101", "Ada Berg", national="X123", allergy="Penicillin")
+    await north.admit("102", "Unknown Female", "", allergy="Latex")
+    await north.merge("102", "101")
+    await south.admit("901", "Ada Berg", national="X123")
+    assert await south.see("901") == ["Latex", "Penicillin"]
+
+    await decide_on_card(south, "901", "matched", "different")
+
+    assert await south.see("901") == []
