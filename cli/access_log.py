@@ -247,7 +247,7 @@ _NOT_COVERED = {
     "no-answer": "it did not answer. Try again later",
     "not-asked": (
         "it answers only if the patient or a delegate signs. Use --looks with their key in the wallet; "
-        "a chart without a key must be claimed first"
+        "for a chart without a key, the patient must sign"
     ),
 }
 

@@ -312,6 +312,8 @@ class BreachReport(Struct, kw_only=True):
     coverage: list[SourceDays] = []
     accesses: int
     failed: int
+    damaged_searches: int = 0
+    """Unreadable entries of the search log in the period. Each may hide patients."""
     kinds: list[KindCount]
     patients: list[AffectedPatient]
 

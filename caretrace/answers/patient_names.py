@@ -181,6 +181,8 @@ class PatientFile(Struct, kw_only=True):
     """The address of the pages on which patients claim a chart."""
     desk_recovery: Omittable[bool] = UNSET
     keys_to_confirm: Omittable[list[Did]] = UNSET
+    accounts_to_recover: Omittable[list[Did]] = UNSET
+    """The same person's matched charts that have ``keys_to_confirm``."""
     no_new_files: str | None = None
     """The code with which this member refuses every new chart without a key, such as that of this patient's child."""
     private_from_age: int | None = None
@@ -255,3 +257,9 @@ class OtherFileList(Struct, kw_only=True):
     patient: Did
     files: list[OtherFile]
     unanswered: list[str]
+
+
+class IdentifierSystems(Struct, kw_only=True):
+    """The systems of a hospital's patient identifiers."""
+
+    systems: list[str]

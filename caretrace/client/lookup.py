@@ -37,19 +37,55 @@ from caretrace.protocol.receipt import (
 )
 
 _HEX = re.compile(r"\A[0-9a-f]{1,64}\Z")
+_MRN = re.compile(r"[0-9|]")
 _PARAMETER = re.compile(r"\{(\w+)(?::path)?\}")
 
 
 def find_did(session: Session, name_or_did: str) -> str:
-    """Return the DID, as text, of a name or a DID.
+    """Return the DID, as text, of a name in the wallet, of a DID, or of an MRN at the node's hospital.
 
     Raises:
-        CareTraceError: nobody has this name.
+        CareTraceError: nobody has this name, or several patients have this MRN.
         DidError: a malformed DID.
     """
     session.refuse_other_network()
     member = None if is_did(name_or_did) else session.status.member
-    return encode_did(session.wallet.did(name_or_did, member))
+    # The hospital logs each search, so a mistyped name is not sent to it.
+    may_be_mrn = member and _MRN.search(name_or_did) and not session.wallet.knows(name_or_did, member)
+    if may_be_mrn and (did := _find_by_mrn_if_permitted(session, name_or_did)):
+        return did
+    try:
+        return encode_did(session.wallet.did(name_or_did, member))
+    except CareTraceError as error:
+        if not may_be_mrn:
+            raise
+        detail = f"{error}; nor does {member} name a chart with this MRN"
+        raise CareTraceError(error.code, detail, exit_code=error.exit_code, hint=error.hint) from None
+
+
+def find_did_by_mrn(session: Session, mrn: str, by: str = "") -> str | None:
+    """Return the chart with an MRN, as ``[SYSTEM|]VALUE``. The hospital logs this as a search of the person ``by``.
+
+    Raises:
+        CareTraceError: several patients have this MRN, or the caller may not search.
+    """
+    from caretrace.operations.patient_names import FIND_PATIENTS, NameSearch
+
+    found = call_operation(session, FIND_PATIENTS, NameSearch(mrn, by=by))[0].patients
+    dids = [each.patient for each in found if each.patient]
+    if len(dids) > 1:
+        detail = f"{len(dids)} registered patients have the MRN {mrn}"
+        raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="write it as SYSTEM|VALUE")
+    return dids[0] if dids else None
+
+
+def _find_by_mrn_if_permitted(session: Session, mrn: str) -> str | None:
+    try:
+        return find_did_by_mrn(session, mrn)
+    except CareTraceError as error:
+        if error.code == "patient.unknown" or error.exit_code == Exit.UNREACHABLE:
+            raise
+        return None
 
 
 def find_dids(session: Session, name_or_did: str) -> list[str]:

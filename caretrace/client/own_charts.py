@@ -34,7 +34,8 @@ def find_account(session: Session, key: Key) -> PatientAccount:
     """
     own = encode_did(key.did)
     charts = _fetch_own_charts(session, own)
-    wallet = {encode_did(each.did): each for each in session.wallet.keys()}
+    keys = session.wallet.keys()
+    wallet = {encode_did(each.did): each for each in keys}
     signed = [each for each in dict.fromkeys(linked_dids(session, own).values()) if each]
     # The other key may have sent the link.
     for did in (each.patient for each in charts if each.status == "linked" and each.patient):

@@ -36,3 +36,5 @@ PRACTITIONER_TRAIL = Operation("GET /v1/audit/practitioners/{did}", TrailOfPerso
 RECORD_TRAIL = Operation("GET /v1/audit/records/{record}", TrailOfRecord, TrailPage, _PAGES)
 NETWORK_TRAIL = Operation("GET /v1/audit/network", TrailOfNetwork, TrailPage, _PAGES)
 PROOF_OF_TRAIL = Endpoint("GET /v1/audit/patients/{did}/proof")
+TRAIL_OF_MATCH = Operation("GET /v1/audit/matched-charts/{did}", TrailOfPerson, TrailPage, _PAGES)
+PROOF_OF_MATCH = Endpoint("GET /v1/audit/matched-charts/{did}/proof")

@@ -95,15 +95,16 @@ def test_an_objector_claims_her_file_and_closes_it_in_one_step_that_can_be_repea
     assert desk(f"consent show {done['exclusion']}")["emergency"]
 
 
-def test_closing_a_file_names_a_linked_one_that_is_not_erased(desk: Desk) -> None:
+def test_closing_a_file_also_erases_a_linked_one(desk: Desk) -> None:
     for name in ("lea", "lea-again"):
         desk.new_key(name)
         desk(f"patient register --as {name}")
     desk("patient link --with lea-again --as lea")
+    record = desk.add_record("lea-again")
 
-    closed = desk.network.run("patient", "close", "--as", "lea", "--yes", "--node", "north")
+    closed = desk("patient close --as lea --yes")
 
-    assert "the linked file lea-again" in closed.stderr
+    assert ([each["erasures"] for each in closed["linked"]], "not_erased" in closed) == ([[record]], False)
 
 
 def test_each_change_of_who_controls_a_file_is_a_security_event(desk: Desk, caplog: pytest.LogCaptureFixture) -> None:

@@ -10,6 +10,7 @@ import pytest
 
 from caretrace import Client
 from caretrace.client import trail as trail_module
+from caretrace.client.errors import Exit
 from caretrace.client.http import Json
 from caretrace.keys.did import parse_did
 from caretrace.protocol.access import RequestAccess
@@ -44,9 +45,10 @@ def charts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Charts]:
             dids.append(did := desk("patient register --without-key 2", name)["patient"])
             request = RequestAccess(IdKind.RECORD.parse(desk.add_record(did, name)), "TREAT")
             network.chain.do("access.request", request, [holder(network, "ben")], "south")
-            network.nodes["north"].clearance.relation_store.set_link(
-                network.chain.kept.state, holder(network, "pia").key, ChartLink(parse_did(did), "match")
-            )
+            for each in {"north", name}:
+                network.nodes[each].clearance.relation_store.set_link(
+                    network.chain.kept.state, holder(network, "pia").key, ChartLink(parse_did(did), "match")
+                )
         yield Charts(desk, *dids)
 
 
@@ -65,7 +67,18 @@ def test_a_proof_lists_the_same_reads_as_the_plain_command(charts: Charts, optio
         assert [chart for chart, _ in reads_in(history)] == sorted([charts.merged, charts.matched])
 
 
-def test_a_chart_whose_proof_the_caller_may_not_fetch_is_marked_and_is_no_failure(charts: Charts) -> None:
+def test_she_proves_the_trails_and_reads_the_logs_of_her_unclaimed_charts(charts: Charts) -> None:
+    proved = charts.desk("audit patient pia --prove --looks")
+
+    assert dict(reads_in(proved)) == {charts.merged: False, charts.matched: False}
+    assert (proved["complete"], proved["unproved_charts"]) == (True, [])
+    assert [each["state"] for each in proved["logs"] if each["patient"] == charts.matched] == ["no-log"]
+
+
+def test_a_chart_whose_proof_the_caller_may_not_fetch_is_marked_and_is_no_failure(
+    charts: Charts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(trail_module, "sign_passes", lambda *_, **__: [])
     proved = charts.desk("audit patient pia --prove")
     said = " ".join(charts.desk.network.run("audit", "patient", "pia", "--prove", "--node", "north").stdout.split())
 
@@ -73,6 +86,12 @@ def test_a_chart_whose_proof_the_caller_may_not_fetch_is_marked_and_is_no_failur
     assert (proved["complete"], proved["unproved_charts"]) == (False, [charts.matched])
     assert said.count("(not verified)") == 1
     assert "entries of this person may be missing" in said
+
+
+def test_a_command_takes_an_mrn_in_place_of_a_did(charts: Charts) -> None:
+    assert charts.desk("patient show 2", "south")["did"] == charts.matched
+    assert charts.desk("record list --patient 002") == charts.desk(f"record list --patient {charts.merged}")
+    assert charts.desk.refusal("record list --patient n404", Exit.NOT_FOUND) == "name.not_found"
 
 
 def test_with_the_whole_ledger_every_chart_is_proved(charts: Charts) -> None:
@@ -117,3 +136,12 @@ def test_an_export_and_its_verifier_say_that_these_reads_are_not_verified(charts
     assert "(not verified)" in (tmp_path / "looks.txt").read_text()
     assert exit_code == 0
     assert f"Not verified: the accesses to the patient's other chart '{charts.matched}'" in said
+
+
+def test_closing_names_the_hospitals_whose_charts_are_not_erased(charts: Charts) -> None:
+    closed = charts.desk("patient close --as pia --yes")
+
+    assert {each["member"]: each["patient"] for each in closed["not_erased"]} == {
+        "north": charts.merged,
+        "south": charts.matched,
+    }

@@ -171,6 +171,10 @@ def test_the_desk_corrects_a_number_and_notes_an_objection(town: RunningNetwork)
         desk.write("#objection [name=number]", "4715")
         desk.write("#objection [name=by]", "Carla Roth")
         desk.press("#objection button")
+        desk.see("#opt-out-form", "Ole Meyer, born")
+        assert not ask(town, "patient checks 4715")["objected"]
+        desk.write("#opt-out-form [name=by]", "Carla Roth")
+        desk.press("#opt-out-form button")
         desk.see("#said", "A chart exists, and is now closed")
         check(desk)
 

@@ -63,6 +63,8 @@ def test_the_desk_confirms_a_transfer_and_the_physician_sees_both_hospitals_alle
         assert desk.see("#worklist table").count("Ada Berg") == 2
         check(desk)
         desk.press("#worklist button", "Same person")
+        assert desk.see("#worklist .question").count("Ada Berg (born") == 2
+        desk.press("#worklist [data-confirm]")
         until(lambda: desk.run("return document.querySelector('#worklist').hidden"))
     town.settle()
     with browsing() as physician:

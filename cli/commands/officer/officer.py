@@ -623,6 +623,7 @@ def list_patients_in_breach(
         ("period", _scope(found.scope)),
         ("patients", f"{len(patients)}, of whom {sum(not each.name for each in patients)} have no known name"),
         ("accesses", f"{found.accesses}, and {found.failed} failed attempts"),
+        *([("unreadable searches", found.damaged_searches)] if found.damaged_searches else ()),
     ]
     rows = [
         [

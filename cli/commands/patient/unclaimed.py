@@ -13,7 +13,7 @@ from caretrace.answers.ledger import MemberSignature
 from caretrace.answers.patient_names import FileRegistration, PatientFile
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Json, convert_response, from_hex
-from caretrace.client.lookup import call_operation, fetch_member, fetch_person, find_did
+from caretrace.client.lookup import call_operation, fetch_member, fetch_person, find_did, find_did_by_mrn
 from caretrace.client.sending import encode_transaction_body, read_partly_signed, send, write_partly_signed
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -22,13 +22,11 @@ from caretrace.operations.ledger import SPONSOR
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.patient_names import (
     CHANGE_OBJECTION,
-    FIND_PATIENTS,
     NOTE_CHECK,
     OBJECTIONS,
     PATIENT_FILE,
     REGISTER_FILE,
     CheckedIdentity,
-    NameSearch,
     ObjectionChange,
 )
 from caretrace.operations.people import ATTEST
@@ -122,14 +120,14 @@ def identity_check_options(*, required: bool) -> Callable[[F], F]:
 
 def find_chart(session: Session, did_or_mrn: str) -> PatientFile:
     """Return the chart of a patient who is given by DID or MRN."""
-    if not is_did(did_or_mrn):
-        found = call_operation(session, FIND_PATIENTS, NameSearch(did_or_mrn, by=current_os_user_name()))[0].patients
-        dids = [each.patient for each in found if each.patient]
-        if len(dids) != 1:
-            detail = f"{len(dids) or 'no'} registered patients have the MRN {did_or_mrn}"
-            raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="caretrace patient find")
-        did_or_mrn = dids[0]
-    return call_operation(session, PATIENT_FILE, OfPatient(find_did(session, did_or_mrn)))[0]
+    if is_did(did_or_mrn):
+        did: str | None = find_did(session, did_or_mrn)
+    else:
+        did = find_did_by_mrn(session, did_or_mrn, current_os_user_name())
+    if did is None:
+        detail = f"no registered patients have the MRN {did_or_mrn}"
+        raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="caretrace patient find")
+    return call_operation(session, PATIENT_FILE, OfPatient(did))[0]
 
 
 def record_identity_check(

@@ -2,10 +2,11 @@
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from hashlib import sha256
+from itertools import chain
 from secrets import token_hex
 from threading import Lock
 from typing import NamedTuple, TypeVar
@@ -67,6 +68,8 @@ from node.hospital.access_log.store import (
 )
 from node.hospital.member.custodian import Custodian
 from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.identity_rules import without_placeholders
+from node.hospital.people.search_log import SearchLogEntry
 from node.hospital.people.staff import StaffListService
 from node.ledger.contracts.entries import MEMBER_KEYS, PEOPLE, RECORDS, Practitioner
 from node.ledger.views.trail import LedgerViewer, audit_trail_for_viewer, trail_entries_of_outcome, visible_outcomes
@@ -361,10 +364,16 @@ class PrivacyOfficerQueries:
         return record.category if record else ""
 
     def affected(
-        self, accounts: Sequence[UserAccount], scope: AnomalyReviewScope, most: int
+        self,
+        accounts: Sequence[UserAccount],
+        scope: AnomalyReviewScope,
+        most: int,
+        searches: Iterable[SearchLogEntry],
+        charts_of: Callable[[bytes], Sequence[bytes]],
     ) -> tuple[list[AffectedPatient], int]:
         """Return whose data some accounts have reached, by family name, and the number of their failed attempts.
 
+        A person has one row for all ``charts_of`` them, with the ``searches`` that have shown them.
         It stops after one patient more than ``most``.
         """
         directory = StaffDirectory(self._log.employees())
@@ -372,12 +381,12 @@ class PrivacyOfficerQueries:
         found = dict[object, AffectedPatient]()
         failed = 0
         with self._log.reading(scope) as reader:
-            for patient_id, visits in self.visits(accounts, scope):
+            for patient_id, visits in chain(self.visits(accounts, scope), self._searched(accounts, searches)):
                 failed += sum(each.failed for each in visits)
                 # An emergency alone shows nothing.
                 if not (reached := [each for each in visits if each.whats and each.acts != {"emergency"}]):
                     continue
-                patient = self.patient(patient_id)
+                patient = self._person(patient_id, charts_of)
                 first_ms = reached[0].first_ms
                 new = AffectedPatient(
                     patient=patient, first_ms=first_ms, last_ms=first_ms, is_explained=has_encounters or None
@@ -390,6 +399,26 @@ class PrivacyOfficerQueries:
                 if len(found) > most:
                     break
         return sorted(found.values(), key=lambda each: _by_name(each.patient)), failed
+
+    def _searched(
+        self, accounts: Sequence[UserAccount], searches: Iterable[SearchLogEntry]
+    ) -> Iterator[tuple[str, list[DailyChartAccess]]]:
+        """Yield the patients whom the searches of some practitioners have shown. The desk's are in the access log."""
+        practitioners = {each.id: each for each in accounts if each.source == OWN_SOURCE}
+        rows = defaultdict[str, list[AccessRow]](list)
+        for search in (each for each in searches if each.who in practitioners):
+            for patient in search.found:
+                rows[patient].append((0, search.time_ms, practitioners[search.who], "query", "demographics", True))
+        return ((patient, group_daily_accesses(own, self._zone)) for patient, own in rows.items())
+
+    def _person(self, patient_id: str, charts_of: Callable[[bytes], Sequence[bytes]]) -> PatientIdentity:
+        """Return who has a DID or an MRN, with the ids of all their charts. The best described one comes first."""
+        patient = self.patient(patient_id)
+        if not patient.ids or not is_did(patient.ids[0]):
+            return patient
+        charts = [self.patient(encode_did(each)) for each in charts_of(parse_did(patient.ids[0]))]
+        charts.sort(key=lambda each: (not without_placeholders(each.person).name, len(each.ids) == 1, each.ids))
+        return PatientIdentity(tuple(each for chart in charts for each in chart.ids), charts[0].person)
 
 
 def _by_name(patient: PatientIdentity) -> tuple[object, ...]:

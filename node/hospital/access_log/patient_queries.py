@@ -33,6 +33,7 @@ from node.hospital.member.peer_service import RAW, MessageCodec, PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.person import person_of
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE
 from node.ledger.contracts.signers import is_unclaimed_patient, may_read_as_patient_or_delegate
@@ -104,6 +105,7 @@ class EntriesResponse(msgspec.Struct, frozen=True, kw_only=True):
         logs: the short names of the patient's ids that have entries.
         sources: the days that each of the member's systems has delivered. Release 0.5.0 does not say that.
         matches: the unclaimed charts that the member has matched with this one. Releases up to 0.7.0 know none.
+        chart: the matched chart that was asked for. Release 0.8.0 answers for the pass's own patient instead.
     """
 
     lines: tuple[DisclosedEntry, ...]
@@ -115,12 +117,14 @@ class EntriesResponse(msgspec.Struct, frozen=True, kw_only=True):
     reason: str
     sources: Annotated[list[SourceDays], msgspec.Meta(max_length=1000)] = []
     matches: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=MATCHES_MAX)] = ()
+    chart: Bytes32 | None = None
 
 
 class _Request(msgspec.Struct, frozen=True):
     signed_pass: Annotated[str, msgspec.Meta(max_length=512)]
     height: Uint
     query: Query
+    chart: Bytes32 | None = None
 
 
 def _decode(data: bytes, form: Any = Any) -> Any:
@@ -144,6 +148,12 @@ class PeerLogUnavailableError(Exception):
     """Another member did not answer, refused the pass, or cannot read its log."""
 
     code = "log.unavailable"
+
+
+def is_patients_own_pass(signed_pass: str) -> bool:
+    """Tell whether the patient herself has signed a valid pass, and not a delegate."""
+    patient, signer, *_ = signed_pass.split(".")
+    return patient == signer
 
 
 class PatientLogService:
@@ -182,6 +192,11 @@ class PatientLogService:
             return None
         return patient if may_read_as_patient_or_delegate(self._context.state, patient, signer, now_s) else None
 
+    def charts_opened_by(self, signed_pass: str, member: str) -> tuple[bytes, ...]:
+        """Return the unclaimed charts whose accesses a pass shows too. A delegate's pass shows none. This blocks."""
+        patient = self.patient_of(signed_pass, member)
+        return self.auditable_charts(patient) if patient and is_patients_own_pass(signed_pass) else ()
+
     async def own(self, patient: str, query: Query) -> Any:
         """Answer from this member's log, for a DID with its MRNs, or for one MRN.
 
@@ -190,13 +205,17 @@ class PatientLogService:
         """
         return await in_thread(self._answer, patient, query, reads_only=True)
 
-    async def of_peer(self, member: str, signed_pass: str, query: Query, form: type[T]) -> T | None:
-        """Ask another member. Return None if it has no such log or entry.
+    async def of_peer(
+        self, member: str, signed_pass: str, query: Query, form: type[T], chart: bytes | None = None
+    ) -> T | None:
+        """Ask another member about the patient of a pass, or about her unclaimed ``chart``.
+
+        Return None if it has no such log or entry.
 
         Raises:
             PeerLogUnavailableError: it gave no answer.
         """
-        request = _Request(signed_pass, self._context.ledger.head.header.height, query)
+        request = _Request(signed_pass, self._context.ledger.head.header.height, query, chart)
         timeout_s = LINES_TIMEOUT_S if isinstance(query, EntriesQuery) else None
         try:
             response: T | None = _decode(
@@ -215,11 +234,26 @@ class PatientLogService:
         if patient is None:
             return b""
         try:
-            response = msgspec.msgpack.encode(await self.own(encode_did(patient), request.query))
+            response = msgspec.msgpack.encode(await self._answer_peer(peer, patient, request))
         except VaultError as error:
             log.error("%s asked for a patient's access log entries, but %s", peer, error)
             return b""
         return response if len(response) <= ANSWER_BYTES_MAX else b""
+
+    async def _answer_peer(self, peer: str, patient: bytes, request: _Request) -> Any:
+        query = request.query
+        if request.chart is None and (found := await self.own(encode_did(patient), query)):
+            return found
+        charts = await in_thread(self.charts_opened_by, request.signed_pass, peer, reads_only=True)
+        if isinstance(query, EntriesQuery):
+            if request.chart is None or request.chart not in charts:
+                return None
+            return msgspec.structs.replace(await self.own(encode_did(request.chart), query), chart=request.chart)
+        # A proof is asked for by its log or its entry, whichever of her charts has it.
+        for chart in charts:
+            if found := await self.own(encode_did(chart), query):
+                return found
+        return None
 
     def _answer(self, patient: str, query: Query) -> EntriesResponse | LogPage | bytes | None:
         mrns = self._mrns.mrns_of(parse_did(patient)) if is_did(patient) else [patient]
@@ -239,7 +273,7 @@ class PatientLogService:
                     names=self.policy.names,
                     reason=self.policy.reason,
                     sources=self._log.coverage(self._zone),
-                    matches=self._unclaimed_matches(parse_did(patient)) if is_did(patient) else (),
+                    matches=self.auditable_charts(parse_did(patient)) if is_did(patient) else (),
                 )
             case LogPageQuery():
                 ids = (each for each, mask in masks.items() if mask.log == query.log)
@@ -248,13 +282,12 @@ class PatientLogService:
                 proofs = (self._log.prove(each, query.line, with_name=with_names) for each in masks)
                 return next((encode(proof) for proof in proofs if proof), None)
 
-    def _unclaimed_matches(self, chart: bytes) -> tuple[bytes, ...]:
-        """Only the owner of a key is told: an unclaimed chart has nobody but guardians to ask for it."""
+    def auditable_charts(self, chart: bytes) -> tuple[bytes, ...]:
+        """Return the unclaimed charts of a patient with a key. For any other, only guardians can ask. This blocks."""
         state = self._context.state
-        links = () if is_unclaimed_patient(state, chart) else self._relations.relations(chart).graded
-        # Another hospital's desk may have scanned a stranger's code. Its word counts once the traits are compared.
-        matched = (each.chart for each in links if each.grade == "match" and (each.traits or each.is_own_match))
-        return tuple(each for each in matched if is_unclaimed_patient(state, each))[:MATCHES_MAX]
+        if is_unclaimed_patient(state, chart):
+            return ()
+        return person_of(self._relations, state, chart).auditable[:MATCHES_MAX]
 
     def _lines(self, ids: Sequence[str], query: EntriesQuery) -> tuple[list[StoredLogEntry], bool]:
         """Return the newest entries, and whether there are older ones."""

@@ -172,6 +172,10 @@ class DemographicsStore:
         found = self._patients(self._listed(_Index(_NAMED, word)))
         return [each for each in found if word in each.person.family_tokens]
 
+    def systems(self) -> list[str]:
+        """Return the systems of the stored MRNs."""
+        return self._listed(_SYSTEMS)
+
     def qualify_mrn(self, typed: str) -> str:
         """Return a typed MRN as ``system|value``."""
         if "|" in typed:

@@ -79,6 +79,7 @@ class MpiStore:
         self.names = names
         self.registrar = registrar
         self.system = config.patient_number_system
+        self.national_system = config.national_identifier_system
         self._with_tasks = MRNS_WITH_TASKS.open(data_keys)
 
     def apply(self, event: IndexEvent) -> tuple[IndexEffect, ...]:
@@ -128,7 +129,7 @@ class MpiStore:
 
     def is_held(self, chart: bytes) -> bool:
         """Tell whether one of a chart's MRNs seems overlaid with another person."""
-        return any(state and state.hold for state in map(self.state_of, self.mrns_of(chart)))
+        return any(state and state.hold for state in map(self.state_of, self.mrn_index.mrns_of(chart)))
 
     def entries_with_tasks(self) -> Iterator[MpiEntry]:
         """Yield the entries that may have a hold or a review."""

@@ -37,6 +37,7 @@ class Person:
         same: those that hospitals have matched or merged with it. Clinicians' reads and treatments cover them.
         merged: those of ``same`` that have an MRN at this hospital.
         linked: those that the person has linked with it, by signing with both keys.
+        emptied_with: duplicates whose records have moved to it, or the chart to which its own have moved.
         possible: those about which a desk has yet to decide.
         auditable: the unclaimed ones whose trails and access logs the owner of ``chart`` may see. They include
             duplicates whose records have moved.
@@ -48,6 +49,7 @@ class Person:
     merged: tuple[bytes, ...] = ()
     linked: tuple[bytes, ...] = ()
     possible: tuple[bytes, ...] = ()
+    emptied_with: tuple[bytes, ...] = ()
     auditable: tuple[bytes, ...] = ()
     restricting: RelatedCharts = field(default_factory=RelatedCharts)
 
@@ -75,6 +77,7 @@ def person_of(store: ChartRelationStore, state: StateReader, chart: bytes) -> Pe
         merged=tuple(filter(store.has_mrn, same)),
         linked=linked,
         possible=tuple(possible),
+        emptied_with=tuple(each.chart for each in links if each.is_emptied_duplicate),
         auditable=tuple(each for each in verified if is_unclaimed_patient(state, each)),
         restricting=_restricting_charts(store, state, chart, own, same, linked),
     )

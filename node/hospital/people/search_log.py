@@ -82,6 +82,11 @@ class PatientSearchLog:
             if _NOTES_FILE.format(first) <= path.name <= _NOTES_FILE.format(last):
                 yield from map(self._decrypt, reversed(path.read_bytes().split()))
 
+    def between(self, from_ms: int, until_ms: int) -> Iterator[SearchLogEntry | None]:
+        """Like ``read``, from a time and before another."""
+        first, last = (datetime.fromtimestamp(max(each, 0) / 1000, UTC).date() for each in (from_ms, until_ms))
+        return (each for each in self.read(first, last) if each is None or from_ms <= each.time_ms < until_ms)
+
     def files(self) -> list[Path]:
         """Return the files of the days, the newest first."""
         return sorted(self._folder.glob(_NOTES_FILE.format("*")), reverse=True)

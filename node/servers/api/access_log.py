@@ -77,14 +77,23 @@ from node.hospital.access_log.patient_queries import (
     EntryProofQuery,
     LogPageQuery,
     PeerLogUnavailableError,
+    is_patients_own_pass,
 )
 from node.hospital.access_log.store import END_MS, AccessLogStorageError
 from node.hospital.access_log.summary import group_access_events
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.member.threads import in_thread
+from node.hospital.people.person import person_of
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, former_hospitals, latest_successor_or_self
+from node.ledger.contracts.entries import (
+    CUSTODIANS,
+    MEMBERS,
+    PEOPLE,
+    RECORDS,
+    former_hospitals,
+    latest_successor_or_self,
+)
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.access import AccessHistory, mark_if_study_export
 from node.ledger.views.delegates import DelegateViewer
@@ -465,6 +474,12 @@ class _PatientIdentifiers(NamedTuple):
     """This member cannot read which charts it has merged with theirs."""
     is_delegate: bool = False
 
+    @property
+    def own_pass(self) -> str:
+        """The pass that also opens the logs of her unclaimed charts; empty unless the patient has signed one."""
+        found = self.passes.get(self.ids[0], "")
+        return found if found and is_patients_own_pass(found) else ""
+
 
 class _EntryPage(NamedTuple):
     """The newest entries of one trail or log, each with its time."""
@@ -520,7 +535,6 @@ class AccessHistoryRoutes:
             for did in {"all": dids, "linked": dids[1:], "none": []}[trails]:
                 viewer = delegate if is_withheld else self._viewer(request, who, did)
                 parts.append(await self._trail(viewer, parse_did(did), query))
-        # The trail of a matched chart is on the ledger. Its hospital's own log opens only with the claim.
         matches = {each for part in parts for each in part.matches if is_unclaimed_patient(self._ledger.state, each)}
         for did in sorted({*map(encode_did, matches)} - {*dids}):
             dids.append(did)
@@ -614,27 +628,23 @@ class AccessHistoryRoutes:
         dids = [did for did in dids if not await caller_as_restricted_delegate(request, services, did)]
         # What is hidden from a delegate is known only for the chart for which they were appointed.
         is_delegate = caller_did(request) != first and caller_may_read_for_patient(request, first)
-        merged = dids if is_delegate else await in_thread(self._add_merged_charts, dids, reads_only=True)
+        merged = dids if is_delegate else await in_thread(self._with_own_unclaimed, dids, reads_only=True)
         signed = ((services.patient_logs.patient_of(each, self._member), each) for each in selector.passes)
         passes = {encode_did(did): each for did, each in signed if did}
         return _PatientIdentifiers(
             [*map(encode_did, merged or dids)], passes, is_partial=merged is None, is_delegate=is_delegate
         )
 
-    def _add_merged_charts(self, dids: Sequence[bytes]) -> list[bytes] | None:
-        """Return charts with the unclaimed ones that this hospital has merged with them; None if it cannot tell."""
-        relations = self._services.release_policies.relation_store.relations
-        mrns_of = self._services.mrn_index.mrns_of
-        charts = [*dids]
+    def _with_own_unclaimed(self, dids: Sequence[bytes]) -> list[bytes] | None:
+        """Return charts with this hospital's unclaimed ones of the same person; None if it cannot tell."""
+        state = self._ledger.state
         try:
-            for chart in charts:
-                links = (each for each in relations(chart).graded if each.is_own_match and each.chart not in charts)
-                unclaimed = (each.chart for each in links if is_unclaimed_patient(self._ledger.state, each.chart))
-                charts += [each for each in unclaimed if mrns_of(each) and mrns_of(chart)]
+            people = [person_of(self._services.release_policies.relation_store, state, each) for each in dids]
         except VaultError as error:
             log.error("an access history lacks the patient's merged charts: %s", error)
             return None
-        return charts
+        charts = (each for person in people for each in person.auditable)
+        return [*dict.fromkeys((*dids, *(each for each in charts if sponsor_of_chart(state, each) == self._member)))]
 
     def _viewer(self, request: Request, who: _PatientIdentifiers, patient: str) -> LedgerViewer | None:
         """Return the viewer if they may see only what concerns their member of this patient."""
@@ -667,7 +677,9 @@ class AccessHistoryRoutes:
     ) -> T | None:
         logs = self._services.patient_logs
         if member != self._member:
-            return await logs.of_peer(member, who.passes[patient], query, form)
+            if patient in who.passes:
+                return await logs.of_peer(member, who.passes[patient], query, form)
+            return await logs.of_peer(member, who.own_pass, query, form, parse_did(patient))
         try:
             response: T | None = await logs.own(patient, query)
         except VaultError as error:
@@ -677,6 +689,9 @@ class AccessHistoryRoutes:
     def _may_ask(self, who: _PatientIdentifiers, member: str, patient: str) -> bool:
         if member == self._member:
             return patient in who.ids
+        # Any hospital may have an unclaimed chart of hers. It checks that itself.
+        if who.own_pass and patient not in who.ids[1:]:
+            return MEMBERS.get(self._ledger.state, member) is not None
         return patient in who.passes and member in self._members(patient)
 
     async def _first(
@@ -717,6 +732,8 @@ class AccessHistoryRoutes:
             found = None
         if found is None or (who.is_partial and member == self._member):
             about.state = "no-answer"
+            return about, _EntryPage([])
+        if patient not in who.ids and patient not in who.passes and found.chart is None:
             return about, _EntryPage([])
         if found.period:
             about.since, about.until = map(format_time_ms, found.period)

@@ -612,6 +612,10 @@ class PrivacyOfficerRoutes:
         shown.forgotten = sum(not self._log.id_of(patient) for _, patient, _ in review.findings)
         return shown
 
+    def _charts_of(self, chart: bytes) -> tuple[bytes, ...]:
+        person = self._services.ehr.index.person_of(chart)
+        return (*person.charts, *person.emptied_with)
+
     @_for_officers(operations.BREACH, DisclosureLevel.TRAIL)
     def breach(self, asked: BreachQuestion, officer: PrivacyOfficerIdentity) -> BreachReport:
         """Whose data some ``accounts`` have reached in a period, and when the notice is due after ``noticed_ms``."""
@@ -623,7 +627,13 @@ class PrivacyOfficerRoutes:
         self._reviews.record_activity(
             "breach", OfficerQueryDetails(officer, accounts=tuple(each.key for each in accounts), scope=scope)
         )
-        affected, failed = self._inquiry.affected(accounts, scope, AFFECTED_MAX)
+        until_ms = min(scope.until_ms or now_ms + 1, now_ms + 1)
+        logged = self._services.patient_search.search_log.between(min(scope.from_ms, until_ms), until_ms)
+        ids = {each.id for each in accounts}
+        searches = [each for each in logged if each is None or each.who in ids]
+        affected, failed = self._inquiry.affected(
+            accounts, scope, AFFECTED_MAX, filter(None, searches), self._charts_of
+        )
         if len(affected) > AFFECTED_MAX:
             detail = f"more than {AFFECTED_MAX} patients are affected"
             raise ProblemError(413, "breach.too_many", detail, hint="ask for shorter periods, one after the other")
@@ -660,6 +670,7 @@ class PrivacyOfficerRoutes:
             accesses=sum(each.accesses for each in affected),
             coverage=self._log.coverage(self._zone),
             failed=failed,
+            damaged_searches=searches.count(None),
             kinds=[KindCount(kind=kind, patients=count) for kind, count in kinds.most_common()],
             patients=patients,
         )

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from caretrace.answers.patient_names import (
     ForgottenName,
+    IdentifierSystems,
     MatchingPatient,
     MoveProgress,
     NumberComparison,
@@ -184,6 +185,7 @@ class MrnRoutes:
         patient_id: PatientId = "",
         patient: PatientDid = "",
         beside: Numbers = (),
+        national: Annotated[bool, Query(description="also find a patient by their national identifier")] = False,
     ) -> PatientIdentifiers:
         """Find a patient by an MRN, an id of this member's FHIR server, or a DID; with all known MRNs.
 
@@ -197,6 +199,9 @@ class MrnRoutes:
         if number:
             self._services.patient_search.names.require_current()
         known = await mrn_index.find_patient(mrn=number, patient_id=patient_id, did=did)
+        if known is None and national and (owner := await self._owner_of_national_id(number)):
+            number = ""
+            known = await mrn_index.find_patient(did=owner)
         if known is None or (number and number not in mrn_index.identifying_mrns([number, *beside])):
             detail = "this member knows no such patient"
             hint = "store their MRNs: POST /v1/patient-numbers"
@@ -212,6 +217,33 @@ class MrnRoutes:
         shown = await in_thread(index.find_shown_did, known.did, reads_only=True)
         is_service_client = not getattr(request.scope.get("login"), "subject", "")
         return replace(found, shown_did=encode_did(shown) if shown else UNSET, is_matched=is_service_client or UNSET)
+
+    async def _owner_of_national_id(self, identifier: str) -> bytes | None:
+        """Return the chart of the only person with a national identifier, unless they are protected or opt out."""
+        index = self._services.ehr.index
+        system, _, value = identifier.rpartition("|")
+        if not system or system != index.store.national_system:
+            return None
+        found = await in_thread(index.store.names.by_national_id, value)
+        charts = [each.did for each in found if each.did and await self._services.registrar.is_listed(each.did)]
+        if charts and not {*charts} <= {*(await in_thread(index.person_of, charts[0])).charts}:
+            detail = "this hospital knows several patients by this identifier"
+            raise ProblemError(409, "patient.another", detail, field="number", hint="ask the registration desk")
+        return charts[0] if charts else None
+
+    @route(
+        "GET /v1/patient-numbers/systems",
+        reveals=DisclosureLevel.NOTHING,
+        staff=SmartScopes("crus"),
+        programs=SmartScopes("crus"),
+        view=OWN_DATA,
+    )
+    async def identifier_systems(self) -> IdentifierSystems:
+        """The systems of the identifiers by which this member finds patients."""
+        store = self._services.ehr.index.store
+        stored = await in_thread(store.names.systems, reads_only=True)
+        systems = {store.system, store.national_system, *self._services.mrn_index.named_systems, *stored}
+        return IdentifierSystems(systems=sorted(systems - {""}))
 
 
 @contextmanager

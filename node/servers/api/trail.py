@@ -13,7 +13,15 @@ from starlette.responses import Response
 
 from caretrace.answers.trail import ActorNames, TrailLine, TrailPage
 from caretrace.keys.did import is_did, parse_did
-from caretrace.operations.trail import NETWORK_TRAIL, PATIENT_TRAIL, PRACTITIONER_TRAIL, PROOF_OF_TRAIL, RECORD_TRAIL
+from caretrace.operations.trail import (
+    NETWORK_TRAIL,
+    PATIENT_TRAIL,
+    PRACTITIONER_TRAIL,
+    PROOF_OF_MATCH,
+    PROOF_OF_TRAIL,
+    RECORD_TRAIL,
+    TRAIL_OF_MATCH,
+)
 from caretrace.protocol.codec import encode
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.threads import in_thread
@@ -53,6 +61,7 @@ from node.servers.api.responses import (
 )
 from node.servers.api.routes import (
     OFFICER,
+    OWN_DATA,
     DisclosureLevel,
     filtered_view_policy,
     route,
@@ -154,6 +163,7 @@ Name = Annotated[str, Path(max_length=32, description="member")]
 BytesMax = Annotated[int | None, Query(ge=1, description="end the newest page at about this size")]
 Outcomes = Annotated[int, Query(ge=1, le=1000, description="how many outcomes at most")]
 Before = Annotated[int | None, Query(ge=0, le=1 << 62, description="`next` from the newer page")]
+OwnPass = Annotated[str, Query(alias="pass", max_length=512, description="shows on the socket that the patient asks")]
 TrailProof = Annotated[Response, ResponseSpec(MSGPACK, "A page of outcomes with its proof: docs/spec/trail.md.")]
 
 
@@ -195,6 +205,48 @@ class AuditTrailRoutes:
         if not isinstance(PEOPLE.get(self._ledger.state, patient), Patient):
             raise not_found_error("patient", "identity.unknown")
         await refuse_if_records_hidden(request, self._services, patient)
+        return await self._proof_page(patient, limit, before, bytes_max)
+
+    @route(
+        TRAIL_OF_MATCH.name, reveals=DisclosureLevel.TRAIL, people=authorization.allow_anyone_filtered, view=OWN_DATA
+    )
+    async def trail_of_match(
+        self, request: Request, did: PathDid, part: RequestedPage, signed_pass: OwnPass = ""
+    ) -> TrailPage:
+        """The trail of an unclaimed chart, for the patient with whose chart this hospital has matched or merged it."""
+        chart = await self._require_match(request, did, signed_pass)
+        return await self._page(partial(audit_trail_for_viewer, None, self._ledger, chart), part)
+
+    @route(
+        PROOF_OF_MATCH.name, reveals=DisclosureLevel.TRAIL, people=authorization.allow_anyone_filtered, view=OWN_DATA
+    )
+    async def proof_of_match(
+        self,
+        request: Request,
+        did: PathDid,
+        signed_pass: OwnPass = "",
+        limit: Outcomes = 150,
+        before: Before = None,
+        bytes_max: BytesMax = None,
+    ) -> TrailProof:
+        """The proof of that trail, in the same form as a patient's own."""
+        return await self._proof_page(await self._require_match(request, did, signed_pass), limit, before, bytes_max)
+
+    async def _require_match(self, request: Request, did: str, signed_pass: str) -> bytes:
+        """Return an unclaimed chart of the caller. On the node's socket, a pass says who that is."""
+        chart = parse_did_param(did, "did")
+        logs = self._services.patient_logs
+        if caller := authorization.caller_did(request):
+            charts = await in_thread(logs.auditable_charts, caller, reads_only=True)
+        else:
+            charts = await in_thread(
+                logs.charts_opened_by, signed_pass, self._services.custodian.member, reads_only=True
+            )
+        if chart not in charts:
+            raise authorization.not_a_party_error()
+        return chart
+
+    async def _proof_page(self, patient: bytes, limit: int, before: int | None, bytes_max: int | None) -> Response:
         pages = TrailProofBuilder(self._ledger, patient)
         if before is None:
             return Response(

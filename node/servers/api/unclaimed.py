@@ -21,6 +21,7 @@ from caretrace.operations.operation import ShortText
 from caretrace.operations.patient_names import CheckedIdentity, ObjectionChange
 from node.formats.fhir.patient_matching import demographics_of, sanitise_text
 from node.hospital.member.threads import in_thread
+from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.protections import protection_flags_from_delivery
 from node.hospital.people.unclaimed import IdentityCheck, PatientRegistrationError
@@ -93,7 +94,7 @@ class UnclaimedChartRoutes:
         own = {*member_and_predecessors(self._services.custodian.member, state)}
         may_recover = find_key_recovery_desk(state, did, self._services.custodian.member) is not None
         awaited = self._list_keys_to_confirm(did)
-        known = await in_thread(self._names.by_did, did) if unclaimed or may_recover or awaited else None
+        known = await in_thread(self._identity_of, did) if unclaimed or may_recover or awaited else None
         checks = [
             IdentityCheckNote(
                 key=encode_did(each.key),
@@ -118,6 +119,7 @@ class UnclaimedChartRoutes:
             pages=self._services.mailer.pages or None,
             desk_recovery=may_recover or UNSET,
             keys_to_confirm=[encode_did(each) for each in awaited] or UNSET,
+            accounts_to_recover=await in_thread(self._accounts_to_recover, did) or UNSET,
             no_new_files=obstacle.code if obstacle else None,
         )
 
@@ -139,7 +141,7 @@ class UnclaimedChartRoutes:
         key = parse_did_param(stated.key, "key")
         state = self._services.ledger.state
         if key in self._list_keys_to_confirm(did):
-            known = await in_thread(self._names.by_did, did)
+            known = await in_thread(self._identity_of, did)
             if not (known and known.person.name):
                 detail = "this hospital has no name for this account to compare with the identity document"
                 hint = "ask for proof that the account is theirs, then store their name: caretrace patient name"
@@ -197,6 +199,21 @@ class UnclaimedChartRoutes:
                 for each in found
             ]
         )
+
+    def _identity_of(self, chart: bytes) -> PatientWithDemographics | None:
+        """Return who has a chart. This hospital may know her only by its own chart, which is matched with that one."""
+        if (own := self._names.by_did(chart)) and own.person.name:
+            return own
+        index = self._services.ehr.index
+        verified = (each for each in index.person_of(chart).auditable if not index.store.is_held(each))
+        named = (
+            each for each in map(self._names.by_did, verified) if each and index.store.real_traits(each.person).name
+        )
+        return next(named, own)
+
+    def _accounts_to_recover(self, chart: bytes) -> list[str]:
+        same = self._services.ehr.index.person_of(chart).same
+        return [encode_did(each) for each in same if self._list_keys_to_confirm(each)]
 
     def _list_keys_to_confirm(self, patient: bytes) -> list[bytes]:
         services = self._services

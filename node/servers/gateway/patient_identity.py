@@ -3,9 +3,9 @@
 from starlette.responses import Response
 
 from caretrace.answers.emergency import LinkedFiles
-from caretrace.answers.patient_names import PatientMatch, PatientMatches
+from caretrace.answers.patient_names import IdentifierSystems, PatientMatch, PatientMatches
 from caretrace.operations.patient_names import NameSearch
-from node.formats.fhir.elements import without_empty_elements
+from node.formats.fhir.elements import URI_SYSTEM, without_empty_elements
 from node.formats.fhir.patient_matching import demographics_of
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.people import LocalPatient, find_patient
@@ -38,8 +38,16 @@ async def cross_reference_patient_ids(request: FhirRequest) -> Response:
     if not all(source.partition("|")):
         raise ProblemError(400, "request.invalid", "give sourceIdentifier=SYSTEM|VALUE", field="sourceIdentifier")
     did = find_did_identifier([source])
-    if (patient := await (find_patient(request, patient=did) if did else find_patient(request, number=source))) is None:
+    patient = await (
+        find_patient(request, patient=did) if did else find_patient(request, number=source, national="true")
+    )
+    if patient is None:
+        if await _unknown_systems(request, {source.rpartition("|")[0]}):
+            detail = "sourceIdentifier Assigning Authority not found"
+            raise ProblemError(400, "request.invalid", detail, field="sourceIdentifier")
         raise ProblemError(404, "patient.unknown", "sourceIdentifier Patient Identifier not found")
+    if await _unknown_systems(request, {*systems} - {each["system"] for each in patient.resource["identifier"]}):
+        raise ProblemError(403, "request.invalid", "targetSystem not found", field="targetSystem")
     matches = await find_matched_charts(request, patient.patient)
     if matches.unanswered:
         detail = f"{', '.join(matches.unanswered)} has not named the patient's other charts yet; try again"
@@ -58,6 +66,12 @@ async def cross_reference_patient_ids(request: FhirRequest) -> Response:
     references = ({"reference": f"{request.base}/Patient/{each.id}"} for each in charts if each.id and not systems)
     parameters += [{"name": "targetId", "valueReference": each} for each in references]
     return fhir_response({"resourceType": "Parameters", **({"parameter": parameters} if parameters else {})})
+
+
+async def _unknown_systems(request: FhirRequest, systems: set[str]) -> set[str]:
+    if not (systems := systems - {URI_SYSTEM}):
+        return systems
+    return systems - {*(await request.get("/v1/patient-numbers/systems", IdentifierSystems)).systems}
 
 
 async def match_patient(request: FhirRequest) -> Response:

@@ -494,12 +494,12 @@ async def search_patients(request: FhirRequest) -> Response:
     if not identifiers and not ids:
         raise ProblemError(400, "fhir.not_enforced", "give an identifier: patients are not listed", field="identifier")
     by_id = [await find_patient(request, id=each) for each in ids]
-    by_mrn = [await _find_identified(request, each) for each in identifiers]
+    by_mrn = [await _find_identified(request, each, national="true") for each in identifiers]
     found = [each for each in dict.fromkeys(by_id if ids else by_mrn) if each and (not identifiers or each in by_mrn)]
     shown = [] if request.search.only_counts else [await build_patient_resource(request, each) for each in found]
     return fhir_response(build_searchset(request.base, request.search, shown, total=len(found)))
 
 
-async def _find_identified(request: FhirRequest, identifier: str) -> LocalPatient | None:
+async def _find_identified(request: FhirRequest, identifier: str, **more: str) -> LocalPatient | None:
     did = find_did_identifier([identifier])
-    return await find_patient(request, **({"patient": did} if did else {"number": _with_system(identifier)}))
+    return await find_patient(request, **({"patient": did} if did else {"number": _with_system(identifier)}), **more)

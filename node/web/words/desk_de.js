@@ -71,6 +71,7 @@ export default {
   'desk.how.none': 'Die Person öffnet auf ihrem Telefon die Seite Ihres Krankenhauses und wählt „Registrieren“. Hat sie schon ein Konto, zeigt sie den Code unter „Konto“.',
   'desk.how.unclaimed': 'Das Krankenhaus hat eine Akte für die Person. Sie scannt den Brief dazu mit der Kamera ihres Telefons. Das Telefon zeigt dann einen Code für Sie.',
   'desk.how.account': 'Scannen Sie das Telefon, wenn die Person einen verlorenen Zugang ersetzt oder zu Ihrem Krankenhaus wechselt.',
+  'desk.recoversElsewhere': 'Ein neuer Zugang zum Konto bei einem anderen Krankenhaus wartet auf eine Bestätigung. Scannen Sie dafür den Code auf dem neuen Gerät.',
   'desk.code': 'Code auf dem Telefon',
   'desk.codeHint': 'Scannen Sie ihn, oder fügen Sie ihn ein.',
   'desk.noPhone': 'Aktivierungsbrief drucken',

@@ -71,6 +71,7 @@ export default {
   'desk.how.none': 'On their phone, they open your hospital’s page and choose “Register”. If they have an account already, they show the code under “Account”.',
   'desk.how.unclaimed': 'The hospital has a chart for them. They scan its letter with their phone’s camera. Their phone then shows a code for you.',
   'desk.how.account': 'Scan their phone if they replace a lost sign-in, or choose your hospital as their own.',
+  'desk.recoversElsewhere': 'A new sign-in for their account at another hospital waits for a confirmation. To give it, scan the code on their new device.',
   'desk.code': 'Code on their phone',
   'desk.codeHint': 'Scan it, or paste it.',
   'desk.noPhone': 'Print activation letter',

@@ -157,7 +157,11 @@ class MasterPatientIndex:
 
     async def confirm_person(self, number: str, person: Demographics) -> None:
         """Take demographics that staff have confirmed as the baseline of an MRN."""
-        if mrn := self.store.own_mrn(number):
+        mrn = self.store.own_mrn(number)
+        # A predecessor's MRN has another system.
+        if not mrn and await in_thread(self.store.state_of, number):
+            mrn = number
+        if mrn:
             await self.apply(mpi.IdentityConfirmedAtDesk(mrn, person, self.store.real_traits(person)))
 
     async def link_charts(self, chart: bytes, other: bytes, grade: LinkGrade, by: str = "") -> None:

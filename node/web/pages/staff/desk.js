@@ -152,6 +152,7 @@ class Desk {
     this.memory.elements.scanned.value = '';
     put(this.#step, html`<form class="stack" id="desk" @submit=${read}>
         <p>${words(hasAccount ? 'desk.how.account' : file ? 'desk.how.unclaimed' : 'desk.how.none')}</p>
+        ${file?.accounts_to_recover ? html`<p><strong>${words('desk.recoversElsewhere')}</strong></p>` : omitted}
         ${codeField('code', words('desk.code'), { hint: words('desk.codeHint') })}
         <div class="row"><button class="main">${words('app.next')}</button></div>
       </form>

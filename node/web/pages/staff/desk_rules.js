@@ -4,7 +4,7 @@ import { Trouble } from '../../js/errors.js';
 /**
  * @typedef {{ patient: string | null, name: string | null, birth_date: string | null, number: string | null, address?: string | null }} Person
  * @typedef {{ patient: string, unclaimed: boolean, second_member_needed: boolean, objected: boolean, private_from_age?: number, pages: string | null,
- *   no_new_files?: string | null, desk_recovery?: boolean, keys_to_confirm?: string[] }} PatientFile
+ *   no_new_files?: string | null, desk_recovery?: boolean, keys_to_confirm?: string[], accounts_to_recover?: string[] }} PatientFile
  * @typedef {'register' | 'move' | 'claim' | 'startRecovery' | 'confirmRecovery' | 'recover' | 'link'} Task
  */
 
@@ -25,6 +25,7 @@ export function taskFor({ patient }, file, { did, task }) {
   if (patient && task === 'register') throw new Trouble(file?.unclaimed ? 'visitor.has_file' : 'visitor.has_account', 'the person has a file');
   // The node matches an admitted patient's chart with their account at another hospital.
   if (task === 'link' && file?.unclaimed) return task;
+  if (task === 'confirmRecovery' && file?.accounts_to_recover?.includes(did)) return task;
   // A file without a key has a name, so its claim belongs to the person who has that file.
   if (patient !== did && (patient || task === 'claim')) throw new Trouble('visitor.other_person', 'the code is for another file');
   if (task === 'startRecovery' && !file?.desk_recovery) throw new Trouble('visitor.not_agreed', 'the patient has not agreed');
