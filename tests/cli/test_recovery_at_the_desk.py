@@ -4,7 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.keys.did import parse_did
 from cli.commands.patient import recover
+from node.hospital.people.linked_charts import ChartLink, ChartRelationStore
 from tests.cli.test_claiming_charts import CHECKED, Desk
 from tests.support.operated_nodes import operated
 
@@ -49,3 +51,24 @@ def test_the_desk_needs_an_agreement_and_a_check_and_leaves_a_provable_trace(tmp
         assert desk.refusal("patient recover finish pia --as phone", 4) == "recovery.too_soon"
         desk("patient recover object --as pia")
         assert desk.refusal(starting, 4) == "recovery.desk_not_chosen"
+
+
+def test_a_second_hospital_confirms_by_the_name_in_its_own_matched_chart(tmp_path: Path) -> None:
+    named = "--given Pia --family Lind --born 3.2.1950"
+    with operated(tmp_path, version=6) as network:
+        desk = Desk(network)
+        for name in ("pia", "phone"):
+            desk.new_key(name)
+        desk("patient register --as pia")
+        pia = desk(f"patient name 7 --patient pia {named}")["patient"]
+        south = network.nodes["south"]
+        south.registrar.is_on = True
+        desk(f"patient name 12 {named}", "south")
+        link = ChartLink(parse_did(desk("patient register --without-key 12", "south")["patient"]), "match")
+        ChartRelationStore(south.data_keys).set_link(network.chain.kept.state, parse_did(pia), link)
+        desk("patient recover set --desk North --as pia")
+        desk(f"patient recover desk 7 --new-key phone {CHECKED} --yes")
+
+        desk(f"patient recover desk 12 --new-key phone {CHECKED} --yes", "south")
+
+        assert desk("patient recover show pia")["under_way"][0]["confirming_desk"] == "south"

@@ -212,6 +212,8 @@ def attest_at_desk(
     key. If there are none, another hospital does, with this command.
     """
     chart = find_chart(session, patient)
+    if chart.unclaimed and chart.accounts_to_recover:
+        chart = find_chart(session, chart.accounts_to_recover[0])
     key = find_did(session, new_key)
     is_second = key in (chart.keys_to_confirm or ())
     if not (chart.desk_recovery or is_second):

@@ -220,6 +220,7 @@ export default {
   'breach.hospital': 'Krankenhaus',
   'breach.made': 'Liste erstellt',
   'breach.size': 'Betroffen',
+  'breach.damaged': 'Unlesbare Einträge im Suchprotokoll: {total}. Hier können Personen fehlen.',
   'breach.counts': 'Personen: {patients}, davon ohne bekannten Namen: {unnamed}. Zugriffe: {accesses}. Fehlversuche: {failed}.',
   'breach.kinds': 'Arten von Daten, mit der Zahl der Personen',
   'breach.explained': 'durch eine Behandlung erklärt',

@@ -220,6 +220,7 @@ export default {
   'breach.hospital': 'Hospital',
   'breach.made': 'List made',
   'breach.size': 'Affected',
+  'breach.damaged': 'Unreadable entries in the log of searches: {total}. Patients may be missing here.',
   'breach.counts': 'Patients: {patients}, of them without a known name: {unnamed}. Accesses: {accesses}. Failed attempts: {failed}.',
   'breach.kinds': 'Kinds of data, with the number of patients',
   'breach.explained': 'explained by a treatment',

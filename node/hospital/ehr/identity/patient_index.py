@@ -159,7 +159,7 @@ class MasterPatientIndex:
         """Take demographics that staff have confirmed as the baseline of an MRN."""
         mrn = self.store.own_mrn(number)
         # A predecessor's MRN has another system.
-        if not mrn and await in_thread(self.store.state_of, number):
+        if not mrn and await in_thread(self.store.state_of, number) is not None:
             mrn = number
         if mrn:
             await self.apply(mpi.IdentityConfirmedAtDesk(mrn, person, self.store.real_traits(person)))

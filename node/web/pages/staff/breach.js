@@ -36,6 +36,7 @@ function report(found) {
   return [
     h('p', { class: 'card alarm', id: 'deadline' }, h('strong', {}, words(found.is_overdue ? 'breach.overdue' : 'breach.due', { time: time(found.deadline) }))),
     lacks.length > 0 && h('p', { class: 'card', id: 'lacks' }, lacks.join(' ')),
+    found.damaged_searches > 0 && h('p', { class: 'card alarm' }, words('breach.damaged', { total: number(found.damaged_searches) })),
     facts([
       [words('breach.hospital'), [found.hospital, found.contact].filter(Boolean).join(', ')], [words('breach.made'), time(found.time)],
       [words('breach.noticed'), time(found.noticed)], [words('officer.accounts'), found.accounts.map(accountWords).join('; ')],

@@ -6,7 +6,7 @@ from caretrace.keys.did import encode_did
 from node.formats.fhir.elements import URI_SYSTEM
 from tests.node.hospital.ehr.test_transfers import BOTH, transfer
 from tests.support.sso_hospital import FHIR, LABORATORY
-from tests.support.two_ehrs import ALLERGY, in_region
+from tests.support.two_ehrs import ALLERGY, NATIONAL, in_region
 
 pytestmark = pytest.mark.slow
 
@@ -69,3 +69,36 @@ async def test_a_program_that_sends_the_shown_did_after_the_admission_matches_bo
     await gateway.ask(LABORATORY, "POST", "/Patient", 201, json=patient)
 
     assert await south.see("901") == BOTH
+
+
+@in_region
+async def test_the_national_identifier_finds_a_patient_and_unknown_domains_are_refused(north):
+    await north.admit("101", "Ada Berg", national="X123")
+    gateway = await north.gateway()
+    pix = "/Patient/$ihe-pix?sourceIdentifier="
+
+    found = await gateway.ask("ito", "GET", f"{pix}{NATIONAL}|x-123&targetSystem={north.system}")
+
+    assert [each["valueIdentifier"]["value"] for each in found["parameter"]] == ["101"]
+    assert (await gateway.ask("ito", "GET", f"/Patient?identifier={NATIONAL}|X123"))["total"] == 1
+    await gateway.ask("ito", "GET", f"{pix}urn:elsewhere|101", 400)
+    await gateway.ask("ito", "GET", f"{pix}{north.system}|101&targetSystem=urn:elsewhere", 403)
+    await north.node.protections.learn([f"{north.system}|101"], {"PD1-12": True})
+    await gateway.ask("ito", "GET", f"{pix}{NATIONAL}|X123", 404)
+
+
+@in_region
+async def test_a_breach_list_has_one_named_row_for_each_person_who_was_read_or_found(north, south):
+    await transfer(north, south)
+    await south.admit("902", "Ida Alt")
+    assert await south.see("901") == BOTH
+    await (await south.gateway()).ask("ito", "POST", "/Patient/$match", json=south.ehr.resources["Patient/p902"])
+    search = south.node.patient_search
+    ito = next(search.search_log.read(search.today, search.today)).who
+
+    report = await south.desk("/v1/officer/breach", accounts=[ito], noticed_ms=south.region.chain.wall_ms(), by="Olga")
+
+    assert [(each["name"], "read" in each["acts"]) for each in report["patients"]] == [
+        ("Ida Alt", False),
+        ("Ada Berg", True),
+    ]
