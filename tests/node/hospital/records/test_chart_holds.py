@@ -13,7 +13,7 @@ from caretrace.protocol.record import HoldRecord
 from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.hospital.records.release.chart_holds import DIGEST_SERVICE, HOLDS_SERVICE, HoldExchangeRequest
+from node.hospital.records.release.chart_holds import DIGEST_SERVICE, HOLDS, HOLDS_SERVICE, HoldExchangeRequest
 from node.hospital.records.release.copies import RecordCopyError
 from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.hospital.vault.store import ErasableRows
@@ -168,7 +168,7 @@ async def test_a_start_and_a_new_freeze_read_no_more_with_ten_times_the_holds(to
             await north.freeze(PIA.key, WHY)
             await north.step()
             assert len(east.frozen_charts()) == 1
-        return decode.call_count
+        return sum(call.args[0] is HOLDS for call in decode.call_args_list)
 
     await town.north.closures.freeze(PIA.key, WHY)
 
