@@ -10,6 +10,7 @@ from inspect import iscoroutinefunction
 import pytest
 from hypothesis import HealthCheck, settings
 
+from caretrace.protocol.versions import RELEASED
 from tests.support import idle_clock
 
 pytest_plugins = ["tests.support.tiers"]
@@ -81,3 +82,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     marker = metafunc.definition.get_closest_marker("seeds")
     seeds = range(marker.args[0] if marker else SEEDS_DEFAULT) if seed is None else [seed]
     metafunc.parametrize("seed", seeds, ids=lambda value: f"seed={value}")
+
+
+@pytest.fixture
+def protocol_version() -> int:
+    """The version of the fixtures' ledgers. A test about an older one parametrizes this name."""
+    return RELEASED

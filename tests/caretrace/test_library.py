@@ -58,7 +58,7 @@ class Cast:
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
-    with operated(tmp_path_factory.mktemp("library"), version=3) as running, pytest.MonkeyPatch.context() as clock:
+    with operated(tmp_path_factory.mktemp("library")) as running, pytest.MonkeyPatch.context() as clock:
         clock.setattr(time, "time", lambda: running.chain.time_ms / 1000)
         yield running
 

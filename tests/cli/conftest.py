@@ -12,8 +12,8 @@ from tests.support.program import PATIENCE_S
 
 
 @pytest.fixture
-def network(tmp_path: Path) -> Iterator[Operated]:
-    with operated(tmp_path) as running:
+def network(tmp_path: Path, protocol_version: int) -> Iterator[Operated]:
+    with operated(tmp_path, version=protocol_version) as running:
         enrol(running)
         yield running
 
@@ -29,7 +29,7 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
 @pytest.fixture(scope="module")
 def draft(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
     """One network that follows protocol version 1, for tests that do not mind what others leave behind."""
-    with operated(tmp_path_factory.mktemp("draft"), version=1) as running:
+    with operated(tmp_path_factory.mktemp("draft")) as running:
         enrol(running)
         yield running
 
@@ -37,7 +37,7 @@ def draft(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
 @pytest.fixture(scope="module")
 def newest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
     """One network that follows protocol version 2, for tests that do not mind what others leave behind."""
-    with operated(tmp_path_factory.mktemp("newest"), version=2) as running:
+    with operated(tmp_path_factory.mktemp("newest")) as running:
         enrol(running)
         yield running
 

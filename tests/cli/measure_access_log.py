@@ -49,7 +49,7 @@ def used_mib(paths: Iterator[Path]) -> float:
 
 
 def measure(count: int, deliveries: list[list[int]]) -> str:
-    with tempfile.TemporaryDirectory() as name, operated(Path(name), version=2) as network:
+    with tempfile.TemporaryDirectory() as name, operated(Path(name)) as network:
         log = network.nodes["north"].own_log
         path = Path(name) / "day"
         taking_s = 0.0

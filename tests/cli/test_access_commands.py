@@ -5,7 +5,18 @@ import pytest
 
 from tests.support.operated_nodes import Operated
 
-EMERGENCY = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--node", "south")
+EMERGENCY = (
+    "access",
+    "emergency",
+    "--patient",
+    "pia",
+    "--reason",
+    "OVRER",
+    "--words",
+    "unconscious",
+    "--node",
+    "south",
+)
 HOUR_MS = 3600 * 1000
 
 
@@ -60,6 +71,7 @@ def test_an_emergency_that_is_typed_twice_is_one_unless_another_is_meant(network
     assert [each["case"] for each in listed] == [another, wider, first]
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_an_emergency_that_permits_nothing_any_more_is_not_taken_for_an_open_one(network: Operated) -> None:
     judged = opened(network)
     network.ask("access", "review", judged, "--verdict", "unjustified", "--node", "north")
@@ -115,6 +127,7 @@ def test_the_patients_hospital_finds_what_waits_and_judges_it(network: Operated)
     assert network.refusal(*reading(network, record, "--case", case), exit_code=4)["code"] == "case.over"
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_an_emergency_whose_predecessor_waits_too_long_takes_a_second_of_another_hospital(network: Operated) -> None:
     record = with_record(network)
     second_practitioner(network)
@@ -186,7 +199,20 @@ def test_an_emergency_that_cannot_be_meant_so_is_refused_before_it_is_sent(
 
 
 def test_a_patient_opens_no_emergency(shared: Operated) -> None:
-    call = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--as", "pia", "--node", "north")
+    call = (
+        "access",
+        "emergency",
+        "--patient",
+        "pia",
+        "--reason",
+        "OVRER",
+        "--words",
+        "ill",
+        "--as",
+        "pia",
+        "--node",
+        "north",
+    )
 
     assert shared.refusal(*call, exit_code=4)["code"] == "identity.not_practitioner"
 

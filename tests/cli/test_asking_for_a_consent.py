@@ -76,6 +76,7 @@ def test_somebody_who_may_grant_answers_for_the_patient(newest: Operated, ida: s
     assert shown["answered_by"] == newest.ask("key", "show", "pia")["did"]
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_without_version_2_the_command_says_what_is_missing_and_how_to_get_it(network: Operated) -> None:
     refused = network.refusal(*ask(), exit_code=1)
 

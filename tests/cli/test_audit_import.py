@@ -33,7 +33,7 @@ HOUR_MS = 3_600_000
 
 @pytest.fixture(scope="module")
 def hospital(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
-    with operated(tmp_path_factory.mktemp("log"), version=2) as running:
+    with operated(tmp_path_factory.mktemp("log")) as running:
         with (running.folder / "north" / "config.toml").open("a") as file:
             file.write(SOURCES)
         yield running

@@ -121,7 +121,7 @@ def test_an_auditor_finds_what_was_never_confirmed_never_reviewed_and_signed_twi
 
 
 def test_a_disclosure_needs_no_confirmation(tmp_path: Path) -> None:
-    with operated(tmp_path, version=6) as network:
+    with operated(tmp_path) as network:
         Erased(network.chain, is_disclosed=True)
         network.chain.time_ms += 24 * HOUR_MS
         enrol(network)

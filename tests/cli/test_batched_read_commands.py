@@ -62,7 +62,7 @@ def exported_by_ben(network: Operated, name: str, *how: str) -> Counter[str]:
 
 
 def test_forty_excluded_results_block_none_of_the_twenty_granted_diagnoses(tmp_path: Path) -> None:
-    with operated(tmp_path, version=2) as network:
+    with operated(tmp_path) as network:
         enrol(network)
         pia = ("--patient", "pia", "--node", "north")
         network.ask("record", "import", str(ROOT / "tests/cases/forty-excluded.json"), *pia)

@@ -35,7 +35,7 @@ class Desk:
 
 @pytest.fixture(scope="module")
 def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
-    with operated(tmp_path_factory.mktemp("claims"), version=4) as network:
+    with operated(tmp_path_factory.mktemp("claims")) as network:
         network.nodes["north"].registrar.is_on = True
         made = Desk(network)
         made.new_key("pia")

@@ -105,7 +105,7 @@ def script() -> Any:
 @pytest.fixture(scope="module")
 def week(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
     """Pia has two numbers at north, and a record and a number at south. Both hospitals send and seal their logs."""
-    with operated(tmp_path_factory.mktemp("week"), version=3) as network:
+    with operated(tmp_path_factory.mktemp("week")) as network:
         enrol(network)
         tell(network)
         network.ask(

@@ -203,6 +203,7 @@ def test_the_tag_of_a_label_is_not_told_to_somebody_who_has_nothing_to_do_with_t
     assert refused["code"] == "labels.not_permitted"
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_an_exclusion_by_label_shuts_out_what_bears_a_label_below_it(network: Operated) -> None:
     labelled = add_record(network, "laboratory", "--sensitivity", "OPIOIDUD")
     other = add_record(network, "laboratory", "--sensitivity", "HIV")

@@ -12,7 +12,7 @@ from tests.support.operated_nodes import operated
 
 @pytest.fixture(scope="module")
 def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
-    with operated(tmp_path_factory.mktemp("lives"), version=6) as network:
+    with operated(tmp_path_factory.mktemp("lives")) as network:
         network.nodes["north"].registrar.is_on = True
         made = Desk(network)
         for name in ("ada", "paul"):

@@ -93,7 +93,7 @@ def no_other_hospital_answers() -> Iterator[None]:
 
 @pytest.fixture
 def research(tmp_path: Path) -> Iterator[Research]:
-    with operated(tmp_path, version=3) as network:
+    with operated(tmp_path) as network:
         yield Research(network)
 
 

@@ -28,7 +28,7 @@ LOT_ONLY = ("--udi", f"(01){GTIN}(10){LOT}")
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Operated]:
-    with operated(tmp_path, version=3) as running:
+    with operated(tmp_path) as running:
         make_packs(running)
         running.chain.register(PIA)
         running.chain.grant(PIA, provision(members=("north", "south"), actions=("share",), purposes=("PATSFTY",)))

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Operated]:
-    with operated(tmp_path, version=3) as made:
+    with operated(tmp_path) as made:
         yield made
 
 

@@ -27,7 +27,7 @@ NORTH = ("--node", "north")
 @pytest.fixture(scope="module")
 def erased(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Operated, str]]:
     """A network, and a record that ben has read several times before north destroyed it."""
-    with operated(tmp_path_factory.mktemp("erased"), version=6) as network:
+    with operated(tmp_path_factory.mktemp("erased")) as network:
         enrol(network)
         note = network.folder / "note.txt"
         note.write_text("read often")

@@ -6,7 +6,7 @@ from tests.support.operated_nodes import operated
 
 
 def test_an_officers_look_by_a_command_is_in_the_patients_list(tmp_path: Path) -> None:
-    with operated(tmp_path, version=2) as network:
+    with operated(tmp_path) as network:
         network.ask("patient", "name", "urn:north|7", "--family", "Roth", "--born", "1960-01-01", "--node", "north")
         network.ask("officer", "patient", "7", "--by", "Ruth Meier", "--node", "north")
 

@@ -66,7 +66,7 @@ def desk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Desk]:
         create_key_file(
             Path(f"{name}-organisation.key"), "organisation", {"organisation": organisation(name).seed}, None
         )
-    with operated(tmp_path, version=3) as network:
+    with operated(tmp_path) as network:
         secrets = {kind: of_member("north", kind).seed for kind in ("node", "service")}
         secrets["encryption"] = sealing_secret(of_member("north", "encryption"))
         key_file = Home(tmp_path / "north").key_file

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
-    with operated(tmp_path_factory.mktemp("parents"), version=5) as network:
+    with operated(tmp_path_factory.mktemp("parents")) as network:
         network.nodes["north"].registrar.is_on = True
         made = Desk(network)
         for name in ("dad", "mum"):

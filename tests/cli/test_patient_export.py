@@ -191,7 +191,7 @@ def test_an_archive_holds_the_same(network: Operated) -> None:
 
 
 def test_a_record_that_was_added_again_after_its_erasure_is_in_the_trail_and_is_proved(tmp_path: Path) -> None:
-    with operated(tmp_path, version=3) as network:
+    with operated(tmp_path) as network:
         enrol(network)
         pia = ("--patient", "pia", "--node", "north")
         take = ("record", "import", str(ROOT / "tests" / "cases" / "fasten.json"), *pia)

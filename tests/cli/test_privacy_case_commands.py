@@ -25,7 +25,7 @@ SMALL = Habits(lines=5000, wards=6, ward_staff=10, service_staff=6, consults=0.0
 
 @contextmanager
 def imported(folder: Path, invent: Callable[[date], Hospital]) -> Iterator[tuple[Operated, Hospital]]:
-    with operated(folder, version=3, names=("north",), settings=SETTINGS) as network:
+    with operated(folder, names=("north",), settings=SETTINGS) as network:
         hospital = invent(datetime.fromtimestamp(network.chain.time_s, UTC).date() - timedelta(days=1))
         hospital.write(folder)
         for kind in ("staff", "patients", "encounters"):

@@ -81,7 +81,7 @@ def changed(network: Operated, pattern: str, statement: str) -> Iterator[None]:
 @pytest.fixture(scope="module")
 def north(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
     """North has its three tables, and a day of its log under seal 0. Only Pia has a key."""
-    with operated(tmp_path_factory.mktemp("officer"), version=3) as network:
+    with operated(tmp_path_factory.mktemp("officer")) as network:
         enrol(network)
         tell(network)
         link(network, "pia", "urn:north|1", "|pia-17")
@@ -359,7 +359,7 @@ def test_a_town_alone_is_no_address_and_only_references_lose_their_id() -> None:
 
 
 def test_nobody_reviews_their_own_looks_or_passes_them_over(tmp_path: Any) -> None:
-    with operated(tmp_path, version=2) as network:
+    with operated(tmp_path) as network:
         take(network, "patients", PATIENTS)
         look(network, "nora", 2)
         refusals = []
@@ -376,7 +376,7 @@ def test_nobody_reviews_their_own_looks_or_passes_them_over(tmp_path: Any) -> No
 
 
 def test_an_officers_look_at_a_relative_is_unusual_and_one_at_a_stranger_is_not(tmp_path: Any) -> None:
-    with operated(tmp_path, version=2) as network:
+    with operated(tmp_path) as network:
         take(network, "patients", PATIENTS)
         take(network, "encounters", "mrn,ward,date\n2,A,2001-01-01\n")
         for number in ("5", "7"):

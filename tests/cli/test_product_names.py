@@ -72,7 +72,7 @@ def test_a_table_without_a_known_column_shows_its_header(tmp_path: Path) -> None
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Operated]:
-    with operated(tmp_path, version=3) as running:
+    with operated(tmp_path) as running:
         yield running
 
 

@@ -34,7 +34,7 @@ class Charts:
 
 @pytest.fixture(scope="module")
 def charts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Charts]:
-    with operated(tmp_path_factory.mktemp("matched"), version=4) as network:
+    with operated(tmp_path_factory.mktemp("matched")) as network:
         enrol(network)
         desk = Desk(network)
         dids = []

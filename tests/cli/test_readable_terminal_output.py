@@ -168,7 +168,7 @@ def test_a_log_without_seals_names_the_true_reason(
 
 
 def test_a_freeze_and_its_end_say_what_they_have_done(tmp_path: Path) -> None:
-    with operated(tmp_path, version=4) as network:
+    with operated(tmp_path) as network:
         network.ask("key", "new", "pia", "--no-passphrase")
         network.ask("patient", "register", "--as", "pia", "--node", "north")
         named = on_screen(network, "patient name urn:x|7 --family Roth --born 9.2.1961 --patient pia --node north")
@@ -206,7 +206,7 @@ def test_an_export_tells_erased_records_from_missing_ones(network: Operated) -> 
 
     assert screen.startswith("✓")
     assert "1 record · without 1 that the patient asked to erase" in screen
-    assert "is not proved complete" in screen
+    assert "is not proved complete" not in screen
     assert "could not be fetched" not in screen
     assert "the missing records cannot be fetched" in network.run(*line.split()).stderr
 

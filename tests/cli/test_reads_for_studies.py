@@ -58,7 +58,7 @@ class Reading(Studies):
 
 @pytest.fixture(scope="module")
 def reading(tmp_path_factory):
-    with operated(tmp_path_factory.mktemp("v"), version=3) as network:
+    with operated(tmp_path_factory.mktemp("v")) as network:
         yield Reading(network)
 
 

@@ -64,7 +64,7 @@ def test_hospitals_that_nobody_has_asked_to_erase_a_record_owe_no_answer(network
 
 
 def test_a_patient_takes_a_copy_back_and_the_hospital_can_be_given_it_again(tmp_path: Path) -> None:
-    with operated(tmp_path, version=3) as network:
+    with operated(tmp_path) as network:
         network.ask("key", "new", "pia", "--no-passphrase")
         network.ask("patient", "register", "--as", "pia", "--node", "north")
         record = kept_by(network, "south")

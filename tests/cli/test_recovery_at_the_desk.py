@@ -13,7 +13,7 @@ from tests.support.operated_nodes import operated
 
 def test_the_desk_needs_an_agreement_and_a_check_and_leaves_a_provable_trace(tmp_path: Path) -> None:
     starting = f"patient recover desk 7 --new-key phone {CHECKED} --yes"
-    with operated(tmp_path, version=6) as network:
+    with operated(tmp_path) as network:
         desk = Desk(network)
         desk.new_key("pia"), desk.new_key("phone")
         desk("patient register --as pia")

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.support.operated_nodes import Operated
 
 
@@ -69,6 +71,7 @@ def test_a_reason_must_be_given(draft: Operated) -> None:
     assert draft.refusal(*ask(add_record(draft), " "), exit_code=2)["code"] == "usage"
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_before_version_1_the_command_says_from_when_it_works(network: Operated) -> None:
     record = add_record(network)
 

@@ -19,7 +19,7 @@ AS_NAN = ("--as", "nan", "--node", "north")
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Operated]:
-    with operated(tmp_path, version=3) as running:
+    with operated(tmp_path) as running:
         enrol(running)
         running.ask("key", "new", "nan", "--kind", "practitioner", "--no-passphrase")
         running.ask("practitioner", "enrol", "nan", "--role", "nurse", "--node", "north")

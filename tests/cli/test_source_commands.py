@@ -34,7 +34,7 @@ def network(tmp_path: Path, monkeypatch) -> Iterator[Operated]:
     monkeypatch.setattr(
         MemberNode, "source", property(lambda node: vars(node).setdefault("own", node.new_source(config)))
     )
-    with operated(tmp_path, version=4, names=("north",)) as running:
+    with operated(tmp_path, names=("north",)) as running:
         yield running
 
 

@@ -92,13 +92,13 @@ class Exporting(Studies):
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
     """For tests in which no patient changes anything but their part in one study."""
-    with operated(tmp_path_factory.mktemp("e"), version=4, names=HOSPITALS) as network:
+    with operated(tmp_path_factory.mktemp("e"), names=HOSPITALS) as network:
         yield Exporting(network, 7)
 
 
 @pytest.fixture
 def own(tmp_path_factory):
-    with operated(tmp_path_factory.mktemp("e"), version=4, names=HOSPITALS) as network:
+    with operated(tmp_path_factory.mktemp("e"), names=HOSPITALS) as network:
         yield Exporting(network)
 
 
@@ -111,7 +111,7 @@ def small_parts(monkeypatch):
 
 
 def test_thirty_patients_give_ninety_rows_without_an_identifier_and_one_line_each(tmp_path_factory):
-    with operated(tmp_path_factory.mktemp("e"), version=4, names=HOSPITALS) as network:
+    with operated(tmp_path_factory.mktemp("e"), names=HOSPITALS) as network:
         world = Exporting(network, 30, 3).begin()
 
         answer = world.export()

@@ -17,7 +17,7 @@ from tests.support.story import DAY_S, Story
 
 
 def life_of_a_record() -> Story:
-    story = RecordStory(version=3)
+    story = RecordStory()
     story.let("south", "share")
     story.hold("south")
     story.corrected(story.record)
@@ -28,7 +28,7 @@ def life_of_a_record() -> Story:
 
 
 def delegates() -> Story:
-    story = Story(version=3)
+    story = Story()
     dora = Actor("dora")
     gus = Actor("gus")
     story.register(dora, "west")
@@ -52,7 +52,7 @@ def emergency() -> Story:
 
 
 def research() -> Story:
-    story = Cohorts(version=3)
+    story = Cohorts()
     story.set_rule(rule())
     study = story.approved()
     story.pull(study)

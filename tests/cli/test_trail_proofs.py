@@ -59,7 +59,7 @@ def script():
 @pytest.fixture(scope="module")
 def proving(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
     """A network of version 3 with a varied trail for pia, and her export in the folder ``file``."""
-    with operated(tmp_path_factory.mktemp("proving"), version=3) as network:
+    with operated(tmp_path_factory.mktemp("proving")) as network:
         enrol(network)
         record = parse_typed_id("r", tell(network)["record"])
         for purpose in ("TREAT", "HMARKT"):
@@ -213,7 +213,7 @@ def test_any_node_proves_the_lines_that_it_shows(proving: Operated, monkeypatch:
 
 
 def test_a_kind_that_is_left_out_of_a_proved_trail_is_also_left_out_of_who_looked(tmp_path: Path) -> None:
-    with operated(tmp_path, version=3) as network:
+    with operated(tmp_path) as network:
         enrol(network)
         (path := tmp_path / "note.txt").write_text("A note")
         added = network.ask("record", "add", str(path), "--patient", "pia", "--category", "note", "--node", "north")
@@ -282,7 +282,7 @@ def test_the_script_names_a_file_that_it_lacks_and_checks_no_folder_instead_of_a
 
 
 def test_an_export_has_the_repeated_openings_and_their_changes_are_refused(script, tmp_path: Path) -> None:
-    with operated(tmp_path, version=3) as network:
+    with operated(tmp_path) as network:
         enrol(network)
         tell(network)
         permit = next(each for each in network.ask(*PROVE)["entries"] if each["action"] == "read" and each["served"])
@@ -454,7 +454,7 @@ def test_after_an_upgrade_a_trail_is_complete_since_then(script, tmp_path: Path)
 
 
 def test_a_node_without_old_blocks_proves_the_rest(tmp_path: Path) -> None:
-    with operated(tmp_path, version=3) as network:
+    with operated(tmp_path) as network:
         enrol(network)
         network.ask("consent", "grant", "--patient", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north")
         ledger = network.chain.kept

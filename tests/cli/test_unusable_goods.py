@@ -7,7 +7,7 @@ from tests.support.product_ledger import GTIN, LOT
 
 
 def test_a_maker_corrects_and_derives_a_lot_and_reports_a_loss(tmp_path):
-    with operated(tmp_path, version=3) as network:
+    with operated(tmp_path) as network:
 
         def north(*words, exit_code=0):
             return network.ask("product", *words, "--node", "north", exit_code=exit_code)

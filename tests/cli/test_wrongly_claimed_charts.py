@@ -51,7 +51,7 @@ class Desk:
 
 @pytest.fixture(scope="module")
 def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
-    with operated(tmp_path_factory.mktemp("wrong"), version=4) as network:
+    with operated(tmp_path_factory.mktemp("wrong")) as network:
         network.nodes["north"].registrar.is_on = True
         yield Desk(network)
 

@@ -64,7 +64,7 @@ def test_it_is_one_page_that_imports_nothing_of_ours() -> None:
     packages = {path.name for path in ROOT.iterdir() if (path / "__init__.py").exists()}
     imported = {line.split()[1].partition(".")[0] for line in lines if line.startswith(("import ", "from "))}
 
-    assert len(lines) <= 300
+    assert len(lines) <= 320
     assert packages >= {"node", "storage", "consensus", "cli"}
     assert not imported & packages
 

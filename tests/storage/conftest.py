@@ -9,9 +9,9 @@ from tests.support.story import Story
 
 
 @pytest.fixture
-def story(tmp_path: Path) -> Iterator[Story]:
+def story(tmp_path: Path, protocol_version: int) -> Iterator[Story]:
     """A chain whose state holds a few dozen entries, with lists of seen ids that are still needed."""
-    story = Story(path=tmp_path / "kept" / "ledger")
+    story = Story(path=tmp_path / "kept" / "ledger", version=protocol_version)
     for number in range(20):
         story.register(Actor(f"patient {number}"))
     yield story

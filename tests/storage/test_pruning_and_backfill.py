@@ -16,7 +16,7 @@ def entries(database: Database) -> dict[str, list[tuple[bytes, bytes]]]:
 
 
 def test_a_ledger_without_its_lowest_blocks_is_whole_and_gets_them_back_as_they_were(tmp_path: Path) -> None:
-    story = Story(path=tmp_path / "kept" / "ledger")
+    story = Story(path=tmp_path / "kept" / "ledger", version=0)
     for number in range(6):
         story.register(Actor(f"patient {number}"))
     kept(story).close()

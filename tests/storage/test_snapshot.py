@@ -193,6 +193,7 @@ def test_a_ledger_that_was_replaced_is_kept_until_its_history_is_here_again(stor
     assert sorted(path.name for path in target.parent.iterdir()) == ["ledger", "ledger.before", "ledger.created"]
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_history_comes_back_block_by_block_until_everything_is_as_if_it_had_never_been_away(
     story: Story, target: Path
 ) -> None:

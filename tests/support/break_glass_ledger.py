@@ -4,10 +4,13 @@ from typing import Any
 
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.block import Outcome
-from caretrace.protocol.emergency import OpenEmergency, ReviewCase, Verdict
+from caretrace.protocol.emergency import WORDS_SEALED_BYTES, OpenEmergency, ReviewCase, SealedWords, Verdict
 from caretrace.protocol.transaction import Transaction, derived_id
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story
+
+JUSTIFICATION = (SealedWords(bytes(32), bytes(WORDS_SEALED_BYTES)),)
+"""The ledger checks only that an encrypted justification is there."""
 
 
 class Glass(Story):
@@ -16,7 +19,7 @@ class Glass(Story):
     def emergency_call(
         self, who: Actor | None = None, *seconds: Actor, member: str = "south", **other: Any
     ) -> Transaction:
-        fields = {"patient": self.pia.key, "reason": "OVRER", "categories": (), "words": ()} | other
+        fields = {"patient": self.pia.key, "reason": "OVRER", "categories": (), "words": JUSTIFICATION} | other
         return self.sign("access.emergency", OpenEmergency(**fields), [who or self.ben, *seconds], member)
 
     def emergency(self, who: Actor | None = None, *seconds: Actor, member: str = "south", **other: Any) -> Outcome:

@@ -139,7 +139,7 @@ class Town:
 
 @asynccontextmanager
 async def ehr_town(folder: Path) -> AsyncIterator[Town]:
-    chain = PresentChain(folder, version=4)
+    chain = PresentChain(folder)
     try:
         with mock_ehr() as ehr:
             town = Town(folder, chain, ehr)

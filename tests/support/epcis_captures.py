@@ -4,6 +4,7 @@ from pathlib import Path
 from typing import Any
 
 from caretrace.protocol.members import AssignPrefix
+from caretrace.protocol.versions import RELEASED
 from node.hospital.supply_chain.epcis.document import read_document
 from tests.support.partner_documents import document, object_event
 from tests.support.trading_members import Traders
@@ -36,7 +37,7 @@ def packed(parent: str, children: list[str], **fields: Any) -> dict[str, Any]:
 class Partners(Traders):
     """North makes under 0614141, south has 4012345; each keeps its own events."""
 
-    def __init__(self, folder: Path, *, version: int = 0) -> None:
+    def __init__(self, folder: Path, *, version: int = RELEASED) -> None:
         super().__init__(folder, version=version)
         self.decide(AssignPrefix("south", "4012345", True))
         self.captures = {name: node.capture for name, node in self.nodes.items()}

@@ -9,6 +9,7 @@ from typing import Any
 import httpx
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.versions import RELEASED
 from node.formats.fhir.elements import URI_SYSTEM
 from node.servers.gateway.app import create_gateway
 from node.servers.gateway.consent import ConsentDraftStore
@@ -28,7 +29,7 @@ LAB = [{"coding": [{"system": "http://terminology.hl7.org/CodeSystem/observation
 class PresentChain(LiveChain):
     """A chain whose clock goes with this machine's, by which tokens are made."""
 
-    def __init__(self, folder: Path, *, version: int = 0) -> None:
+    def __init__(self, folder: Path, *, version: int = RELEASED) -> None:
         super().__init__(folder, version=version)
         self.time_ms = int(time.time() * 1000)
 

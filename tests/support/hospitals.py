@@ -10,6 +10,7 @@ import trio
 from caretrace.keys.encryption import Release, decrypt_stream, open_data_key
 from caretrace.protocol.access import AccessServed
 from caretrace.protocol.record import HoldRecord
+from caretrace.protocol.versions import RELEASED
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.release.copy_consents import CopyConsentWorker
@@ -38,7 +39,7 @@ def change_record(node: MemberNode, record: bytes, position: int = 60, *, forges
 class Hospitals:
     """North keeps pia's record, south employs ben, east looks on."""
 
-    def __init__(self, folder: Path, *, version: int = 0) -> None:
+    def __init__(self, folder: Path, *, version: int = RELEASED) -> None:
         self.chain = LiveChain(folder, version=version)
         nodes = {name: MemberNode(name, folder / name, self.chain) for name in ("east", "north", "south")}
         self.east, self.north, self.south = nodes.values()

@@ -21,6 +21,7 @@ from caretrace.protocol.members import Evidence, SignedVote
 from caretrace.protocol.people import EnrolPractitioner, RegisterPatient
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import Transaction, derived_id
+from caretrace.protocol.versions import RELEASED
 from node.config import Config, MailSettings
 from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog, CheckpointWorker
@@ -122,7 +123,7 @@ async def all_is_done() -> None:
 class LiveChain(World):
     """The network's chain as every member holds it, its clock, and a door that orders what it takes in."""
 
-    def __init__(self, folder: Path, *, version: int = 0) -> None:
+    def __init__(self, folder: Path, *, version: int = RELEASED) -> None:
         super().__init__(path=folder / "ledger", version=version)
         assert isinstance(self.ledger, KeptLedger)
         self.kept: Ledger = self.ledger.ledger

@@ -28,8 +28,10 @@ def lying_node(home: Path, honest: Path, lie: Lie) -> Iterator[None]:
                 name, _, value = line.decode().partition(": ")
                 headers[name] = value
             body = stream.read(int(headers.get("Content-Length", "0")))
+        # Without these headers the node answers at once and in JSON, which a lie can change.
+        passed_on = {name: value for name, value in headers.items() if name not in ("Accept", "Prefer")}
         asked = UnixConnection(honest, PATIENCE_S)
-        asked.request(method, path, body, {"Content-Type": headers.get("Content-Type", "")})
+        asked.request(method, path, body, passed_on)
         answer = asked.getresponse()
         status, content = lie(path, answer.status, answer.read())
         asked.close()

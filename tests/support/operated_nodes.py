@@ -21,7 +21,7 @@ from click.testing import CliRunner, Result
 from caretrace.protocol.codec import encode
 from caretrace.protocol.genesis import founding_preimage, render_file
 from caretrace.protocol.signatures import sign
-from caretrace.protocol.versions import FIRST_PROGRAMS, NEWEST
+from caretrace.protocol.versions import FIRST_PROGRAMS, NEWEST, RELEASED
 from cli.main import caretrace
 from node.home import Home, load_config
 from node.ledger.contracts.protocol import version_in_force
@@ -78,7 +78,7 @@ def founded(chain: LiveChain) -> bytes:
 
 @contextmanager
 def operated(
-    folder: Path, *, version: int = 0, names: tuple[str, ...] = NAMES, settings: str = ""
+    folder: Path, *, version: int = RELEASED, names: tuple[str, ...] = NAMES, settings: str = ""
 ) -> Iterator[Operated]:
     """Run hospitals in a thread, each with its home in ``folder``, by the rules of a protocol version."""
     chain = LiveChain(folder, version=version)

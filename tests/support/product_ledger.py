@@ -26,6 +26,7 @@ from caretrace.protocol.product import (
 )
 from caretrace.protocol.product_state import HOLDINGS, HoldingEntry
 from caretrace.protocol.transaction import Transaction, derived_id
+from caretrace.protocol.versions import RELEASED
 from tests.support.governance_ledger import Council
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S
@@ -47,7 +48,7 @@ def run(first: int, count: int = 1) -> tuple[Run, ...]:
 class Supply(Council):
     """A council that has let north make products and east oversee them."""
 
-    def __init__(self, *, version: int = 0) -> None:
+    def __init__(self, *, version: int = RELEASED) -> None:
         super().__init__(version=version)
         self.decide(AssignPrefix("north", PREFIX, True), "north", "south", "west")
         self.decide(SetRegulator("east", True), "north", "south", "west")

@@ -21,6 +21,7 @@ from caretrace.protocol.study import (
     WithdrawFromStudy,
 )
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts.entries import STUDIES, StudyEntry
 from node.ledger.contracts.study import ENROLLING
 from tests.support.governance_ledger import Council
@@ -51,7 +52,9 @@ def rule(permission: str = GRU, **other: Any) -> ResearchRule:
 class Cohorts(Council):
     """A council whose members have appointed an ethics board, and a researcher who may state studies."""
 
-    def __init__(self, parameters: Parameters | None = None, path: Path | None = None, *, version: int = 0) -> None:
+    def __init__(
+        self, parameters: Parameters | None = None, path: Path | None = None, *, version: int = RELEASED
+    ) -> None:
         super().__init__(parameters or Parameters(study_count_min=1), path, version=version)
         self.ren = Actor("ren")
         self.board = Actor("board")

@@ -12,6 +12,7 @@ from caretrace.protocol.epochs import Reopening
 from caretrace.protocol.genesis import Genesis, Member, Parameters, check_body, encode_body
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts.members import genesis_state
 from node.ledger.execution.includable import check_block
 from node.ledger.execution.transition import BlockExecution, execute_block
@@ -46,7 +47,7 @@ def service(member: str) -> Actor:
     return of_member(member, "service")
 
 
-def make_genesis(parameters: Parameters | None = None, *, tree_depth: int = 4, version: int = 0) -> Genesis:
+def make_genesis(parameters: Parameters | None = None, *, tree_depth: int = 4, version: int = RELEASED) -> Genesis:
     members = tuple(
         Member(
             name=name,

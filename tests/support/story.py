@@ -18,6 +18,7 @@ from caretrace.protocol.transaction import (
     encode_envelope,
     sign_body,
 )
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts.entries import load_validators
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.registry import execute_contract_rule
@@ -32,7 +33,9 @@ DAY_S = 86_400
 class World:
     """A ledger, a clock, and short ways to sign calls and to have them ordered."""
 
-    def __init__(self, parameters: Parameters | None = None, path: Path | None = None, *, version: int = 0) -> None:
+    def __init__(
+        self, parameters: Parameters | None = None, path: Path | None = None, *, version: int = RELEASED
+    ) -> None:
         """Act on a ledger in memory, or on the real one in a folder, by the rules of a protocol version."""
         self.genesis = make_genesis(parameters, version=version)
         self.ledger = SmallLedger(self.genesis) if path is None else KeptLedger(path, self.genesis)
@@ -101,7 +104,9 @@ class World:
 class Story(World):
     """A world in which north sponsors the patient pia and holds her record, and south employs the physician ben."""
 
-    def __init__(self, parameters: Parameters | None = None, path: Path | None = None, *, version: int = 0) -> None:
+    def __init__(
+        self, parameters: Parameters | None = None, path: Path | None = None, *, version: int = RELEASED
+    ) -> None:
         super().__init__(parameters, path, version=version)
         self.pia = Actor("pia")
         self.ben = Actor("ben")

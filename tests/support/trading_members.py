@@ -9,6 +9,7 @@ import trio
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.members import AssignPrefix, Change, Propose, SetRegulator, VoteOn
 from caretrace.protocol.transaction import decode_transaction, derived_id
+from caretrace.protocol.versions import RELEASED
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.stock import Pack
@@ -26,7 +27,7 @@ OTHER_SSCC = "106141412345678915"
 class Traders:
     """Four members' nodes; who is taken out of ``nodes`` does not answer the others."""
 
-    def __init__(self, folder: Path, *, version: int = 0) -> None:
+    def __init__(self, folder: Path, *, version: int = RELEASED) -> None:
         self.folder = folder
         self.chain = LiveChain(folder, version=version)
         names = [member.name for member in self.chain.genesis.body.members]

@@ -169,7 +169,7 @@ class Region:
         self.folder = folder
         self.stack = stack
         self.provider = provider
-        self.chain = chain = PresentChain(folder, version=4)
+        self.chain = chain = PresentChain(folder)
         stack.callback(chain.close)
         self.nodes = dict[str, MemberNode]()
         self.north = Site(self, "north", "2.999.1")

@@ -20,7 +20,7 @@ from caretrace.protocol.genesis import encode_body as encode_genesis_body
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope, sign_body
-from caretrace.protocol.versions import NEWEST
+from caretrace.protocol.versions import NEWEST, RELEASED
 from consensus.engine import Engine
 from node.ledger.contracts.entries import PEOPLE
 from node.ledger.mempool import Mempool
@@ -35,7 +35,7 @@ from tests.support.small_ledger import Actor, of_member, service
 
 
 def make_genesis(
-    parameters: Parameters | None = None, engine: EngineName = "pbft", *, tree_depth: int = 4, version: int = 0
+    parameters: Parameters | None = None, engine: EngineName = "pbft", *, tree_depth: int = 4, version: int = RELEASED
 ) -> Genesis:
     """Four members on loopback, each on a port that is free now."""
     members = tuple(

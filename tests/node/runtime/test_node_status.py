@@ -162,7 +162,7 @@ async def test_a_network_that_waits_for_programs_names_the_members_that_lack_the
 ) -> None:
     # South is away, and west's program is an older one: each alone would leave a quorum.
     monkeypatch.setattr("node.runtime.wiring.RELEASED", 0)
-    genesis = make_genesis()
+    genesis = make_genesis(version=0)
     others = [WiredNode(name, genesis, tmp_path / name) for name in ("east", "north")]
     async with others[0].run(), others[1].run(), node_status_of_west(tmp_path / "west", genesis) as node_status:
         await until(lambda: not node_status.why_not_ready())
@@ -181,7 +181,9 @@ async def test_a_node_supports_a_draft_only_if_its_settings_say_so(
     monkeypatch.setattr("node.runtime.wiring.RELEASED", NEWEST - 1)
     node = of_member("west", "node")
 
-    async with node_status_of(tmp_path, make_genesis(), "west", node, draft_protocol=follows_drafts) as node_status:
+    async with node_status_of(
+        tmp_path, make_genesis(version=0), "west", node, draft_protocol=follows_drafts
+    ) as node_status:
         assert as_json(node_status.status())["protocol"]["newest"] == newest
 
 

@@ -48,7 +48,7 @@ class _Files(SimpleHTTPRequestHandler):
 
 def long_trail(folder: Path) -> Story:
     """Return a ledger on which ben has asked for, been served, and confirmed readings until pia's trail is long."""
-    story = Story(path=folder / "data", version=3)
+    story = Story(path=folder / "data")
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)))
     request = RequestAccess(story.record, "TREAT")
     for _ in range(OUTCOMES // (3 * TOGETHER)):

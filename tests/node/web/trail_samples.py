@@ -107,7 +107,7 @@ def upgraded(story: Council) -> dict[str, Any]:
 
 def disclosed(folder: Path) -> dict[str, Any]:
     """Let north disclose two records to ben under version 6."""
-    story = Story(path=folder, version=6)
+    story = Story(path=folder)
     with closing(story.ledger):
         story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)))
         call = DiscloseRecords((story.record, story.add_record("imaging")), "north", "TREAT")
@@ -127,8 +127,8 @@ def events_of_patients(union: Any = Event) -> dict[str, str]:
 
 def trail_samples(folder: Path) -> dict[str, Any]:
     """Return the answers at several moments of two networks."""
-    new = Glass(path=folder / "new", version=3)
-    old = Council(path=folder / "old", version=2)
+    new = Glass(path=folder / "new")
+    old = Council(path=folder / "old", version=0)
     try:
         return busy_week(new) | upgraded(old) | disclosed(folder / "disclosed") | {"events": events_of_patients()}
     finally:

@@ -40,7 +40,7 @@ Batches = list[list[Transaction]]
 @cache
 def genesis() -> Genesis:
     # With a small tree a node starts twenty times sooner, and there are many starts.
-    return make_genesis(Parameters(rotation_blocks=8), tree_depth=2)
+    return make_genesis(Parameters(rotation_blocks=8), tree_depth=2, version=0)
 
 
 @cache

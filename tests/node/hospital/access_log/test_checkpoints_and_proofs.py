@@ -19,6 +19,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.receipt import Proven, verify_receipt
+from caretrace.protocol.versions import RELEASED
 from cli.access_log import show_permit_reuse
 from node.hospital.access_log import checkpoints
 from node.hospital.access_log.checkpoints import CheckpointWorker
@@ -48,7 +49,7 @@ NUMBER = "urn:north|17"
 class Logged(Hospitals):
     """North's log, from ten in the morning on."""
 
-    def __init__(self, folder: Path, version: int = 3) -> None:
+    def __init__(self, folder: Path, version: int = RELEASED) -> None:
         super().__init__(folder, version=version)
         self.chain.time_ms = (self.chain.time_ms // DAY_MS + 1) * DAY_MS + 10 * HOUR_S * 1000
 
@@ -108,7 +109,7 @@ class Logged(Hospitals):
 
 @pytest.fixture
 def logged(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Logged]:
-    made = Logged(tmp_path, getattr(request, "param", 3))
+    made = Logged(tmp_path, getattr(request, "param", RELEASED))
     yield made
     made.chain.close()
 

@@ -17,6 +17,7 @@ from caretrace.protocol.members import AssignPrefix
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.signatures import sign
+from caretrace.protocol.versions import RELEASED
 from cli.home import NewHomeSettings, create_home
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.fhir.patient_matching import Demographics
@@ -63,7 +64,7 @@ NUMBER = "urn:oid:2.999.1|4712"
 class Merger(Hospitals):
     """North has a home with pia's record. East's node has north's encryption key, as after a restart."""
 
-    def __init__(self, folder: Path, version: int = 3) -> None:
+    def __init__(self, folder: Path, version: int = RELEASED) -> None:
         self.old = Home(folder / "north")
         self.home = Home(folder / "east")
         address = "/ip4/127.0.0.1/tcp/4101"

@@ -14,6 +14,7 @@ from caretrace.protocol.access import DiscloseRecords, RequestAccess, RequestRea
 from caretrace.protocol.consent import AskForConsent, EndExclusion, Exclude, Provision
 from caretrace.protocol.people import AppointGuardian, Delegate, EndDelegation, SetRecovery, StartRecovery
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.config import MailSettings
 from node.hospital.mail import mailer
 from node.hospital.mail.mailer import MailStore
@@ -49,7 +50,7 @@ class Town(LiveChain):
         *(Glass.emergency_call, Glass.emergency),
     )
 
-    def __init__(self, folder: Path, version: int = 2) -> None:
+    def __init__(self, folder: Path, version: int = RELEASED) -> None:
         super().__init__(folder, version=version)
         self.time_ms = int(time.time() * 1000) - 60_000
         for each in (PIA, DORA, EMIL):
@@ -102,7 +103,7 @@ class Town(LiveChain):
 
 @pytest.fixture
 def town(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Town]:
-    town = Town(tmp_path, getattr(request, "param", 2))
+    town = Town(tmp_path, getattr(request, "param", RELEASED))
     yield town
     town.smtp.stop()
     town.close()

@@ -44,6 +44,7 @@ from tests.node.hospital.records.test_registrations import accept_without_quorum
 from tests.node.hospital.records.test_release_policy import deposit
 from tests.node.hospital.research.test_encrypted_rules import Sealing
 from tests.node.servers.api import test_key_boxes_api as boxes
+from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, copy_consents_of, erasures_of
 from tests.support.json_views import as_json
 from tests.support.live_node import LiveChain, MemberNode
@@ -162,15 +163,15 @@ class Trial:
 
 
 def hospitals(folder):
-    return Hospitals(folder, version=3)
+    return Hospitals(folder)
 
 
 def hospitals_with_pages(folder):
-    return boxes.Hospitals(LiveChain(folder, version=3), folder)
+    return boxes.Hospitals(LiveChain(folder), folder)
 
 
 def traders(folder):
-    return Traders(folder, version=3)
+    return Traders(folder)
 
 
 def calls(chain, method):
@@ -394,7 +395,7 @@ async def recall_notices(world, trial):
 async def verdict_notices(world, trial):
     await trial.begin(world.north, lambda node: [node.messages.verdict_notices])
     for verdict in ("justified", "unjustified"):
-        opened = world.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), ()), [BEN], "south")
+        opened = world.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), JUSTIFICATION), [BEN], "south")
         world.chain.do("access.review", ReviewCase(opened.events[0].case, verdict), [service("north")], "north")
     return lambda: (trial.node.data_keys.rows("messages").get(PIA.key) or b"").count(b"unjustified")
 

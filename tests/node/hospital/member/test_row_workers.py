@@ -74,8 +74,8 @@ async def is_announced(at: MemberNode, reader: Actor = PIA) -> bool:
 def network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Network]:
     """The sweep is off, because it would find everything in so small a store."""
     monkeypatch.setattr(row_worker, "ROWS_PER_MINUTE", 0)
-    monkeypatch.setattr(node.hospital.records.copies, "BEGIN_EVERY_S", 0)
-    made = Network(tmp_path, version=3)
+    monkeypatch.setattr(node.hospital.records.release.copies, "BEGIN_EVERY_S", 0)
+    made = Network(tmp_path)
     with closing(made.chain):
         yield made
 

@@ -7,7 +7,7 @@ from tests.support.hospitals import Hospitals
 
 
 @pytest.fixture
-def hospitals(tmp_path: Path) -> Iterator[Hospitals]:
-    made = Hospitals(tmp_path)
+def hospitals(tmp_path: Path, protocol_version: int) -> Iterator[Hospitals]:
+    made = Hospitals(tmp_path, version=protocol_version)
     yield made
     made.chain.close()

@@ -34,7 +34,7 @@ class Ward(Hospitals):
     """North keeps three more records of pia's, and ben of south may read them."""
 
     def __init__(self, folder: Path) -> None:
-        super().__init__(folder, version=2)
+        super().__init__(folder)
         self.records = [self.add(content) for content in CONTENTS]
         self.consent = self.grant()
 

@@ -32,7 +32,7 @@ class Town:
     """Pia is north's patient. Ben of south may read, and east may add records and have copies."""
 
     def __init__(self, folder: Path) -> None:
-        self.chain = LiveChain(folder, version=4)
+        self.chain = LiveChain(folder)
         self.folder = folder
         self.chain.register(PIA)
         self.chain.enrol(BEN)

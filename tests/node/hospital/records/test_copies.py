@@ -66,7 +66,7 @@ async def test_what_one_holder_has_begun_to_give_another_goes_on_with(
 ) -> None:
     await copied(hospitals, hospitals.south)
     hold(hospitals, hospitals.east)
-    monkeypatch.setattr(node.hospital.records.copies, "TURN_S", 0)
+    monkeypatch.setattr(node.hospital.records.release.copies, "TURN_S", 0)
     asked = []
     answer = hospitals.south.copies.on_request
 

@@ -110,7 +110,7 @@ def test_a_clinician_of_the_hospital_releases_it(hospitals: Hospitals, result: b
 
 
 def test_a_release_that_the_ledger_refuses_lets_nobody_read(tmp_path: Path) -> None:
-    hospitals = Hospitals(tmp_path, version=1)
+    hospitals = Hospitals(tmp_path)
     chain = hospitals.chain
     chain.enrol(CARA, "north")
     result = add(hospitals, "TBOO")

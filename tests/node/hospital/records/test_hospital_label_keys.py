@@ -18,6 +18,7 @@ from caretrace.protocol.people import ChooseMember, Delegate
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.uploads import RecordMetadata
@@ -120,7 +121,7 @@ def key_at(member: MemberNode) -> bytes | None:
 
 @pytest.fixture
 def ward(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Labelling]:
-    made = Labelling(tmp_path, getattr(request, "param", 3))
+    made = Labelling(tmp_path, getattr(request, "param", RELEASED))
     yield made
     made.chain.close()
 
@@ -384,7 +385,7 @@ async def test_rules_go_on_when_the_patients_hospital_has_left(ward: Labelling) 
 
 async def test_a_key_leaves_only_after_its_line_is_committed(ward: Labelling, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as no_quorum:
-        no_quorum.setattr(node.hospital.records.key_release, "SERVED_TIMEOUT_S", 0)
+        no_quorum.setattr(node.hospital.records.release.key_release, "SERVED_TIMEOUT_S", 0)
         no_quorum.setattr(ward.chain, "is_holding", True)
         with pytest.raises(LabelKeyUnavailableError) as refused:
             await ward.add(ward.south, "HIV")
@@ -439,7 +440,9 @@ async def test_a_rule_of_version_2_covers_the_keys_that_hospitals_get_later(ward
 async def test_a_patients_hospital_of_an_old_release_gives_its_one_key(
     ward: Labelling, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node.hospital.records.labels, "NEWER_LABEL_REQUEST", node.hospital.records.labels.LABEL_REQUEST)
+    monkeypatch.setattr(
+        node.hospital.records.labels.service, "NEWER_LABEL_REQUEST", node.hospital.records.labels.service.LABEL_REQUEST
+    )
 
     await ward.add(ward.south, "HIV")
     with pytest.raises(LabelKeyUnavailableError) as refused:

@@ -26,7 +26,7 @@ class File:
     """A patient's records at a node that can restart, and the names that each must be found by."""
 
     def __init__(self, folder: Path) -> None:
-        self.chain = LiveChain(folder, version=3)
+        self.chain = LiveChain(folder)
         self.chain.register(PIA)
         self.node = MemberNode("north", folder / "north", self.chain)
         self.names: dict[bytes, set[str]] = {}

@@ -126,6 +126,7 @@ async def test_only_the_custodian_of_a_record_serves_it(hospitals: Hospitals) ->
     assert answer.code == "access.not_custodian"
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_the_custodian_who_knows_the_date_settles_a_denial_that_the_ledger_could_not(
     hospitals: Hospitals,
 ) -> None:

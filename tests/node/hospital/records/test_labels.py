@@ -55,6 +55,7 @@ async def refused(hospitals: Hospitals, node: MemberNode) -> str:
     return error.value.code
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_one_label_has_one_tag_at_all_hospitals_whoever_was_first(hospitals: Hospitals) -> None:
     let_write(hospitals, "south")
 
@@ -92,6 +93,7 @@ async def test_a_delegates_hospital_can_state_rules_by_label_and_keeps_nothing_o
     assert hospitals.east.files() == []
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_while_the_patients_own_hospital_is_silent_another_that_has_the_key_gives_it(
     hospitals: Hospitals,
 ) -> None:
@@ -143,6 +145,7 @@ async def test_a_key_of_a_custodians_own_making_is_not_taken_and_what_it_labelle
     assert (await hospitals.north.labels.for_rule(PIA.key, "PSY")).strange == ("south",)
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_a_hospital_that_lost_the_key_has_it_again_from_another(hospitals: Hospitals) -> None:
     let_write(hospitals, "south")
     there = await labelled(hospitals, hospitals.south, "PSY")
@@ -167,6 +170,7 @@ async def test_a_key_that_is_lost_is_made_anew_only_where_no_rule_would_be_passe
     assert await refused(hospitals, hospitals.north) == "labels.lost"
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_after_all_that_bore_labels_is_erased_an_old_key_is_used_no_more(hospitals: Hospitals) -> None:
     let_write(hospitals, "south")
     first = await labelled(hospitals, hospitals.south, "PSY")

@@ -46,7 +46,7 @@ class Town:
     """Vera has a key at north. South has a file without a key under her name, and eli is a physician at east."""
 
     def __init__(self, folder: Path) -> None:
-        self.chain = LiveChain(folder, version=4)
+        self.chain = LiveChain(folder)
         self.folder = folder
         self.chain.time_ms = int(time.time() * 1000) - 120_000
         self.chain.register(VERA)

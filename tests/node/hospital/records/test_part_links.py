@@ -17,6 +17,7 @@ from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.vault.errors import DiskMissingError
 from tests.node.hospital.records.test_release_policy import deposit, exclude, is_served
 from tests.support.api_server import operating, services_of
+from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.governance_ledger import vote_out
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, refusal_of
 from tests.support.provisions import provision
@@ -58,6 +59,7 @@ async def test_a_denial_inside_a_grant_shuts_them_too_until_another_grant_permit
     assert (narrowed, await served(hospitals, records, "report")) == ({"other"}, {"other", "marker"})
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_a_grant_for_a_whole_opens_none_of_its_parts(hospitals: Hospitals) -> None:
     report = await deposit(hospitals, "laboratory")
     genes = await deposit(hospitals, "laboratory", "genetics")
@@ -73,7 +75,9 @@ async def test_later_versions_of_both_stay_shut_also_in_an_emergency(hospitals: 
     chain = hospitals.chain
     letter, marker = [await deposit(hospitals, "note", amends=records[name]) for name in ("letter", "marker")]
     chain.do("consent.exclude", Exclude(provision("deny", records=(letter,)), emergency=True), [PIA])
-    case = derived_id(chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), ()), [BEN], "south").id)
+    case = derived_id(
+        chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), JUSTIFICATION), [BEN], "south").id
+    )
 
     asked = chain.do("access.request", RequestAccess(marker, "ETREAT", case), [BEN], "south")
 

@@ -11,6 +11,7 @@ from caretrace.keys.encryption import seal_at_rest
 from caretrace.protocol.codec import encode
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
+from caretrace.protocol.versions import RELEASED
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.ingest.registrations import REFUSED_DAYS, load_pending_registrations
 from node.hospital.records.ingest.uploads import RecordMetadata, is_entered_in_error_version
@@ -30,7 +31,7 @@ ABOUT = RecordMetadata(patient=PIA.key, categories=("laboratory",))
 
 @pytest.fixture
 def chain(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[LiveChain]:
-    live = LiveChain(tmp_path, version=getattr(request, "param", 3))
+    live = LiveChain(tmp_path, version=getattr(request, "param", RELEASED))
     live.register(PIA)
     yield live
     live.close()

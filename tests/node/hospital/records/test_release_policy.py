@@ -13,6 +13,7 @@ from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import PeerRefusal, ReleaseRefusedError
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.release.copies import COPY_ANSWER, RecordCopyError, RecordCopyRequest
+from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied, hold, refusal_of, whole
 from tests.support.json_views import predict_access_decision
 from tests.support.provisions import provision
@@ -47,6 +48,7 @@ async def is_served(hospitals: Hospitals, record: bytes) -> bool:
     return code == "ok"
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_an_exclusion_of_any_category_of_a_record_shuts_it_out(hospitals: Hospitals) -> None:
     hospitals.grant()
     record = await deposit(hospitals, "laboratory", "genetics")
@@ -62,6 +64,7 @@ async def test_an_exclusion_of_any_category_of_a_record_shuts_it_out(hospitals: 
     assert await is_served(hospitals, hospitals.record)
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_a_grant_for_some_categories_opens_no_record_that_has_others_too(hospitals: Hospitals) -> None:
     hospitals.grant(categories=("laboratory", "imaging"))
 
@@ -69,6 +72,7 @@ async def test_a_grant_for_some_categories_opens_no_record_that_has_others_too(h
     assert not await is_served(hospitals, await deposit(hospitals, "laboratory", "genetics"))
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_an_undated_record_matches_every_exclusion_with_dates_and_no_such_grant(hospitals: Hospitals) -> None:
     hospitals.grant(days=Period(2010_01_01, None))
     records = {days: await deposit(hospitals, "note", days=days) for days in (MARCH, STAY)}
@@ -84,6 +88,7 @@ async def test_an_undated_record_matches_every_exclusion_with_dates_and_no_such_
     assert await is_served(hospitals, records[MARCH])
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_a_label_in_an_exclusion_includes_the_labels_below_it(hospitals: Hospitals) -> None:
     hospitals.grant()
     labelled = {label: await deposit(hospitals, "note", sensitivities=(label,)) for label in ("OPIOIDUD", "HIV", "V")}
@@ -100,6 +105,7 @@ async def test_a_label_in_an_exclusion_includes_the_labels_below_it(hospitals: H
     }
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_a_grant_by_label_has_to_cover_every_sensitivity_and_not_the_confidentiality(
     hospitals: Hospitals,
 ) -> None:
@@ -111,6 +117,7 @@ async def test_a_grant_by_label_has_to_cover_every_sensitivity_and_not_the_confi
     assert not await is_served(hospitals, of_two_kinds)
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_what_a_correction_adds_shuts_out_the_record_that_it_corrects(hospitals: Hospitals) -> None:
     hospitals.grant()
     wrong = await deposit(hospitals, "laboratory")
@@ -121,6 +128,7 @@ async def test_what_a_correction_adds_shuts_out_the_record_that_it_corrects(hosp
     assert not await is_served(hospitals, wrong)
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_a_corrected_date_also_counts_for_the_record_that_had_the_wrong_one(hospitals: Hospitals) -> None:
     hospitals.grant()
     wrong = await deposit(hospitals, "note", days=(2026_03_05, 2026_03_05))
@@ -132,6 +140,7 @@ async def test_a_corrected_date_also_counts_for_the_record_that_had_the_wrong_on
     assert await is_served(hospitals, hospitals.record)
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_an_exclusion_with_an_exception_shuts_out_everybody_else(hospitals: Hospitals) -> None:
     hospitals.grant()
     record = await deposit(hospitals, "laboratory", "genetics")
@@ -144,6 +153,7 @@ async def test_an_exclusion_with_an_exception_shuts_out_everybody_else(hospitals
     assert not await is_served(hospitals, record)
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_who_may_not_read_a_record_gets_no_copy_of_it(hospitals: Hospitals) -> None:
     exclude(hospitals, categories=("laboratory",), actions=("read",))
     hold(hospitals, hospitals.east)
@@ -155,6 +165,7 @@ async def test_who_may_not_read_a_record_gets_no_copy_of_it(hospitals: Hospitals
     assert hospitals.east.files() == []
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_a_copy_is_served_as_strictly_as_the_record_itself(hospitals: Hospitals) -> None:
     hospitals.grant()
     hospitals.record = await deposit(hospitals, "laboratory", "genetics")
@@ -180,9 +191,10 @@ async def test_a_node_that_would_not_keep_the_details_of_a_record_gets_no_copy(h
     assert answer.code == "record.not_permitted"
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_an_emergency_for_one_category_opens_no_record_that_has_others_too(hospitals: Hospitals) -> None:
     records = await deposit(hospitals, "laboratory", "genetics"), await deposit(hospitals, "laboratory")
-    emergency = OpenEmergency(PIA.key, "OVRER", ("laboratory",), ())
+    emergency = OpenEmergency(PIA.key, "OVRER", ("laboratory",), JUSTIFICATION)
     case = derived_id(hospitals.chain.do("access.emergency", emergency, [BEN], "south").id)
 
     codes = []
@@ -198,6 +210,7 @@ async def test_an_emergency_for_one_category_opens_no_record_that_has_others_too
     assert codes == ["consent.denied", "ok"]
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_a_narrow_consent_before_a_wide_one_does_not_shut_what_the_wide_one_permits(hospitals: Hospitals) -> None:
     record = await deposit(hospitals, "laboratory", "genetics")
     hospitals.grant(categories=("laboratory",))
@@ -210,6 +223,7 @@ async def test_a_narrow_consent_before_a_wide_one_does_not_shut_what_the_wide_on
     assert not await is_served(hospitals, record)
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_a_consent_whose_uses_the_ledger_does_not_count_opens_nothing(hospitals: Hospitals) -> None:
     record = await deposit(hospitals, "laboratory", "genetics")
     hospitals.grant(categories=("laboratory",))

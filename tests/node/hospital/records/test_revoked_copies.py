@@ -30,7 +30,7 @@ class Sharing(Hospitals):
     """Pia has let east have a copy of her record, and east has announced it."""
 
     def __init__(self, folder: Path) -> None:
-        super().__init__(folder, version=3)
+        super().__init__(folder)
         self.consent = self.share()
 
     def share(self, **criteria: object) -> bytes:
@@ -115,7 +115,7 @@ async def test_a_copy_stays_until_the_last_consent_for_it_has_expired(sharing: S
 async def test_nothing_stays_of_a_copy_that_is_taken_back_while_it_is_fetched_and_it_can_be_given_again(
     sharing: Sharing, how: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(node.hospital.records.copies, "TURN_S", 0)
+    monkeypatch.setattr(node.hospital.records.release.copies, "TURN_S", 0)
     async with sharing.east_runs():
         sharing.ends("revoke")
         sharing.does(DestroyedRecord(sharing.record), service("east"), "east")

@@ -26,7 +26,7 @@ from tests.support.store_damage import damage_row, file_of
 
 @pytest.fixture
 def hospitals(tmp_path: Path) -> Iterator[Hospitals]:
-    made = Hospitals(tmp_path, version=3)
+    made = Hospitals(tmp_path)
     yield made
     made.chain.close()
 

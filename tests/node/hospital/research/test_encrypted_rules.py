@@ -29,6 +29,7 @@ from caretrace.protocol.study import (
     ticket_preimage,
 )
 from caretrace.protocol.transaction import decode_transaction
+from caretrace.protocol.versions import RELEASED
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian, PeerUnreachableError
 from node.hospital.research.encrypted_rules import (
@@ -61,7 +62,7 @@ ON_DIABETES = {"permission": DS, "diseases": (DIABETES,)}
 class Sealing(Cohorts):
     """Patients of north seal their rules as a wallet does, and each hospital matches its own."""
 
-    def __init__(self, folder: Path, *, version: int = 3) -> None:
+    def __init__(self, folder: Path, *, version: int = RELEASED) -> None:
         super().__init__(Parameters(study_count_min=3), folder / "ledger", version=version)
         self.hospitals = {name: self.matching(self.custodian(name)) for name in ("north", "south", "east")}
 

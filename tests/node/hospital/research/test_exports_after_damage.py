@@ -9,7 +9,7 @@ from tests.support.store_damage import damage_row
 
 
 def test_a_result_that_only_may_belong_to_an_excluded_one_counts_as_damaged(tmp_path_factory):
-    with operated(tmp_path_factory.mktemp("e"), version=4, names=HOSPITALS) as network:
+    with operated(tmp_path_factory.mktemp("e"), names=HOSPITALS) as network:
         studies = Exporting(network, results=2)
         patient = studies.patients[0]
         keys = network.nodes["north"].data_keys

@@ -14,8 +14,8 @@ def provider() -> Iterator[OpenIdProvider]:
 
 
 @pytest.fixture
-def chain(tmp_path: Path) -> Iterator[LiveChain]:
-    live = LiveChain(tmp_path, version=2)
+def chain(tmp_path: Path, protocol_version: int) -> Iterator[LiveChain]:
+    live = LiveChain(tmp_path, version=protocol_version)
     yield live
     live.close()
 

@@ -550,6 +550,7 @@ async def test_reading_many_records_raises_an_alarm_and_stops_no_consent_and_no_
     assert sum("reads_per_hour" in line for line in caplog.messages) == 1
 
 
+@pytest.mark.parametrize("protocol_version", [2])
 async def test_refusals_never_block_a_permitted_record_and_searches_leave_none_in_the_trail(
     hospital: Hospital, monkeypatch: pytest.MonkeyPatch
 ) -> None:

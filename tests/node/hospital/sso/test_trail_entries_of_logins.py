@@ -10,6 +10,7 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.consent import Grant
+from caretrace.protocol.versions import RELEASED
 from node.hospital.sso.schemas import KEYS, RECEIVED
 from testnet.openid_provider import OpenIdProvider
 from tests.node.hospital.sso.test_token_socket import OF_SOUTH, PIA, Hospital, permits_for, read
@@ -23,7 +24,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def chain(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[LiveChain]:
-    live = LiveChain(tmp_path, version=getattr(request, "param", 2))
+    live = LiveChain(tmp_path, version=getattr(request, "param", RELEASED))
     yield live
     live.close()
 

@@ -9,6 +9,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode
 from caretrace.protocol.product import lot_id
+from caretrace.protocol.versions import RELEASED
 from node.hospital.supply_chain import implants
 from node.hospital.supply_chain.implants import IMPLANTS_SERVICE, NOTES_SERVICE, OPENINGS
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
@@ -43,7 +44,7 @@ class Hospitals(Traders):
 
 @pytest.fixture
 def hospitals(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Hospitals]:
-    hospitals = Hospitals(tmp_path, version=getattr(request, "param", 0))
+    hospitals = Hospitals(tmp_path, version=getattr(request, "param", RELEASED))
     hospitals.chain.register(PIA)
     hospitals.chain.register(QUINN)
     yield hospitals
@@ -322,6 +323,7 @@ def test_a_request_for_implants_is_a_look_in_the_trail_and_version_3_requires_it
     assert lines[3:] == [("list-records", "west")]
 
 
+@pytest.mark.parametrize("hospitals", [2], indirect=True)
 def test_a_hospital_that_names_a_device_which_the_patient_never_got_is_not_believed(hospitals: Hospitals) -> None:
     south = hospitals.houses["south"]
     west = hospitals.houses["west"]

@@ -57,7 +57,7 @@ def traders(tmp_path: Path) -> Iterator[Traders]:
         await south.dispensing.quarantine(packs(["4"]), "suspect")
         await north.dispensing.recall(GTIN, LOT, [], 1)
 
-    with closing(Traders(tmp_path, version=3)) as world:
+    with closing(Traders(tmp_path)) as world:
         for patient in (PIA, QUINN):
             world.chain.register(patient)
             world.chain.grant(patient, provision(members=("south",), actions=("share",), purposes=("PATSFTY",)))

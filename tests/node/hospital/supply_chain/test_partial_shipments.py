@@ -129,7 +129,7 @@ def test_a_sender_cancels_what_never_left(traders: Traders) -> None:
 
 
 def test_only_the_sender_cancels_a_shipment_and_only_while_the_receiver_answers(tmp_path: Path) -> None:
-    traders = Traders(tmp_path)
+    traders = Traders(tmp_path, version=0)
     north = traders.houses["north"]
     south = traders.houses["south"]
 

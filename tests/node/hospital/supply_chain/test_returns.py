@@ -4,6 +4,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.product import lot_id
+from caretrace.protocol.versions import RELEASED
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.stock import SupplyChainError
 from tests.support.api_server import operating, services_of, until
@@ -18,7 +19,7 @@ PACKS = packs(SERIALS := [f"{number:04}" for number in range(6)])
 
 @pytest.fixture
 def traders(tmp_path, request):
-    traders = Traders(tmp_path, version=getattr(request, "param", 3))
+    traders = Traders(tmp_path, version=getattr(request, "param", RELEASED))
     yield traders
     traders.close()
 

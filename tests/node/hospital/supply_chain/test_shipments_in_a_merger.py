@@ -16,7 +16,7 @@ from tests.support.trading_members import Traders, packs
 
 @pytest.fixture
 def traders(tmp_path: Path) -> Iterator[Traders]:
-    made = Traders(tmp_path, version=3)
+    made = Traders(tmp_path)
     yield made
     made.close()
 

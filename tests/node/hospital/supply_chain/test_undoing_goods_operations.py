@@ -21,7 +21,7 @@ PIA = Actor("pia")
 
 @pytest.fixture
 def traders(tmp_path: Path) -> Iterator[Traders]:
-    traders = Traders(tmp_path, version=1)
+    traders = Traders(tmp_path)
     yield traders
     traders.close()
 
@@ -140,7 +140,7 @@ def test_serial_numbers_of_a_refused_commission_can_be_used(traders: Traders) ->
 
 
 def test_version_0_says_what_to_do_instead(tmp_path: Path) -> None:
-    traders = Traders(tmp_path)
+    traders = Traders(tmp_path, version=0)
     north = traders.houses["north"]
 
     async def story() -> None:

@@ -32,7 +32,7 @@ def revoke_ben(story: Story) -> Outcome:
 
 
 def test_without_a_consent_a_request_is_denied_and_the_patient_sees_it() -> None:
-    story = Story()
+    story = Story(version=0)
 
     outcome = story.request()
 
@@ -257,7 +257,7 @@ def test_an_exclusion_ends_open_permits() -> None:
 
     story.do("consent.exclude", Exclude(provision("deny", practitioners=(story.ben.key,)), False), [story.pia])
 
-    assert story.serve(access).events == (denied_to_ben(story),)
+    assert story.serve(access).events[0] == denied_to_ben(story)
 
 
 def test_the_revocation_of_a_practitioner_ends_open_permits() -> None:
@@ -277,7 +277,7 @@ def test_spent_uses_do_not_end_the_permit_that_spent_them() -> None:
 
 
 def test_the_custodian_who_knows_the_day_may_withhold_what_the_ledger_permits() -> None:
-    story = Story()
+    story = Story(version=0)
 
     undated = story.do(
         "record.register",

@@ -19,6 +19,7 @@ from caretrace.protocol.codec import DecodeError, encode
 from caretrace.protocol.consent import PROVISIONS_MAX, Exclude, Grant, Revoke
 from caretrace.protocol.record import RegisterRecord, RequestErasure
 from caretrace.protocol.transaction import Transaction, derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts.access import max_permits_per_transaction
 from node.ledger.contracts.access_decisions import PROVISIONS_PER_MEMBER_MAX
 from node.ledger.contracts.entries import ACCESSES, USES
@@ -31,10 +32,10 @@ CATEGORIES = ("laboratory", "imaging", "medication")
 
 
 class Ward(Story):
-    """A story under version 2, in which north has a record of pia in each category."""
+    """A story in which north has a record of pia in each category."""
 
-    def __init__(self) -> None:
-        super().__init__(version=2)
+    def __init__(self, version: int = RELEASED) -> None:
+        super().__init__(version=version)
         self.records = [self.add_record(category) for category in CATEGORIES]
 
     def let(self, *categories: str, uses: int | None = None) -> bytes:
@@ -227,7 +228,7 @@ def test_one_call_for_many_decides_what_single_calls_decide(
 
 
 def test_refused_records_count_one_by_one_against_the_hours_limit() -> None:
-    ward = Ward()
+    ward = Ward(version=2)
     records = [ward.add_record("laboratory") for _ in range(20)]
 
     codes = []

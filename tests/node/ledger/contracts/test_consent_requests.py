@@ -30,7 +30,7 @@ DORA = Actor("dora")
 @pytest.fixture
 def story() -> Story:
     """Pia of north and her record there, ben, a physician of south, and dora, a patient of south."""
-    story = Story(version=2)
+    story = Story()
     story.register(DORA, "south")
     return story
 
@@ -239,7 +239,7 @@ def test_a_request_that_makes_no_sense_is_refused_by_name(story: Story) -> None:
 
 
 def test_a_request_from_the_hospital_before_can_only_be_declined() -> None:
-    story = Story(version=3)
+    story = Story()
     asked = ask(story)
     story.enrol(story.ben, "west")
 

@@ -12,6 +12,7 @@ from caretrace.protocol.emergency import OpenEmergency, ReviewCase
 from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.people import RevokePractitioner
 from caretrace.protocol.transaction import derived_id
+from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.contract_model import Deed
 from tests.support.emergency_model import EmergencyModel
 from tests.support.provisions import OPEN, provision
@@ -142,7 +143,7 @@ class Play:
         self.wait(after_s)
         seconds = [Actor(second)] if second and second != who else []
         expected = self.model.emergency(who, second if seconds else "", self.now_s())
-        arguments = OpenEmergency(self.story.pia.key, "OVRER", (), ())
+        arguments = OpenEmergency(self.story.pia.key, "OVRER", (), JUSTIFICATION)
         self.cases += self.made(
             self.do("access.emergency", arguments, Actor(who), expected, "south", more=seconds), expected
         )

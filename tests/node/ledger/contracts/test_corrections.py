@@ -24,7 +24,7 @@ DORA = Actor("dora")
 @pytest.fixture
 def story() -> Story:
     """Pia of north and her record there, ben of south, and dora of south, who may do nothing for pia."""
-    story = Story(version=1)
+    story = Story()
     story.register(DORA, "south")
     return story
 

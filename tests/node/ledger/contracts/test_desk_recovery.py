@@ -15,7 +15,7 @@ DAY_S = 86_400
 
 @pytest.fixture
 def story() -> Story:
-    made = Story(version=6)
+    made = Story()
     for party in (DORA, EMIL):
         made.register(party, AT[party.name])
     assert choose(made, [DORA, DESK, EMIL]).code == "ok"
@@ -94,7 +94,7 @@ def test_a_hospital_cannot_start_once_the_patient_has_chosen_otherwise(story: St
 
 
 def test_a_hospital_cannot_start_for_a_patient_who_has_never_chosen() -> None:
-    assert start_at_desk(Story(version=6)).code == "recovery.desk_not_chosen"
+    assert start_at_desk(Story()).code == "recovery.desk_not_chosen"
 
 
 def test_an_objection_ends_the_desks_right_and_keeps_the_peoples(story: Story) -> None:

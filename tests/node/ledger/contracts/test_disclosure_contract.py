@@ -46,12 +46,12 @@ def reads_in_trail(story: Story, subject: bytes) -> list[tuple[bytes, str, bool 
 
 @pytest.fixture
 def story() -> Glass:
-    return Glass(version=6)
+    return Glass()
 
 
 @pytest.fixture
 def stored(tmp_path: Path) -> Iterator[Story]:
-    story = Story(path=tmp_path / "ledger", version=6)
+    story = Story(path=tmp_path / "ledger")
     yield story
     story.ledger.ledger.close()
 

@@ -56,8 +56,8 @@ def test_an_emergency_opens_at_once_for_four_hours_and_is_to_be_reviewed_within_
 def test_from_version_1_on_an_emergency_needs_a_reason_in_words() -> None:
     words = (SealedWords(bytes(32), bytes(WORDS_SEALED_BYTES)),)
 
-    codes = [(Glass().emergency().code, Glass().emergency(words=words).code)]
-    codes += [(Glass(version=1).emergency().code, Glass(version=1).emergency(words=words).code)]
+    codes = [(Glass(version=0).emergency(words=()).code, Glass(version=0).emergency(words=words).code)]
+    codes += [(Glass(version=1).emergency(words=()).code, Glass(version=1).emergency(words=words).code)]
 
     assert codes == [("ok", "ok"), ("emergency.words_missing", "ok")]
 
@@ -295,7 +295,7 @@ def test_ten_new_physicians_for_ten_emergencies_gain_a_member_nothing() -> None:
 
 
 def test_one_practitioner_has_a_bounded_number_of_emergencies_that_wait() -> None:
-    story = Glass(Parameters(open_cases_per_member_max=1000))
+    story = Glass(Parameters(open_cases_per_member_max=1000), version=0)
     for _ in range(OPEN_CASES_MAX):
         story.open_case()
 

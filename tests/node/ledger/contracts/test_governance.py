@@ -42,7 +42,7 @@ def test_a_hospital_is_admitted_as_an_observer_by_the_vote_that_completes_the_qu
 
 
 def test_a_proposal_is_told_and_carries_its_own_approval_and_what_it_rests_on() -> None:
-    council = Council()
+    council = Council(version=0)
 
     outcome = council.propose(SetRole("west", "observer"), "south", evidence=b"e" * 32)
 
@@ -71,7 +71,7 @@ def test_fewer_than_genesis_asks_for_stay_only_if_the_proposal_says_so() -> None
 
 
 def test_a_member_that_becomes_a_validator_opens_the_next_epoch() -> None:
-    council = Council()
+    council = Council(version=0)
     council.admit("harbour")
 
     council.decide(SetRole("harbour", "validator"), "east", "north", "south")
@@ -82,7 +82,7 @@ def test_a_member_that_becomes_a_validator_opens_the_next_epoch() -> None:
 
 
 def test_all_decisions_of_one_block_open_one_epoch() -> None:
-    council = Council()
+    council = Council(version=0)
     council.admit("harbour")
     council.admit("abbey")
     both = [council.proposed(SetRole(name, "validator"), "north") for name in ("harbour", "abbey")]
@@ -120,7 +120,7 @@ def test_a_set_that_is_again_the_one_in_force_keeps_its_epoch() -> None:
 
 def five() -> Council:
     """A council of five, harbour the newest; its quorum is four."""
-    council = Council()
+    council = Council(version=0)
     council.admit("harbour")
     council.decide(SetRole("harbour", "validator"), "east", "north", "south")
     return council
@@ -167,7 +167,7 @@ def test_votes_of_members_that_left_do_not_count_and_those_of_who_stays_may_be_e
 
 
 def test_a_smaller_set_decides_what_a_larger_had_not_in_the_call_that_makes_it_smaller() -> None:
-    council = Council()
+    council = Council(version=0)
     for name in ("abbey", "harbour", "lake"):
         council.admit(name)
     for name in ("abbey", "harbour", "lake"):

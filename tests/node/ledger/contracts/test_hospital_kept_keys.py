@@ -26,7 +26,7 @@ class Desk(Story):
     """A story under version 2 in which south keeps kim's key, and ben has his own."""
 
     def __init__(self) -> None:
-        super().__init__(version=2)
+        super().__init__()
         assert self.enrol_with(KIM, is_kept=True).code == "ok"
         self.grant(provision(members=("south",), purposes=("TREAT",)))
 

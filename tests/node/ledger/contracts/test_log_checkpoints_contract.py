@@ -12,7 +12,7 @@ def seal(story: Story, number: int, member: str = "north", root: bytes = ROOT) -
 
 
 def test_each_member_seals_in_order_and_at_most_once_in_50_minutes() -> None:
-    story = Story(version=3)
+    story = Story()
 
     codes = [seal(story, 1).code, seal(story, 0).code, seal(story, 1).code, seal(story, 0, "south").code]
     story.wait(50 * 60)
@@ -26,13 +26,13 @@ def test_each_member_seals_in_order_and_at_most_once_in_50_minutes() -> None:
 
 
 def test_only_the_service_key_seals() -> None:
-    story = Story(version=3)
+    story = Story()
 
     assert story.do("log.seal", SealLog(0, ROOT), [story.ben], "south").code == "signers.not_service_key"
 
 
 def test_a_seal_is_found_by_its_number_and_its_root_adds_no_line_to_a_patients_trail() -> None:
-    story = Story(version=3)
+    story = Story()
     before = list(story.ledger.trail(story.pia.key))
 
     seal(story, 0, root=story.pia.key)

@@ -35,7 +35,7 @@ WEEK_S = OBJECTION_MS // 1000
 
 @pytest.fixture
 def council() -> Council:
-    return Council(version=3)
+    return Council()
 
 
 def set_officers(council: Council, officers: Officers, *signers: Actor) -> Outcome:

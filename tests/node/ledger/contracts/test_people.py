@@ -139,7 +139,7 @@ def test_an_enrolment_that_cannot_hold_is_refused(role: str, start_s: int, days:
 
 
 def test_the_same_member_may_enrol_a_practitioner_anew_and_no_other_may() -> None:
-    world = World()
+    world = World(version=0)
     enrol(world, days=1)
 
     elsewhere = enrol(world, member="west")

@@ -136,7 +136,7 @@ def test_a_lot_stays_while_another_series_of_it_does(world: Supply) -> None:
 
 
 def test_version_0_does_not_know_these_calls() -> None:
-    world = Supply()
+    world = Supply(version=0)
     series, holding = world.commissioned()
     before = dict(world.ledger.state.values)
     world.end(holding, series, run(0, 5), "decommissioned")

@@ -24,6 +24,7 @@ from caretrace.protocol.product import (
 )
 from caretrace.protocol.product_state import LOTS
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts import product
 from node.ledger.views.product import show_recall_reasons
 from tests.support.product_ledger import GTIN, LOT, MAKER, PHARMACY, TERMS, WHOLESALER, Supply, containers, run, units
@@ -41,7 +42,7 @@ def is_gtin(text):
 class Safety(Supply):
     """North has made the lot A-17."""
 
-    def __init__(self, version=3):
+    def __init__(self, version=RELEASED):
         super().__init__(version=version)
         self.series, self.stock = self.commissioned()
 
@@ -252,7 +253,7 @@ def test_a_successor_acts_for_a_maker_that_has_left(world):
 
 def test_only_an_authority_recalls_with_a_reason():
     recall = RecallWithReason(GTIN, LOT, None, (), 2, "impurity")
-    world = Safety(version=6)
+    world = Safety()
 
     assert world.own("product.recall/2", recall, "south").code == "product.not_authority"
     assert show_recall_reasons(world.ledger.state, lot_id(GTIN, LOT)) == []
@@ -261,7 +262,7 @@ def test_only_an_authority_recalls_with_a_reason():
 
 
 def test_a_derived_lot_shows_the_reasons_of_its_source_once_all_of_that_is_recalled():
-    world = Safety(version=6)
+    world = Safety()
     world.make("B")
     world.derive("B", LOT)
 

@@ -20,7 +20,7 @@ def upgrade_in(council: Council, minutes: int, version: int = 1) -> Upgrade:
 
 
 def test_the_members_vote_moves_the_network_to_the_next_version_at_the_time_that_it_names() -> None:
-    council = Council()
+    council = Council(version=0)
     upgrade = upgrade_in(council, 60)
 
     council.decide(upgrade.proposed_by("north"), *VOTERS)
@@ -38,7 +38,7 @@ def test_the_members_vote_moves_the_network_to_the_next_version_at_the_time_that
 
 
 def test_the_prefix_that_carried_the_vote_is_gone_once_the_version_is_in_force_and_companies_keep_theirs() -> None:
-    council = Council()
+    council = Council(version=0)
     council.decide(AssignPrefix("north", "0614141", True), *VOTERS)
     upgrade = upgrade_in(council, 1)
     council.decide(upgrade.proposed_by("north"), *VOTERS)
@@ -59,11 +59,11 @@ def test_from_version_1_on_every_block_changes_the_state_in_a_way_that_version_0
 
     assert len(entries) == 3
     assert None not in entries
-    assert Council().ledger.state.get(PROTOCOL.key()) is None
+    assert Council(version=0).ledger.state.get(PROTOCOL.key()) is None
 
 
 def test_an_upgrade_that_is_accepted_after_its_time_has_no_effect() -> None:
-    council = Council()
+    council = Council(version=0)
     upgrade = upgrade_in(council, 1)
     proposal = council.proposed(upgrade.proposed_by("north"))
 
@@ -78,7 +78,7 @@ def test_an_upgrade_that_is_accepted_after_its_time_has_no_effect() -> None:
 
 
 def test_the_members_can_cancel_an_upgrade_and_schedule_another_one() -> None:
-    council = Council()
+    council = Council(version=0)
     first = upgrade_in(council, 10)
     second = upgrade_in(council, 20)
     council.decide(first.proposed_by("north"), *VOTERS)
@@ -92,7 +92,7 @@ def test_the_members_can_cancel_an_upgrade_and_schedule_another_one() -> None:
 
 
 def test_no_version_is_skipped() -> None:
-    council = Council()
+    council = Council(version=0)
     upgrade = upgrade_in(council, 1, version=2)
     council.decide(upgrade.proposed_by("north"), *VOTERS)
 

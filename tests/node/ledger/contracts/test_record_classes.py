@@ -30,7 +30,7 @@ class RandomChart(Story):
     """Pia has records, one corrected and one erased, and random rules, some by her delegate or about him."""
 
     def __init__(self, seed: int) -> None:
-        super().__init__(version=6)
+        super().__init__()
         self.chance = chance = Random(seed)
         days = chance.choices(DAYS, k=24)
         calls = [RegisterRecord(self.pia.key, *self._kind(day), b"c" * 32, b"pointer") for day in days]
@@ -143,7 +143,7 @@ def test_a_disclosure_has_the_grounds_refusals_and_counts_of_a_request() -> None
 
 
 def test_a_grant_for_one_record_that_arrives_during_a_request_does_not_open_its_class() -> None:
-    story = Story(version=6)
+    story = Story()
     records = (story.record, story.add_record("laboratory"))
     state = NewestState(story)
     classes = AccessDecisionCache[Any](state, story.ben.key, story.pia.key, story.time_s, is_holder=True)

@@ -8,6 +8,7 @@ from caretrace.protocol.consent import Exclude, Period
 from caretrace.protocol.emergency import WORDS_SEALED_BYTES, OpenEmergency, SealedWords
 from caretrace.protocol.record import AmendRecordOfKinds, HoldRecord, Kinds, RegisterRecord, RegisterRecordOfKinds
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import KINDS
 from tests.support.json_views import show_record
@@ -26,7 +27,7 @@ def kinds(*categories: str, labels: tuple[tuple[bytes, ...], ...] = (), years: t
 class Hospital(Story):
     """A story under version 1, in which north registers records of several kinds, and ben may read what is granted."""
 
-    def __init__(self, *, version: int = 1, **granted: object) -> None:
+    def __init__(self, *, version: int = RELEASED, **granted: object) -> None:
         super().__init__(version=version)
         self.grant(provision(practitioners=(self.ben.key,), purposes=("TREAT",), **granted))
 

@@ -8,7 +8,7 @@ from tests.support.story import DAY_S, Story
 
 @pytest.fixture
 def story() -> Story:
-    return Story(version=1)
+    return Story()
 
 
 def note(story: Story, practitioner: bytes | None = None, member: str = "south") -> Outcome:

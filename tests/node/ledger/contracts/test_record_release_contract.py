@@ -22,7 +22,7 @@ class Ward:
     """Cara, a physician of north, is to tell pia of a result before pia reads it."""
 
     def __init__(self, folder: Path) -> None:
-        self.hospitals = Hospitals(folder, version=1)
+        self.hospitals = Hospitals(folder)
         self.chain = self.hospitals.chain
         self.chain.enrol(CARA, "north")
         about = RecordMetadata(

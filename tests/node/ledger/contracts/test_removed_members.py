@@ -20,7 +20,7 @@ TREATMENT = {"purposes": ("TREAT",)}
 
 def council_of_six() -> Council:
     """Enough validators that north, or south, can go."""
-    council = Council()
+    council = Council(version=0)
     for name in ("abbey", "harbour"):
         council.admit(name)
         council.decide_by_quorum(SetRole(name, "validator"))
@@ -58,7 +58,7 @@ def test_a_removed_member_has_no_role_no_vote_and_no_keys_but_keeps_its_name() -
 
 
 def test_an_observer_is_removed_without_a_new_epoch() -> None:
-    council = Council()
+    council = Council(version=0)
     council.admit("harbour")
     proposal = council.decide(Remove("harbour"), "east", "north")
 

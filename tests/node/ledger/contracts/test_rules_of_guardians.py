@@ -7,6 +7,7 @@ from caretrace.protocol.consent import EndExclusion, Exclude, Grant, Revoke
 from caretrace.protocol.people import Delegate, EndDelegation
 from caretrace.protocol.record import ErasureRequested, RequestErasure
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.execution.includable import AdmissionError, check_delegate_exclusions
 from tests.node.ledger.contracts.test_guardians import DORA, appoint, end
 from tests.support.provisions import provision
@@ -16,7 +17,7 @@ from tests.support.story import DAY_S, Story
 MUM = Actor("mum")
 
 
-def with_guardian(version: int = 5) -> Story:
+def with_guardian(version: int = RELEASED) -> Story:
     story = Story(version=version)
     for each in (DORA, MUM):
         story.register(each, "west")

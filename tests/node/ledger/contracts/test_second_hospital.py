@@ -10,6 +10,7 @@ from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.members import Propose, ProposeAnyChange, SetRole, SetTreating, Upgrade
 from caretrace.protocol.people import EnrolWithKeeper, RevokePractitioner, RotateKey
 from caretrace.protocol.refusals import explain
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts.emergency import CASES, OPEN_CASE_COUNTS, OPEN_CASES, OPEN_CASES_MAX, reviewers_of
 from node.ledger.contracts.treatment import TREATING
 from tests.support.break_glass_ledger import Glass
@@ -26,7 +27,7 @@ LEA = Actor("lea")
 class Ward(Glass, Council):
     """Ben and kim work at south, dora at east."""
 
-    def __init__(self, version: int = 3, parameters: Parameters | None = None) -> None:
+    def __init__(self, version: int = RELEASED, parameters: Parameters | None = None) -> None:
         super().__init__(parameters, version=version)
         self.enrol(KIM)
         self.enrol(DORA, member="east")

@@ -216,7 +216,7 @@ def test_who_states_a_study_is_a_researcher_whose_enrolment_holds_and_a_version_
 
 
 def test_a_study_and_a_seat_on_a_board_do_not_move_to_another_hospital() -> None:
-    world = Cohorts(version=3)
+    world = Cohorts()
     world.set_rule(rule())
     study = world.approved()
     assert world.read_for(study).code == "ok"

@@ -13,6 +13,7 @@ from caretrace.protocol.study import (
     approval_digest,
 )
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts.study_export import EXPORT_VALID_MS, REQUEST_VALID_MS, export_logged_ms
 from node.ledger.execution.includable import AdmissionError, check_method_in_protocol_version
 from tests.node.hospital.research.test_encrypted_rules import Sealing
@@ -21,7 +22,7 @@ from tests.support.small_ledger import service
 
 
 class Exports(Sealing):
-    def __init__(self, folder, version=4):
+    def __init__(self, folder, version=RELEASED):
         super().__init__(folder, version=version)
         self.id = self.approved()
         for patient in [self.pia, *self.patients(3)]:

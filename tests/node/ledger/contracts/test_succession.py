@@ -56,7 +56,7 @@ class Merging(Council, Glass):
     """Pia and her record are at north. Ben is a physician at south, eve at east, and wim at west."""
 
     def __init__(self) -> None:
-        super().__init__(version=3)
+        super().__init__()
         self.enrol(EVE, "east")
         self.enrol(WIM, "west")
 

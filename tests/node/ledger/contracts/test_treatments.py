@@ -78,7 +78,7 @@ class Ward(Council):
 
 @pytest.fixture
 def ward() -> Ward:
-    made = Ward(version=3)
+    made = Ward()
     made.switch(on=True)
     assert made.declare() == "ok"
     return made

@@ -15,6 +15,7 @@ from caretrace.protocol.people import (
 )
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts.people import CLAIMS
 from node.ledger.execution.includable import BlockInvalidError
 from tests.support.governance_ledger import merge
@@ -27,7 +28,7 @@ NEW = Actor("una at the desk")
 SCOPES = ("read", "consent", "care-team")
 
 
-def with_una(version: int = 4) -> tuple[Story, bytes]:
+def with_una(version: int = RELEASED) -> tuple[Story, bytes]:
     story = Story(version=version)
     call = RegisterPatient(of_member("north", "encryption").sealing_key)
     assert story.do("identity.register_patient", call, [UNA, service("north")]).code == "ok"

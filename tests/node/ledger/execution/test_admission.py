@@ -59,7 +59,7 @@ def test_an_envelope_of_another_network_is_refused() -> None:
 
 def test_a_call_is_taken_in_only_once_the_protocol_version_in_force_has_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(METHODS, "identity.register_patient", replace(METHODS["identity.register_patient"], since=1))
-    old = World()
+    old = World(version=0)
     new = World(version=1)
 
     with pytest.raises(AdmissionError) as caught:

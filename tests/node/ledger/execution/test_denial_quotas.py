@@ -55,7 +55,7 @@ def denials_in_trail(story: Story) -> int:
 
 
 def test_a_thousand_requests_at_once_on_a_grant_of_ten_uses_give_exactly_ten_permits() -> None:
-    story = Story()
+    story = Story(version=0)
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)), uses=10)
 
     codes = ordered(story, asks(story, 1000))
@@ -73,7 +73,7 @@ def test_who_is_permitted_reads_a_whole_file_however_many_records_it_has() -> No
 
 
 def test_refusals_flood_no_trail_and_are_let_in_again_in_the_next_window() -> None:
-    story = Story()
+    story = Story(version=0)
     ordered(story, asks(story, 200))
     assert denials_in_trail(story) == PAIR_MAX
     with pytest.raises(AdmissionError, match="refused") as refused:
@@ -87,7 +87,7 @@ def test_refusals_flood_no_trail_and_are_let_in_again_in_the_next_window() -> No
 
 
 def test_a_member_that_enrols_many_to_ask_in_vain_floods_no_trail_either() -> None:
-    story = Story()
+    story = Story(version=0)
     staff = [Actor(f"asker {number}") for number in range(20)]
     for each in staff:
         story.enrol(each)
@@ -110,14 +110,14 @@ def test_another_member_and_the_patient_are_not_kept_out_by_it() -> None:
 
 
 def test_a_primary_that_puts_one_too_many_into_a_block_gets_no_vote() -> None:
-    story = Story()
+    story = Story(version=0)
 
     with pytest.raises(BlockInvalidError, match=f"transaction {PAIR_MAX} is not includable: block.denials_full"):
         story.order(*asks(story, PAIR_MAX + 1))
 
 
 def test_emergencies_refused_count_too() -> None:
-    story = Glass()
+    story = Glass(version=0)
     story.enrol(story.ben, role="clerk")
 
     codes = ordered(story, [story.emergency_call() for _ in range(PAIR_MAX + 5)])
@@ -126,7 +126,7 @@ def test_emergencies_refused_count_too() -> None:
 
 
 def test_who_was_refused_too_often_still_breaks_the_glass_and_reads() -> None:
-    story = Glass(Parameters(denials_per_member_max=PAIR_MAX))
+    story = Glass(Parameters(denials_per_member_max=PAIR_MAX), version=0)
     assert ordered(story, asks(story, PAIR_MAX + 1))["access.denied_too_often"] == 1
 
     case = story.open_case()
@@ -135,7 +135,7 @@ def test_who_was_refused_too_often_still_breaks_the_glass_and_reads() -> None:
 
 
 def test_a_custodian_that_serves_in_vain_again_and_again_floods_no_trail() -> None:
-    story = Story(Parameters(denials_per_member_max=4))
+    story = Story(Parameters(denials_per_member_max=4), version=0)
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)))
     access = derived_id(story.request().id)
     story.do("consent.exclude", Exclude(provision("deny"), False), [story.pia])

@@ -282,7 +282,7 @@ def test_what_is_ahead_of_the_blocks_clock_is_left() -> None:
 
 
 def test_a_call_for_several_records_takes_a_place_for_each_of_its_payers_share() -> None:
-    story = Story(Parameters(payer_tx_per_block_max=4), version=2)
+    story = Story(Parameters(payer_tx_per_block_max=4))
     records = (story.record, *(story.add_record("note") for _ in range(4)))
 
     def own(count: int) -> Transaction:

@@ -57,7 +57,7 @@ def test_an_outcome_stands_for_each_transaction_and_the_result_binds_them() -> N
 
 
 def test_a_refused_reading_writes_nothing_but_that_it_was_refused_and_its_id_was_seen() -> None:
-    story = Story()
+    story = Story(version=0)
 
     execution = story.ledger.append([ask(story)], story.time_ms + 1)
 

@@ -134,7 +134,7 @@ def test_what_a_quorum_did_not_certify_is_never_committed(standing: Standing) ->
 
 
 def test_a_program_that_is_too_old_stops_before_the_first_block_of_the_new_protocol_version(tmp_path: Path) -> None:
-    council = Council(path=tmp_path / "ledger")
+    council = Council(path=tmp_path / "ledger", version=0)
     at_ms = (council.time_ms // 60_000 + 5) * 60_000
     council.decide(Upgrade(1, at_ms).proposed_by("north"), "north", "south", "east")
     assert isinstance(council.ledger, KeptLedger)

@@ -271,7 +271,7 @@ async def test_what_can_no_longer_be_included_is_swept_out(genesis: Genesis, mak
 async def test_what_no_block_may_hold_never_waits_whoever_brings_it(tmp_path: Path, is_client: bool) -> None:
     """Else a peer that brings it again and again has an idle network change its primary in vain."""
     parameters = Parameters(denials_per_pair_max=1)
-    story = Story(parameters, path=tmp_path / "ledger")
+    story = Story(parameters, path=tmp_path / "ledger", version=0)
     assert isinstance(story.ledger, KeptLedger)
     chain = Blockchain(story.ledger.ledger, story.genesis, Metrics())
     mempool = Mempool()

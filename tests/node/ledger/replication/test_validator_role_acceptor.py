@@ -19,7 +19,7 @@ VOTERS = ("east", "north", "south")
 
 @pytest.fixture
 def genesis() -> Genesis:
-    return make_genesis(version=3)
+    return make_genesis()
 
 
 async def test_a_vote_for_a_dead_node_stops_nothing_and_it_takes_its_seat_once_it_has_caught_up(

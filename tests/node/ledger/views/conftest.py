@@ -8,6 +8,6 @@ from tests.support.story import Story
 
 
 @pytest.fixture(params=["in memory", "on disk"])
-def story(request: pytest.FixtureRequest, tmp_path: Path) -> Story:
+def story(request: pytest.FixtureRequest, tmp_path: Path, protocol_version: int) -> Story:
     """Every view is read from the ledger in memory and from the real one."""
-    return Story(path=tmp_path / "data" if request.param == "on disk" else None)
+    return Story(path=tmp_path / "data" if request.param == "on disk" else None, version=protocol_version)

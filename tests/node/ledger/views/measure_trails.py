@@ -30,7 +30,7 @@ PAGE = 1_000
 
 def with_readings(folder: Path) -> Story:
     """A ledger on disk in which ben has asked for, been served, and confirmed many readings."""
-    story = Story(path=folder / "data", version=3)
+    story = Story(path=folder / "data")
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)))
     for _ in range(READINGS // TOGETHER):
         asked = [

@@ -46,7 +46,7 @@ def shown(lines: Lines, records: list[bytes]) -> Lines:
 def test_trails_show_each_read_of_a_call_for_several_as_one_of_a_call_for_one() -> None:
     views = []
     for together in (True, False):
-        story = Story(version=2)
+        story = Story()
         records = read_by(story, together=together)
         ledger = story.ledger
         head = story.ledger.head.height
@@ -68,7 +68,7 @@ def test_trails_show_each_read_of_a_call_for_several_as_one_of_a_call_for_one() 
 
 
 def test_each_read_of_a_call_is_an_audit_event_with_an_id_of_its_own() -> None:
-    story = Story(version=2)
+    story = Story()
     read_by(story, together=True)
 
     lines = [line for line in audit(story.ledger, story.pia.key, story.ledger.head.height) if line["action"] == "read"]

@@ -33,7 +33,7 @@ def story(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Story]:
     """Pia of north names ben, dora and otto. East has one of her records, and west takes no part."""
     monkeypatch.setattr("node.ledger.views.index.KEYS_AT_ONCE", 2)
     monkeypatch.setattr("node.ledger.views.index.WORK_PER_TURN", 5)
-    story = Story(path=tmp_path / "ledger", version=5)
+    story = Story(path=tmp_path / "ledger")
     story.register(OTTO, "east")
     story.enrol(DORA)
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",), categories=("laboratory",)))
@@ -148,7 +148,7 @@ async def test_after_a_snapshot_the_index_begins_with_the_state_and_adds_the_old
 async def test_the_index_of_a_ledger_that_was_set_back_begins_again(story: Story, tmp_path: Path) -> None:
     await check_lists(story, kept(story))
     shutil.copytree(kept(story).index_store.path, tmp_path / "older.index")
-    older = Story(path=tmp_path / "older", version=5)
+    older = Story(path=tmp_path / "older")
 
     with closing(kept(older)) as ledger:
         assert list(LedgerIndex(ledger).list_patients()) == [story.pia.key]

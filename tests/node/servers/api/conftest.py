@@ -7,8 +7,8 @@ from tests.support.live_node import LiveChain, MemberNode
 
 
 @pytest.fixture
-def chain(tmp_path: Path) -> Iterator[LiveChain]:
-    live = LiveChain(tmp_path)
+def chain(tmp_path: Path, protocol_version: int) -> Iterator[LiveChain]:
+    live = LiveChain(tmp_path, version=protocol_version)
     yield live
     live.close()
 

@@ -35,7 +35,7 @@ Json = dict[str, Any]
 
 @pytest.fixture
 def newest(tmp_path: Path) -> Iterator[LiveChain]:
-    chain = LiveChain(tmp_path, version=2)
+    chain = LiveChain(tmp_path)
     chain.register(PIA)
     yield chain
     chain.close()
@@ -233,6 +233,7 @@ async def test_the_limits_of_a_request(newest: LiveChain, tmp_path: Path) -> Non
     assert [(each.status_code, each.json()["code"]) for each in (many, none)] == [(400, "bytes.malformed")] * 2
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_on_an_older_network_each_is_registered_alone(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:

@@ -29,7 +29,7 @@ class Ward(Hospitals):
     """North keeps a result and a letter of pia's, and ben of south may read the result."""
 
     def __init__(self, folder: Path) -> None:
-        super().__init__(folder, version=2)
+        super().__init__(folder)
         self.chain.enrol(DORA)
         self.result, self.letter = (self.add(category) for category in ("laboratory", "document"))
         self.chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",), categories=("laboratory",)))

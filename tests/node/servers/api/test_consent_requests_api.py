@@ -28,7 +28,7 @@ NORTH = of_member("north", "encryption").sealing_key
 @pytest.fixture
 def newest(tmp_path: Path) -> Iterator[LiveChain]:
     """Pia and pat of north; ben and dora, physicians of south and east."""
-    chain = LiveChain(tmp_path, version=2)
+    chain = LiveChain(tmp_path)
     # Each block takes a second of it: the node must not have begun in the future.
     chain.time_ms = int(time.time() * 1000) - 120_000
     for patient in (PIA, PAT):

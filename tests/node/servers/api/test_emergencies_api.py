@@ -10,6 +10,7 @@ from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.emergency import OpenEmergency, ReviewCase
 from caretrace.protocol.transaction import derived_id
 from tests.support.api_server import operating, services_of
+from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor, service
 
@@ -32,7 +33,7 @@ def get(chain: LiveChain, north: MemberNode, tmp_path: Path) -> Get:
 
 
 def open_case(chain: LiveChain) -> str:
-    outcome = chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), ()), [BEN], "south")
+    outcome = chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), JUSTIFICATION), [BEN], "south")
     assert outcome.code == "ok", outcome
     return typed_id("b", derived_id(outcome.id))
 

@@ -66,7 +66,7 @@ def one_of_each(chain: LiveChain) -> dict[IdKind, bytes]:
 
 
 def test_every_thing_resolves_from_its_short_id_and_under_no_other_letter(tmp_path: Path) -> None:
-    traders = Traders(tmp_path, version=2)
+    traders = Traders(tmp_path)
 
     async def work() -> None:
         await traders.commission(["1", "2"])

@@ -305,7 +305,7 @@ async def test_a_thief_who_uses_up_the_limit_does_not_block_the_new_key(
 
 @pytest.mark.parametrize("has_left", [False, True])
 async def test_boxes_follow_a_patient_to_the_hospital_that_they_choose(tmp_path: Path, has_left: bool) -> None:
-    hospitals = Hospitals(chain := LiveChain(tmp_path, version=3), tmp_path)
+    hospitals = Hospitals(chain := LiveChain(tmp_path), tmp_path)
     await hospitals.connect()
     await hospitals.keep(box("sheet"))
     if has_left:

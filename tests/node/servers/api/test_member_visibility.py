@@ -29,6 +29,7 @@ from caretrace.protocol.study import (
     StudyTerms,
 )
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api import authorization
 from node.servers.api.app import create_app, declared_routes
@@ -61,7 +62,7 @@ def did(who: Actor) -> str:
 class Network:
     """``planted`` has the ids of pia's story. ``blank`` has those of people without a story, and ids of nothing."""
 
-    def __init__(self, folder: Path, version: int = 2) -> None:
+    def __init__(self, folder: Path, version: int = RELEASED) -> None:
         self.folder = folder
         self.chain = chain = LiveChain(folder, version=version)
         # Each block takes a second: the node must not have begun in the future.
@@ -244,7 +245,7 @@ async def test_staff_of_an_unconcerned_hospital_learn_nothing_from_any_route(net
 
 @pytest.mark.slow
 async def test_studies_copies_and_agreements_tell_an_unconcerned_hospital_nothing(tmp_path: Path) -> None:
-    network = Network(tmp_path, version=3)
+    network = Network(tmp_path)
     network.go_on_with_version_3()
     routes = routes_of(network)
     ledger = network.chain.kept

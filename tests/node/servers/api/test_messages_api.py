@@ -414,7 +414,7 @@ async def test_a_notice_gives_one_mail_that_says_nothing_of_its_content(tmp_path
 
 
 def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
-    world = Traders(tmp_path, version=3)
+    world = Traders(tmp_path)
     north = world.nodes["north"].messages
     counter = world.houses["north"].dispensing
     world.chain.followers.append(north.recall_notices)
@@ -446,7 +446,7 @@ def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
 
 
 def test_a_recall_notice_has_the_stated_reason(tmp_path: Path) -> None:
-    world = Traders(tmp_path, version=6)
+    world = Traders(tmp_path)
     north = world.nodes["north"].messages
     counter = world.houses["north"].dispensing
 

@@ -24,7 +24,7 @@ ROUTES = ("/v1/blocks", "/v1/last-hour")
 
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[Network]:
-    made = Network(tmp_path, version=3)
+    made = Network(tmp_path)
     yield made
     made.chain.close()
 

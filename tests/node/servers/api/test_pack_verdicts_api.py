@@ -116,5 +116,5 @@ def test_a_pack_is_good_only_if_it_is_here_was_read_for_certain_and_the_node_is_
                 moment.has_quorum = case["quorum"]
                 await check(clients[case["at"]], case)
 
-    with closing(Traders(tmp_path, version=2)) as traders:
+    with closing(Traders(tmp_path)) as traders:
         traders.run(work)

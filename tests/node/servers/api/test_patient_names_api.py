@@ -18,11 +18,13 @@ from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import EnrolPractitioner
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.formats.fhir.patient_matching import Demographics, demographics_of, name_edit_distance, parse_birth_dates
 from node.hospital.people.patient_search import DISCOVERIES_PER_HOUR, NUMBERS_PER_HOUR, PatientQuery, PatientSearchError
 from node.ledger.contracts.access import is_listing_logged
 from node.servers.api.record import SUMMARY_COUNTS
 from tests.support.api_server import operating, services_of
+from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
@@ -40,7 +42,7 @@ def did(who: Actor) -> str:
 class Hospitals:
     """Otto and twin are patients of north. Ana is a physician there and ray a researcher; ben works at south."""
 
-    def __init__(self, folder: Path, version: int = 0) -> None:
+    def __init__(self, folder: Path, version: int = RELEASED) -> None:
         self.chain = LiveChain(folder, version=version)
         self.folder = folder
         self.chain.time_ms = int(time.time() * 1000) - 120_000
@@ -275,7 +277,7 @@ async def test_another_hospital_tells_a_name_only_to_who_treats_the_patient(hosp
     hospitals.chain.grant(OTTO, provision(practitioners=(BEN.key, RAY.key), purposes=("HRESCH",)))
     before = await seen(BEN, "south"), await seen(BEN, "north"), await seen(RAY, "north"), await seen(OTTO, "north")
     hospitals.chain.grant(OTTO, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
-    hospitals.chain.do("access.emergency", OpenEmergency(TWIN.key, "OVRER", (), ()), [BEN], "south")
+    hospitals.chain.do("access.emergency", OpenEmergency(TWIN.key, "OVRER", (), JUSTIFICATION), [BEN], "south")
 
     assert before == ([], [], [], ["Otto Weiß"])
     assert (await seen(BEN, "south"), hospitals.notes("north")) == (["Berta Weiß", "Otto Weiß"], [])
@@ -366,7 +368,7 @@ async def test_a_block_in_another_chart_hides_a_patient_and_their_telephone_numb
 async def test_an_emergency_gives_telephone_numbers_with_a_trace_and_only_while_it_permits_reads(
     tmp_path: Path, end: str
 ) -> None:
-    hospitals = Hospitals(tmp_path, version=1)
+    hospitals = Hospitals(tmp_path)
     with closing(hospitals.chain) as chain:
         async with hospitals.desk() as desk:
             await desk.file(
@@ -463,7 +465,7 @@ async def test_a_summary_takes_the_newest_results_of_a_year_also_if_they_were_ad
 ) -> None:
     monkeypatch.setitem(SUMMARY_COUNTS, "laboratory", 4)
     (tmp_path / "2").mkdir()
-    hospitals = Hospitals(tmp_path / "2", version=2)
+    hospitals = Hospitals(tmp_path / "2")
     made = {}
     hospitals.chain.grant(OTTO, provision(practitioners=(reader.key,), purposes=("TREAT",)))
     async with hospitals.desk() as desk:
@@ -531,7 +533,7 @@ async def test_a_summary_has_old_warnings_and_current_medicines_but_no_bills_or_
     for category, most in {"laboratory": 2, "document": 1, "note": 1, "medication": 1, "condition": 1}.items():
         monkeypatch.setitem(SUMMARY_COUNTS, category, most)
     (tmp_path / "2").mkdir()
-    hospitals = Hospitals(tmp_path / "2", version=2)
+    hospitals = Hospitals(tmp_path / "2")
     made = {}
     hospitals.chain.grant(OTTO, provision(practitioners=(reader.key,), purposes=("TREAT",)))
     records = {

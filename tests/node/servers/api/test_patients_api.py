@@ -17,8 +17,10 @@ from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import Delegate, EndDelegation, RotateKey
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.views.index import LedgerIndex
 from tests.support.api_server import operating, services_of
+from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
@@ -32,7 +34,7 @@ NAMES = {encode_did(who.key): who.name for who in (PIA, PAT, OTTO, BEN, DORA)}
 class Ward:
     """Pia, pat and otto are patients of north; ben and dora are physicians, of south and east."""
 
-    def __init__(self, folder: Path, version: int = 0) -> None:
+    def __init__(self, folder: Path, version: int = RELEASED) -> None:
         self.chain = LiveChain(folder, version=version)
         # Each block takes a second of it: the node must not have begun in the future.
         self.chain.time_ms = int(time.time() * 1000) - 120_000
@@ -114,7 +116,7 @@ async def test_a_consent_for_a_whole_hospital_names_no_patient_to_practitioners_
 
 async def test_whom_a_practitioner_had_to_do_with_lately_is_listed_newest_first_also_when_refused(ward: Ward) -> None:
     ward.chain.do("access.request", RequestAccess(ward.record(PIA), "TREAT"), [BEN], "south")
-    ward.chain.do("access.emergency", OpenEmergency(PAT.key, "OVRER", (), ()), [BEN], "south")
+    ward.chain.do("access.emergency", OpenEmergency(PAT.key, "OVRER", (), JUSTIFICATION), [BEN], "south")
 
     recent = (await ward.patients(BEN))["recent"]
 
@@ -189,7 +191,7 @@ async def test_who_acts_for_a_patient_sees_for_whom_in_what_and_until_when(ward:
 
 
 async def test_requests_that_wait_are_told_to_who_may_answer_them(tmp_path: Path) -> None:
-    ward = Ward(tmp_path, version=2)
+    ward = Ward(tmp_path)
     end_s = ward.chain.time_s + DAY_S
     ward.chain.do("identity.delegate", Delegate(PAT.key, ("consent",), end_s), [PIA])
     ward.chain.do("identity.delegate", Delegate(OTTO.key, ("read",), end_s), [PIA])

@@ -19,6 +19,7 @@ from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from node.servers.api.signatures import REQUESTS_EACH_MAX
 from tests.support.api_server import services_of, until
+from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 from tests.support.signing_clients import URL, By, letting_people_in, signature
@@ -229,7 +230,7 @@ async def test_people_see_what_concerns_them(story: Story, path: str, allowed: s
 
 async def test_who_breaks_the_glass_sees_which_records_there_are(story: Story) -> None:
     before = await story.ask(OTTO, "/v1/records?patient={pia}")
-    story.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), ()), [OTTO], "south")
+    story.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), JUSTIFICATION), [OTTO], "south")
 
     after = await story.ask(OTTO, "/v1/records?patient={pia}")
 

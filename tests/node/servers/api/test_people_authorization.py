@@ -14,6 +14,7 @@ from caretrace.protocol.people import Delegate, RevokePractitioner, RotateKey, S
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from tests.support.api_server import services_of
+from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
@@ -87,7 +88,7 @@ async def test_that_there_is_a_record_is_told_to_those_alone_who_may_read_it(war
 
 
 async def test_an_emergency_about_some_records_tells_of_no_others(ward: Ward) -> None:
-    ward.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", ("laboratory",), ()), [DORA], "east")
+    ward.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", ("laboratory",), JUSTIFICATION), [DORA], "east")
 
     assert await ward.records(DORA) == [ward.result]
 

@@ -12,6 +12,7 @@ import trio
 
 from caretrace.answers.product import Product
 from caretrace.keys.did import encode_did
+from caretrace.protocol.versions import RELEASED
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.supply_chain.serials import placeholder_serials
@@ -68,7 +69,7 @@ class Pharmacy:
         await self.traders.houses["north"].dispensing.recall(GTIN, LOT, packs(list(serials)), 1)
 
 
-def at_the_counter(folder: Path, work: Callable[[Pharmacy], Awaitable[None]], version: int = 2) -> None:
+def at_the_counter(folder: Path, work: Callable[[Pharmacy], Awaitable[None]], version: int = RELEASED) -> None:
     async def main() -> None:
         chain = traders.chain
         pharmacy = Pharmacy(traders)

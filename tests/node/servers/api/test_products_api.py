@@ -28,8 +28,8 @@ NOTHING = typed_id("h", bytes(32))
 
 
 @pytest.fixture
-def traders(tmp_path: Path) -> Iterator[Traders]:
-    traders = Traders(tmp_path)
+def traders(tmp_path: Path, protocol_version: int) -> Iterator[Traders]:
+    traders = Traders(tmp_path, version=protocol_version)
     yield traders
     traders.close()
 
@@ -53,6 +53,7 @@ async def act(client: httpx.AsyncClient, name: str, **wish: Any) -> tuple[int, s
     return answer.status_code, told.get("code", "")
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_an_act_that_cannot_be_is_refused_before_it_reaches_the_ledger(traders: Traders, tmp_path: Path) -> None:
     async def work(client: httpx.AsyncClient) -> None:
         height = traders.chain.kept.head.header.height

@@ -92,7 +92,7 @@ async def test_once_the_history_is_here_the_answers_are_those_of_every_other_nod
 async def test_corrections_and_emergencies_are_shown_without_reasons_that_only_missing_blocks_contain(
     tmp_path: Path,
 ) -> None:
-    chain = LiveChain(tmp_path, version=1)
+    chain = LiveChain(tmp_path)
     north = MemberNode("north", tmp_path / "north", chain)
     chain.register(PIA)
     pia = {"patient": encode_did(PIA.key)}

@@ -3,6 +3,8 @@
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from caretrace.keys.did import encode_did
 from caretrace.protocol.people import ConfirmRecovery, SetRecovery, StartRecovery
 from node.ledger.contracts.people import RECOVERY_WAIT_MS
@@ -17,6 +19,7 @@ PIA, DORA, EMIL, NEW, OTHER = (Actor(name) for name in ("pia", "dora", "emil", "
 NOBODY = {"possible": True, "people": 0, "finishes": None, "ends": None, "unclaimed": False}
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 async def test_who_knows_the_new_key_learns_when_it_can_replace_the_lost_one(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:

@@ -23,7 +23,7 @@ async def test_a_release_that_the_ledger_does_not_commit_in_time_is_504_and_the_
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(delayed_release, "RELEASE_TIMEOUT_S", 0.2)
-    chain = LiveChain(tmp_path, version=1)  # Since then, releases are on the ledger.
+    chain = LiveChain(tmp_path)  # Since then, releases are on the ledger.
     north = MemberNode("north", tmp_path / "north", chain)
     chain.register(PIA)
     chain.enrol(CARA, "north")

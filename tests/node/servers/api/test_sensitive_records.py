@@ -9,6 +9,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import EndExclusion
+from caretrace.protocol.versions import RELEASED
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.servers.api.app import create_app
@@ -20,7 +21,7 @@ from tests.support.live_node import MemberNode
 
 @pytest.fixture
 def ward(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Labelling]:
-    made = Labelling(tmp_path, getattr(request, "param", 3))
+    made = Labelling(tmp_path, getattr(request, "param", RELEASED))
     yield made
     made.chain.close()
 

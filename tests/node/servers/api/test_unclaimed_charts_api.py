@@ -17,6 +17,7 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import AppointGuardian, FinishRecovery
 from caretrace.protocol.transaction import derived_id, encode_body, encode_envelope, sign_body
+from caretrace.protocol.versions import RELEASED
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.patient_search import PatientQuery
@@ -42,7 +43,7 @@ FILES = "/v1/patient-files"
 class Town:
     """North registers patients without a key. Ben is a physician at south, and pia a patient with a key."""
 
-    def __init__(self, folder: Path, version: int = 4) -> None:
+    def __init__(self, folder: Path, version: int = RELEASED) -> None:
         self.chain = LiveChain(folder, version=version)
         self.folder = folder
         self.chain.time_ms = int(time.time() * 1000) - 120_000

@@ -3,6 +3,7 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.protocol.versions import RELEASED
 from testnet.openid_provider import OpenIdProvider
 from tests.support.fhir_gateways import PIA, Hospital, PresentChain, gateway_of
 from tests.support.live_node import LiveChain, MemberNode
@@ -17,7 +18,7 @@ def provider() -> Iterator[OpenIdProvider]:
 
 @pytest.fixture
 def chain(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[LiveChain]:
-    live = PresentChain(tmp_path, version=getattr(request, "param", 2))
+    live = PresentChain(tmp_path, version=getattr(request, "param", RELEASED))
     live.register(PIA)
     yield live
     live.close()

@@ -19,7 +19,7 @@ SEARCH = f"/Observation?patient={DID['value']}"
 async def test_old_staff_go_on_and_the_successors_own_are_refused(
     tmp_path: Path, provider: OpenIdProvider, holder: str
 ) -> None:
-    chain = PresentChain(tmp_path, version=3)
+    chain = PresentChain(tmp_path)
     nodes = {name: MemberNode(name, tmp_path / name, chain) for name in ("east", "north", "south")}
     for node in nodes.values():
         node.folder.mkdir(exist_ok=True)

@@ -18,7 +18,7 @@ import httpx
 import pytest
 
 from caretrace.keys.did import encode_did, parse_did
-from caretrace.protocol.access import AccessServed, ReadsServed
+from caretrace.protocol.access import AccessServed, ReadsServed, RecordsDisclosed
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import ChangeCareTeam, Exclude
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
@@ -188,7 +188,7 @@ class Clinic:
         search = self.node.patient_search
         places = ledger.trail(PIA.key, from_height=self._counted + 1, limit=10_000)
         events = [event for place in places for event in ledger.outcome(*place).events]
-        self._served += sum(isinstance(each, AccessServed | ReadsServed) for each in events)
+        self._served += sum(isinstance(each, AccessServed | ReadsServed | RecordsDisclosed) for each in events)
         self._counted = ledger.head.header.height
         sources = [each.line.source for each in self.node.own_log.entries_of([DID], limit=10_000).lines]
         reads = self._served + sources.count(OWN_SOURCE)

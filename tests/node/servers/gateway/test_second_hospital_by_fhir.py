@@ -20,7 +20,7 @@ from tests.support.sso_hospital import ADMISSIONS, AUDIT, FHIR
 
 @pytest.fixture
 def chain(tmp_path: Path) -> Iterator[LiveChain]:
-    live = PresentChain(tmp_path, version=3)
+    live = PresentChain(tmp_path)
     live.register(PIA)
     yield live
     live.close()

@@ -359,7 +359,7 @@ def test_settings_with_which_nobody_could_log_in_are_refused(tmp_path: Path, lin
 async def test_the_login_says_who_has_checked_a_claim_and_the_desk_signs_for_no_guardian_of_a_court(
     tmp_path: Path, provider: OpenIdProvider
 ) -> None:
-    with closing(PresentChain(tmp_path / "4", version=4)) as chain:
+    with closing(PresentChain(tmp_path / "4")) as chain:
         ward = Ward(MemberNode("south", tmp_path / "south", chain), chain, provider)
         new = Actor("una at the desk")
         ward.node.registrar.is_on = True
