@@ -1,4 +1,4 @@
-"""Research by commands under protocol version 3: south leads a study, and cannot see the rules of north's patients."""
+"""Research by commands: south leads a study, and cannot see the rules of north's patients."""
 
 import json
 import logging

@@ -1,4 +1,4 @@
-"""Commands under protocol version 3: the vote on who treats, verdicts with consequences, and vouching by a number."""
+"""Commands for the vote on who treats, verdicts with consequences, and vouching by a number."""
 
 from collections.abc import Iterator
 from pathlib import Path

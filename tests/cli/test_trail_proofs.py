@@ -58,7 +58,7 @@ def script():
 
 @pytest.fixture(scope="module")
 def proving(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
-    """A network of version 3 with a varied trail for pia, and her export in the folder ``file``."""
+    """A network with a varied trail for pia, and her export in the folder ``file``."""
     with operated(tmp_path_factory.mktemp("proving")) as network:
         enrol(network)
         record = parse_typed_id("r", tell(network)["record"])

@@ -23,7 +23,7 @@ WORDS = (SealedWords(bytes(32), bytes(WORDS_SEALED_BYTES)),)
 
 
 class Desk(Story):
-    """A story under version 2 in which south keeps kim's key, and ben has his own."""
+    """A story in which south keeps kim's key, and ben has his own."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -25,7 +25,7 @@ def kinds(*categories: str, labels: tuple[tuple[bytes, ...], ...] = (), years: t
 
 
 class Hospital(Story):
-    """A story under version 1, in which north registers records of several kinds, and ben may read what is granted."""
+    """A story in which north registers records of several kinds, and ben may read what is granted."""
 
     def __init__(self, *, version: int = RELEASED, **granted: object) -> None:
         super().__init__(version=version)
