@@ -26,22 +26,6 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
         yield running
 
 
-@pytest.fixture(scope="module")
-def draft(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
-    """One network that follows protocol version 1, for tests that do not mind what others leave behind."""
-    with operated(tmp_path_factory.mktemp("draft")) as running:
-        enrol(running)
-        yield running
-
-
-@pytest.fixture(scope="module")
-def newest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
-    """One network that follows protocol version 2, for tests that do not mind what others leave behind."""
-    with operated(tmp_path_factory.mktemp("newest")) as running:
-        enrol(running)
-        yield running
-
-
 @pytest.fixture
 def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let ``--timeout`` bound what never comes, and none of the answers that a busy node gives before."""

@@ -52,11 +52,11 @@ def test_an_emergency_opens_although_the_patients_hospital_does_not_say_whether_
     assert (opened["linked"], opened["unanswered"]) == ([], ["north"])
 
 
-def test_from_version_1_on_a_program_must_say_why(draft: Operated) -> None:
-    refused = draft.refusal(*OPENING, exit_code=4)
+def test_from_version_1_on_a_program_must_say_why(shared: Operated) -> None:
+    refused = shared.refusal(*OPENING, exit_code=4)
 
     assert refused["code"] == "emergency.words_missing"
-    assert draft.ask(*OPENING, *WORDS)["case"]
+    assert shared.ask(*OPENING, *WORDS)["case"]
 
 
 def test_a_person_is_asked_what_happened_until_they_say_it(network: Operated, monkeypatch: pytest.MonkeyPatch) -> None:

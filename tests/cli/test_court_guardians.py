@@ -9,14 +9,14 @@ from tests.support.operated_nodes import Operated
 
 
 @pytest.fixture
-def court(draft: Operated) -> Iterator[Operated]:
+def court(shared: Operated) -> Iterator[Operated]:
     """Ida is a patient of north, and dora, her guardian, one of south; both begin anew in each test."""
     for name, node in (("ida", "north"), ("dora", "south")):
-        draft.ask("key", "new", name, "--no-passphrase")
-        draft.ask("patient", "register", "--as", name, "--node", node)
-    yield draft
+        shared.ask("key", "new", name, "--no-passphrase")
+        shared.ask("patient", "register", "--as", name, "--node", node)
+    yield shared
     for name in ("ida", "dora"):
-        (draft.folder / "wallet" / f"{name}.key").unlink()
+        (shared.folder / "wallet" / f"{name}.key").unlink()
 
 
 def appoint(network: Operated, file: Path, second: str = "south") -> tuple[str, ...]:

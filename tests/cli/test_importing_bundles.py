@@ -323,8 +323,8 @@ def test_a_script_is_told_that_nobody_confirmed_the_patient_and_a_wrong_link_can
     assert network.refusal(*of_max, "pia", "--confirm", "77-1", exit_code=1)["code"] == "patient.another"
 
 
-def test_from_version_2_on_a_bundle_is_registered_by_one_transaction(newest: Operated) -> None:
-    path = newest.folder / "bundle.json"
+def test_from_version_2_on_a_bundle_is_registered_by_one_transaction(shared: Operated) -> None:
+    path = shared.folder / "bundle.json"
     encounter = {"resourceType": "Encounter", "id": "e1"}
     results = [{"resourceType": "Observation", "id": f"o{number}"} for number in range(5)]
     entry = [{"resource": each | {"encounter": {"reference": "Encounter/e1"}}} for each in results]
@@ -335,50 +335,50 @@ def test_from_version_2_on_a_bundle_is_registered_by_one_transaction(newest: Ope
     path.write_text(json.dumps(bundle))
     command = ("record", "import", str(path), "--patient", "pia", "--node", "north")
 
-    first = newest.ask(*command)["records"]
-    second = newest.ask(*command)["records"]
+    first = shared.ask(*command)["records"]
+    second = shared.ask(*command)["records"]
 
     assert len({row["transaction"] for row in first}) == 1
     assert [row["type"] for row in first] == ["Observation"] * 5 + ["Encounter"]
     assert [(row["record"], row["transaction"]) for row in second] == [(row["record"], None) for row in first]
     record = first[0]["record"]
-    out = newest.folder / "read.json"
-    newest.ask("record", "get", record, "--as", "pia", "--out", str(out), "--node", "north")
+    out = shared.folder / "read.json"
+    shared.ask("record", "get", record, "--as", "pia", "--out", str(out), "--node", "north")
     assert json.loads(out.read_text())["encounter"] == {"reference": f"urn:caretrace:record:{first[5]['record']}"}
     added = [
         line
-        for line in newest.ask("audit", "patient", "pia", "--node", "north")["entries"]
+        for line in shared.ask("audit", "patient", "pia", "--node", "north")["entries"]
         if line["action"] == "add-record"
     ]
     assert [(line["category"], line["together"]) for line in added] == [("note", 6), *[("laboratory", 6)] * 5]
 
 
-def test_a_reference_to_an_entry_that_repeats_another_leads_to_their_record(newest: Operated) -> None:
+def test_a_reference_to_an_entry_that_repeats_another_leads_to_their_record(shared: Operated) -> None:
     result = {"resourceType": "Observation", "status": "final"}
     panel = result | {"hasMember": [{"reference": "urn:uuid:2"}]}
     entry: list[dict[str, Any]] = [{"resource": {"resourceType": "Patient"}}]
     entry += [
         {"fullUrl": f"urn:uuid:{number}", "resource": each} for number, each in enumerate((result, result, panel), 1)
     ]
-    path = newest.folder / "repeated.json"
-    out = newest.folder / "panel.json"
+    path = shared.folder / "repeated.json"
+    out = shared.folder / "panel.json"
     path.write_text(json.dumps({"resourceType": "Bundle", "entry": entry}))
 
-    first, second, third = newest.ask("record", "import", str(path), "--patient", "pia", "--node", "north")["records"]
+    first, second, third = shared.ask("record", "import", str(path), "--patient", "pia", "--node", "north")["records"]
 
-    newest.ask("record", "get", third["record"], "--as", "pia", "--out", str(out), "--node", "north")
+    shared.ask("record", "get", third["record"], "--as", "pia", "--out", str(out), "--node", "north")
     assert first == second
     assert json.loads(out.read_text())["hasMember"] == [{"reference": f"urn:caretrace:record:{first['record']}"}]
 
 
-def test_a_large_bundle_takes_a_few_transactions(newest: Operated) -> None:
-    path = newest.folder / "large.json"
+def test_a_large_bundle_takes_a_few_transactions(shared: Operated) -> None:
+    path = shared.folder / "large.json"
     results = [{"resource": {"resourceType": "Observation", "id": f"large-{number}"}} for number in range(60)]
     path.write_text(
         json.dumps({"resourceType": "Bundle", "entry": [{"resource": {"resourceType": "Patient"}}, *results]})
     )
 
-    rows = newest.ask("record", "import", str(path), "--patient", "pia", "--node", "north")["records"]
+    rows = shared.ask("record", "import", str(path), "--patient", "pia", "--node", "north")["records"]
 
     assert len({row["record"] for row in rows}) == 60
     assert len({row["transaction"] for row in rows}) == 2

@@ -81,8 +81,8 @@ class Desk:
 
 
 @pytest.fixture
-def desk(newest: Operated) -> Desk:
-    return Desk(newest)
+def desk(shared: Operated) -> Desk:
+    return Desk(shared)
 
 
 @pytest.mark.parametrize("steps", CASES.values(), ids=CASES)

@@ -156,15 +156,15 @@ def test_somebody_whom_no_list_names_is_shown_as_the_wallet_knows_them(network: 
     assert {line["actor_name"] for line in network.ask("audit", "patient", "pia")["entries"]} == {None}
 
 
-def test_a_patient_sees_which_hospital_looked_at_the_list_of_their_records(draft: Operated) -> None:
-    draft.ask("staff", "hospital", HOSPITAL, "--node", "south")
+def test_a_patient_sees_which_hospital_looked_at_the_list_of_their_records(shared: Operated) -> None:
+    shared.ask("staff", "hospital", HOSPITAL, "--node", "south")
     for _ in range(2):
-        draft.ask("record", "list", "--patient", "pia", "--node", "south")
-    lines = draft.ask("audit", "patient", "pia", "--node", "south")["entries"]
+        shared.ask("record", "list", "--patient", "pia", "--node", "south")
+    lines = shared.ask("audit", "patient", "pia", "--node", "south")["entries"]
 
     looks = [(line["actor"], line["actor_name"]) for line in lines if line["action"] == "list-records"]
     assert looks == [("south", HOSPITAL)]
-    assert draft.ask("receipt", "get", lines[-1]["transaction"], "--out", str(draft.folder / "look.receipt"))["valid"]
+    assert shared.ask("receipt", "get", lines[-1]["transaction"], "--out", str(shared.folder / "look.receipt"))["valid"]
 
 
 def test_a_practitioner_can_be_named_when_they_are_enrolled(network: Operated) -> None:

@@ -59,15 +59,15 @@ def test_a_patient_takes_everything_along_and_anybody_can_verify_it_offline(netw
     assert said.startswith(f"verified: {answer['receipts']} receipts, {len(trail)} lines of the trail, 1 records\n")
 
 
-def test_records_that_were_registered_together_are_verified_one_by_one(newest: Operated) -> None:
+def test_records_that_were_registered_together_are_verified_one_by_one(shared: Operated) -> None:
     entry = [{"resource": {"resourceType": "Condition", "id": f"c-{number}"}} for number in range(3)]
-    bundle = newest.folder / "bundle.json"
+    bundle = shared.folder / "bundle.json"
     bundle.write_text(
         json.dumps({"resourceType": "Bundle", "entry": [{"resource": {"resourceType": "Patient"}}, *entry]})
     )
-    newest.ask("record", "import", str(bundle), "--patient", "pia", "--node", "north")
+    shared.ask("record", "import", str(bundle), "--patient", "pia", "--node", "north")
 
-    _, folder = exported(newest)
+    _, folder = exported(shared)
     whole = verified(folder).stdout
     # Attack: two records that one call has registered change places.
     first, second, *_ = (folder / each["file"] for each in json.loads((folder / "records.json").read_text()))

@@ -19,56 +19,56 @@ def ask(record: str, reason: str = "not my blood group") -> tuple[str, ...]:
     return ("record", "request-correction", record, "--reason", reason, "--as", "pia", "--node", "north")
 
 
-def test_the_hospital_sees_what_is_wrong_and_the_patient_why_it_was_refused(draft: Operated) -> None:
-    record = add_record(draft)
+def test_the_hospital_sees_what_is_wrong_and_the_patient_why_it_was_refused(shared: Operated) -> None:
+    record = add_record(shared)
 
-    draft.ask(*ask(record))
-    (waiting,) = draft.ask("record", "corrections", "--open", "--node", "north")["corrections"]
+    shared.ask(*ask(record))
+    (waiting,) = shared.ask("record", "corrections", "--open", "--node", "north")["corrections"]
     refuse = ("record", "refuse-correction", record, "--reason", "tested twice", "--node", "north")
-    assert draft.ask(*refuse)["status"] == "ok"
-    elsewhere = draft.ask("record", "correction", record, "--node", "south")
-    hers = draft.ask("record", "correction", record, "--as", "pia", "--node", "south")
+    assert shared.ask(*refuse)["status"] == "ok"
+    elsewhere = shared.ask("record", "correction", record, "--node", "south")
+    hers = shared.ask("record", "correction", record, "--as", "pia", "--node", "south")
 
     assert (waiting["record"], waiting["status"], waiting["reason"]) == (record, "open", "not my blood group")
-    assert draft.ask("record", "corrections", "--open", "--node", "north")["corrections"] == []
+    assert shared.ask("record", "corrections", "--open", "--node", "north")["corrections"] == []
     assert (elsewhere["status"], elsewhere["reason"], elsewhere["refusal_reason"]) == ("refused", None, None)
     assert (hers["reason"], hers["refusal_reason"]) == ("not my blood group", "tested twice")
-    trail = draft.ask("audit", "patient", "pia", "--node", "south")["entries"]
+    trail = shared.ask("audit", "patient", "pia", "--node", "south")["entries"]
     assert [line["action"] for line in trail[-2:]] == ["request-correction", "refuse-correction"]
 
 
-def test_a_key_that_cannot_open_a_reason_does_not_hide_what_the_hospital_can(draft: Operated) -> None:
-    record = add_record(draft)
-    draft.ask(*ask(record))
+def test_a_key_that_cannot_open_a_reason_does_not_hide_what_the_hospital_can(shared: Operated) -> None:
+    record = add_record(shared)
+    shared.ask(*ask(record))
 
-    shown = draft.ask("record", "correction", record, "--as", "ben", "--node", "north")
+    shown = shared.ask("record", "correction", record, "--as", "ben", "--node", "north")
 
     assert shown["reason"] == "not my blood group"
 
 
-def test_a_correction_answers_the_request(draft: Operated, tmp_path: Path) -> None:
-    record = add_record(draft)
-    draft.ask(*ask(record))
+def test_a_correction_answers_the_request(shared: Operated, tmp_path: Path) -> None:
+    record = add_record(shared)
+    shared.ask(*ask(record))
     corrected = tmp_path / "corrected.json"
     corrected.write_text('{"resourceType": "Observation", "status": "corrected"}')
 
-    correction = draft.ask("record", "amend", record, str(corrected), "--node", "north")["record"]
+    correction = shared.ask("record", "amend", record, str(corrected), "--node", "north")["record"]
 
-    shown = draft.ask("record", "corrections", "--patient", "pia", "--node", "north")["corrections"][0]
+    shown = shared.ask("record", "corrections", "--patient", "pia", "--node", "north")["corrections"][0]
     assert (shown["record"], shown["status"], shown["correction"]) == (record, "corrected", correction)
 
 
-def test_the_reason_does_not_stand_in_clear_on_the_ledger(draft: Operated) -> None:
+def test_the_reason_does_not_stand_in_clear_on_the_ledger(shared: Operated) -> None:
     reason = "the words that only two may read"
-    height = draft.ask(*ask(add_record(draft), reason))["height"]
+    height = shared.ask(*ask(add_record(shared), reason))["height"]
 
-    envelopes = draft.chain.kept.block(height).envelopes
+    envelopes = shared.chain.kept.block(height).envelopes
 
     assert not any(reason.encode() in envelope for envelope in envelopes)
 
 
-def test_a_reason_must_be_given(draft: Operated) -> None:
-    assert draft.refusal(*ask(add_record(draft), " "), exit_code=2)["code"] == "usage"
+def test_a_reason_must_be_given(shared: Operated) -> None:
+    assert shared.refusal(*ask(add_record(shared), " "), exit_code=2)["code"] == "usage"
 
 
 @pytest.mark.parametrize("protocol_version", [0])

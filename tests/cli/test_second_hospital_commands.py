@@ -82,8 +82,8 @@ def test_a_member_that_was_voted_to_treat_nobody_opens_no_emergency(network: Ope
     assert network.refusal(*OF_BEN, exit_code=4)["code"] == "emergency.member_not_treating"
 
 
-def test_before_version_3_the_new_commands_say_which_version_they_need(newest: Operated) -> None:
-    refused = newest.refusal("access", "vouch", "0" * 12, "--as", "ben", "--node", "south", exit_code=1)
+def test_before_version_3_the_new_commands_say_which_version_they_need(shared: Operated) -> None:
+    refused = shared.refusal("access", "vouch", "0" * 12, "--as", "ben", "--node", "south", exit_code=1)
 
     assert refused["code"] == "tx.method_unknown"
 

@@ -125,7 +125,7 @@ def main() -> None:
     folder = Path(sys.argv[1])
     kept = Path(sys.argv[2])
     (folder / "scripts").symlink_to(ROOT / "scripts")
-    with running_network(folder / "caretrace-testnet") as network:
+    with running_network(folder / "caretrace-testnet", "--protocol", "3") as network:
         play = Play(network)
         for part in (play.read_guides, play.act, play.be_refused, play.change_members, play.take_along, play.remember):
             part()

@@ -41,7 +41,9 @@ def output_of(network: RunningNetwork, command: str) -> str:
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     """Ben has read pia's record with his key. A physician with a login has read it, and opened it again."""
-    with running_network(tmp_path_factory.mktemp("d") / "net", "--gateway", is_one_story=True) as new:
+    with running_network(
+        tmp_path_factory.mktemp("d") / "net", "--protocol", "3", "--gateway", is_one_story=True
+    ) as new:
         new.enrol()
         ask(new, "consent grant --patient pia --as pia --to south --purpose TREAT --node north")
         for version in (4, 5, 6):  # Older programs reject a genesis of version 6.

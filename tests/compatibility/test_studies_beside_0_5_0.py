@@ -56,7 +56,7 @@ def test_a_study_gets_no_names_unless_its_command_its_node_and_the_custodian_are
 @pytest.fixture(scope="module")
 def upgraded(tmp_path_factory):
     """New nodes that have voted for version 4."""
-    with running_network(tmp_path_factory.mktemp("s") / "net", is_one_story=True) as new:
+    with running_network(tmp_path_factory.mktemp("s") / "net", "--protocol", "3", is_one_story=True) as new:
         appoint_board(new)
         with Workload(new, seed=41, clients=1, pause_s=3.0):
             move_to(new, 4, "north", "south", "east")

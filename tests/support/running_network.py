@@ -19,7 +19,7 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, NodeClient
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import Genesis, load_file
-from caretrace.protocol.versions import FOUNDING
+from caretrace.protocol.versions import RELEASED
 from testnet.cluster import Cluster, ClusterNode, is_port_free, load_cluster, stop_gateways
 from testnet.relay import stop_relay
 from testnet.tour.process import stop_tour
@@ -241,9 +241,9 @@ def running_network(
     ``program`` is another ``caretrace``, such as one of ``tests/support/past_release.py``. With ``has_people`` there
     are a test patient and a test physician for the web pages.
 
-    Unless ``more`` names another protocol version, the network has that of a real genesis.
+    Unless ``more`` names another protocol version, the network has the released one.
     """
-    more = more if program else ("--protocol", str(FOUNDING), *more)
+    more = more if program else ("--protocol", str(RELEASED), *more)
     # The first release registers nobody, and does not know the option.
     nobody = () if has_people or program else ("--no-people",)
     network = RunningNetwork(folder, tuple((environment or {}).items()), program=program or installed_program())
