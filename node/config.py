@@ -16,7 +16,7 @@ import msgspec
 
 from caretrace.hosts import is_loopback
 from caretrace.protocol.codec import MemberName
-from caretrace.protocol.codes import ROLES
+from caretrace.protocol.codes import ROLES, SENSITIVITIES
 from node.summary_definition import EHR_SEARCHES
 
 ENVIRONMENT_PREFIX = "CARETRACE_"
@@ -198,6 +198,9 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     mllp_ack: Literal["committed", "received"] = "committed"
     mllp_inbox_mib: Annotated[int, msgspec.Meta(ge=32, le=65_536)] = 1024
     mllp_test_messages: bool = False
+    time_zone: str = ""
+    sender_categories: dict[str, str] = {}
+    sensitive_tests: dict[str, str] = {}
     protected_patients: ProtectionPolicy = "closed"
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
     follow_up_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 0
@@ -320,6 +323,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
         return self.advertise or self.listen
 
 
+_RESULT_CATEGORIES = ("laboratory", "imaging", "genetics", "procedure", "vital-signs")
+_UNKNOWN_ZONE = "this machine knows no such zone; write Europe/Berlin"
 _TABLES_DEEP = 2
 _FORMS = {
     "name": "a short name of small letters, digits and hyphens, such as north",
@@ -521,6 +526,9 @@ def _check_ehr(config: Config, file_name: str) -> None:
             or (place and not is_loopback(place[0]) and not ehr.mllp_senders)
         )
         and "MLLP has no login, so list the IP addresses or networks that may send, such as 10.0.0.7",
+        "source.time_zone": ehr.time_zone and not _is_zone(ehr.time_zone) and _UNKNOWN_ZONE,
+        "source.sender_categories": _find_unknown_value(ehr.sender_categories, _RESULT_CATEGORIES),
+        "source.sensitive_tests": _find_unknown_value(ehr.sensitive_tests, (*SENSITIVITIES, "genetics")),
         "source.mllp_store": _find_store_problem(ehr),
         "source.searches": any(each.partition("?")[0] in ("Patient", "Binary", "Medication") for each in ehr.searches)
         and "leave out Patient, Binary and Medication: the node reads them when it needs them",
@@ -528,6 +536,10 @@ def _check_ehr(config: Config, file_name: str) -> None:
     for field, problem in problems.items():
         if problem:
             raise ConfigError("config.invalid", f"{file_name}: {field}: {problem}", field)
+
+
+def _find_unknown_value(table: Mapping[str, str], known: tuple[str, ...]) -> str:
+    return next((f"{each!r} is none of {', '.join(known)}" for each in table.values() if each not in known), "")
 
 
 def _find_store_problem(ehr: EhrSettings) -> str:
@@ -556,7 +568,7 @@ def _check_log_sources(sources: Mapping[str, LogSourceSettings], file_name: str)
         missing += [field for field, column in each.columns.items() if not column]
         problems = {
             "columns": missing and f"name the column for {', '.join(missing)}",
-            "zone": each.zone and not _is_zone(each.zone) and "this machine knows no such zone; write Europe/Berlin",
+            "zone": each.zone and not _is_zone(each.zone) and _UNKNOWN_ZONE,
             "encoding": each.encoding
             and not _is_encoding(each.encoding)
             and "unknown; write windows-1250, for example",

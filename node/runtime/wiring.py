@@ -23,6 +23,7 @@ from caretrace.protocol.invite import Invite
 from caretrace.protocol.transaction import Transaction
 from caretrace.protocol.versions import NEWEST, RELEASED
 from node.config import Config
+from node.formats.conversion.settings import ConversionSettings
 from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog, CheckpointWorker
 from node.hospital.access_log.days import hospital_time_zone_name, time_zone_by_name
@@ -327,7 +328,7 @@ class NodeComponents(ReplicaComponents):
         ledger = self.opened.ledger
         self.vault = vault = open_vault(home, self.config, os.environ, self.store, self.genesis.chain_id)
         self.vault_watch = VaultHealthMonitor(vault)
-        self.held = HeldRecords(self.custodian, ledger, vault, data_keys)
+        self.held = HeldRecords(self.custodian, ledger, vault, data_keys, ConversionSettings(self.config.source))
         self.inspection = VaultVerifier(self.held, ledger, vault, home.path)
         self.staff = StaffListService(self.context, PrivateFolder(home.staff_folder))
         self.network.on_connected(self.staff.enqueue)

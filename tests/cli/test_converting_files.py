@@ -28,7 +28,10 @@ async def test_each_command_reports_the_derived_records_and_the_gaps(tmp_path):
 
         assert [each["categories"] for each in imported["records"]] == [["laboratory"]] * 2
         assert (len({each["record"] for each in imported["derived"]}), imported["gaps"]) == (2, [])
-        assert (types(added["derived"]), types(added["gaps"])) == (["AllergyIntolerance"], ["Condition"])
+        assert ({*types(added["derived"])}, types(added["gaps"])) == (
+            {"AllergyIntolerance", "DocumentReference"},
+            ["Condition"],
+        )
         assert (reviewed["records"], reviewed["gaps"], play.chain.kept.head.height) == ([], added["gaps"], height)
         allergy = await play.type("record", "show", added["derived"][0]["record"])
         assert (allergy["derived_from"], allergy["tags"]) == ([added["record"]], [])

@@ -159,6 +159,20 @@ def test_a_hospital_without_fhir_stores_all_message_types_unless_it_names_some(f
     )
 
 
+def test_the_time_zone_the_senders_categories_and_sensitive_tests_are_saved_if_they_are_known(folder: Path) -> None:
+    feed = f"hl7 --mllp 127.0.0.1:2575 --number-system {SYSTEM}"
+    refused = setup(folder, f"{feed} --sender-categories RIS=radiology")
+    done = setup(
+        folder, f"{feed} --time-zone Europe/Berlin --sender-categories RIS=Imaging --sensitive-tests 'A 1=hiv; B=PSY'"
+    )
+
+    assert "'radiology' is none of laboratory, imaging" in refused.stderr
+    assert done.returncode == 0, done.stderr
+    source = saved(folder)["source"]
+    assert (source["time_zone"], source["sender_categories"]) == ("Europe/Berlin", {"RIS": "imaging"})
+    assert source["sensitive_tests"] == {"A 1": "HIV", "B": "PSY"}
+
+
 def test_partners_and_the_national_identifier_are_saved_also_without_keyless_registration(folder: Path) -> None:
     options = "--partners 'South, east' --national-system urn:oid:2.999.9 --national-authority NHS"
     done = setup(folder, f"hl7 --mllp 127.0.0.1:2575 --number-system {SYSTEM} {options}")

@@ -53,8 +53,8 @@ class ConvertingTown:
         (made,) = await self.ingest_together([content], *labels, **more)
         return made.deposited.record
 
-    async def ingest_together(self, contents, *labels, converts=True, patient=PIA):
-        about = RecordMetadata(patient=patient.key, categories=(), sensitivities=labels)
+    async def ingest_together(self, contents, *labels, converts=True, patient=PIA, categories=()):
+        about = RecordMetadata(patient=patient.key, categories=categories, sensitivities=labels)
         unread = {"resource": None, "facts": NO_IDENTITY_KEYS, "about": about, "is_unclassified": True}
         entries = [IngestEntry(IngestItem(content=each, **unread), IMPORT, converts=converts) for each in contents]
         made = await IngestService(self.north.filing).ingest(entries, IngestOptions(continues_on_error=True))

@@ -396,8 +396,36 @@ def configure_hl7(setup: SetupWizard) -> str:
         question = "Assigning authority of the national identifier in PID-3, such as NHS"
         national = setup.ask(question, "--national-authority", old.mllp_national_authority or NONE)
         changes |= _in("source", mllp_national_authority=national)
+    changes |= _ask_about_conversion(setup, has_results=bool(stored))
     setup.save(changes)
     return f"The node receives HL7 v2 at {address}, and stores {', '.join(stored) or 'no'} messages."
+
+
+def _ask_about_conversion(setup: SetupWizard, *, has_results: bool) -> Changes:
+    old = setup.config.source
+    zone = setup.ask("Time zone of the hospital, such as Europe/Berlin", "--time-zone", old.time_zone or NONE)
+    changes = _in("source", time_zone=zone)
+    if has_results or setup.is_given("--sender-categories"):
+        question = "Category of each application's results, by MSH-3, such as RIS=imaging,LIS=laboratory"
+        pairs = _ask_for_pairs(setup, question, "--sender-categories", old.sender_categories)
+        changes |= _in("source", sender_categories={name: each.lower() for name, each in pairs.items()})
+    if has_results or setup.is_given("--sensitive-tests"):
+        question = "Labels of test codes whose names do not show their topic, such as LAB473=HIV,LAB144=PREGNANT"
+        pairs = _ask_for_pairs(setup, question, "--sensitive-tests", old.sensitive_tests)
+        labels = {code: "genetics" if each.lower() == "genetics" else each.upper() for code, each in pairs.items()}
+        changes |= _in("source", sensitive_tests=labels)
+    return changes
+
+
+def _ask_for_pairs(setup: SetupWizard, question: str, option: str, old: Mapping[str, str]) -> dict[str, str]:
+    answer = setup.ask(question, option, ",".join(f"{name}={value}" for name, value in old.items()) or NONE)
+    pairs = dict[str, str]()
+    for each in filter(str.strip, answer.replace(";", ",").split(",")):
+        name, _, value = map(str.strip, each.partition("="))
+        if not (name and value):
+            raise usage_error(f"{option}: write {each.strip()!r} as NAME=VALUE")
+        pairs[name] = value
+    return pairs
 
 
 def _ask_for_mrn_system(setup: SetupWizard) -> str:

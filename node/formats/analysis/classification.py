@@ -6,7 +6,7 @@ All imports use ``classify_resource``. It is pure, reports its guesses, and refu
 import json
 import re
 from calendar import monthrange
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
@@ -22,7 +22,12 @@ from caretrace.protocol.codes import (
 )
 from caretrace.protocol.record import YEAR_MIN
 from node.formats.analysis.contents import EmbeddedContents, extract_embedded_contents, starts_like_hl7v2
-from node.formats.analysis.sensitive_topics import GENETICS, collect_text_and_codes, find_sensitive_topics
+from node.formats.analysis.sensitive_topics import (
+    BETWEEN_ELEMENTS,
+    GENETICS,
+    collect_text_and_codes,
+    find_sensitive_topics,
+)
 from node.formats.fhir.elements import FIRST_DAY, LAST_DAY, R4_TYPES, FhirError, values_at, walk_objects
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
 from node.formats.fhir.patient_matching import (
@@ -214,6 +219,17 @@ def _topics_in(contents: EmbeddedContents) -> tuple[set[str], bool]:
     said = collect_text_and_codes(contents.own + contents.attached, (*contents.texts, *(each.text for each in letters)))
     topics = find_sensitive_topics(said.text, said.codes) | ({GENETICS} if _names_genetic_test(said.names) else set())
     return topics, not contents.is_partial and all(each.is_complete for each in letters)
+
+
+def find_context_topics(texts: Iterable[str], codes: Collection[tuple[str, str]] = ()) -> frozenset[str]:
+    """Return the labels, and ``genetics``, that some texts and codes would give a resource that had them."""
+    distinct = [*filter(None, dict.fromkeys(texts))]
+    if not (distinct or codes):
+        return frozenset()
+    topics = find_sensitive_topics(BETWEEN_ELEMENTS.join(distinct), codes)
+    if _names_genetic_test(distinct) or any(_BY_LOINC.get(code) == GENETICS for _, code in codes):
+        topics.add(GENETICS)
+    return frozenset(_missing_labels(topics - {GENETICS}, ())) | (topics & {GENETICS})
 
 
 def is_unread_content_warning(guess: str) -> bool:

@@ -332,7 +332,8 @@ _SEXUALITY = (
 )
 
 _PREGNANCY = (
-    TopicRule("""pregnan*, schwanger*, fruhschwanger*, risikoschwanger*, embaraz*, enceinte, grossesse*, gravid*,
+    TopicRule("""preg, upreg, pregnan*,
+        schwanger*, fruhschwanger*, risikoschwanger*, embaraz*, enceinte, grossesse*, gravid*,
         multigravid*, primigravid*, multipar, multipara, multiparity, multiparous, primipar*,
         gravidity and parity, prenatal*, antenatal*, pranatal*, obstetric*, geburtshilf*, mutterpass*, gestation*,
         trimester*, trimenon, maternity, maternal care, midwi*, hebamm*, fetal, foetal, fetus*, foetus*,
@@ -462,6 +463,7 @@ MISLEADING = """st/segment/respiratory/marrow/cns depression,
     falciform lig*, lig/ligament*/legamento falciform*, sickle knife/shaped, seed/oilseed rape,
     rape seed/pollen/oil/ige, huntington hospital/memorial/health/beach/park, chlamydia/chlamydial pneum*/psitt*,
     brucella abortus, condom catheter, non/not/exclude pregnan*, rule out pregnancy,
+    if you are/become pregnant, if pregnant, before becoming pregnant,
     fetal/foetal hemoglobin/haemoglobin/calf/bovine, drug/oxygen/insulin delivery, delivery system/device,
     unilateral/hemispatial/visual/spatial/sensory/self neglect, post traumatic stress fracture"""
 """Phrases that only look like a topic. Their words are skipped."""

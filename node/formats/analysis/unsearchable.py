@@ -8,6 +8,7 @@ from typing import Any
 
 from node.formats.analysis.contents import extract_embedded_contents
 from node.formats.fhir.elements import values_at
+from node.formats.fhir.extensions import UNCONVERTED
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
 from node.formats.fhir.search import CATEGORY_OF, DATES, DOCUMENT
 from node.formats.fhir.sections import match_section_types
@@ -27,7 +28,9 @@ def possible_embedded_types(resource: dict[str, Any] | None, categories: Iterabl
     contents = extract_embedded_contents(resource)
     if contents.faults or resource is UNREADABLE:
         return ALL_KINDS
-    found = set[str]()
+    is_current = resource.get("status") == "current"
+    extensions = (each for each in values_at(resource, "extension") if is_current and isinstance(each, dict))
+    found = {str(each.get("valueCode")) for each in extensions if each.get("url") == UNCONVERTED}
     for _, each in (*contents.own, *contents.attached):
         kind = convert_to_r4(each)["resourceType"] if isinstance(each.get("resourceType"), str) else ""
         if each is not resource or kind != resource["resourceType"]:

@@ -1,567 +1,226 @@
-"""Maps the entries of a C-CDA document to FHIR R4.
+"""Converts a C-CDA document section by section, and keeps each fact's list, stay, passage and sensitive context."""
 
-It goes by section code and structure, because vendors' template ids are unreliable.
-"""
-
-from collections import Counter
-from collections.abc import Callable, Iterator
-from functools import cached_property, partial
-from itertools import islice
+import re
+from dataclasses import dataclass, field
 from xml.etree.ElementTree import Element
 
-from node.formats.analysis.classification import category_of_code
-from node.formats.conversion.cda_dosage import read_dosage
-from node.formats.conversion.cda_narrative import copy_narrative_allergies
-from node.formats.conversion.cda_values import CdaValueReader, is_negated, read_attribute, read_id, read_time
-from node.formats.conversion.datatypes import (
-    TERMINOLOGY,
-    build_hl7_concept,
-    build_no_known_allergy,
-    build_notes,
-    build_period,
-    concept_key,
-    concept_name,
-    drop_empty,
-    mark_contradiction,
-    require_concept,
+from node.formats.analysis.classification import category_of_code, names_imaging_study
+from node.formats.conversion.cda_contradictions import PASSAGE_CHARACTERS_MAX, check_medicine, check_negation
+from node.formats.conversion.cda_entries import CdaEntryMapper, MappedStatement
+from node.formats.conversion.cda_passages import Passage, PassageMatching, find_element_topics, split_narrative
+from node.formats.conversion.cda_values import (
+    CdaValueReader,
+    assume_time_zone,
+    preserve_sensitive_topics,
+    read_attribute,
+    read_id,
+    read_time,
 )
-from node.formats.conversion.facts import (
-    ANY_TYPE,
-    ClinicalFact,
-    ClinicalFactStatus,
-    Conversion,
-    Json,
-    UnconvertibleError,
-)
-from node.formats.conversion.placeholders import is_uncoded_placeholder, names_substance, normalise_no_known_allergy
+from node.formats.conversion.datatypes import build_coding, build_hl7_concept, concept_key, with_medicine_category
+from node.formats.conversion.excerpts import build_excerpt, build_gap_excerpt
+from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES, ClinicalFact, Conversion, Json, StatedList
+from node.formats.conversion.placeholders import is_placeholder
+from node.formats.conversion.stays import map_cda_stay, read_cda_visit_number, refer_to_stay
 from node.formats.fhir import sections
 from node.formats.xml_tree import render_text, strip_namespaces
 
-_STATEMENTS = (
-    "act",
-    "encounter",
-    "observation",
-    "observationMedia",
-    "organizer",
-    "procedure",
-    "substanceAdministration",
-    "supply",
+_DISCHARGE_SUMMARIES = ("18842-5", "11490-0", "28655-9", "34105-7", "34106-5")
+_SUMMARIES = (*_DISCHARGE_SUMMARIES, "34133-9", "18761-7", "60591-5")
+"""Documents with whole lists: also the CCD, the transfer summary and the patient summary."""
+_MEDICINE_LISTS = {
+    "10183-2": "discharge",
+    "75311-1": "discharge",
+    "42346-7": "admission",
+    "29549-3": "administered",
+    "57828-6": "prescribed",
+}
+_DIAGNOSES_OF_STAY = ("11535-2", "78375-3", "46241-6", "42347-5")
+_HOSPITAL_COURSE = "8648-8"
+_NARRATIVES = {sections.ALLERGIES: "allergies", sections.MEDICINES: "medicines", sections.PROBLEMS: "problems"}
+_TYPE_AND_SERVICE = (
+    *("code", "title", "author", "custodian", "componentOf"),
+    *("documentationOf/serviceEvent/code", "recordTarget/patientRole/providerOrganization"),
 )
-_RELATED = "entryRelationship/observation"
-_CHILDREN_MAX = 2000
-_RELATED_MAX = 64
-_ALLERGENS_MAX = 16
-_COMMENT = "48767-8"
-_RISK = "281694009"
-_ANNOTATIONS = (_COMMENT, "33999-4", "225773000", "SEV")
-"""Comment, status, priority and severity describe another entry."""
-_REFERENCE_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.122']"
-_PROBLEM_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.4']"
-_PREGNANCY_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.15.3.8']"
-_POSSIBLE_PREGNANCY = ("102874004", "146799005")
-_ANY_PROBLEM = ("55607006", "64572001")
-_ANY_DRUG = "410942007"
-_ANY_ALLERGEN = {
-    **dict.fromkeys(("105590001", "160244002", "716186003"), ""),
-    **dict.fromkeys((_ANY_DRUG, "373873005", "409137002"), "medication"),
-}
-"""What senders negate for "no known allergy" of a category: "substance", "drug", or that denial itself."""
-_CLINICAL_STATUSES = {"55561003": "active", "73425007": "inactive", "413322009": "resolved"}
-_SEVERITIES = {"255604002": "mild", "6736007": "moderate", "24484000": "severe"}
-_CRITICALITIES = {"CRITL": "low", "CRITH": "high", "CRITU": "unable-to-assess"}
-_ALLERGY_TYPES = {
-    "419199007": ("allergy", ""),
-    "420134006": ("", ""),
-    "418038007": ("", ""),
-    "416098002": ("allergy", "medication"),
-    "419511003": ("", "medication"),
-    "59037007": ("intolerance", "medication"),
-    "414285001": ("allergy", "food"),
-    "418471000": ("", "food"),
-    "235719002": ("intolerance", "food"),
-}
-_RESULT_STATUSES = {"completed": "final", "active": "preliminary", "aborted": "cancelled", "cancelled": "cancelled"}
-_MEDICINE_STATUSES = {
-    "active": "active",
-    "aborted": "stopped",
-    "cancelled": "stopped",
-    "suspended": "on-hold",
-    "held": "on-hold",
-}
-_STATUS_NOTES = {"73425007": "Marked as inactive.", "392521001": "Marked as past.", "421139008": "Marked as on hold."}
-"""A status observation ends no medicine, because some vendors mark current ones as inactive too."""
-_NO_SCHEDULE = "The coded entry has no schedule. See the original document."
-_PROCEDURE_STATUSES = {"completed": "completed", "active": "in-progress", "aborted": "stopped", "cancelled": "not-done"}
-
-_EntryMapper = Callable[[Element, Element], None]
-"""Takes a clinical statement, and the concern or organizer around it. Without one, it takes the statement twice."""
+_NOT_CURRENT = re.compile(
+    r"\b(stop|discontinu|no longer|no known|inactive|completed|resolved)|\Ano(ne)?\b", re.IGNORECASE
+)
 
 
-def convert_cda(document: Element) -> Conversion:
-    """Convert a ClinicalDocument. Its elements lose their namespaces."""
-    return _CdaMapper(strip_namespaces(document)).convert()
+def convert_cda(document: Element, time_zone: str = "") -> Conversion:
+    """Convert a ClinicalDocument. Its elements lose their namespaces. ``time_zone`` is for times without an offset."""
+    assume_time_zone(strip_namespaces(document), time_zone)
+    return _DocumentMapper(document).convert()
 
 
-class _CdaMapper:
+@dataclass
+class _ListSections:
+    """The sections of one kind of list."""
+
+    facts: list[ClinicalFact] = field(default_factory=list)
+    is_converted: bool = True
+
+
+class _DocumentMapper:
     def __init__(self, document: Element) -> None:
         self._document = document
         self._values = CdaValueReader(document)
         self._written = read_time(document)
+        self._code = read_attribute(document, "code", "code")
+        self._stay = refer_to_stay(read_cda_visit_number(document))
         custodian = "custodian/assignedCustodian/representedCustodianOrganization"
         sender = f"{read_id(document, f'{custodian}/id')} {document.findtext(f'{custodian}/name', '').strip()}"
         self._found = Conversion(format="ccda", sender=sender, issued_s=self._written.seconds)
-
-    def _find_mapper(self, kind: sections.SectionType) -> _EntryMapper | None:
-        # Not an attribute: that cycle would leave the whole document to the garbage collector.
-        mappers: dict[sections.SectionType, _EntryMapper] = {
-            sections.ALLERGIES: self._map_allergy,
-            sections.MEDICINES: self._map_medicine,
-            sections.PROBLEMS: self._map_problem,
-            sections.HEALTH_CONCERNS: self._map_health_concern,
-            sections.RESULTS: partial(self._map_observation, "laboratory"),
-            sections.VITAL_SIGNS: partial(self._map_observation, "vital-signs"),
-            sections.SOCIAL_HISTORY: partial(self._map_observation, "social-history"),
-            sections.ASSESSED_STATUS: partial(self._map_observation, "survey"),
-            sections.IMMUNIZATIONS: self._map_immunization,
-            sections.PROCEDURES: self._map_procedure,
-            sections.ENCOUNTERS: self._map_encounter,
-        }
-        return mappers.get(kind)
+        self._entries = CdaEntryMapper(self._values, self._written, self._found)
+        self._lists = dict[tuple[str, str], _ListSections]()
 
     def convert(self) -> Conversion:
-        if len(self._document.findall("recordTarget")) > 1:
+        document = self._document
+        if len(document.findall("recordTarget")) > 1:
             self._found.add_gap("the document is about several patients", ANY_TYPE)
             return self._found
+        header = (each for path in _TYPE_AND_SERVICE for each in document.iterfind(path))
+        self._found.topics = find_element_topics(header) | _find_heading_topics(document)
         of_relatives = set[Element]()
-        for section in self._document.iter("section"):
+        above = dict[Element, frozenset[str]]()
+        for section in document.iter("section"):
             code = read_attribute(section, "code", "code")
             if section in of_relatives or section.find("subject") is not None or code in sections.FAMILY_HISTORY.codes:
                 of_relatives.update(section.iterfind("component/section"))
                 self._found.add_gap("family history is not converted", *sections.FAMILY_HISTORY.types)
             else:
+                topics = _find_heading_topics(section).union(above.get(section, ()))
+                above |= dict.fromkeys(section.iterfind("component/section"), topics)
+                count = len(self._found.facts)
                 self._map_section(section, code)
+                for fact in self._found.facts[count:]:
+                    fact.topics |= topics
+        self._state_lists()
+        self._map_stay()
         return self._found
 
     def _map_section(self, section: Element, code: str) -> None:
-        kinds = sections.match_section_types([code], section.findtext("title", ""))
-        types = [each for kind in kinds for each in kind.types]
-        entries = [each for each in section.iterfind("entry/*") if each.tag in _STATEMENTS]
-        mapper = self._find_mapper(kinds[0]) if code in sections.SECTION_BY_CODE else None
-        if not entries:
-            for text in () if section.get("nullFlavor") else filter(render_text, section.findall("text")):
-                self._found.add_gap("a section has only narrative", *types)
-                self._found.facts += copy_narrative_allergies(text) if code in sections.ALLERGIES.codes else []
-        elif mapper is None:
-            self._found.add_gap("sections of this kind are not converted", *(types if kinds else [ANY_TYPE]))
-            # Such as the placement of an implant.
-            for entry in (
-                section.iterfind("entry/procedure[@moodCode='EVN']") if code in sections.EQUIPMENT.codes else ()
-            ):
-                self._map_entry(entry, self._map_procedure, sections.PROCEDURES)
-        else:
-            count = len(self._found.facts)
-            for entry in entries:
-                self._map_entry(entry, mapper, kinds[0])
-            if kinds[0] is sections.MEDICINES:
-                self._add_narrative_directions(section, [each.resource for each in self._found.facts[count:]])
-
-    def _add_narrative_directions(self, section: Element, medicines: list[Json]) -> None:
-        """Give a medicine without written directions its row of the table. Vendors code "as needed" as "daily"."""
-        names = [concept_name(each["medicationCodeableConcept"]).casefold() for each in medicines]
-        rows = self._values.read_rows_naming(section, {name for name, count in Counter(names).items() if count == 1})
-        for name, medicine in zip(names, medicines, strict=True):
-            element = "dosage" if medicine["resourceType"] == "MedicationStatement" else "dosageInstruction"
-            (dosage,) = medicine.get(element, [{}])
-            if name in rows and dosage.get("text", name).casefold() == name:
-                medicine[element] = [dosage | {"text": rows[name]}]
-
-    def _map_entry(self, entry: Element, mapper: _EntryMapper, kind: sections.SectionType) -> None:
-        if len(entry) > _CHILDREN_MAX:
-            self._found.add_gap(f"an entry has more than {_CHILDREN_MAX} parts", *kind.types)
+        found = self._found
+        fact_count = len(found.facts)
+        gap_count = len(found.gaps)
+        statements = self._entries.map_section(section, code)
+        kind = sections.SECTION_BY_CODE.get(code)
+        passages = [each for text in section.findall("text") for each in split_narrative(self._values, text)]
+        text = "\n".join(each.text for each in passages)
+        if not statements and (section.get("nullFlavor") or is_placeholder(text)):
             return
-        count = len(self._found.facts)
-        is_procedure = kind is sections.PROCEDURES and entry.tag == "act"
-        for each in [entry] if is_procedure else _statements_in(entry):
-            with self._found.gap_on_failure(*kind.types):
-                _require_own_history(each, entry)
-                mapper(each, entry)
-        results = tuple(self._found.facts[count:])
-        if kind is sections.RESULTS and entry.tag == "organizer" and results:
-            with self._found.gap_on_failure("DiagnosticReport"):
-                self._map_report(entry, results)
+        matching = PassageMatching(passages, {each.element: _names_of(each) for each in statements})
+        topics = find_element_topics([*section.findall("text"), *section.findall("entry")]) if kind else frozenset()
+        if topics:
+            _add_context(statements, matching)
+        for each in statements:
+            self._complete_facts(each, matching, code)
+        is_list = kind in (sections.ALLERGIES, sections.MEDICINES)
+        if kind and is_list and statements and matching.has_surplus(_NOT_CURRENT):
+            found.add_gap("the narrative lists more than the entries", *kind.types)
+        title = {"coding": [build_coding("LN", code)], "text": " ".join(map(render_text, section.findall("title")))}
+        if kind in _NARRATIVES and text:
+            is_opaque = any(each.needs_all_labels for each in found.facts[fact_count:])
+            narrative = self._add_narrative(_NARRATIVES[kind], title, (kind.category,), text)
+            narrative.topics = topics
+            narrative.inherits_labels = is_opaque
+        elif code == _HOSPITAL_COURSE:
+            self._add_narrative("hospital-course", title, ("note", "document"), text).inherits_labels = True
+        gaps = {*found.gaps[gap_count:]}
+        if kind and is_list:
+            listed = self._lists.setdefault((_NARRATIVES[kind], _MEDICINE_LISTS.get(code, "current")), _ListSections())
+            listed.facts += found.facts[fact_count:]
+            listed.is_converted &= not (gaps or section.get("nullFlavor") or section.findall("component"))
+        if kind and any(each.type in DERIVED_TYPES for each in gaps):
+            # It quotes nothing, so that each reader of the section's facts may have it.
+            advice = "Open the original document, or ask its hospital."
+            found.facts.append(build_gap_excerpt(gaps, title, (kind.category,), advice, self._written))
 
-    def _add(self, entry: Element, concept: Json, resource: Json) -> ClinicalFact:
-        key = (own_id, concept_key(concept), read_time(entry).key) if (own_id := read_id(entry)) else ()
-        stage = (
-            ClinicalFactStatus.PRELIMINARY
-            if resource.get("status") in ("preliminary", "registered")
-            else ClinicalFactStatus.STATED
-        )
-        fact = ClinicalFact(
-            drop_empty(resource), key, ClinicalFactStatus.WITHDRAWN if _status(entry) == "nullified" else stage
-        )
+    def _complete_facts(self, statement: MappedStatement, matching: PassageMatching, section_code: str) -> None:
+        """Add what only a statement's passage and section say."""
+        passage = matching.own_passage(statement.element)
+        for fact in statement.facts:
+            is_medicine = fact.type.startswith("Medication")
+            if len(statement.facts) == 1:
+                _name_bare_code(fact, passage or matching.remaining_passage(statement.element))
+                if passage and len(passage.text) <= PASSAGE_CHARACTERS_MAX:
+                    fact.resource = check_negation(fact.resource, passage)
+                    fact.resource = check_medicine(fact.resource, passage) if is_medicine else fact.resource
+            if is_medicine:
+                fact.resource = self._place_medicine(fact.resource, _MEDICINE_LISTS.get(section_code, "current"))
+                fact.inherits_labels = _has_private_indication(statement.element)
+            elif section_code in _DIAGNOSES_OF_STAY and self._stay:
+                fact.resource["category"].append(build_hl7_concept("condition-category", "encounter-diagnosis"))
+                fact.resource["encounter"] = self._stay
+
+    def _place_medicine(self, medicine: Json, list_kind: str) -> Json:
+        if list_kind == "administered":
+            if "effectiveDateTime" in medicine and medicine["status"] in ("active", "unknown"):
+                medicine["status"] = "completed"
+            return with_medicine_category(medicine, "inpatient", self._stay)
+        if list_kind == "admission" and medicine["status"] == "active":
+            medicine["status"] = "unknown"
+            medicine.setdefault("note", []).append({"text": "Taken at admission."})
+        return with_medicine_category(medicine, "community", {})
+
+    def _add_narrative(self, code: str, title: Json, categories: tuple[str, ...], text: str) -> ClinicalFact:
+        fact = build_excerpt(code, title, categories, text, self._written)
+        if self._stay:
+            fact.resource.setdefault("context", {})["encounter"] = [self._stay]
         self._found.facts.append(fact)
         return fact
 
-    def _name(self, entry: Element, path: str, name: str = "text") -> Json:
-        return _require_name(self._values.read_concept(entry.find(path), entry.find(name)))
-
-    def _concepts(self, entry: Element, path: str) -> list[Json]:
-        return [*filter(None, map(self._values.read_concept, entry.findall(path)))]
-
-    def _notes(self, entry: Element, *more: str) -> list[Json]:
-        comments = (each.find("text") for each in entry.iterfind("*/act") if _code(each) == _COMMENT)
-        return build_notes((*more, *map(self._values.read_text, comments)))
-
-    def _has_ended(self, entry: Element) -> bool:
-        end = read_time(entry, "effectiveTime/high")
-        day = end.value[:10]  # A month or a year lasts until its last day.
-        return bool(build_period(read_time(entry), end)["end"]) and day < self._written.value[: len(day)]
-
-    def _clinical_status(self, entry: Element, concern: Element, *, is_allergy: bool = False) -> str:
-        """The entry's own ``statusCode`` only says that somebody has finished writing it."""
-        stated = _related_value(entry, _CLINICAL_STATUSES) or _related_value(concern, _CLINICAL_STATUSES)
-        is_active = concern is not entry and _status(concern) == "active"
-        # Some vendors write the time of recording as start and end. An allergy must not disappear in doubt.
-        is_doubtful = (is_allergy and is_active) or read_time(entry) == read_time(entry, "effectiveTime/high")
-        return stated or ("inactive" if self._has_ended(entry) and not is_doubtful else "active" if is_active else "")
-
-    def _read_allergens(self, entry: Element) -> list[Json]:
-        agents = entry.iterfind("participant/participantRole/playingEntity")
-        found = [*filter(None, (self._values.read_concept(each.find("code"), each.find("name")) for each in agents))]
-        if len(found) == 1 and "text" not in found[0]:
-            # Nobody can read a bare code. The entry's text may name the substance, or only the kind of allergy.
-            texts = (self._values.read_text(entry.find(each)) for each in ("value/originalText", "text"))
-            if text := next(filter(None, texts), ""):
-                found[0]["text"] = f"{text} (code {concept_key(found[0])})"
-        elif not found and not is_negated(entry) and read_attribute(entry, "value", "code") in _ALLERGY_TYPES:
-            text = self._values.read_text(entry.find("value/originalText"))
-            found = [{"text": text}] if names_substance(text) else []
-        return found
-
-    def _map_allergy(self, entry: Element, concern: Element) -> None:
-        _require_tag(entry, "observation")
-        allergens = self._read_allergens(entry)
-        value = read_attribute(entry, "value", "code")
-        is_refuted = is_negated(entry)
-        kind, category = _ALLERGY_TYPES.get(value, ("", ""))
-        if is_refuted and len(allergens) == 1 and concept_key(allergens[0]) in _ANY_ALLERGEN:
-            category = category or _ANY_ALLERGEN[concept_key(allergens[0])]
-            allergens = []
-        if is_refuted and not any("coding" in each for each in allergens):
-            is_unknown = entry.get("nullFlavor") or entry.find("participant/*/*/code[@nullFlavor='OTH']") is not None
-            if allergens or is_unknown or value not in _ALLERGY_TYPES or kind == "intolerance":
-                raise UnconvertibleError("it is unclear what a negated allergy denies")
-            allergens = [build_no_known_allergy(category)]
-            is_refuted = False
-        elif not allergens and value and value not in _ALLERGY_TYPES:
-            allergens = self._concepts(entry, "value")
-        reactions: list[Json] = [
-            {
-                "manifestation": [sign],
-                "severity": _related_value(each, _SEVERITIES) or _related_value(entry, _SEVERITIES),
-            }
-            for each in entry.iterfind("entryRelationship[@typeCode='MFST']/observation")
-            if not is_negated(each) and (sign := self._values.read_concept(each.find("value"), each.find("text")))
-        ]
-        # FHIR has only three degrees, and none without a reaction.
-        degrees = [
-            found
-            for each in entry.iter("observation")
-            if _code(each) == "SEV"
-            for found in self._concepts(each, "value")
-        ]
-        others = (each for each in degrees if not reactions or concept_key(each) not in _SEVERITIES)
-        signs = [each["manifestation"][0] for each in reactions]
-        is_contradicted = is_refuted and not all(map(is_uncoded_placeholder, (*signs, *degrees)))
-        is_refuted = is_refuted and not is_contradicted
-        resource = {
-            "resourceType": "AllergyIntolerance",
-            "clinicalStatus": build_hl7_concept(
-                "allergyintolerance-clinical", self._clinical_status(entry, concern, is_allergy=True) or "active"
-            ),
-            "verificationStatus": build_hl7_concept("allergyintolerance-verification", "refuted" if is_refuted else ""),
-            "type": kind,
-            "category": [category],
-            "criticality": _related_value(entry, _CRITICALITIES),
-            "onsetDateTime": read_time(entry).value,
-            "reaction": reactions,
-            "note": self._notes(entry, *(f"Severity: {concept_name(each)}" for each in others)),
-        }
-        if is_contradicted:
-            resource = mark_contradiction(resource, "negation", "it describes this allergy, but codes it as ruled out.")
-        if entry.get("nullFlavor") or all(map(is_uncoded_placeholder, signs)):
-            allergens = [each for each in allergens if not is_uncoded_placeholder(each)]
-        if len(allergens) != 1:
-            self._found.add_gap("an allergy does not name exactly one substance", "AllergyIntolerance")
-        for allergen in allergens[:_ALLERGENS_MAX]:
-            self._add(
-                entry,
-                allergen,
-                resource | {"code": allergen if "coding" in allergen else normalise_no_known_allergy(allergen)},
+    def _state_lists(self) -> None:
+        """If a document has a discharge list, that one says what the patient takes now."""
+        is_summary = self._code in _SUMMARIES and bool(self._written.value)
+        for (subject, kind), listed in self._lists.items():
+            deciding = "discharge" if (subject, "discharge") in self._lists else "current"
+            stated = StatedList(
+                subject, kind, self._written.value, is_summary and kind == deciding and listed.is_converted
             )
+            self._found.lists.append(stated)
+            for fact in listed.facts:
+                fact.listed = stated
 
-    def _map_problem(self, entry: Element, concern: Element, category: str = "problem-list-item") -> None:
-        _require_tag(entry, "observation")
-        code = self._name(entry, "value")
-        is_refuted = is_negated(entry)
-        if is_refuted and concept_key(code) in _ANY_PROBLEM:
-            return  # "No known problems" is what an empty list says.
-        if is_refuted and "coding" not in code:
-            raise UnconvertibleError("it is unclear what a negated problem denies")
-        status = "" if is_refuted else self._clinical_status(entry, concern)
-        period = build_period(read_time(entry), read_time(entry, "effectiveTime/high"))
-        resource = {
-            "resourceType": "Condition",
-            "clinicalStatus": build_hl7_concept("condition-clinical", status),
-            "verificationStatus": build_hl7_concept("condition-ver-status", "refuted" if is_refuted else ""),
-            "category": [build_hl7_concept("condition-category", category)],
-            "code": code,
-            "bodySite": self._concepts(entry, "targetSiteCode"),
-            "onsetDateTime": period["start"],
-            "abatementDateTime": period["end"] if status in ("inactive", "resolved") else "",
-            "note": self._notes(entry, *map(concept_name, self._concepts(entry, "value/qualifier/value"))),
-        }
-        self._add(entry, code, resource)
-
-    def _map_health_concern(self, entry: Element, concern: Element) -> None:
-        if concern is entry and entry.tag == "observation" and entry.find(_PROBLEM_TEMPLATE) is None:
-            self._map_observation("survey", entry, concern)
-        elif entry.find(_PROBLEM_TEMPLATE) is not None and _code(concern) != _RISK:
-            self._map_problem(entry, concern, "")
-        elif entry.find(_REFERENCE_TEMPLATE) is None:
-            raise UnconvertibleError("a health concern is no coded problem")
-
-    def _product(self, entry: Element) -> Json:
-        _require_tag(entry, "substanceAdministration")
-        product = "consumable/manufacturedProduct/manufacturedMaterial"
-        named = self._values.read_concept(entry.find(f"{product}/code"), entry.find(f"{product}/name"))
-        if named or entry.get("nullFlavor") or is_negated(entry):
-            return _require_name(named)
-        return self._name(
-            entry, "consumable/*/manufacturedLabeledDrug/code", "entryRelationship/substanceAdministration/text"
-        )
-
-    def _map_medicine(self, entry: Element, _act: Element) -> None:
-        drug = self._product(entry)
-        is_refused = is_negated(entry)
-        if is_refused and concept_key(drug) == _ANY_DRUG:
-            return
-        # Many vendors call every entry completed, and the chart folds completed medicines away.
-        is_over = _status(entry) == "completed" and self._has_ended(entry)
-        marked = _related_value(entry, _STATUS_NOTES)
-        status = "completed" if is_over else _MEDICINE_STATUSES.get(_status(entry), "unknown")
-        status = "unknown" if marked and status == "active" else status
-        start = read_time(entry)
-        dosage = read_dosage(self._values, entry)
-        period = build_period(start, read_time(entry, "effectiveTime/high"))
-        reasons = [
-            each for each in entry.iterfind("entryRelationship[@typeCode='RSON']/observation") if not is_negated(each)
-        ]
-        is_once = entry.get("moodCode") == "EVN" and bool(read_time(entry, "effectiveTime").value)
-        has_directions = drop_empty(dosage).keys() - {"route", "site", "doseAndRate"}
-        resource: Json = {
-            "resourceType": "MedicationStatement" if entry.get("moodCode") == "EVN" else "MedicationRequest",
-            "medicationCodeableConcept": drug,
-            "reasonCode": [found for each in reasons for found in self._concepts(each, "value")],
-            "note": self._notes(
-                entry, marked, start.note, "" if has_directions or is_once or is_refused else _NO_SCHEDULE
-            ),
-        }
-        if entry.get("moodCode") == "EVN":
-            resource |= {"status": "not-taken" if is_refused else status, "dosage": [dosage]}
-            resource |= {"effectiveDateTime": start.value} if is_once else {"effectivePeriod": period}
-        else:
-            dosage.setdefault("timing", {"repeat": {}})["repeat"]["boundsPeriod"] = period
-            resource |= {"status": status, "intent": "order", "doNotPerform": is_refused or None}
-            resource |= {"dosageInstruction": [dosage]}
-        self._add(entry, drug, resource)
-
-    def _map_immunization(self, entry: Element, _act: Element) -> None:
-        vaccine = self._product(entry)
-        time = read_time(entry)
-        is_given = entry.get("moodCode") == "EVN" and _status(entry) in ("completed", "nullified")
-        if entry.get("nullFlavor") or not (is_given or is_negated(entry)):
-            raise UnconvertibleError("a vaccine is neither given nor refused")
-        reasons = self._concepts(entry, "entryRelationship[@typeCode='RSON']/observation/code")
-        dose = self._values.read_quantity(entry.find("doseQuantity"))
-        resource = {
-            "resourceType": "Immunization",
-            "status": "not-done" if is_negated(entry) else "completed",
-            "statusReason": reasons[0] if reasons and is_negated(entry) else None,
-            "vaccineCode": vaccine,
-            **({"occurrenceDateTime": time.value} if time.value else {"occurrenceString": "unknown"}),
-            "lotNumber": self._values.read_text(entry.find("consumable/*/*/lotNumberText")),
-            "route": self._values.read_concept(entry.find("routeCode")),
-            "doseQuantity": dose if dose.get("value", 0) > 0 else None,
-            "note": self._notes(entry),
-        }
-        self._add(entry, vaccine, resource)
-
-    def _map_procedure(self, entry: Element, _organizer: Element) -> None:
-        _require_tag(entry, "procedure", "act", "observation")
-        code = self._name(entry, "code")
-        time = read_time(entry)
-        if any(not each.get("nullFlavor") and (len(each.attrib) > 1 or each.text) for each in entry.findall("value")):
-            self._found.add_gap("a procedure has a result", "Observation")
-        resource = {
-            "resourceType": "Procedure",
-            "status": "not-done" if is_negated(entry) else _PROCEDURE_STATUSES.get(_status(entry), "unknown"),
-            "code": code,
-            "performedDateTime": time.value,
-            "bodySite": self._concepts(entry, "targetSiteCode"),
-            "note": self._notes(entry, time.note, *map(concept_name, self._concepts(entry, "*/qualifier/value"))),
-        }
-        self._add(entry, code, resource)
-
-    def _map_encounter(self, entry: Element, _act: Element) -> None:
-        _require_tag(entry, "encounter")
-        if is_negated(entry) or _status(entry) == "cancelled":
-            raise UnconvertibleError("an encounter did not take place")
-        for act in entry.iterfind("entryRelationship/act"):
-            for each in act.iterfind(_RELATED):
-                with self._found.gap_on_failure("Condition"):
-                    _require_own_history(each, act)
-                    self._map_problem(each, each, "encounter-diagnosis")
-        kind = self._values.read_concept(entry.find("code"))
-        period = build_period(read_time(entry), read_time(entry, "effectiveTime/high"))
-        if not (kind or period["start"]):
-            self._found.add_gap("an encounter has neither a type nor a time", "Encounter")
-            return
-        classes = (each for each in kind.get("coding", ()) if each.get("system") == f"{TERMINOLOGY}v3-ActCode")
-        reasons = (each for each in entry.iterfind(_RELATED) if not is_negated(each))
-        resource = {
-            "resourceType": "Encounter",
-            "status": "finished" if self._has_ended(entry) else "unknown",
-            "class": next(classes, {"system": f"{TERMINOLOGY}v3-NullFlavor", "code": "UNK"}),
-            "type": [kind],
-            "period": period,
-            "reasonCode": [found for each in reasons for found in self._concepts(each, "value")],
-        }
-        self._add(entry, kind, resource)
-
-    def _map_observation(self, category: str, entry: Element, organizer: Element) -> None:
-        if entry.tag == "procedure" and organizer is not entry:
-            return  # The collection of the specimen.
-        _require_tag(entry, "observation")
-        if is_negated(entry):
-            raise UnconvertibleError("an observation is negated")
-        code = self._name(entry, "code")
-        values = [*filter(None, map(self._values.read_value, entry.findall("value")))]
-        if len(values) > 1:
-            raise UnconvertibleError("an observation has several values")
-        if _code(entry) == "ASSERTION" and entry.find(_PREGNANCY_TEMPLATE) is not None:
-            code = {"text": "Pregnancy status"} | code
-        coded = values[0].get("valueCodeableConcept") if values else None
-        if coded and concept_key(coded) in _POSSIBLE_PREGNANCY and self._is_pregnancy_unknown:
-            coded["text"] = f"Unknown (coded as: {concept_name(coded)})"
-        time = read_time(entry)
-        status = _RESULT_STATUSES.get(_status(entry), "unknown")
-        time = time if time.value else read_time(organizer)
-        period = build_period(time, read_time(entry, "effectiveTime/high"))
-        ranges = entry.iterfind("referenceRange/observationRange")
-        if _examination_category(self._values.read_concept(organizer.find("code"))) == "imaging":
-            category = "imaging"
-        resource = {
-            "resourceType": "Observation",
-            "status": "registered" if status == "preliminary" and not values else status,
-            "category": [build_hl7_concept("observation-category", _examination_category(code) or category)],
-            "code": code,
-            **({"effectiveDateTime": time.value} if period["end"] in ("", time.value) else {"effectivePeriod": period}),
-            **(values[0] if values else {"dataAbsentReason": build_hl7_concept("data-absent-reason", "unknown")}),
-            "interpretation": self._concepts(entry, "interpretationCode"),
-            "bodySite": self._values.read_concept(entry.find("targetSiteCode")),
-            "referenceRange": [
-                self._range(each) for each in ranges if read_attribute(each, "interpretationCode", "code") in ("", "N")
-            ],
-            "component": [self._component(each) for each in entry.iterfind(_RELATED) if each.find("value") is not None],
-            "note": self._notes(entry, time.note, "" if values else self._values.read_text(entry.find("text"))),
-        }
-        if entry.find("entryRelationship/organizer") is not None:
-            self._found.add_gap("a result has nested results", "Observation")
-        self._add(entry, code, resource)
-
-    @cached_property
-    def _is_pregnancy_unknown(self) -> bool:
-        """Whether the narrative says so. Epic codes that as a possible pregnancy, also for a child."""
-        return self._values.read_column("Pregnant") == {"Unknown"}
-
-    def _component(self, entry: Element) -> Json:
-        found: Json = {}
-        with self._found.gap_on_failure("Observation"):
-            if is_negated(entry):
-                raise UnconvertibleError("an observation is negated")
-            _require_own_history(entry, entry)
-            value = self._values.read_value(entry.findall("value")[0])
-            found |= value and {"code": self._name(entry, "code")} | value
-        return found
-
-    def _range(self, normal: Element) -> Json:
-        text = self._values.read_text(normal.find("text"))
-        if ends := self._values.read_range(normal.find("value")):
-            return ends | {"text": text}
-        return {"text": text or self._values.read_concept(normal.find("value"), normal.find("value")).get("text")}
-
-    def _map_report(self, organizer: Element, results: tuple[ClinicalFact, ...]) -> None:
-        code = self._name(organizer, "code")
-        resource = {
-            "resourceType": "DiagnosticReport",
-            "status": _RESULT_STATUSES.get(_status(organizer), "unknown"),
-            "category": [
-                build_hl7_concept("observation-category", _examination_category(code))
-                or build_hl7_concept("v2-0074", "LAB")
-            ],
-            "code": code,
-            "effectiveDateTime": read_time(organizer).value or results[0].resource.get("effectiveDateTime"),
-            "conclusion": "\n".join(each["text"] for each in self._notes(organizer)),
-        }
-        self._add(organizer, code, resource).results = results
+    def _map_stay(self) -> None:
+        """A visit that the encounters section has needs no second record. A stay does, for its class and number."""
+        if stay := map_cda_stay(self._document, is_discharge_summary=self._code in _DISCHARGE_SUMMARIES):
+            days = {each.resource.get("period", {}).get("start", "")[:10] for each in self._found.facts}
+            if (
+                stay.resource["class"]["code"] not in ("AMB", "UNK")
+                or stay.resource["period"]["start"][:10] not in days
+            ):
+                self._found.facts.append(stay)
 
 
-def _code(entry: Element) -> str:
-    return read_attribute(entry, "code", "code")
+def _find_heading_topics(part: Element) -> frozenset[str]:
+    """Return the topics in the code and the title of a document or a section, and ``imaging`` if they name that."""
+    topics = find_element_topics([*part.findall("code"), *part.findall("title")])
+    is_coded_so = category_of_code(read_attribute(part, "code", "code")) == "imaging"
+    return topics | {"imaging"} if is_coded_so or names_imaging_study(part.findtext("title", "")) else topics
 
 
-def _status(entry: Element) -> str:
-    return read_attribute(entry, "statusCode", "code").lower()
+def _names_of(statement: MappedStatement) -> list[str]:
+    return [name for each in statement.facts for name in (each.concept.get("text", ""), concept_key(each.concept))]
 
 
-def _examination_category(code: Json) -> str:
-    """Return the category of an X-ray or an ECG, which share their section with the laboratory; else nothing."""
-    return found if (found := category_of_code(concept_key(code))) in ("imaging", "procedure") else ""
+def _add_context(statements: list[MappedStatement], matching: PassageMatching) -> None:
+    """Give each fact the topics of its whole entry, and of the passages about that entry."""
+    topics = {entry: find_element_topics([entry]) for entry in {each.entry for each in statements}}
+    for each in statements:
+        topics[each.entry] |= matching.topics_of(each.element)
+    for each in statements:
+        for fact in each.facts:
+            fact.topics |= topics[each.entry]
 
 
-def _related_value(entry: Element, meanings: dict[str, str]) -> str:
-    """Return the meaning of the first related observation whose value is one of some codes."""
-    related = islice(entry.iterfind(_RELATED), _RELATED_MAX)
-    codes = (read_attribute(each, "value", "code") for each in related if not is_negated(each))
-    return next(filter(None, map(meanings.get, codes)), "")
+def _name_bare_code(fact: ClinicalFact, passage: Passage | None) -> None:
+    if passage and fact.concept and "text" not in fact.concept and len(passage.name) <= PASSAGE_CHARACTERS_MAX:
+        is_whole = passage.name == passage.text
+        fact.concept["text"] = preserve_sensitive_topics(passage.text, passage.element) if is_whole else passage.name
 
 
-def _statements_in(entry: Element) -> Iterator[Element]:
-    """Yield the statements of a concern or an organizer, or else the entry itself."""
-    paths = {"act": "entryRelationship/*", "organizer": "component/*"}
-    inner = [each for each in entry.iterfind(paths[entry.tag]) if each.tag in _STATEMENTS] if entry.tag in paths else []
-    # An encounter with only an id says where the entry was recorded.
-    stating = (each for each in inner if each.tag != "encounter" or {one.tag for one in each} - {"id", "templateId"})
-    yield from [each for each in stating if _code(each) not in _ANNOTATIONS] or [entry]
-
-
-def _require_name(concept: Json) -> Json:
-    return require_concept({} if is_uncoded_placeholder(concept) else concept)
-
-
-def _require_tag(entry: Element, *tags: str) -> None:
-    if entry.tag not in tags:
-        raise UnconvertibleError("an entry does not have the structure of its section")
-
-
-def _require_own_history(entry: Element, around: Element) -> None:
-    if entry.find("subject") is not None or around.find("subject") is not None:
-        raise UnconvertibleError("an entry is about another person")
-    if entry.get("moodCode") not in (
-        ("EVN", "INT", "RQO") if entry.tag == "substanceAdministration" else ("EVN", None)
-    ):
-        raise UnconvertibleError("an entry is only planned")
-    if around is not entry and (is_negated(around) or _status(around) == "nullified"):
-        raise UnconvertibleError("a group of entries is negated or nullified")
+def _has_private_indication(medicine: Element) -> bool:
+    """Tell whether a medicine's indication is sensitive, or only a link to a problem that may be."""
+    reasons = medicine.findall("entryRelationship[@typeCode='RSON']/*")
+    is_link = any(read_id(each) and each.find("value") is None for each in reasons)
+    return is_link or bool(find_element_topics(reasons))

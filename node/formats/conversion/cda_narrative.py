@@ -1,6 +1,6 @@
 """Copies the allergies of a section that has no coded entries.
 
-No other narrative becomes a record. This one does, because a private line elsewhere must not hide an allergy.
+No other narrative becomes a clinical resource. This one does, because no reader may miss an allergy.
 """
 
 import re

@@ -1,6 +1,5 @@
 """Reads CDA's data types, and the narrative that they refer to. The elements have no namespaces."""
 
-from functools import reduce
 from xml.etree.ElementTree import Element
 
 from node.formats.analysis.sensitive_topics import find_sensitive_topics
@@ -17,7 +16,8 @@ from node.formats.xml_tree import render_text
 
 COPIED_CHARACTERS_MAX = 16 << 20
 """Attack: thousands of entries refer to one long paragraph."""
-_ROW_CHARACTERS_MAX = 2000
+_ASSUMED_ZONE = "assumed zone"
+"""An attribute that no document can have."""
 _XSI_TYPE = "http://www.w3.org/2001/XMLSchema-instance}type"
 _NULL_FLAVORS = "2.16.840.1.113883.5.1008"
 
@@ -42,8 +42,21 @@ def _find_first(element: Element, path: str) -> Element | None:
 def read_time(element: Element, *paths: str) -> Hl7Time:
     """Return the first valid time at some paths: by default, when an entry happened or began."""
     paths = paths or ("effectiveTime", "effectiveTime/low", "effectiveTime/center")
-    times = (parse_time(read_attribute(element, path, "value")) for path in paths)
-    return next((each for each in times if each.value), Hl7Time())
+    for path in paths:
+        if (found := _find_first(element, path)) is not None:
+            time = parse_time(read_attribute(found, ".", "value"), found.get(_ASSUMED_ZONE, ""))
+            if time.value:
+                return time
+    return Hl7Time()
+
+
+def assume_time_zone(document: Element, zone: str) -> None:
+    """Let ``read_time`` use a named zone for times without an offset, unless the document's own time has another."""
+    written = read_time(document)
+    local = read_attribute(document, "effectiveTime", "value").removesuffix(written.zone)
+    if zone and (not written.instant or parse_time(local, zone).value == written.value):
+        for each in (part for time in document.iter("effectiveTime") for part in (time, *time)):
+            each.set(_ASSUMED_ZONE, zone)
 
 
 def read_id(element: Element, path: str = "id") -> str:
@@ -103,30 +116,24 @@ class CdaValueReader:
             return ""
         if target.tag in ("table", "tbody", "list") and len(target.findall(".//tr[td]") + target.findall("item")) > 1:
             return ""  # It is about other entries too.
+        return self.render_passage(target)
+
+    def headings_of(self, row: Element) -> list[str]:
+        """Return the heading of each cell of a row; none if they do not fit."""
+        headings = self._headings.get(row, [])
+        return headings if len(headings) == len(row) else []
+
+    def render_passage(self, target: Element) -> str:
+        """Return a part of the narrative as one line."""
         if target.tag != "tr":
             return render_text(target)
         # A cell means nothing without its column: 10 units in the morning, or at night?
         cells = [*map(render_text, target)]
-        headings = self._headings.get(target, [])
-        if len(headings) != len(cells):
+        if not (headings := self.headings_of(target)):
             return " | ".join(cells)
         return "; ".join(
             f"{name:.100}: {cell}".removeprefix(": ") for name, cell in zip(headings, cells, strict=True) if cell
         )
-
-    def read_rows_naming(self, section: Element, names: set[str]) -> dict[str, str]:
-        """Return the text of a section's table row for each name, in lower case, that has one row to itself."""
-        rows = dict[str, Element | None]()
-        for row in section.iterfind("text/table/*/tr"):
-            named = names & {render_text(cell).casefold() for cell in row}
-            is_whole = len(named) == 1 and all(cell.get("rowspan", "1") == "1" for cell in row)
-            rows |= {name: row if is_whole and name not in rows else None for name in named}
-        texts = ((name, row, self._render(row)) for name, row in rows.items() if row is not None)
-        return {
-            name: reduce(preserve_sensitive_topics, row, text)
-            for name, row, text in texts
-            if 0 < len(text) <= _ROW_CHARACTERS_MAX
-        }
 
     def read_column(self, heading: str) -> set[str]:
         """Return the texts under a heading in all tables."""

@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from functools import lru_cache
 from typing import Any, NamedTuple
+from zoneinfo import ZoneInfo
 
 from node.formats.conversion.facts import Json, UnconvertibleError
 from node.formats.fhir.extensions import CONTRADICTION
@@ -71,7 +72,13 @@ class Hl7Time(NamedTuple):
 
 @lru_cache(maxsize=64)  # The entries of an original share a few times.
 def parse_time(text: str, zone: str = "") -> Hl7Time:
-    """Parse ``20240502101500+0200`` or its beginning. ``zone`` applies if it has none. An invalid time is empty."""
+    """Parse ``20240502101500+0200`` or its beginning. ``zone`` applies if it has none. An invalid time is empty.
+
+    ``zone`` is an offset, or a name such as ``Europe/Berlin``. A name leaves ``seconds`` as they are without a zone:
+    they identify and order stored facts, which must not change with a setting.
+    """
+    if zone[:1].isalpha():
+        return _in_named_zone(parse_time(text), ZoneInfo(zone))
     if not (found := _TIME.fullmatch(text.strip())):
         return Hl7Time()
     digits = found[1]
@@ -91,6 +98,16 @@ def parse_time(text: str, zone: str = "") -> Hl7Time:
         return Hl7Time(written, "", seconds, zone)
     # Many systems pad a date with zeros.
     return Hl7Time(written[:10], written[11:].removesuffix(":00") if int(whole[8:]) else "", seconds)
+
+
+def _in_named_zone(time: Hl7Time, zone: ZoneInfo) -> Hl7Time:
+    if not time.clock:
+        return time
+    moment = datetime.fromisoformat(f"{time.value}T{time.clock}").replace(tzinfo=zone)
+    # When clocks go back, an hour occurs twice. And FHIR cannot state the seconds of some historical offsets.
+    if moment.utcoffset() != moment.replace(fold=1).utcoffset() or len(f"{moment:%z}") != len("+0100"):
+        return time
+    return time._replace(value=moment.isoformat(), clock="")
 
 
 def parse_decimal(text: str) -> Decimal | None:
@@ -136,6 +153,23 @@ def build_no_known_allergy(category: str) -> Json:
 def build_notes(texts: Iterable[str]) -> list[Json]:
     """Return an Annotation for each distinct text."""
     return [{"text": each} for each in dict.fromkeys(texts) if each.strip()]
+
+
+def build_extension(url: str, **parts: tuple[str, object]) -> Json:
+    """Return a complex extension. Each part is its FHIR type and its value; those with an empty text are left out."""
+    stated = [{"url": name, f"value{kind}": value} for name, (kind, value) in parts.items() if value != ""]
+    return {"url": url, "extension": stated}
+
+
+def with_medicine_category(medicine: Json, category: str, stay: Json) -> Json:
+    """Return a MedicationRequest or a MedicationStatement that says where it is taken."""
+    if medicine["resourceType"] == "MedicationRequest":
+        return medicine | drop_empty(
+            {"category": [build_hl7_concept("medicationrequest-category", category)], "encounter": stay}
+        )
+    return medicine | drop_empty(
+        {"category": build_hl7_concept("medication-statement-category", category), "context": stay}
+    )
 
 
 def add_mark(resource: Json, extension: Json, note: str) -> Json:

@@ -12,6 +12,9 @@ DERIVED_TYPES = (
     *("AllergyIntolerance", "Condition", "DiagnosticReport", "DocumentReference", "Encounter", "Immunization"),
     *("MedicationRequest", "MedicationStatement", "Observation", "Procedure"),
 )
+EXCERPT_PREFIX = "excerpt-"
+"""Begins the resource id of an excerpt."""
+FACTS_MAX = 10_000
 ANY_TYPE = "*"
 """The type of a gap that may hold facts of every type."""
 
@@ -42,8 +45,35 @@ class OrderEvent(NamedTuple):
     filler_namespace: str = ""
 
 
+class StatedList(NamedTuple):
+    """A list of ``medicines`` or ``allergies``. Only a complete one says something about what it omits."""
+
+    subject: str
+    kind: str
+    date: str
+    is_complete: bool
+
+
+@dataclass(slots=True, eq=False, kw_only=True)
+class _FactContext:
+    """Where a fact stands in its original.
+
+    Attributes:
+        topics: the labels and categories that its entry, passage, section or order give it.
+        inherits_labels: it may reveal any topic of its original.
+        is_excerpt: it is a part of the original's text, and may repeat other facts.
+        stay: it is the stay of its original, as an ``event`` such as an admission or as a mere ``update`` states it.
+    """
+
+    listed: StatedList | None = None
+    topics: frozenset[str] = frozenset()
+    inherits_labels: bool = False
+    is_excerpt: bool = False
+    stay: Literal["", "event", "update"] = ""
+
+
 @dataclass(slots=True, eq=False)
-class ClinicalFact:
+class ClinicalFact(_FactContext):
     """One statement of an original.
 
     Attributes:
@@ -65,6 +95,28 @@ class ClinicalFact:
     def type(self) -> str:
         """The FHIR resource type."""
         return str(self.resource["resourceType"])
+
+    @property
+    def concept(self) -> Json:
+        """The CodeableConcept that it is about; empty for a stay or a document."""
+        return next(filter(None, map(self.resource.get, ("code", "medicationCodeableConcept", "vaccineCode"))), {})
+
+    @property
+    def is_about_allergy(self) -> bool:
+        """Whether it is an allergy, or the gap of one."""
+        return "AllergyIntolerance" in (
+            self.type,
+            *(each.get("valueCode") for each in self.resource.get("extension", ())),
+        )
+
+    @property
+    def needs_all_labels(self) -> bool:
+        """Whether it must have its original's labels. The topic of a code without a name cannot be judged."""
+        concepts = [self.concept, self.resource.get("valueCodeableConcept"), *self.resource.get("reasonCode", ())]
+        concepts += self.resource.get("type", ()) if self.type == "Encounter" else ()
+        return self.inherits_labels or any(
+            each and not any(map(str.isalpha, each.get("text", ""))) for each in concepts
+        )
 
     @property
     def has_content(self) -> bool:
@@ -89,7 +141,11 @@ class UnconvertibleError(Exception):
 
 @dataclass(slots=True, kw_only=True)
 class Conversion:
-    """The facts and gaps of one original. ``issued_s`` and ``sent_s`` only compare with times of the same sender."""
+    """The facts and gaps of one original. ``issued_s`` and ``sent_s`` only compare with times of the same sender.
+
+    ``topics`` are those of its type or service, and cover all its facts.
+    An excerpt has the content of ``copied_gaps``.
+    """
 
     format: Literal["ccda", "hl7v2"]
     sender: str = ""
@@ -98,6 +154,9 @@ class Conversion:
     facts: list[ClinicalFact] = field(default_factory=list)
     gaps: list[ConversionGap] = field(default_factory=list)
     status_changes: list[OrderEvent] = field(default_factory=list)
+    copied_gaps: set[ConversionGap] = field(default_factory=set)
+    lists: list[StatedList] = field(default_factory=list)
+    topics: frozenset[str] = frozenset()
 
     def add_gap(self, why: str, *types: str) -> None:
         """Note that the original may have further facts of these types."""

@@ -3,57 +3,49 @@
 import re
 from collections.abc import Callable, Sequence
 
+from node.formats.analysis.classification import find_context_topics
 from node.formats.conversion.datatypes import (
     build_coding,
     build_hl7_concept,
     build_notes,
-    build_period,
     concept_key,
     concept_name,
     drop_empty,
-    parse_time,
     require_concept,
 )
 from node.formats.conversion.facts import (
     ANY_TYPE,
-    UNKNOWN_ORDER,
     ClinicalFact,
     ClinicalFactStatus,
     Conversion,
     Json,
-    OrderEvent,
+    StatedList,
     UnconvertibleError,
 )
-from node.formats.conversion.hl7_results import build_attachments, map_results
-from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments, read_segments
+from node.formats.conversion.hl7_prescriptions import map_prescriptions
+from node.formats.conversion.hl7_results import build_attachments, find_test_labels, map_results
+from node.formats.conversion.hl7_unconverted import copy_unconverted_segments
+from node.formats.conversion.hl7_values import (
+    Hl7Segment,
+    find_segment,
+    find_segment_topics,
+    group_segments,
+    read_segments,
+)
 from node.formats.conversion.placeholders import is_placeholder, normalise_no_known_allergy
+from node.formats.conversion.settings import ConversionSettings
+from node.formats.conversion.stays import map_hl7_stay, refer_to_stay
 from node.formats.hl7v2.parser import Hl7Message
 
 _ALLERGEN_TYPES = {"DA": "medication", "DRUG": "medication", "FA": "food", "FOOD": "food", "EA": "environment"}
 _SEVERITIES = {"SV": "severe", "MO": "moderate", "MI": "mild"}
 _VERIFICATIONS = {"C": "confirmed", "I": "confirmed", **dict.fromkeys("UPSD", "unconfirmed")}
-_ORDER_CONTROLS = {
-    **dict.fromkeys(("DC", "OD", "DR", "RP", "RQ", "RU"), "stopped"),
-    **dict.fromkeys(("CA", "OC", "CR"), "cancelled"),
-    **dict.fromkeys(("HD", "OH", "HR"), "on-hold"),
-}
-_RELEASES = ("RL", "OE", "OR")
-_ACTIVE_CONTROLS = ("NW", "OK", "XO", "XX", "XR", "RO", *_RELEASES)
-_ORDER_STATUSES = {
-    "CM": "completed",
-    "DC": "stopped",
-    "RP": "stopped",
-    "CA": "cancelled",
-    "HD": "on-hold",
-    "IP": "active",
-}
 _DOCUMENT_STATUSES = {"AU": "final", "LA": "final", **dict.fromkeys(("DI", "IP", "IN", "PA"), "preliminary")}
 _UNKNOWN_AMOUNT = "999"
 _NO_VACCINE = "998"
 _VACCINE_FINDINGS = ("31044-1", "30945-0", "59784-9", "75505-8")
 """A reaction, a contraindication, and presumed or proven immunity."""
 _FREE_TEXT_CODE = re.compile(r"0+|9+|-1|OTH(ER)?|UNK(NOWN)?|MISC|N/?A|FT|(FREE.?)?TEXT", re.IGNORECASE)
-_AS_NEEDED = re.compile(r"(?<!AND )(?<![+&] )(?<![+])PRN")
 _UNMAPPED = {
     "OBX": "Observation",
     "OBR": "ServiceRequest",
@@ -64,26 +56,79 @@ _UNMAPPED = {
 """What these segments hold in a message of a type that has no mapper."""
 
 
-def convert_hl7_message(message: Hl7Message) -> Conversion:
+def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Conversion:
     """Convert one message about one patient."""
-    segments = read_segments(message)
+    segments = read_segments(message, settings.time_zone)
     header = segments[0]
-    visit = find_segment(segments, "PV1").value(19)
     sent_s = header.time(7).seconds
     sender = "|".join(header.value(each) or header.value(each, 2) for each in (3, 4))
     issued_s = find_segment(segments, "EVN").time(2).seconds or sent_s
     found = Conversion(format="hl7v2", sender=sender, issued_s=issued_s, sent_s=sent_s)
-    for segment in segments:
-        if segment.name in _SEGMENT_MAPPERS:
-            kind, mapper = _SEGMENT_MAPPERS[segment.name]
-            with found.gap_on_failure(kind):
-                found.facts.append(mapper(segment, visit))
-    _MESSAGE_MAPPERS.get(header.code(9), _report_unmapped)(segments, found)
-    if (found.facts or found.status_changes) and len({each.text(3) for each in segments if each.name == "PID"}) > 1:
-        found.facts.clear()
-        found.status_changes.clear()
-        found.add_gap("the message is about several patients", ANY_TYPE)
+    if len({each.text(3) for each in segments if each.name == "PID"}) > 1:
+        if any(each.name in (*_SEGMENT_MAPPERS, *_UNMAPPED, "ORC", "TXA") for each in segments):
+            found.add_gap("the message is about several patients", ANY_TYPE)
+        return found
+    found.topics = _find_service_topics(find_segment(segments, "PV1"))
+    _map_segments(segments, found)
+    if header.code(9) in ("ADT", "ORU"):
+        map_results(segments, found, settings)
+    else:
+        _MESSAGE_MAPPERS.get(header.code(9), _report_unmapped)(segments, found)
+    if header.code(9) == "ADT":
+        _map_admission(segments, found)
+    copy_unconverted_segments(segments, found)
+    # A letter, a file or an excerpt may repeat anything that its message says.
+    topics = find_test_labels(segments, settings) | ({settings.category_of_sender(sender.partition("|")[0])} - {""})
+    for fact in (each for each in found.facts if each.type == "DocumentReference"):
+        fact.inherits_labels = True
+        fact.topics |= topics
     return found
+
+
+def _find_service_topics(visit: Hl7Segment) -> frozenset[str]:
+    """Return the topics of the ward, the admission type, the hospital service, the patient type and the facility."""
+    topics = find_context_topics(map(visit.text, (3, 4, 10, 18, 39)))
+    return topics | {"PSY"} if visit.code(10) == "PSY" else topics
+
+
+def _map_segments(segments: Sequence[Hl7Segment], found: Conversion) -> None:
+    """Map the segments that mean the same in all messages. Only an ADT message has all allergies in AL1."""
+    visit = find_segment(segments, "PV1").value(19)
+    listed = list[ClinicalFact]()
+    for segment in (each for each in segments if each.name in _SEGMENT_MAPPERS):
+        kind, mapper = _SEGMENT_MAPPERS[segment.name]
+        with found.gap_on_failure(kind):
+            fact = mapper(segment, visit)
+            fact.topics = find_segment_topics([segment])
+            found.facts.append(fact)
+            listed += [fact] if segment.name == "AL1" else []
+    if listed:
+        date = find_segment(segments, "EVN").time(2).value or segments[0].time(7).value
+        has_all = len(listed) == sum(each.name in ("AL1", "IAM") for each in segments)
+        found.lists.append(
+            StatedList("allergies", "current", date, has_all and bool(date) and segments[0].code(9) == "ADT")
+        )
+        for fact in listed:
+            fact.listed = found.lists[-1]
+
+
+def _map_admission(segments: Sequence[Hl7Segment], found: Conversion) -> None:
+    """Add the stay. Its reason is a record of its own, unless the message has diagnoses."""
+    if (stay := map_hl7_stay(segments)) is None:
+        return
+    found.facts.append(stay)
+    visit = find_segment(segments, "PV1").value(19)
+    reason = find_segment(segments, "PV2").concept(3)
+    if visit and stay.has_content and not (is_placeholder(concept_name(reason)) or find_segment(segments, "DG1").name):
+        resource = {
+            "resourceType": "Condition",
+            "verificationStatus": build_hl7_concept("condition-ver-status", "provisional"),
+            "category": [build_hl7_concept("condition-category", "encounter-diagnosis")],
+            "code": reason,
+            "encounter": refer_to_stay(visit),
+            "note": build_notes(["Reason for the visit."]),
+        }
+        found.facts.append(_fact(resource, (visit, "reason", "PV2")))
 
 
 def _report_unmapped(segments: Sequence[Hl7Segment], found: Conversion) -> None:
@@ -153,6 +198,7 @@ def _map_diagnosis(segment: Hl7Segment, visit: str) -> ClinicalFact:
         "verificationStatus": build_hl7_concept("condition-ver-status", "provisional" if is_provisional else ""),
         "category": [build_hl7_concept("condition-category", "encounter-diagnosis")],
         "code": code,
+        "encounter": refer_to_stay(visit),
         "recordedDate": segment.time(5).value,
         "note": build_notes(segment.comments),
     }
@@ -227,153 +273,6 @@ def _map_vaccination(given: Hl7Segment, route: Hl7Segment, control: Hl7Segment) 
     return _fact(resource, key, is_deleted=given.code(21) == "D")
 
 
-def _map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None:
-    for order in group_segments(segments, "ORC"):
-        control = find_segment(order, "ORC")
-        ordered, *groups = group_segments(order, "RXE")
-        if not any(each[0].text(2) for each in groups) and (change := _read_status_change(control)):
-            found.status_changes.append(change)
-            found.gaps.append(UNKNOWN_ORDER)
-            continue
-        if control.name and not groups:
-            found.add_gap("an order has no RXE segment", "MedicationRequest")
-        for group in groups:
-            if not (find_segment(group, "TQ1").name or group[0].text(1)) and len(groups) == 1:
-                group.extend(each for each in ordered if each.name == "TQ1")
-            with found.gap_on_failure("MedicationRequest"):
-                found.facts.append(_map_prescription(group, control))
-
-
-def _read_status_change(control: Hl7Segment) -> OrderEvent | None:
-    """Return what an ORC says by itself. A new or changed order needs its RXE."""
-    code = control.code(1)
-    stated = _ORDER_STATUSES.get(control.code(5), "")
-    if stated in ("", "active") and code != "SC":
-        stated = "active" if code in _RELEASES else ""
-    status = _ORDER_CONTROLS.get(code, stated)
-    # A child order, such as one dose, may have its parent's placer number. Its end must not end the parent.
-    parent = control.value(8).partition("&")[0]
-    may_name_parent = parent == control.value(2) if parent else code == "CH"
-    return _read_order_event(control, status) if status and not may_name_parent else None
-
-
-def _read_order_event(control: Hl7Segment, status: str = "") -> OrderEvent:
-    return OrderEvent(control.value(2), control.value(3), status, control.value(2, 2), control.value(3, 2))
-
-
-def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment) -> ClinicalFact:
-    order = group[0]
-    drug = require_concept(group[0].concept(2))
-    status = _ORDER_CONTROLS.get(control.code(1)) or _ORDER_STATUSES.get(control.code(5))
-    comments = (comment for each in (control, *group) if each.name != "OBX" for comment in each.comments)
-    parts = (
-        f"Contains {concept_name(each.concept(2))}: {each.value(3)} {each.unit(4)}"
-        for each in group
-        if each.name == "RXC"
-    )
-    resource = {
-        "resourceType": "MedicationRequest",
-        "status": status or ("active" if control.code(1) in _ACTIVE_CONTROLS else "unknown"),
-        "intent": "order",
-        "identifier": [{"value": control.value(2) or control.value(3)}],
-        "medicationCodeableConcept": drug,
-        "authoredOn": control.time(15, 9).value,
-        "reasonCode": order.concepts(27),
-        "dosageInstruction": [_read_dosage(group, control)],
-        "note": build_notes((*parts, *comments)),
-    }
-    # The placer's number comes first here: a new order has no filler's number yet, but its discontinuation has.
-    fact = _fact(resource, (control.value(2) or control.value(3), concept_key(drug)))
-    fact.order = _read_order_event(control)
-    return fact
-
-
-def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:
-    """Return the Dosage of an RXE. Before version 2.5, the schedule was in RXE-1 or ORC-7 instead of TQ1."""
-    order = group[0]
-    route = find_segment(group, "RXR")
-    steps = [each for each in group if each.name == "TQ1"]
-    if steps:
-        schedule = [_describe_timing(each, has_dates=len(steps) > 1) for each in steps]
-        count = steps[0].value(2)
-        codes = f"{steps[0].text(3)} {steps[0].text(9)}"
-        period = build_period(steps[0].time(7), steps[-1].time(8))
-    else:
-        old = order.repetitions(1) or control.repetitions(7) or [[""] * 6]
-        schedule = [*map(_describe_old_timing, old)]
-        count = old[0][0]
-        codes = f"{old[0][1]} {old[0][5]}"
-        period = build_period(parse_time(old[0][3], order.zone), parse_time(old[-1][4], order.zone))
-    amount, dose = _read_amount(order)
-    routes = [concept_name(each.concept(1)) for each in group if each.name == "RXR"]
-    texts = (
-        amount,
-        order.value(22) and f"per {order.value(22)}",
-        order.value(25) and f"strength {order.value(25)} {order.unit(26)}{_describe_volume(order)}",
-        order.value(6) and f"form {concept_name(order.concept(6))}",
-        order.value(23) and f"rate {order.value(23)} {order.unit(24)}",
-        f"routes {', '.join(routes)}" if len(routes) > 1 else "",
-        *schedule,
-        *map(concept_name, order.concepts(7)),
-    )
-    is_simple = len(schedule) == 1 and not order.value(22) and count.partition("&")[0] in ("", "1")
-    return {
-        "text": "; ".join(filter(None, texts)),
-        "timing": {"repeat": {"boundsPeriod": period}},
-        "asNeededBoolean": bool(len(schedule) == 1 and _AS_NEEDED.search(codes.upper())) or None,
-        **({"route": route.concept(1), "site": route.concept(2)} if len(routes) == 1 else {}),
-        "doseAndRate": [dose] if is_simple else None,
-    }
-
-
-def _read_amount(order: Hl7Segment) -> tuple[str, Json]:
-    """Return the amount to give as text, and as a dose if it is beyond doubt. A maximum of zero means none."""
-    low = order.quantity(3, 5)
-    high = order.quantity(4, 5)
-    unit = order.unit(5)
-    least = low.get("value", 0)
-    most = high.get("value", 0)
-    if not order.value(4) or (high and most in (0, least)):
-        return order.value(3) and f"{order.value(3)} {unit}", {"doseQuantity": low} if least > 0 else {}
-    text = f"{order.value(3)}-{order.value(4)} {unit}" if order.value(3) else f"up to {order.value(4)} {unit}"
-    return text, {"doseRange": {"low": low, "high": high}} if 0 < least < most else {}
-
-
-def _describe_volume(order: Hl7Segment) -> str:
-    return order.value(33) and f" in {order.value(33)} {order.unit(34)}"
-
-
-def _describe_timing(timing: Hl7Segment, *, has_dates: bool) -> str:
-    """Return a TQ1 as text. Repeat patterns are local codes, which FHIR could only state by a guess."""
-
-    def amount(number: int) -> str:
-        return f"{timing.value(number)} {timing.value(number, 2).strip('&').partition('&')[0]}".strip()
-
-    parts = {
-        "quantity {}": "" if amount(2) == "1" else amount(2),
-        "{}": " ".join(word for each in timing.repetitions(3) for word in each[0].split("&")[:2]),
-        "at {}": timing.text(4).replace("\n", ", "),
-        "every {}": amount(5),
-        "for {}": amount(6),
-        "each over {}": amount(13),
-        "{} times in all": timing.value(14),
-        "from {}": timing.time(7).value if has_dates else "",
-        "until {}": timing.time(8).value if has_dates else "",
-    }
-    texts = (
-        "PRN" if any(each[0].upper() == "PRN" for each in timing.repetitions(9)) else "",
-        timing.text(10),
-        timing.text(11),
-        "then" if timing.code(12) == "S" else "",
-    )
-    return ", ".join((*(form.format(each) for form, each in parts.items() if each), *filter(None, texts)))
-
-
-def _describe_old_timing(parts: list[str]) -> str:
-    forms = ("quantity {}", "{}", "duration {}", "from {}", "until {}", "priority {}", "{}", "{}")
-    return ", ".join(form.format(each.replace("&", " ")) for form, each in zip(forms, parts, strict=False) if each)
-
-
 def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     header = find_segment(segments, "TXA")
     event = segments[0].value(9, 2).upper()
@@ -393,7 +292,10 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
                 "type": header.concept(2),
                 "date": time.instant,
                 "description": " ".join(filter(None, ("Addendum" if is_addendum else "", header.value(25)))),
-                "context": {"period": {"start": time.value, "end": time.value}},
+                "context": {
+                    "period": {"start": time.value, "end": time.value},
+                    "encounter": [refer_to_stay(find_segment(segments, "PV1").value(19))],
+                },
                 "content": content,
             }
             # An addendum under its document's own number must not replace that document.
@@ -414,10 +316,8 @@ _SEGMENT_MAPPERS: dict[str, tuple[str, Callable[[Hl7Segment, str], ClinicalFact]
     "PR1": ("Procedure", _map_procedure),
 }
 _MESSAGE_MAPPERS: dict[str, Callable[[Sequence[Hl7Segment], Conversion], None]] = {
-    "ADT": map_results,
-    "ORU": map_results,
     "MDM": _map_document,
-    "RDE": _map_prescriptions,
+    "RDE": map_prescriptions,
     "VXU": _map_vaccinations,
 }
 """An OBX in a VXU or RDE describes the order, and is no result."""

@@ -2,12 +2,13 @@
 
 import re
 from base64 import b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from functools import cached_property
-from itertools import groupby
 
-from node.formats.analysis.classification import category_of_code, names_imaging_study
+from node.formats.analysis.classification import category_of_code, find_context_topics, names_imaging_study
+from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.datatypes import (
+    build_extension,
     build_hl7_concept,
     build_notes,
     build_quantity,
@@ -17,11 +18,15 @@ from node.formats.conversion.datatypes import (
     require_concept,
 )
 from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, Json, UnconvertibleError
-from node.formats.conversion.hl7_values import Hl7Segment, find_segment, group_segments
+from node.formats.conversion.hl7_values import Hl7Segment, find_segment, find_segment_topics, group_segments
+from node.formats.conversion.settings import ConversionSettings
+from node.formats.fhir.extensions import ISOLATE
 from node.formats.hl7v2.parser import decode_encapsulated_data
 from node.formats.text_extraction import PDF
 
 TEXT_TYPES = ("TX", "FT")
+_TEST_FIELDS = {"OBR": 4, "OBX": 3}
+_ADDENDUM = re.compile(r"\W{0,80}(addendum|nachtrag)\b", re.IGNORECASE)
 _CODED_TYPES = ("CE", "CWE", "CNE", "CF")
 _PLAIN_TYPES = (*TEXT_TYPES, "", "ST", "NM", "SN", "ID", "IS", "DT", "DTM", "TS", "TM")
 _STATUSES = {
@@ -56,11 +61,20 @@ _MEDIA_TYPES = {
 }
 
 
-def map_results(segments: Sequence[Hl7Segment], conversion: Conversion) -> None:
+def map_results(segments: Sequence[Hl7Segment], conversion: Conversion, settings: ConversionSettings) -> None:
     """Add the results of all orders, and those that belong to none."""
     organisms = dict[tuple[str, str], str]()
+    category = settings.category_of_sender(segments[0].value(3) or segments[0].value(3, 2))
     for group in group_segments(segments, "OBR"):
-        _OrderMapper(group, conversion, organisms).map()
+        _OrderMapper(group, conversion, organisms, settings, category).map()
+
+
+def find_test_labels(segments: Iterable[Hl7Segment], settings: ConversionSettings) -> frozenset[str]:
+    """Return the labels that the hospital has set for the tests in OBR-4 and OBX-3."""
+    tests = (
+        parts for each in segments if each.name in _TEST_FIELDS for parts in each.repetitions(_TEST_FIELDS[each.name])
+    )
+    return settings.labels_of_tests(code for parts in tests for code in (parts[0], parts[3]))
 
 
 def build_attachments(segments: Sequence[Hl7Segment]) -> list[Json]:
@@ -97,7 +111,16 @@ def _media_type(data: bytes) -> str:
 class _OrderMapper:
     """Maps one OBR with its OBX segments. ``organisms`` has the message's earlier values, by test and sub-id."""
 
-    def __init__(self, group: Sequence[Hl7Segment], found: Conversion, organisms: dict[tuple[str, str], str]) -> None:
+    def __init__(
+        self,
+        group: Sequence[Hl7Segment],
+        found: Conversion,
+        organisms: dict[tuple[str, str], str],
+        settings: ConversionSettings,
+        sender_category: str,
+    ) -> None:
+        self._settings = settings
+        self._sender_category = sender_category
         self._group = group
         self._found = found
         self._organisms = organisms
@@ -117,24 +140,53 @@ class _OrderMapper:
             is_file = lines[0].code(2) in ("ED", "RP")
             with self._found.gap_on_failure("DiagnosticReport" if is_file else "Observation"):
                 facts.append(self._map_result(lines, is_file=is_file))
-        self._found.facts += facts
+                facts[-1].topics = find_test_labels(lines, self._settings)
         if self._order.name:
             with self._found.gap_on_failure("DiagnosticReport"):
-                self._found.facts.append(self._map_report(tuple(each for each in facts if each.type == "Observation")))
+                facts.append(self._map_report(tuple(each for each in facts if each.type == "Observation")))
+            topics = self._find_order_topics()
+            for each in facts:
+                each.topics |= topics
+        self._found.facts += facts
 
-    def _results(self) -> Iterator[list[Hl7Segment]]:
-        """Yield the segments of each result. A text or a file may continue over several."""
+    def _find_order_topics(self) -> frozenset[str]:
+        """One HIV test says nothing about the potassium beside it. But "Finding: positive" is genetic by its panel."""
+        topics = find_segment_topics(each for each in self._group if each.name in ("OBR", "SPM", "DG1"))
+        results = [each for each in self._group if each.name == "OBX" and each.code(2) != "ED"]
+        texts = (text for each in results for text in (each.text(3), each.text(5), *each.comments))
+        topics |= find_context_topics(texts, [("", each.value(3)) for each in results]) & {GENETICS}
+        topics |= {self._sender_category, category_of_code(self._order.code(24))} & {GENETICS}
+        return topics | find_test_labels([self._order], self._settings)
 
-        def continued(each: Hl7Segment) -> object:
-            return [*map(each.text, (2, 3, 4, 11, 14))] if each.code(2) in (*TEXT_TYPES, "ED") else each
+    def _results(self) -> list[list[Hl7Segment]]:
+        """Return the segments of each result: those with the same test, sub-id and time, in their order."""
+        results = dict[tuple[object, ...], list[Hl7Segment]]()
+        is_written_report = concept_key(self._category(self._test)) in ("imaging", "procedure")
+        for each in (each for each in self._group if each.name == "OBX"):
+            # Some senders count the lines of a text in OBX-4.
+            is_line = is_written_report and each.code(2) in (*TEXT_TYPES, "ST")
+            form = "value" if each.code(2) in (*_PLAIN_TYPES, *_CODED_TYPES) else each.code(2)
+            removal = each.code(11) if each.code(11) in ("D", "W", "X") else ""
+            key = (each.text(3), None if is_line else each.text(4), each.time(14).key, form, removal)
+            results.setdefault(key, []).append(each)
+        return [*results.values()]
 
-        return ([*lines] for _, lines in groupby((each for each in self._group if each.name == "OBX"), continued))
+    def _read_status(self, lines: Sequence[Hl7Segment]) -> tuple[str, ClinicalFactStatus]:
+        """One corrected line corrects the whole result. Otherwise it is as final as its least final line."""
+        usual = "P" if self._order.code(25) == "P" else ""
+        stated = sorted((_STATUSES.get(each.code(11) or usual, _UNKNOWN) for each in lines), key=lambda each: each[1])
+        return stated[-1] if stated[-1][1] >= ClinicalFactStatus.CORRECTED else stated[0]
 
     def _map_result(self, lines: Sequence[Hl7Segment], *, is_file: bool) -> ClinicalFact:
         first = lines[0]
         code = require_concept(first.concept(3) or self._test)
-        status, stage = _STATUSES.get(first.code(11) or ("P" if self._order.code(25) == "P" else ""), _UNKNOWN)
+        status, stage = self._read_status(lines)
         key = self._key and (*self._key, concept_key(code), first.text(4))
+        is_addendum = first.code(2) in (*TEXT_TYPES, "ST") and _ADDENDUM.match(first.text(5))
+        if key and is_addendum:
+            # It adds to the report and to earlier addenda, whose key it may have.
+            key = (*key[:-1], "\n".join(each.text(5) for each in lines))
+            stage = ClinicalFactStatus.FINAL if stage == ClinicalFactStatus.CORRECTED else stage
         code = self._name_report_part(code)
         if first.code(11) == "U" and not first.text(5):
             stage = ClinicalFactStatus.CONFIRMED
@@ -169,11 +221,15 @@ class _OrderMapper:
         first = lines[0]
         time = first.time(14) if first.time(14).value else self._time
         value = {} if status in ("cancelled", "entered-in-error") else _read_value(lines)
-        self._organisms[first.value(3), first.text(4)] = concept_name(first.concept(5))[:200]
+        naming = next((each for each in lines if each.code(2) in _CODED_TYPES), first)
+        self._organisms[first.value(3), first.text(4)] = concept_name(naming.concept(5))[:200]
+        measured = _find_measurement(lines)
+        remarks = [each.text(5) for each in lines if measured and each is not measured]
         comments = "\n".join(comment for each in lines for comment in each.comments)
         flags = [each[0] for line in lines for each in line.repetitions(8)]
         return {
             "resourceType": "Observation",
+            "extension": [self._describe_isolate(code)] if self._parent else None,
             "identifier": [{"value": self._number}],
             "status": status,
             "category": [self._category(code)],
@@ -184,11 +240,26 @@ class _OrderMapper:
             "interpretation": [*map(_build_flag, dict.fromkeys(flags))],
             "bodySite": first.concept(20),
             "specimen": {"display": self._specimen},
-            "referenceRange": [_read_range(first)],
+            "referenceRange": [_read_range(measured or first)],
             "note": build_notes(
-                (time.note, comments, self._specimen_note, first.text(5) if status == "cancelled" else "")
+                (
+                    time.note,
+                    "\n".join(remarks),
+                    comments,
+                    self._specimen_note,
+                    first.text(5) if status == "cancelled" else "",
+                )
             ),
         }
+
+    def _describe_isolate(self, test: Json) -> Json:
+        parent_order = self._order.value(29, 2) or self._order.value(29)
+        return build_extension(
+            ISOLATE,
+            organism=("String", self._parent[:300]),
+            test=("String", concept_name(test)[:300]),
+            order=("String", parent_order.partition("&")[0] or self._number),
+        )
 
     def _category(self, code: Json) -> Json:
         """Return the category that the codes state. Without one, only a laboratory's own fields show one."""
@@ -199,6 +270,8 @@ class _OrderMapper:
 
     @cached_property
     def _default_category(self) -> str:
+        if self._sender_category:
+            return self._sender_category
         is_named_so = names_imaging_study(concept_name(self._test)) and not self._specimen
         if is_named_so or self._order.code(24) in _MODALITIES:
             return "imaging"
@@ -252,20 +325,41 @@ def _build_flag(flag: str) -> Json:
     return build_hl7_concept("v3-ObservationInterpretation", flag.upper()) if flag.upper() in _FLAGS else {"text": flag}
 
 
+def _find_measurement(lines: Sequence[Hl7Segment]) -> Hl7Segment | None:
+    """Return a result's only number. Its other lines are remarks."""
+    numbers = [each for each in lines if each.code(2) in ("NM", "SN") and each.text(5)]
+    has_code = any(each.code(2) in _CODED_TYPES for each in lines)
+    return numbers[0] if len(numbers) == 1 and not has_code else None
+
+
 def _read_value(lines: Sequence[Hl7Segment]) -> Json:
-    first = lines[0]
-    kind = first.code(2)
-    unit = first.unit(6)
-    repetitions = first.repetitions(5)
-    if not (text := "\n".join(each.text(5) for each in lines).strip()):
+    if (measured := _find_measurement(lines)) or len(lines) == 1:
+        return _read_line(measured or lines[0])
+    return drop_empty({"valueString": "\n".join(map(_format_line, lines)).strip()})
+
+
+def _format_line(line: Hl7Segment) -> str:
+    value = _read_line(line)
+    if quantity := value.get("valueQuantity"):
+        return f"{quantity['comparator']}{quantity['value']} {quantity['unit']}".strip()
+    return str(
+        value.get("valueString") or value.get("valueDateTime") or concept_name(value.get("valueCodeableConcept", {}))
+    )
+
+
+def _read_line(line: Hl7Segment) -> Json:
+    kind = line.code(2)
+    unit = line.unit(6)
+    repetitions = line.repetitions(5)
+    if not (text := line.text(5).strip()):
         return {}
     if kind in _CODED_TYPES:
-        if len(concepts := first.concepts(5)) == 1 and not unit:
+        if len(concepts := line.concepts(5)) == 1 and not unit:
             return {"valueCodeableConcept": concepts[0]}
         text = "; ".join(map(concept_name, concepts))
     elif kind not in _PLAIN_TYPES:
         raise UnconvertibleError("a result has a data type that is not converted")
-    elif kind in ("DT", "DTM", "TS") and (time := first.time(5)).value and not time.clock:
+    elif kind in ("DT", "DTM", "TS") and (time := line.time(5)).value and not time.clock:
         return {"valueDateTime": time.value}
     elif kind == "SN":
         text = "\n".join(map(_format_structured_number, repetitions))

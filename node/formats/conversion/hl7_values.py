@@ -4,10 +4,14 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
+from node.formats.analysis.classification import find_context_topics
 from node.formats.conversion.datatypes import Hl7Time, build_coding, build_quantity, drop_empty, parse_time
 from node.formats.conversion.facts import Json
 from node.formats.hl7v2.parser import FieldReader, Hl7Message
 
+_FIELDS_MAX = 50
+_CODED_FIELDS = {"DG1": 3, "OBR": 31, "OBX": 3, "PV2": 3, "RXO": 20}
+"""A diagnosis, an indication or a test."""
 _NULL = '""'
 _POWER = re.compile(r".*(10\^-?[0-9].*|(?<![a-z])[cdmuµ]?m\^[23](/.*)?)", re.IGNORECASE)
 _OPAQUE_CODE = re.compile(r"[0-9]*|C[0-9]{4,}")
@@ -21,10 +25,14 @@ class Hl7Segment:
     read_field: FieldReader = lambda _: iter(())
     zone: str = ""
     comments: list[str] = field(default_factory=list)
+    _fields: dict[int, list[list[str]]] = field(default_factory=dict)
 
     def repetitions(self, field_number: int) -> list[list[str]]:
         """Return the components of each repetition of a field: at least six."""
-        return [["" if part == _NULL else part for part in each] for each in self.read_field(field_number)]
+        if field_number not in self._fields:
+            found = self.read_field(field_number)
+            self._fields[field_number] = [["" if part == _NULL else part for part in each] for each in found]
+        return self._fields[field_number]
 
     def value(self, field_number: int, component: int = 1) -> str:
         """Return one of the first six components of a field."""
@@ -37,6 +45,10 @@ class Hl7Segment:
     def text(self, field_number: int) -> str:
         """Return a field with one repetition per line. Senders forget to escape a caret, as in ``10^9``."""
         return "\n".join("^".join(each).strip("^") for each in self.repetitions(field_number))
+
+    def all_texts(self) -> list[str]:
+        """Return the text of each field, from the first."""
+        return [*map(self.text, range(1, _FIELDS_MAX + 1))]
 
     def time(self, *field_numbers: int) -> Hl7Time:
         """Return the first valid time in some fields."""
@@ -65,9 +77,9 @@ class Hl7Segment:
         return build_quantity(self.value(amount), self.unit(unit))
 
 
-def read_segments(message: Hl7Message) -> list[Hl7Segment]:
+def read_segments(message: Hl7Message, time_zone: str = "") -> list[Hl7Segment]:
     """Return the segments in their order. Each NTE becomes a comment of the segment that it is about."""
-    zone = parse_time(message.first("MSH", 7)).zone
+    zone = parse_time(message.first("MSH", 7)).zone or time_zone
     found = list[Hl7Segment]()
     for name, read_field in message.segments():
         segment = Hl7Segment(name, read_field, zone)
@@ -90,6 +102,17 @@ def group_segments(segments: Sequence[Hl7Segment], name: str) -> list[list[Hl7Se
         groups += [[]] if each.name == name else []
         groups[-1].append(each)
     return groups
+
+
+def find_segment_topics(segments: Iterable[Hl7Segment]) -> frozenset[str]:
+    """Return the sensitive topics in the fields and comments of some segments."""
+    texts = list[str]()
+    codes = set[tuple[str, str]]()
+    for each in segments:
+        texts += (" ".join(each.all_texts()), *each.comments)
+        for parts in each.repetitions(_CODED_FIELDS[each.name]) if each.name in _CODED_FIELDS else ():
+            codes |= {(parts[2], parts[0]), (parts[5], parts[3])}
+    return find_context_topics(texts, codes)
 
 
 def _build_concept(components: list[str]) -> Json:

@@ -2,16 +2,27 @@
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from datetime import MAXYEAR
 from hashlib import blake2b
 from itertools import accumulate
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from node.formats.analysis.classification import coded_categories
+from node.formats.analysis.classification import classify_resource, coded_categories
 from node.formats.analysis.contents import ParsedFile, starts_like_hl7v2
 from node.formats.conversion.cda import convert_cda
-from node.formats.conversion.facts import ANY_TYPE, ClinicalFact, ClinicalFactStatus, Conversion, ConversionGap, Json
+from node.formats.conversion.facts import (
+    ANY_TYPE,
+    EXCERPT_PREFIX,
+    FACTS_MAX,
+    ClinicalFact,
+    ClinicalFactStatus,
+    Conversion,
+    ConversionGap,
+    Json,
+)
+from node.formats.conversion.settings import NO_SETTINGS, ConversionSettings
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import (
     CDA_ID,
@@ -27,13 +38,16 @@ from node.formats.xml_tree import local_name, parse_xml
 if TYPE_CHECKING:
     from node.formats.hl7v2.parser import Hl7Message
 
-FACTS_MAX = 10_000
+REPETITIONS_MAX = 50_000
+_FACT_SEGMENTS = ("AL1", "DG1", "IAM", "OBR", "OBX", "PR1", "PRB", "RXA", "RXE")
 CONVERTED_BYTES_MAX = 128 << 20
 """Attack: each of thousands of results repeats a huge field of its order."""
 PARSED_BYTES_MAX = 1 << 20
 """A ``ParsedOriginal`` waits in memory, so neither its content nor its facts are larger."""
 WRAPPING_CATEGORIES = ("document", "note")
 """Categories that say nothing about a topic, so an original does not take them over from its facts."""
+OPT_IN_CATEGORIES = frozenset({"genetics", "imaging"})
+"""Categories that a fact can have by its context, like a label."""
 
 encode_resource = msgspec.json.Encoder(decimal_format="number").encode
 
@@ -44,39 +58,44 @@ class ParsedOriginal(NamedTuple):
     content: bytes
     resource: Json
     conversions: list[Conversion]
+    settings: ConversionSettings
 
 
-def parse_original(content: bytes) -> ParsedOriginal | None:
+def parse_original(content: bytes, settings: ConversionSettings = NO_SETTINGS) -> ParsedOriginal | None:
     """Parse a usual CDA document or HL7 v2 file once for all steps. None: each step must read this content itself."""
     if len(content) > PARSED_BYTES_MAX or may_be_json(content[:64]) or not is_classifiable(content):
         return None
     try:
-        if parsed := _parse_hl7v2(content) if starts_like_hl7v2(content) else _parse_cda(content):
+        if parsed := _parse_hl7v2(content, settings) if starts_like_hl7v2(content) else _parse_cda(content, settings):
             _require_limits(parsed.conversions, PARSED_BYTES_MAX)
     except Exception:  # noqa: BLE001 - no fault of a mapper may refuse an original; its conversion reports the fault
         return None
     return parsed
 
 
-def _parse_cda(content: bytes) -> ParsedOriginal | None:
+def _parse_cda(content: bytes, settings: ConversionSettings) -> ParsedOriginal | None:
     if not (is_markup(content) and b"ClinicalDocument" in content):
         return None
     # The Composition comes first: the mapper removes struck-out text, which counts for labels.
     composition = cda_to_composition(root := parse_xml(content))
-    return ParsedOriginal(content, composition, [convert_cda(root)]) if composition else None
+    return (
+        ParsedOriginal(content, composition, [convert_cda(root, settings.time_zone)], settings) if composition else None
+    )
 
 
-def _parse_hl7v2(content: bytes) -> ParsedOriginal:
+def _parse_hl7v2(content: bytes, settings: ConversionSettings) -> ParsedOriginal:
     # Imported late: few nodes need the library.
-    from node.formats.hl7v2.parser import Hl7Message, decode_hl7, split_messages
+    from node.formats.hl7v2.parser import decode_hl7
 
     data = content
     text = decode_hl7(content)
-    messages = [*map(Hl7Message, split_messages(text))]
+    messages = _parse_messages(text)
     if text == decode_text(content).lstrip():  # Classification ignores the character set in MSH-18.
         data = ParsedFile(content)
         data.documents = [each.resource() for each in messages]
-    return ParsedOriginal(content, {"resourceType": "Binary", "data": data}, _convert_messages(messages))
+    return ParsedOriginal(
+        content, {"resourceType": "Binary", "data": data}, _convert_messages(messages, settings), settings
+    )
 
 
 def categories_of_facts(conversions: Iterable[Conversion]) -> set[str]:
@@ -110,10 +129,10 @@ def _begins_like_original(data: str) -> bool:
     return starts_like_hl7v2(beginning) or (is_markup(beginning) and "ClinicalDocument" in decode_text(beginning))
 
 
-def convert_cda_or_hl7v2(content: bytes) -> list[Conversion]:
+def convert_cda_or_hl7v2(content: bytes, settings: ConversionSettings = NO_SETTINGS) -> list[Conversion]:
     """Return the conversion of a document, or of each message of a file. What cannot be read is a gap."""
     try:
-        found = _convert(content)
+        found = _convert(content, settings)
         _require_limits(found, CONVERTED_BYTES_MAX)
     except ValueError as error:
         why = f"it cannot be converted: {error}"
@@ -124,26 +143,48 @@ def convert_cda_or_hl7v2(content: bytes) -> list[Conversion]:
     return [Conversion(format="ccda", gaps=[ConversionGap(ANY_TYPE, why)])]
 
 
-def _convert(content: bytes) -> list[Conversion]:
-    if may_be_json(content[:64]):
-        content = from_base64(find_cda_or_hl7v2_attachment(read_file_as_resource(content) or {}))
+def _convert(content: bytes, settings: ConversionSettings) -> list[Conversion]:
+    if not may_be_json(content[:64]):
+        return _convert_file(content, settings)
+    wrapper = read_file_as_resource(content) or {}
+    conversions = _convert_file(from_base64(find_cda_or_hl7v2_attachment(wrapper)), settings)
+    titles = [{"title": each} for each in values_at(wrapper, "content.attachment.title")]
+    around = classify_resource(wrapper | {"content": titles}, None, MAXYEAR)
+    for each in conversions:
+        each.topics |= {*around.guessed_labels} | OPT_IN_CATEGORIES.intersection(around.categories)
+    return conversions
+
+
+def _convert_file(content: bytes, settings: ConversionSettings) -> list[Conversion]:
     if not starts_like_hl7v2(content):
         if local_name(root := parse_xml(content)) != "ClinicalDocument":
             raise ValueError("it is no CDA document")
-        return [convert_cda(root)]
+        return [convert_cda(root, settings.time_zone)]
     # Imported late: few nodes need the library.
-    from node.formats.hl7v2.parser import Hl7Message, decode_hl7, split_messages, translate_parser_errors
+    from node.formats.hl7v2.parser import decode_hl7, translate_parser_errors
 
     with translate_parser_errors():
-        return _convert_messages([*map(Hl7Message, split_messages(decode_hl7(content)))])
+        return _convert_messages(_parse_messages(decode_hl7(content)), settings)
 
 
-def _convert_messages(messages: list["Hl7Message"]) -> list[Conversion]:
+def _parse_messages(text: str) -> list["Hl7Message"]:
+    """Count first: that takes milliseconds, and converting too many segments would take many seconds."""
+    from node.formats.hl7v2.parser import Hl7Message, split_messages
+
+    messages = split_messages(text)
+    if sum(each.count(f"\r{name}") for each in messages for name in _FACT_SEGMENTS) > FACTS_MAX:
+        raise ValueError(f"it has more than {FACTS_MAX} clinical segments")
+    if sum(each.count(each[5:6]) for each in messages) > REPETITIONS_MAX:
+        raise ValueError(f"it has more than {REPETITIONS_MAX} repetitions of fields")
+    return [*map(Hl7Message, messages)]
+
+
+def _convert_messages(messages: list["Hl7Message"], settings: ConversionSettings) -> list[Conversion]:
     from node.formats.conversion.hl7_messages import convert_hl7_message
 
     if len({each.first("PID", 3) for each in messages}) > 1:
         raise ValueError("its messages are about several patients")
-    return [*map(convert_hl7_message, messages)]
+    return [convert_hl7_message(each, settings) for each in messages]
 
 
 def _require_limits(conversions: list[Conversion], bytes_max: int) -> None:
@@ -169,4 +210,5 @@ def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Clinic
             name += b"%d" % seen[name]
             if fact.key and fact.stage >= ClinicalFactStatus.CORRECTED:
                 conversion.add_gap("a correction fits several entries, so the earlier ones stay", fact.type)
-        yield fact, blake2b(name, digest_size=16).hexdigest()
+        prefix = EXCERPT_PREFIX if fact.is_excerpt else ""
+        yield fact, prefix + blake2b(name, digest_size=16).hexdigest()

@@ -49,3 +49,8 @@ def normalise_no_known_allergy(allergen: Json) -> Json:
     """Return the coded "no known allergy" if an allergen says just that, and else the allergen."""
     names = (each.casefold().rstrip(".") for each in (concept_key(allergen), concept_name(allergen)))
     return next((build_no_known_allergy(_DENIALS[each]) for each in names if each in _DENIALS), allergen)
+
+
+def is_no_known_allergy(allergen: Json) -> bool:
+    """Tell whether a normalised allergen denies allergies."""
+    return concept_key(allergen) in _DENIALS

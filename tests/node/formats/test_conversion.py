@@ -7,8 +7,12 @@ from base64 import b64decode
 
 import pytest
 
+from node.config import EhrSettings
+from node.formats.analysis.classification import find_context_topics
 from node.formats.conversion.facts import ClinicalFactStatus
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource
+from node.formats.conversion.settings import ConversionSettings
+from node.formats.fhir.extensions import EXCERPT_SYSTEM
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, letter, oru
 from tests.support.r4_schema import faults
 
@@ -21,18 +25,18 @@ NEGATED = 'negationInd="true"'
 
 
 def convert(content, gaps=()):
-    """The valid resources of an original, which has gaps of exactly these types."""
+    """The valid resources of an original, which has gaps of exactly these types. Excerpts are left out."""
     (found,) = convert_cda_or_hl7v2(content)
     resources = [json.loads(encode_resource(each.resource)) for each in found.facts if each.has_content]
     for each in resources:
         name = "patient" if each["resourceType"] in ("AllergyIntolerance", "Immunization") else "subject"
         assert faults(each | {name: {"display": "Pia"}}) == []
     assert {each.type for each in found.gaps} == {*gaps}
-    return resources
+    return [each for each in resources if EXCERPT_SYSTEM not in str(each.get("category"))]
 
 
 def ids(content):
-    return [own_id for _, own_id in assign_fact_ids(convert_cda_or_hl7v2(content)[0], "pia")]
+    return [own_id for fact, own_id in assign_fact_ids(convert_cda_or_hl7v2(content)[0], "pia") if not fact.is_excerpt]
 
 
 def observation(more, attributes='moodCode="EVN"'):
@@ -82,7 +86,7 @@ def test_a_dosage_has_only_what_the_entry_states(written, dosage):
     rows = '<tr><th>Drug</th><th>Morning</th><th>Night</th></tr><tr ID="row"><td>Insulin</td><td/><td>10 IU</td></tr>'
 
     (found,) = convert(
-        ccd(("10183-2", f'<text ID="all"><table>{rows}</table></text>', cda_medicine("Insulin", written)))
+        ccd(("10183-2", f'<text ID="all"><table>{rows}</table></text>', cda_medicine("Lantus", written)))
     )
 
     assert found.get("dosage") == (dosage and [dosage])
@@ -186,9 +190,8 @@ def test_each_susceptibility_names_its_organism():
     assert names[3::2] == ["Ampicillin (for: Salmonella)", "Ampicillin (for: Shigella)"]
 
 
-def test_a_correction_has_the_id_of_its_result_and_colliding_results_have_their_own():
+def test_a_correction_has_the_id_of_its_result():
     assert ids(oru(("K", 6.8, "F"))) == ids(oru(("K", 4.1, "C"), hour=13, drawn="20260301090000"))
-    assert len({*ids(oru(("K", 4, "F"), ("K", 4, "F"), ("K", 5, "F")))}) == 4
 
 
 def test_an_admission_gives_allergies_denials_and_provisional_diagnoses():
@@ -210,7 +213,7 @@ def test_a_prescription_has_its_dose_and_the_status_of_its_order(control, status
         hl7_message("RDE^O11", f"ORC|{control}|7", "RXE||^Methotrexate|15||mg", "TQ1|1||Q1W", "OBX|1|NM|W||70")
     )
 
-    assert (found["status"], found["dosageInstruction"][0]["text"]) == (status, "15 mg; Q1W")
+    assert (found["status"], found["dosageInstruction"][0]["text"]) == (status, "15 mg; every week")
 
 
 def test_a_refused_vaccine_is_not_done_and_999_is_no_dose():
@@ -340,9 +343,9 @@ def test_a_prescription_keeps_its_schedule_wherever_it_stands():
     drug = "RXE||^A|5||mg"
     steps = ("TQ1|1||BID|||||20260307", "TQ1|2||QD||||20260308")
 
-    assert prescribed("TQ1|1||Q1W||||||R~PRN", drug)["text"] == "5 mg; Q1W, PRN"
-    assert prescribed(drug, *steps)["text"] == "5 mg; BID, until 2026-03-07; QD, from 2026-03-08"
-    assert prescribed("RXE|2^BID|^A|5||mg") == {"text": "5 mg; quantity 2, BID"}
+    assert prescribed("TQ1|1||Q1W||||||R~PRN", drug)["text"] == "5 mg; every week, as needed"
+    assert prescribed(drug, *steps)["text"] == "5 mg; twice a day, until 2026-03-07; once a day, from 2026-03-08"
+    assert prescribed("RXE|2^BID|^A|5||mg") == {"text": "5 mg; quantity 2, twice a day"}
 
 
 @pytest.mark.parametrize(
@@ -524,3 +527,125 @@ def test_a_report_with_a_local_code_is_imaging_by_its_name_or_its_modality(name,
     found = convert(hl7_message("ORU^R01", f"OBR|1||7|X1^{name}^L{'|' * 20}{section}", "OBX|1|ST|Finding||Normal"))
 
     assert ["imaging" in str(each.get("category")) for each in found] == [is_imaging] * 2
+
+
+def table_of(*rows):
+    body = "".join(f"<tr><td>{name}</td><td>{details}</td></tr>" for name, details in rows)
+    return f"<text><table><tr><th>Name</th><th>Details</th></tr>{body}</table></text>"
+
+
+@pytest.mark.parametrize(
+    ("product", "dose", "row", "disputed"),
+    [
+        ("A 50 MG Tablet", 'value="1"', ("A 5mg", "daily"), ["strength"]),
+        ("A 50 MG Tablet", 'value="0.5"', ("A 25 mg", "daily"), []),
+        ("A 0.05 MG Tablet", 'value="1"', ("A 50 mcg", "every 24 hours"), []),
+        ("A 1000 MG Tablet", 'value="1000" unit="mg"', ("A 1,000 mg", "daily"), []),
+        ("A", 'value="100" unit="mg"', ("A", "100 micrograms daily"), ["dose"]),
+        ("A", 'value="100" unit="mg"', ("A 50 mg", "2 tablets once a day"), []),
+        ("A", 'value="100" unit="mg"', ("A 20 mg/mL", "5 mL daily"), []),
+        ("A", 'value="1"', ("A", "only as needed"), ["frequency"]),
+        ("A", 'value="1"', ("A", "once weekly"), ["frequency"]),
+        ("A", 'value="1"', ("A", "2 times a day"), ["frequency"]),
+    ],
+)
+def test_what_the_narrative_contradicts_is_marked_and_left_out(product, dose, row, disputed):
+    daily = cda_medicine(product, every('<period value="24" unit="h"/>') + f"<doseQuantity {dose}/>")
+
+    (found,) = convert(ccd((MEDICINES, table_of(row), daily)))
+
+    (dosage,) = found["dosage"]
+    assert [each["valueCode"] for each in found.get("extension", ())] == disputed
+    assert found["medicationCodeableConcept"]["text"] == (row[0] if disputed == ["strength"] else product)
+    assert ("timing" in dosage, "doseAndRate" in dosage) == (disputed != ["frequency"], disputed in ([], ["frequency"]))
+    assert row[1] in dosage["text"]
+
+
+def test_a_negated_allergy_whose_row_says_active_is_not_refuted():
+    (found,) = convert(ccd((ALLERGIES, table_of(("Latex", "Active")), cda_allergy("Latex", attributes=NEGATED))))
+
+    assert ("verificationStatus" in found, found["extension"][0]["valueCode"]) == (False, "negation")
+
+
+def test_a_row_without_an_entry_is_a_gap():
+    rows = table_of(("Latex", "Rash"), ("Heparin", "HIT"))
+
+    assert len(convert(ccd((ALLERGIES, rows, cda_allergy("Latex"))), ["AllergyIntolerance"])) == 1
+
+
+@pytest.mark.parametrize(("count", "name"), [(1, "Gout"), (2, None)])
+def test_a_bare_code_is_named_by_the_only_row_that_can_be_its_own(count, name):
+    rows = table_of(*[("Gout", "2019"), ("Asthma", "2020")][:count])
+
+    found = convert(ccd((PROBLEMS, rows, *(observation(f'<value code="{each}"/>') for each in range(count)))))
+
+    assert found[0]["code"].get("text") == name
+
+
+def test_no_known_medications_is_an_empty_list_also_without_a_negation():
+    assert convert(ccd((MEDICINES, table_of(("No known medications", "")), cda_medicine("410942007")))) == []
+
+
+def test_neither_an_administered_dose_nor_a_discontinued_medicine_is_current():
+    dose = ("29549-3", cda_medicine("A", '<effectiveTime value="20260105"/>'))
+
+    found = convert(ccd(dose, (MEDICINES, cda_medicine("B").replace("completed", "Discontinued"))))
+
+    assert [(each["status"], each["category"]["coding"][0]["code"]) for each in found] == [
+        ("completed", "inpatient"),
+        ("stopped", "community"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("stay", "order", "category"), [("I", "", "inpatient"), ("I", "O", "discharge"), ("O", "O", "outpatient")]
+)
+def test_an_order_has_the_category_and_the_number_of_its_stay(stay, order, category):
+    (found,) = convert(hl7_message("RDE^O11", f"PV1|1|{stay}{'|' * 17}V1", f"ORC|NW|7{'|' * 27}{order}", "RXE||^A"))
+
+    assert (found["category"][0]["coding"][0]["code"], found["encounter"]["identifier"]) == (category, {"value": "V1"})
+
+
+def test_the_lines_of_one_result_are_joined_but_not_those_of_another_time():
+    isolate = ("OBX|1|ST|ISO|1|2 of 2 bottles", "OBX|2|CE|ISO|1|SAUR^S. aureus")
+    series = (f"OBX|1|NM|Glucose||{each}{'|' * 9}202603010{each}00" for each in (5, 7))
+
+    found = convert(hl7_message("ORU^R01", *isolate, *series, "OBX|1|NM|K||6", "OBX|2|TX|K||Haemolysed"))
+
+    assert [each.get("valueString") or each["valueQuantity"]["value"] for each in found] == [
+        "2 of 2 bottles\nS. aureus",
+        5,
+        7,
+        6,
+    ]
+    assert found[-1]["note"] == [{"text": "Haemolysed"}]
+
+
+@pytest.mark.parametrize(
+    ("written", "time"),
+    [
+        ("202607010915", "2026-07-01T09:15:00+02:00"),
+        ("202601010915-0500", "2026-01-01T09:15:00-05:00"),
+        ("202610250230", "2026-10-25"),
+        ("20260701000000", "2026-07-01"),
+    ],
+)
+def test_the_hospitals_zone_applies_to_each_clock_time_that_it_makes_certain(written, time):
+    settings = ConversionSettings(EhrSettings(time_zone="Europe/Berlin"))
+    for each in (oru(("K", 4, "F"), drawn=written), ccd((RESULTS, observation(f'<effectiveTime value="{written}"/>')))):
+        assert convert_cda_or_hl7v2(each, settings)[0].facts[0].resource["effectiveDateTime"] == time
+
+
+def test_a_pregnancy_test_is_about_pregnancy_but_a_drug_warning_is_not():
+    texts = ("U PREG: Positive", "Do not take this drug if you are pregnant.")
+
+    assert [find_context_topics([each]) for each in texts] == [{"PREGNANT"}, set()]
+
+
+@pytest.mark.parametrize(
+    "body", ["OBX|1|NM|K||4\r" * 20_000, "OBX|1|ST|K||" + "a~" * 900_000], ids=["segments", "repetitions"]
+)
+def test_an_oversized_message_is_refused_before_it_is_parsed(monkeypatch, body):
+    monkeypatch.delattr("hl7.parse")
+
+    assert "it has more than" in convert_cda_or_hl7v2(hl7_message("ORU^R01", body))[0].gaps[0].why

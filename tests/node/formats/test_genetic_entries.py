@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from node.formats.conversion.genetics import find_facts_beside_genetics
 from node.formats.conversion.originals import convert_cda_or_hl7v2
 from tests.support.clinical_files import ccd, cda_code, cda_medicine, letter, oru
 
@@ -17,7 +16,9 @@ def panel(*tests, more=""):
 
 
 def open_facts(content):
-    found = find_facts_beside_genetics(content, convert_cda_or_hl7v2(content))
+    (conversion,) = convert_cda_or_hl7v2(content)
+    facts = (each for each in conversion.facts if not (each.is_excerpt or each.needs_all_labels))
+    found = (each for each in facts if "genetics" not in each.topics | conversion.topics)
     return sorted(each.resource.get("code", {}).get("text", each.type) for each in found)
 
 
@@ -41,12 +42,12 @@ def test_a_genetic_context_closes_its_entry_but_no_other_in_the_section(parts):
     assert open_facts(ccd((RESULTS, *parts, panel("Sodium"), panel("BRCA2")))) == ["Sodium"]
 
 
-def test_a_genetic_title_closes_its_section_or_all_results_of_its_document():
+def test_a_genetic_title_closes_its_section_or_all_facts_of_its_document():
     title = "<title>Genetic testing</title>"
     sections = [(RESULTS, panel("Finding")), (RESULTS, panel("Sodium"))]
 
     assert open_facts(ccd(*sections).replace(b"<section>", f"<section>{title}".encode(), 1)) == ["Sodium"]
-    assert open_facts(ccd(*sections, ("10160-0", cda_medicine("Ramipril")), header=title)) == ["MedicationStatement"]
+    assert open_facts(ccd(*sections, ("10160-0", cda_medicine("Ramipril")), header=title)) == []
 
 
 @pytest.mark.parametrize(("kind", "found"), [("Summary", ["Sodium"]), ("Genetic test report", [])])
@@ -56,11 +57,7 @@ def test_the_document_reference_around_a_document_is_context_too(kind, found):
     assert open_facts(json.dumps(wrapped).encode()) == found
 
 
-def test_nothing_is_open_if_only_a_person_can_have_known_that_the_document_is_genetic():
-    assert open_facts(ccd((RESULTS, panel("Finding")), ("10160-0", cda_medicine("Ramipril")))) == []
-
-
-def test_no_result_of_a_genetic_message_is_open():
+def test_no_result_of_a_genetic_order_is_open():
     assert open_facts(oru(("BRCA1", 1, "F"), ("Finding", 1, "F")) + b"DG1|1||M10^Gout\r") == ["Gout"]
 
 

@@ -146,9 +146,10 @@ class Hl7MessageStore:
         """Return None for a message without clinical content. A mere order says nothing yet."""
         if not possible_types(message, kind):
             return None
-        original = parse_original(message)
-        conversions = original.conversions if original else convert_cda_or_hl7v2(message)
-        stated = {fact.type for each in conversions for fact in each.facts}
+        settings = self._components.held.conversion_settings
+        original = parse_original(message, settings)
+        conversions = original.conversions if original else convert_cda_or_hl7v2(message, settings)
+        stated = {fact.type for each in conversions for fact in each.facts if not fact.is_excerpt}
         types = sorted(stated.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS)
         return _ClinicalMessage(message, message_name(message), (*types,), original, conversions) if types else None
 

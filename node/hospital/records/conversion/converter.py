@@ -19,6 +19,7 @@ from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, LaneWorker, run_jobs_concurrently
+from node.hospital.records.conversion.fact_labels import has_context_topics
 from node.hospital.records.conversion.planner import (
     UNREADABLE,
     ConversionCache,
@@ -93,7 +94,7 @@ class RecordConverter:
             ):
                 return row
             for each in waiting:
-                cache = ConversionCache(parsed if each == first else None)
+                cache = ConversionCache(parsed if each == first else None, self._components.held.conversion_settings)
                 waiting += await self._convert_one(entry.patient, each, cache) - {*waiting}
             # Only now, so that an interruption leaves none of the others behind.
             for each in reversed(waiting[1:]):
@@ -204,6 +205,11 @@ class RecordConverter:
         row = plan.converted
         named = {name: plan.records.get(name) or chart.named(name) for name in plan.stated}
         row.records = {name: IdKind.RECORD.parse(record) for name, record in named.items() if record}
+        row.independent = {
+            row.records[name]
+            for name, contexts in plan.contexts.items()
+            if name in row.records and has_context_topics(chart, self._components.held, named[name], contexts)
+        }
         self._table.store_original(first, row)
         may_lack_some = plan.deliveries or plan.categories or plan.labels
         if not may_lack_some or (known := self._components.held.known(row.version)) is None:

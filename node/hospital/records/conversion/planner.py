@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
+from node.formats.analysis.classification import labels_with_attachments
 from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.analysis.identity_keys import (
     NOT_STRICT,
@@ -31,16 +32,28 @@ from node.formats.conversion.facts import (
     Json,
     OrderEvent,
 )
-from node.formats.conversion.genetics import find_facts_beside_genetics
 from node.formats.conversion.originals import (
+    OPT_IN_CATEGORIES,
     ParsedOriginal,
     assign_fact_ids,
+    categories_of_facts,
     convert_cda_or_hl7v2,
     encode_resource,
     is_convertible,
 )
+from node.formats.conversion.settings import ConversionSettings
+from node.formats.conversion.stays import complete_period, encode_period
 from node.formats.fhir.elements import URI_SYSTEM, FhirError
+from node.formats.fhir.extensions import SENDER_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
+from node.hospital.records.conversion.fact_labels import OriginalTopics, has_context_topics
+from node.hospital.records.conversion.list_status import (
+    LIST_HISTORY,
+    describe_list,
+    encode_snapshot,
+    find_affected_originals,
+    mark_omissions,
+)
 from node.hospital.records.conversion.order_status import (
     ENDED_STATUSES,
     ORDER_HISTORY,
@@ -90,6 +103,7 @@ class ConversionPlan:
     Attributes:
         stated: the facts that the original states, or has stated until its erasure.
         records: the new record of each delivered fact.
+        contexts: the labels and categories that a fact's record needs, to be released without those of the original.
         deliveries: new records and versions.
         categories, labels: what the original takes over from facts that are not delivered, such as repeats.
         stated_earlier: the records of the facts in its replaced versions.
@@ -101,6 +115,7 @@ class ConversionPlan:
     converted: SourceConversionState
     stated: list[str] = field(default_factory=list)
     records: dict[str, str] = field(default_factory=dict)
+    contexts: dict[str, list[RecordMetadata]] = field(default_factory=dict)
     deliveries: list[IngestItem] = field(default_factory=list)
     categories: set[str] = field(default_factory=set)
     labels: set[str] = field(default_factory=set)
@@ -113,18 +128,20 @@ class ConversionPlan:
 class ConversionCache:
     """Saves work that ingest has done, or an earlier plan whose facts have given the original a category or a label."""
 
-    def __init__(self, parsed: ParsedOriginal | None) -> None:
+    def __init__(self, parsed: ParsedOriginal | None, settings: ConversionSettings) -> None:
         """Use it for one original only."""
-        self._conversions = {parsed.content: parsed.conversions} if parsed else {}
+        self._conversions = {parsed.content: parsed.conversions} if parsed and parsed.settings is settings else {}
         self.resources = {parsed.content: parsed.resource} if parsed else {}
-        self.guessed_labels = dict[bytes, set[str]]()
+        self.settings = settings
+        self.guessed_topics = dict[bytes, set[str]]()
         self.keys_by_content = dict[bytes, DeduplicationKeys]()
+        self.senders_labels = set[str]()
         self.are_facts_classified = False
 
     def convert(self, content: bytes) -> list[Conversion]:
         """Convert a content, unless that is done."""
         if content not in self._conversions:
-            self._conversions[content] = convert_cda_or_hl7v2(content)
+            self._conversions[content] = convert_cda_or_hl7v2(content, self.settings)
         return self._conversions[content]
 
 
@@ -169,13 +186,17 @@ class ConversionPlanner:
         )
         self._cache = cache
         self._rows = {first: self._plan.converted}
+        outline = components.held.knowledge().outline(self._newest)
         topics = chart.topics(IdKind.RECORD.id(first)).all
-        self._labels = topics - NOT_STRICT - {GENETICS}
-        self._is_genetic = GENETICS in topics
+        self._topics = OriginalTopics(
+            labels=topics - NOT_STRICT - {GENETICS},
+            categories=OPT_IN_CATEGORIES & topics.union(outline.categories if outline else ()),
+            denied=chart.denied(IdKind.RECORD.id(first)),
+        )
         self._earlier_gaps = {each.why for each in self._plan.converted.gaps}
-        self._names = dict[ClinicalFact, str]()
+        self._revised = dict[ClinicalFact, Json]()
+        self._earlier_lists = set[SourceFactStatement]()
         self._order_statuses = dict[ClinicalFact, str]()
-        self._denied = chart.denied(IdKind.RECORD.id(first))
         self._histories = dict[str, ClinicalFactHistory]()
         self._stored = dict[str, ClinicalFactHistory | None]()
         self._before = dict[str, FactResolution]()
@@ -191,12 +212,17 @@ class ConversionPlanner:
         content, system = self._read_original(self._newest)
         if not (content or row.version):
             return None
+        if row.version != self._newest:
+            row.independent = set()
+            row.beside_genetics = set()
         last_done = row.version if row.is_done and row.version != self._newest else b""
         row.version = self._newest
         row.is_message = starts_like_hl7v2(content) if content else None
         row.is_done = False
         row.gaps = []
-        row.frees_allergies = self._has_only_inferred_labels(content) if content else row.frees_allergies
+        row.copied_gaps = set()
+        if content:
+            self._find_stated_topics(content)
         with self._components.fact_store.data_keys.store.cached_reads():
             for name in sorted(row.facts):
                 self._open_history(name, "")
@@ -205,16 +231,18 @@ class ConversionPlanner:
         for conversion in conversions if system == EHR_SYSTEM else ():
             conversion.mark_active_medications_unknown()
         self._enter_orders(conversions, scope)
-        for conversion in conversions:
-            self._enter_conversion(conversion, scope)
+        named = [(each, self._name_facts(each, scope)) for each in conversions]
+        self._enter_lists(named, scope)
+        for conversion, names in named:
+            self._enter_conversion(conversion, names, scope)
             row.gaps += sorted({*conversion.gaps} - {UNKNOWN_ORDER})
-        others = find_facts_beside_genetics(content, conversions) if content and self._is_genetic else set()
-        row.beside_genetics = {self._names[each] for each in others}
-        row.beside_genetics -= {name for each, name in self._names.items() if each not in others}
+            row.copied_gaps |= conversion.copied_gaps
         # A report is delivered after the results that it refers to.
         for history in sorted(self._histories.values(), key=lambda each: each.name.startswith("DiagnosticReport")):
             resolution = resolve_fact_statements(history.statements)
-            self._mark_originals(history.name, resolution)
+            # Two events of a stay may have the same time, and a cancelled stay corrects no result.
+            if not history.name.startswith("Encounter/"):
+                self._mark_originals(history.name, resolution)
             self._reconcile(history, resolution)
         if content and not self._cache.are_facts_classified:
             self._classify_undelivered(last_done)
@@ -251,22 +279,32 @@ class ConversionPlanner:
         content = b"".join(held.content(version, entry))
         return content if role or is_convertible(content, read_file_as_resource(content)) else b"", system
 
-    def _has_only_inferred_labels(self, content: bytes) -> bool:
-        """An original of an earlier release does not count: its patient has relied on its exclusion as a whole."""
-        if any(
-            self._table.role_of(RECORDS.get(self._state, each)) != ConversionRoleFlags.ORIGINAL
-            for each in self._versions
-        ):
-            return False
-        if not self._labels:
-            return True
-        if content not in (guessed := self._cache.guessed_labels):
+    def _find_stated_topics(self, content: bytes) -> None:
+        """Find the topics that cover all facts.
+
+        So do those of an original that was stored before conversions: its patient has relied on excluding all of it.
+        """
+        topics = self._topics
+        roles = {self._table.role_of(RECORDS.get(self._state, each)) for each in self._versions}
+        unexplained = self._find_unexplained(content, topics.labels | topics.categories)
+        is_guessed = roles == {ConversionRoleFlags.ORIGINAL} and unexplained.isdisjoint(topics.labels)
+        self._plan.converted.frees_allergies = is_guessed
+        topics.stated = unexplained if is_guessed else unexplained | topics.labels
+
+    def _find_unexplained(self, content: bytes, topics: frozenset[str]) -> frozenset[str]:
+        """Return those of an original's topics that neither its text nor its facts suggest."""
+        conversions = self._cache.convert(content)
+        if not topics or not (topics := topics - categories_of_facts(conversions)):
+            return topics
+        facts = [fact for each in conversions for fact in each.facts if fact.has_content]
+        if content not in (guessed := self._cache.guessed_topics):
             resource = self._cache.resources.get(content) or read_file_as_resource(content) or {}
-            _, guessed[content] = self._classify(resource)
-        facts = (fact for each in self._cache.convert(content) for fact in each.facts if fact.has_content)
-        while not self._labels <= guessed[content] and (fact := next(facts, None)):
-            guessed[content] |= self._classify(parse_resource(encode_resource(fact.resource)))[1]
-        return self._labels <= guessed[content]
+            contexts = [each.topics for each in conversions] + [each.topics for each in facts]
+            guessed[content] = set[str]().union(*self._classify(resource), *contexts)
+            self._cache.senders_labels = {*labels_with_attachments(resource)}
+        while facts and not topics <= guessed[content] | self._cache.senders_labels:
+            guessed[content].update(*self._classify(parse_resource(encode_resource(facts.pop().resource))))
+        return topics - (guessed[content] - self._cache.senders_labels)
 
     # --- What an original takes over from its facts -------------------------------------------------------------------
 
@@ -293,7 +331,7 @@ class ConversionPlanner:
             except (*UNREADABLE, DataKeyDamagedError) as error:
                 log.error("the replaced version %s is unreadable; see caretrace vault verify: %s", version.hex(), error)
                 continue
-            for conversion in convert_cda_or_hl7v2(content) if content else ():
+            for conversion in convert_cda_or_hl7v2(content, self._cache.settings) if content else ():
                 self._take_over(version, self._link_replaced(conversion, system))
 
     def _link_replaced(self, conversion: Conversion, system: str) -> list[IngestItem]:
@@ -320,8 +358,8 @@ class ConversionPlanner:
             record = self._chart.named(each.facts.address.name) if labels else ""
             if record and (denied := self._chart.denied(record)):
                 categories, labels = self._classify(said, denied)
-            found |= categories
-            self._plan.labels |= labels
+            found |= {*categories, *each.about.categories}
+            self._plan.labels |= {*labels, *each.about.guessed}
         # A category that this content has had is still there, unless a person has removed it.
         if found and (known := self._components.held.known(version)):
             self._plan.categories |= found - {*known.categories}
@@ -336,31 +374,59 @@ class ConversionPlanner:
             history = self._stored[name] or ClinicalFactHistory(name, sender)
             self._histories[name] = history
             self._before[name] = resolve_fact_statements(history.statements)
-            is_order = name.startswith("MedicationRequest/")
+            is_order = name.startswith(("MedicationRequest/", LIST_HISTORY))
+            if name.startswith(LIST_HISTORY):
+                self._earlier_lists.update(each for each in history.statements if each.original in self._versions)
             for place, each in enumerate(history.statements):
-                # An erasure must bring back neither a corrected value nor a stopped prescription.
+                # An erasure must bring back neither a corrected value nor a stopped or omitted medicine.
                 stays = self._is_erased and (is_order or each.stage >= ClinicalFactStatus.FINAL)
                 if each.original in self._versions and not stays:
                     history.statements[place] = replace(each, is_current=False)
         return self._histories[name]
 
-    def _enter_conversion(self, conversion: Conversion, scope: str) -> None:
+    def _name_facts(self, conversion: Conversion, scope: str) -> dict[ClinicalFact, str]:
+        """Name each fact by its own id, or by that of the stored fact that it repeats."""
         sender = _digest_sender(conversion, scope)
         names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
+        taken = {*names.values()}
+        for fact in conversion.facts:
+            may_repeat = fact.stay or (conversion.format == "ccda" and not fact.is_excerpt)
+            if may_repeat and not self._chart.named(names[fact]):
+                keys = self._build_delivery(conversion, fact, names).facts
+                if same := self._find_same_stay(keys) if fact.stay else self._find_repeated(keys, sender, taken):
+                    names[fact] = same
+                    taken.add(same)
+        return names
+
+    def _find_same_stay(self, keys: DeduplicationKeys) -> str:
+        """Return the stay with the same number and first day. Its messages and its letter have different senders."""
+        chart = self._chart
+        numbered = (
+            chart.document(each) for name in keys.names for each in chart.stored.records(("name", chart.digest(name)))
+        )
+        fitting = (each.record for each in numbered if each and each.described.day == chart.digest(keys.day))
+        return next((each.name for each in self._histories_of(fitting)), "")
+
+    def _enter_conversion(self, conversion: Conversion, names: dict[ClinicalFact, str], scope: str) -> None:
+        sender = _digest_sender(conversion, scope)
         taken = {*names.values()}
         with self._components.fact_store.data_keys.store.cached_reads():
             unread = taken - self._histories.keys()
             self._stored = {name: read_row_unless_damaged(self._table.find_history, name) for name in unread}
         for fact in conversion.facts:
-            delivery = self._build_delivery(conversion, fact, names)
-            is_new = not self._chart.named(names[fact])
-            if is_new and conversion.format == "ccda" and (same := self._find_repeated(delivery.facts, sender, taken)):
-                names[fact] = same
-                taken.add(same)
-                delivery = self._build_delivery(conversion, fact, names)
-            elif is_new or self._earlier_gaps & {_OTHER_TIME, _OTHER_PRODUCT}:
-                conversion.gaps += self._find_conflict(fact, delivery.facts, sender, taken)
             history = self._open_history(names[fact], sender)
+            if fact.stay:
+                issued_s = fact.issued_s or conversion.issued_s
+                earlier = resolve_fact_statements(
+                    each for each in history.statements if each.issued_s <= issued_s
+                ).current
+                self._revised[fact] = complete_period(fact, earlier.value if earlier else "")
+            delivery = self._build_delivery(conversion, fact, names)
+            if not self._chart.named(names[fact]) or self._earlier_gaps & {_OTHER_TIME, _OTHER_PRODUCT}:
+                conversion.gaps += self._find_conflict(fact, delivery.facts, sender, taken)
+            # Unconverted segments are as strict as their whole message.
+            if not (fact.is_excerpt and conversion.format == "hl7v2"):
+                self._plan.contexts.setdefault(history.name, []).append(delivery.about)
             statement = self._build_statement(conversion, fact, delivery.facts)
             if fact.stage == ClinicalFactStatus.PRELIMINARY and self._is_confirmed(history, statement):
                 fact.resource["status"] = "final"
@@ -371,7 +437,6 @@ class ConversionPlanner:
             self._contents[history.name, statement.content] = delivery
             if fact.results and fact.key and fact.has_content and conversion.format == "hl7v2":
                 self._end_partial_reports([names[each] for each in fact.results], statement, sender, taken)
-        self._names |= names
 
     def _find_conflict(
         self, fact: ClinicalFact, keys: DeduplicationKeys, sender: str, taken: set[str]
@@ -414,10 +479,11 @@ class ConversionPlanner:
         self, conversion: Conversion, fact: ClinicalFact, keys: DeduplicationKeys
     ) -> SourceFactStatement:
         has_value = fact.has_content and fact.type != "DiagnosticReport" and "dataAbsentReason" not in fact.resource
+        value = encode_period(self._revised[fact]) if fact.stay else keys.value
         return SourceFactStatement(
             original=self._newest,
             content=keys.content if fact.has_content else "",
-            value=keys.value if has_value else "",
+            value=value if has_value else "",
             stage=fact.stage,
             issued_s=fact.issued_s or conversion.issued_s,
             sent_s=conversion.sent_s,
@@ -427,32 +493,34 @@ class ConversionPlanner:
         patient = self._chart.patient
         source = RECORD_URN + IdKind.RECORD.id(self._newest)
         results = [{"reference": names[each]} for each in fact.results if each.stage < ClinicalFactStatus.WITHDRAWN]
+        sender = self._chart.digest(f"sender {patient.hex()} {conversion.sender}")[:16]
+        tags = [{"system": DERIVED_SYSTEM, "code": conversion.format}, {"system": SENDER_SYSTEM, "code": sender}]
+        meta: Json = {"source": source, "tag": tags}
+        if fact.listed:
+            # Comparisons ignore ``meta``, so a list that repeats a fact adds no version.
+            meta["extension"] = [describe_list(fact.listed, is_restricted=self._topics.is_restricted(conversion))]
         content = encode_resource(
             {
                 "resourceType": fact.type,
                 "id": names[fact].partition("/")[2],
-                "meta": {"source": source, "tag": [{"system": DERIVED_SYSTEM, "code": conversion.format}]},
+                "meta": meta,
                 "patient" if fact.type in _WITH_PATIENT else "subject": {
                     "identifier": {"system": URI_SYSTEM, "value": encode_did(patient)}
                 },
-                **fact.resource,
+                **self._revised.get(fact, fact.resource),
                 **({"status": self._order_statuses[fact]} if fact in self._order_statuses else {}),
                 **({"result": results} if results else {}),
             }
         )
-        is_free = fact.type == "AllergyIntolerance" and self._plan.converted.frees_allergies
-        labels = () if is_free else tuple(sorted(self._labels))
         resource = parse_resource(content)
-        about = RecordMetadata(
-            patient=patient,
-            categories=(),
-            sensitivities=labels,
-            not_about=self._denied,
-            role=ConversionRoleFlags.DERIVED,
-        )
+        about = self._topics.metadata_for(patient, conversion, fact)
         known = self._cache.keys_by_content
         unsourced = content.replace(source.encode(), b"", 1)
         keys = known[unsourced] = known.get(unsourced) or deduplication_keys_of(resource, DERIVED_SYSTEM)
+        if fact.listed and fact in self._revised:
+            # A late document's fact has its mark from the first version on. A repeat must find it all the same.
+            unmarked = deduplication_keys_of(parse_resource(encode_resource(fact.resource)))
+            keys = replace(keys, names=keys.names | {unmarked.content})
         return IngestItem(
             content=content, resource=resource, facts=keys, about=about, pairing=Pairing(), is_unclassified=True
         )
@@ -461,8 +529,10 @@ class ConversionPlanner:
         """Return the sender's fact with the same content. Many vendors make new ids for each document."""
         if not all(map(self._chart.named, keys.parts)):
             return ""
+        digest = self._chart.digest(keys.content)
+        stored = self._chart.stored
         return self._first_free(
-            self._chart.stored.records(("content", self._chart.digest(keys.content))), sender, taken
+            (*stored.records(("content", digest)), *stored.records(("name", digest))), sender, taken
         )
 
     def _fits_other_result(self, keys: DeduplicationKeys, sender: str, taken: set[str]) -> bool:
@@ -481,9 +551,49 @@ class ConversionPlanner:
 
     def _first_free(self, records: Iterable[str], sender: str, taken: set[str]) -> str:
         """Return the first of some records' facts that is this sender's, and that the original does not state."""
+        return next(
+            (each.name for each in self._histories_of(records) if each.sender == sender and each.name not in taken), ""
+        )
+
+    def _histories_of(self, records: Iterable[str]) -> Iterable[ClinicalFactHistory]:
         digests = (each.versions[0].address.name for each in map(self._chart.document, records) if each)
-        histories = (read_row_unless_damaged(self._table.find_history_by_digest, each) for each in digests)
-        return next((each.name for each in histories if each and each.sender == sender and each.name not in taken), "")
+        return filter(None, (read_row_unless_damaged(self._table.find_history_by_digest, each) for each in digests))
+
+    # --- Lists --------------------------------------------------------------------------------------------------------
+
+    def _enter_lists(self, named: list[tuple[Conversion, dict[ClinicalFact, str]]], scope: str) -> None:
+        """Mark the facts that a later list omits, and have the originals before a changed list converted again."""
+        entered = []
+        for conversion, names in named:
+            sender = _digest_sender(conversion, scope)
+            for subject in sorted({each.subject for each in conversion.lists if each.date}):
+                value = encode_snapshot(
+                    conversion, subject, names, is_restricted=self._topics.is_restricted(conversion)
+                )
+                history = self._open_history(f"{LIST_HISTORY}{subject}-{sender}", sender)
+                _add_statement(history, statement := self._build_event(conversion, value))
+                listed = {fact: name for fact, name in names.items() if fact.listed and fact.listed.subject == subject}
+                entered.append((listed, statement, history))
+        is_erased = self._components.fact_store.is_erased
+        for listed, statement, history in entered:
+            self._revised |= mark_omissions(listed, statement, history.statements, is_erased)
+        for history in (each for name, each in self._histories.items() if name.startswith(LIST_HISTORY)):
+            for own in (each for each in history.statements if each.original in self._versions):
+                # An unchanged list only finishes interrupted work. Otherwise each list would convert all earlier ones.
+                has_changed = self._is_erased or own not in self._earlier_lists
+                affected = find_affected_originals(own, history.statements, is_erased)
+                self._convert_again(each for each in affected if has_changed or not self._row_of(each).is_done)
+
+    def _build_event(self, conversion: Conversion, value: str) -> SourceFactStatement:
+        """Return a statement about an order or a list. It has no content, so it becomes no record."""
+        return SourceFactStatement(
+            original=self._newest,
+            content="",
+            value=value,
+            stage=ClinicalFactStatus.STATED,
+            issued_s=conversion.issued_s,
+            sent_s=conversion.sent_s,
+        )
 
     # --- Orders -------------------------------------------------------------------------------------------------------
 
@@ -521,14 +631,7 @@ class ConversionPlanner:
             known = find_counterparts(event, self._open_history(ORDER_HISTORY + event.filler, sender).statements)
             if len(placers := {each.placer for each in known.values()} - {""}) == 1:
                 event = event._replace(placer=placers.pop())
-        statement = SourceFactStatement(
-            original=self._newest,
-            content="",
-            value=encode_order_event(event),
-            stage=ClinicalFactStatus.STATED,
-            issued_s=conversion.issued_s,
-            sent_s=conversion.sent_s,
-        )
+        statement = self._build_event(conversion, encode_order_event(event))
         histories = [self._open_history(ORDER_HISTORY + each, sender) for each in (event.placer, event.filler) if each]
         for history in histories:
             _add_statement(history, statement)
@@ -576,12 +679,12 @@ class ConversionPlanner:
         stating = {each.original for each in history.statements if each.is_current and each.content == current.content}
         is_shown = bool(document) and self._shows(record, current.content)
         if delivery := self._contents.get((history.name, current.content)):
-            may_relabel = is_shown and stating == {self._newest} and (self._labels or self._denied)
-            has_labels = self._chart.topics(record).all if may_relabel else None
-            if not is_shown or (has_labels is not None and not has_labels.issuperset(delivery.about.sensitivities)):
+            may_relabel = is_shown and stating == {self._newest}
+            held = self._components.held
+            if not is_shown or (may_relabel and not has_context_topics(self._chart, held, record, [delivery.about])):
                 how = DeliveryOptions(record=record) if record else DeliveryOptions(put="id")
                 self._plan.deliveries.append(replace(delivery, how=how))
-            elif has_labels and not has_labels.isdisjoint(self._denied):
+            elif may_relabel and any(each in self._chart.topics(record).all for each in self._topics.denied):
                 self._plan.unlabelled.append(record)
         elif not is_shown or (resolution.is_confirmed and current.stage == ClinicalFactStatus.PRELIMINARY):
             self._convert_again(sorted(each for each in stating if not is_erased(each))[:1])

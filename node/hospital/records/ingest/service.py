@@ -27,6 +27,7 @@ from node.formats.analysis.identity_keys import (
     deduplication_keys_of_content,
 )
 from node.formats.conversion.originals import is_convertible, parse_original
+from node.formats.conversion.settings import NO_SETTINGS, ConversionSettings
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import (
     BEGINNING_BYTES,
@@ -214,7 +215,7 @@ class IngestService:
         return self._large if size_bytes > SMALL_BYTES_MAX else nullcontext()
 
     async def _read(self, entry: IngestEntry) -> IngestItem:
-        delivery = await in_thread(_parsed, entry)
+        delivery = await in_thread(_parsed, entry, self._components.held.conversion_settings)
         return changed(delivery, warnings=await self._require_own(delivery.about.patient, delivery.resource))
 
     async def _require_own(self, patient: bytes, resource: dict[str, Any] | None) -> tuple[str, ...]:
@@ -228,7 +229,7 @@ class IngestService:
     async def _deliver(self, entries: Sequence[IngestEntry], options: IngestOptions) -> list[IngestResult]:
         deliveries = list[IngestItem]()
         checked = set[str]()
-        for each, documents in await _with_documents(entries):
+        for each, documents in await _with_documents(entries, self._components.held.conversion_settings):
             # An import has checked its whole file. Two systems may use one id for different patients.
             if each.resource is not None and "id" not in each.resource and _naming(each.resource) not in checked:
                 checked.add(_naming(each.resource))
@@ -561,7 +562,9 @@ def _priority_of(entries: Sequence[IngestEntry]) -> Priority:
     return Priority.BACKFILL if is_backfill else Priority.FEED
 
 
-async def _with_documents(entries: Sequence[IngestEntry]) -> list[tuple[IngestItem, list[dict[str, Any]]]]:
+async def _with_documents(
+    entries: Sequence[IngestEntry], settings: ConversionSettings
+) -> list[tuple[IngestItem, list[dict[str, Any]]]]:
     """Parse entries, and return each with the documents in it."""
     content = entries[0].delivery.content
     # For a single result, the change of thread would cost more than the work.
@@ -569,15 +572,15 @@ async def _with_documents(entries: Sequence[IngestEntry]) -> list[tuple[IngestIt
         delivery = _parsed(entries[0])
         if delivery.resource and has_no_embedded_content(delivery.resource):
             return [(delivery, [])]
-    parsed = map(_parsed, entries)
+    parsed = (_parsed(each, settings) for each in entries)
     return await in_thread(
         lambda: [(each, embedded_documents_in(each.resource) if each.resource else []) for each in parsed]
     )
 
 
-def _parsed(entry: IngestEntry) -> IngestItem:
+def _parsed(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) -> IngestItem:
     delivery = entry.delivery
-    original = (delivery.original or parse_original(delivery.content)) if entry.converts else None
+    original = (delivery.original or parse_original(delivery.content, settings)) if entry.converts else None
     resource = original.resource if original else read_file_as_resource(delivery.content)
     facts = deduplication_keys_of_content(delivery.content, resource, entry.system, entry.url)
     metadata = delivery.about

@@ -1,4 +1,4 @@
-"""Finds what an original and its derived records mean for each other's release. Splitting a document opens nothing."""
+"""Finds what an original and its derived records mean for each other's release."""
 
 from collections.abc import Callable
 from functools import cache
@@ -108,16 +108,36 @@ class DerivedRestrictionReader:
         linked = replace(facts, together=tuple(dict.fromkeys((*facts.together, *versions))))
         if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
             return DerivedRecordRestrictions(through_originals=(linked,))
-        through = (
-            _widen(linked, known, self._incidental_categories(record, kind, each, known) - {*facts.categories})
-            for each in kept or own
-            if (known := self._known(each))
+        through = list[RecordFacts]()
+        is_excerpt = kind == "DocumentReference" and self._table.is_excerpt(record)
+        of_text = NO_LIMITS
+        for original in kept or own:
+            if (known := self._known(original)) and (entry := RECORDS.get(self._state, original)):
+                widened = self._through_original(record, kind, linked, original, known)
+                if is_excerpt:
+                    # It may repeat a fact that the patient has excluded or erased, and has the days of all facts.
+                    of_text = max(of_text, self.limits_of(original, entry, known))
+                    together = tuple(dict.fromkeys((*widened.together, *known.together)))
+                    widened = replace(widened, together=together, days=merge_record_facts((facts, known)).days)
+                through.append(widened)
+        is_for_patient_only = of_text.is_for_patient_only or not kept
+        return DerivedRecordRestrictions(
+            of_text.refusal_code if through else DAMAGED, is_for_patient_only, tuple(dict.fromkeys(through))
         )
-        widened = tuple(dict.fromkeys(through))
-        return DerivedRecordRestrictions("" if widened else DAMAGED, not kept, widened)
+
+    def _through_original(
+        self, record: bytes, kind: str, own: RecordFacts, original: bytes, known: RecordFacts
+    ) -> RecordFacts:
+        """Return a record's facts, with those of an original that still cover it."""
+        versions = load_versions(self._state, original)
+        row = self._converted(versions[0])
+        if row and row.version == original == versions[-1] and load_versions(self._state, record)[0] in row.independent:
+            only_labels = replace(known, categories=own.categories, days=own.days)
+            return own if row.frees_allergies else _widen(own, only_labels, set())
+        return _widen(own, known, self._incidental_categories(record, kind, original, known) - {*own.categories})
 
     def _incidental_categories(self, record: bytes, kind: str, original: bytes, known: RecordFacts) -> set[str]:
-        """Return the categories of an original that say nothing about one of its facts."""
+        """Return the categories of an original that say nothing about a fact that release 0.8.0 has derived."""
         found = set[str]()
         # A report or an attachment may repeat the finding of a summary's X-ray.
         if _SUMMARY_CATEGORIES.issubset(known.categories) and kind not in _REPORTS:

@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Container, Sequence
+from itertools import filterfalse
 from typing import Annotated
 
 import msgspec
@@ -23,6 +24,7 @@ from node.hospital.records.store.derivation_table import (
     ConversionRoleFlags,
     DerivationTable,
     SourceConversionState,
+    is_excerpt_name,
     read_row_unless_damaged,
     resource_type_of_fact,
 )
@@ -155,7 +157,7 @@ class ConversionStatusReader:
             return False
         letters = (each for each in row.facts if resource_type_of_fact(each) == "DocumentReference")
         replaced = list[bool]()
-        for name in letters:
+        for name in filterfalse(is_excerpt_name, letters):
             if (history := read_row_unless_damaged(self._table.find_history, name)) is None:
                 return False
             current = resolve_fact_statements(history.statements).current
@@ -181,15 +183,22 @@ class ConversionStatusReader:
         stated = (read_row_unless_damaged(self._table.originals_of, each) for each in later)
         return any(each is None or original in each[1] for each in stated)
 
+    def _has_excerpts(self, row: SourceConversionState) -> bool:
+        """Tell whether the reader gets the excerpts of a message. They are then named as its gaps."""
+        excerpts = [record for name, record in row.records.items() if is_excerpt_name(name)]
+        return bool(excerpts) and all(
+            RECORDS.get(self._state, each) and not self._refusal(self._newest(each)) for each in excerpts
+        )
+
     def _unconverted_types(self, row: SourceConversionState, wanted: Container[str] = DERIVED_TYPES) -> tuple[str, ...]:
         """Add the types whose records are closed to the reader, by one record of each type and all labelled ones.
 
         A consent may name the original alone, and a repeated fact keeps the labels of the original that came first.
         """
-        found = {each.type for each in row.all_gaps()}
+        found = {each.type for each in row.all_gaps() if not (each in row.copied_gaps and self._has_excerpts(row))}
         checked = set[str]()
         for name, first in row.records.items():
-            if (kind := resource_type_of_fact(name)) in wanted:
+            if (kind := resource_type_of_fact(name)) in wanted and not is_excerpt_name(name):
                 entry = RECORDS.get(self._state, newest := self._newest(first))
                 if entry is None or ((entry.tags or kind not in checked) and self._refusal(newest)):
                     found.add(kind)

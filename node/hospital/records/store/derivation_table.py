@@ -16,7 +16,8 @@ import msgspec
 
 from caretrace.keys.encryption import SealError
 from caretrace.protocol.declaring import StateReader
-from node.formats.conversion.facts import ConversionGap
+from node.formats.analysis.identity_keys import DeduplicationKeys
+from node.formats.conversion.facts import EXCERPT_PREFIX, ConversionGap
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.data_keys import DataKeyStore
@@ -66,11 +67,13 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         version: the version that was converted last.
         is_message: it is HL7 v2. Release 0.8.0 did not store that.
         is_done: the ledger has decided about all its derived records.
-        frees_allergies: its allergies are released by their own classification.
+        frees_allergies: all its labels are guessed, so they do not cover all its facts.
         facts: those that any version has stated.
         records: the record of each fact of this version, by its first id.
         disputed, outdated, misfiled: the facts whose ``FactResolution`` says so of this original.
-        beside_genetics: the facts of a genetic original whose context is not genetic.
+        beside_genetics: the facts of a genetic original whose context is not genetic. Only release 0.8.0 wrote it.
+        copied_gaps: those of a message whose segments an excerpt has.
+        independent: the records that have the labels and categories of their context, and are released by their own.
     """
 
     version: bytes = b""
@@ -84,11 +87,13 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     outdated: set[str] = set()
     misfiled: set[str] = set()
     beside_genetics: set[str] = set()
+    copied_gaps: set[ConversionGap] = set()
+    independent: set[bytes] = set()
 
     @property
     def is_fully_derived(self) -> bool:
         """Whether a reader of its derived records misses none of its clinical content."""
-        return self.is_done and not self.all_gaps()
+        return self.is_done and self.copied_gaps.issuperset(self.all_gaps())
 
     def all_gaps(self) -> list[ConversionGap]:
         """Return the gaps of the conversion, and those of open contradictions."""
@@ -98,6 +103,11 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
 def resource_type_of_fact(name: str) -> str:
     """Return the resource type in ``Type/id``."""
     return name.partition("/")[0]
+
+
+def is_excerpt_name(name: str) -> bool:
+    """Tell whether ``Type/id`` names a part of an original's text."""
+    return name.startswith(f"DocumentReference/{EXCERPT_PREFIX}")
 
 
 def is_erasure_requested(state: StateReader, version: bytes) -> bool:
@@ -160,9 +170,7 @@ class DerivationTable:
 
     def originals_of(self, version: bytes) -> tuple[str, list[bytes]]:
         """Return a derived version's type, and the versions of originals that state it, the last to arrive first."""
-        stored = FACTS.open(self._data_keys).get_or_fail(version)
-        keys = stored.facts if stored else None
-        history = self.find_history_by_digest(keys.address.name) if keys else None
+        keys, history = self._find_fact(version)
         if keys is None or history is None:
             return "", []
         # A withdrawal repeats the content that it withdraws. A successor has digested it anew.
@@ -170,6 +178,17 @@ class DerivationTable:
         found = [each for each in history.statements if self._data_keys.digest(each.content) == content]
         found = found or [each for each in history.statements if keys.withdrawn and each.content]
         return keys.type, [*dict.fromkeys(each.original for each in reversed(found))]
+
+    def is_excerpt(self, version: bytes) -> bool:
+        """Tell whether a derived version is a part of its original's text."""
+        _, history = self._find_fact(version)
+        return history is not None and is_excerpt_name(history.name)
+
+    def _find_fact(self, version: bytes) -> tuple[DeduplicationKeys | None, ClinicalFactHistory | None]:
+        stored = FACTS.open(self._data_keys).get_or_fail(version)
+        keys = stored.facts if stored else None
+        history = self.find_history_by_digest(keys.address.name) if keys else None
+        return keys, history
 
     def has_tombstone(self, version: bytes) -> bool:
         """Tell whether a derived version was destroyed with its original. The ledger does not know that."""

@@ -31,6 +31,7 @@ from caretrace.protocol.record import (
 from caretrace.protocol.transaction import Transaction, calls_of, decode_transaction
 from node.formats.analysis.search_fields import SearchFields
 from node.formats.conversion.originals import ParsedOriginal
+from node.formats.conversion.settings import NO_SETTINGS, ConversionSettings
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
 from node.hospital.member.patient_worker import PersistentPatientWorker
@@ -121,7 +122,14 @@ class HeldRecords:
         just_parsed: new originals by their versions, until ``conversion`` takes them. That saves parsing them again.
     """
 
-    def __init__(self, custodian: Custodian, ledger: Ledger, vault: Vault, data_keys: DataKeyStore) -> None:
+    def __init__(
+        self,
+        custodian: Custodian,
+        ledger: Ledger,
+        vault: Vault,
+        data_keys: DataKeyStore,
+        conversion_settings: ConversionSettings = NO_SETTINGS,
+    ) -> None:
         """Read the records that one member holds."""
         self._custodian = custodian
         self._ledger = ledger
@@ -129,6 +137,7 @@ class HeldRecords:
         self.data_keys = data_keys
         self.derivations = DerivationTable(data_keys)
         self.just_ingested = BoundedCache[bytes, SearchFields](JUST_FILED_MAX)
+        self.conversion_settings = conversion_settings
         self.just_parsed = BoundedCache[bytes, ParsedOriginal](JUST_PARSED_MAX)
 
     def after(self, record: bytes | None) -> Iterator[bytes]:

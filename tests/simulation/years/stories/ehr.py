@@ -21,7 +21,7 @@ CCDA = """<ClinicalDocument xmlns="urn:hl7-org:v3" xmlns:xsi="http://www.w3.org/
 <name><given>{person.given}</given><family>{person.family}</family></name><birthTime value="{born}"/>
 </patient></patientRole></recordTarget>
 <component><structuredBody><component><section><code code="48765-2" codeSystem="2.16.840.1.113883.6.1"/>
-<title>Allergies</title><text>finding {marker}</text>
+<title>Allergies</title><text>Narrative: finding {marker}</text>
 <entry><act classCode="ACT" moodCode="EVN"><templateId root="2.16.840.1.113883.10.20.22.4.30"/>
 <statusCode code="active"/><entryRelationship typeCode="SUBJ"><observation classCode="OBS" moodCode="EVN">
 <templateId root="2.16.840.1.113883.10.20.22.4.7"/><id root="2.999.8" extension="a{serial}"/>

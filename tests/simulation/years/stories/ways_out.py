@@ -239,7 +239,7 @@ async def file_at(town: Town, person: Person, hospital: str, answer: Answer | No
 
 
 def _served(text: str, record: str = "", *, is_current: bool = True) -> list[Served]:
-    is_original = text.startswith(("MSH|", "<"))
+    is_original = text.startswith(("MSH|", "<", "Narrative:"))
     is_current = is_current and not is_original and "entered-in-error" not in text
     return [Served(each, record, is_current, is_original) for each in dict.fromkeys(re.findall(MARKER, text))]
 

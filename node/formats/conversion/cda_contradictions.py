@@ -1,0 +1,123 @@
+"""Compares a coded entry with its passage. The narrative is what the author has signed, so it wins.
+
+The comparisons know English, and mark only what cannot be read in another way.
+"""
+
+import re
+from decimal import Decimal
+
+from node.formats.conversion.cda_passages import Passage, name_stem
+from node.formats.conversion.cda_values import preserve_sensitive_topics
+from node.formats.conversion.datatypes import concept_key, concept_name, drop_empty, mark_contradiction
+from node.formats.conversion.facts import Json
+
+PASSAGE_CHARACTERS_MAX = 2000
+_MICROGRAMS = {
+    **dict.fromkeys(("mcg", "ug", "\N{GREEK SMALL LETTER MU}g", "microgram"), 1),
+    **dict.fromkeys(("mg", "milligram"), 1000),
+    **dict.fromkeys(("g", "gm", "gram"), 1_000_000),
+}
+_MASS = re.compile(rf"(?<![\w.,])([0-9]{{0,9}}\.?[0-9]{{1,9}}) ?({'|'.join(_MICROGRAMS)})s?\b")
+_COMPOUND = re.compile(r"g ?/|[0-9] ?(?:[-/,]|to) ?[0-9.]+ ?(?:m|mc|u)?g\b|ml\b|%")
+"""A concentration, a combination, a range, or a number with a comma."""
+_PIECES = re.compile(r"\b(tab|cap|puff|spray|pill|patch|actuat)")
+_PIECES_MAX = 12
+_AS_NEEDED = re.compile(r"(?<!not )(?<!and )\b(prn|(as|if|when) (needed|required))\b")
+_COUNTS = {"once": 1, "one": 1, "twice": 2, "two": 2, "three": 3, "four": 4, "bid": 2, "tid": 3, "qid": 4}
+_FREQUENCY = re.compile(
+    r"\b(?:(?P<short>bid|tid|qid)|(?:every |q)(?P<hours>[0-9]{1,2}) ?h(?:ours?|rs?)?"
+    r"|(?:(?P<count>once|twice|(?:one|two|three|four|[1-9])(?= times? ))(?: times?)? )?"
+    r"(?:(?P<day>daily|(?:a|per|every) day)|weekly|(?:a|per|every) week))\b"
+)
+_OTHER_SCHEDULE = re.compile(r"\b(times?|x|[0-9]x|every|other|and|or|then|meals|divided|max\w*|exceed|up to|thrice)\b")
+_HOURS = {"h": 1, "d": 24, "wk": 168}
+_DENIAL = re.compile(r"\b(no|not|none|non|never|den(y|ies|ied)|negative|ruled|refuted|without|tolerat\w+)\b")
+
+
+def check_negation(resource: Json, passage: Passage) -> Json:
+    """Mark a negated entry whose row calls it active. Such an allergy counts."""
+    is_refuted = concept_key(resource.get("verificationStatus", {})) == "refuted"
+    is_negated = is_refuted or resource.get("status") == "not-taken" or resource.get("doNotPerform")
+    if not is_negated or "active" not in map(str.casefold, passage.cells) or _DENIAL.search(passage.text.casefold()):
+        return resource
+    unsaid = {"verificationStatus": None, "doNotPerform": None, "status": "unknown" if "status" in resource else None}
+    return mark_contradiction(
+        drop_empty(resource | unsaid), "negation", "its text says active, but its entry is negated."
+    )
+
+
+def check_medicine(resource: Json, passage: Passage) -> Json:
+    """Return a medicine with its passage as directions, unless it has some, and without what that contradicts."""
+    element = "dosage" if resource["resourceType"] == "MedicationStatement" else "dosageInstruction"
+    dosage = dict(resource.get(element, [{}])[0])
+    name = concept_name(resource["medicationCodeableConcept"])
+    dose = dosage.get("doseAndRate", [{}])[0].get("doseQuantity", {})
+    repeat = dosage.get("timing", {}).get("repeat", {})
+    words = " | ".join(passage.cells).casefold()
+    disputed = list[str]()
+    if written_name := _find_other_strength(name, dose, passage):
+        resource = resource | {"medicationCodeableConcept": {"text": written_name}}
+        disputed.append("strength")
+    elif _contradicts_dose(dose, words):
+        disputed.append("dose")
+    if disputed:
+        dosage["doseAndRate"] = None
+    is_coded_as_needed = any(each.startswith("asNeeded") for each in dosage)
+    lacks_condition = "period" in repeat and bool(_AS_NEEDED.search(words)) and not is_coded_as_needed
+    # "Every 6 hours as needed" agrees with its period, although that alone would misstate it.
+    if (lacks_condition and not _FREQUENCY.search(words)) or (
+        "period" in repeat and _contradicts_period(repeat, words)
+    ):
+        disputed.append("frequency")
+    if lacks_condition or "frequency" in disputed:
+        dosage["timing"] = {"repeat": {"boundsPeriod": repeat.get("boundsPeriod")}}
+    lacks_directions = dosage.get("text", name).casefold() == name.casefold()
+    says_more = passage.is_listed and (passage.is_row or "period" not in repeat) and words != name.casefold()
+    if disputed or lacks_condition or (lacks_directions and says_more):
+        dosage["text"] = preserve_sensitive_topics(passage.text, passage.element)
+    for each in disputed:
+        resource = mark_contradiction(resource, each, f"the coded {each} differs from its text, and is left out.")
+    return drop_empty(resource | {element: [dosage]})
+
+
+def _read_masses(text: str) -> set[Decimal]:
+    """Return the masses in a text, in micrograms; none if they cannot be compared one by one."""
+    text = text.casefold()
+    masses = [] if _COMPOUND.search(text) else _MASS.findall(text)
+    return {Decimal(number) * _MICROGRAMS[unit] for number, unit in masses} - {Decimal(0)}
+
+
+def _find_other_strength(name: str, dose: Json, passage: Passage) -> str:
+    """Return the passage's name for a product, if it has another strength. It may also state the whole dose."""
+    coded = _read_masses(name)
+    written = _read_masses(" | ".join(passage.cells))
+    doses = _read_masses(f"{dose.get('value')} {dose.get('unit')}") or {each * dose.get("value", 1) for each in coded}
+    if len(coded) != 1 or not written or written & (coded | doses):
+        return ""
+    stem = name_stem(name)
+    return next((each for each in passage.cells if name_stem(each) == stem and _read_masses(each)), "")
+
+
+def _contradicts_dose(dose: Json, words: str) -> bool:
+    coded = _read_masses(f"{dose.get('value')} {dose.get('unit')}")
+    written = _read_masses(words)
+    if _PIECES.search(words):
+        # The text may give the strength, and count whole tablets, halves or quarters.
+        written = {each * quarters / 4 for each in written for quarters in range(1, 4 * _PIECES_MAX + 1)}
+    return bool(coded and written) and coded.isdisjoint(written)
+
+
+def _contradicts_period(repeat: Json, words: str) -> bool:
+    written = {*map(_hours_between_doses, _FREQUENCY.finditer(words))}
+    is_plain = len(written) == 1 and not _OTHER_SCHEDULE.search(_FREQUENCY.sub("", words))
+    if not is_plain or "periodMax" in repeat or repeat["periodUnit"] not in _HOURS:
+        return False
+    coded = float(repeat["period"] * _HOURS[repeat["periodUnit"]] / repeat["frequency"])
+    return abs(coded - written.pop()) > coded / 20
+
+
+def _hours_between_doses(found: re.Match[str]) -> float:
+    if found["hours"]:
+        return int(found["hours"])
+    count = found["short"] or found["count"] or "1"
+    return _HOURS["d" if found["short"] or found["day"] else "wk"] / (_COUNTS.get(count) or int(count))

@@ -1,0 +1,42 @@
+"""Builds excerpts: records with a part of an original's text, for readers who do not get all of it."""
+
+from base64 import b64encode
+from collections.abc import Iterable
+
+from caretrace.protocol.codes import CATEGORIES
+from node.formats.conversion.datatypes import Hl7Time, drop_empty
+from node.formats.conversion.facts import ClinicalFact, ConversionGap, Json
+from node.formats.fhir.extensions import EXCERPT_SYSTEM, UNCONVERTED
+
+
+def build_excerpt(code: str, title: Json, categories: Iterable[str], text: str, time: Hl7Time) -> ClinicalFact:
+    """Return a DocumentReference with a text.
+
+    It has no key, so it never becomes a version of another original's excerpt, whose labels it would share.
+    """
+    codings = [{"system": EXCERPT_SYSTEM, "code": code}]
+    codings += ({"system": CATEGORIES[each].system, "code": CATEGORIES[each].code} for each in categories)
+    data = b64encode(text.encode(errors="replace")).decode()
+    resource = {
+        "resourceType": "DocumentReference",
+        "status": "current",
+        "category": [{"coding": [each]} for each in codings],
+        "type": title,
+        "description": title.get("text"),
+        "date": time.instant,
+        "context": {"period": {"start": time.value, "end": time.value}},
+        "content": [{"attachment": {"contentType": "text/plain; charset=utf-8", "data": data}}],
+    }
+    return ClinicalFact(drop_empty(resource), (), is_excerpt=True)
+
+
+def build_gap_excerpt(
+    gaps: set[ConversionGap], title: Json, categories: Iterable[str], text: str, time: Hl7Time
+) -> ClinicalFact:
+    """Return an excerpt that begins with the reasons of some gaps. Searches for their types name it."""
+    reasons = "; ".join(sorted({each.why for each in gaps}))
+    fact = build_excerpt("unconverted", title, categories, f"Not converted: {reasons}.\n{text}", time)
+    fact.resource["extension"] = [
+        {"url": UNCONVERTED, "valueCode": kind} for kind in sorted({each.type for each in gaps})
+    ]
+    return fact

@@ -1,0 +1,239 @@
+"""Maps the orders of an RDE message to MedicationRequests, and to changes of their status."""
+
+import re
+from collections.abc import Sequence
+
+from node.formats.conversion.datatypes import (
+    build_notes,
+    build_period,
+    concept_key,
+    concept_name,
+    drop_empty,
+    parse_time,
+    require_concept,
+    with_medicine_category,
+)
+from node.formats.conversion.facts import (
+    UNKNOWN_ORDER,
+    ClinicalFact,
+    Conversion,
+    Json,
+    OrderEvent,
+)
+from node.formats.conversion.hl7_values import (
+    Hl7Segment,
+    find_segment,
+    find_segment_topics,
+    group_segments,
+)
+from node.formats.conversion.stays import is_in_hospital, refer_to_stay
+
+_ORDER_CONTROLS = {
+    **dict.fromkeys(("DC", "OD", "DR", "RP", "RQ", "RU"), "stopped"),
+    **dict.fromkeys(("CA", "OC", "CR"), "cancelled"),
+    **dict.fromkeys(("HD", "OH", "HR"), "on-hold"),
+}
+_RELEASES = ("RL", "OE", "OR")
+_ACTIVE_CONTROLS = ("NW", "OK", "XO", "XX", "XR", "RO", *_RELEASES)
+_ORDER_STATUSES = {
+    "CM": "completed",
+    "DC": "stopped",
+    "RP": "stopped",
+    "CA": "cancelled",
+    "HD": "on-hold",
+    "IP": "active",
+}
+_PATTERNS = {
+    "QD": "once a day",
+    "BID": "twice a day",
+    "TID": "3 times a day",
+    "QID": "4 times a day",
+    "QOD": "every other day",
+    "QAM": "in the morning",
+    "QPM": "in the evening",
+    "QHS": "at bedtime",
+    "PRN": "as needed",
+}
+_INTERVAL = re.compile(r"Q([0-9]{1,3})([HDW])")
+_INTERVAL_UNITS = {"H": "hour", "D": "day", "W": "week"}
+"""HL7's M is minutes, but senders also use it for months."""
+_AS_NEEDED = re.compile(r"(?<!AND )(?<![+&] )(?<![+])PRN")
+
+
+def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None:
+    """Add the prescriptions and status changes of a message. Its diagnoses count as their indication."""
+    visit = find_segment(segments, "PV1")
+    has_private_indication = bool(find_segment_topics(each for each in segments if each.name == "DG1"))
+    for order in group_segments(segments, "ORC"):
+        control = find_segment(order, "ORC")
+        ordered, *groups = group_segments(order, "RXE")
+        if not any(each[0].text(2) for each in groups) and (change := _read_status_change(control)):
+            found.status_changes.append(change)
+            found.gaps.append(UNKNOWN_ORDER)
+            continue
+        if control.name and not groups:
+            found.add_gap("an order has no RXE segment", "MedicationRequest")
+        topics = find_segment_topics(each for each in order if each.name.startswith(("ORC", "RX", "TQ", "OBX")))
+        for group in groups:
+            if not (find_segment(group, "TQ1").name or group[0].text(1)) and len(groups) == 1:
+                group.extend(each for each in ordered if each.name == "TQ1")
+            with found.gap_on_failure("MedicationRequest"):
+                fact = _map_prescription(group, control, visit)
+                fact.topics = topics
+                fact.inherits_labels = has_private_indication
+                found.facts.append(fact)
+
+
+def _read_category(control: Hl7Segment, visit: Hl7Segment) -> str:
+    """An outpatient order (ORC-29) during a stay is a discharge prescription."""
+    if control.code(29) == "O":
+        return "discharge" if is_in_hospital(visit) else "outpatient"
+    return "inpatient" if control.code(29) == "I" or is_in_hospital(visit) else ""
+
+
+def _read_status_change(control: Hl7Segment) -> OrderEvent | None:
+    """Return what an ORC says by itself. A new or changed order needs its RXE."""
+    code = control.code(1)
+    stated = _ORDER_STATUSES.get(control.code(5), "")
+    if stated in ("", "active") and code != "SC":
+        stated = "active" if code in _RELEASES else ""
+    status = _ORDER_CONTROLS.get(code, stated)
+    # A child order, such as one dose, may have its parent's placer number. Its end must not end the parent.
+    parent = control.value(8).partition("&")[0]
+    may_name_parent = parent == control.value(2) if parent else code == "CH"
+    return _read_order_event(control, status) if status and not may_name_parent else None
+
+
+def _read_order_event(control: Hl7Segment, status: str = "") -> OrderEvent:
+    return OrderEvent(control.value(2), control.value(3), status, control.value(2, 2), control.value(3, 2))
+
+
+def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment, visit: Hl7Segment) -> ClinicalFact:
+    order = group[0]
+    drug = require_concept(group[0].concept(2))
+    status = _ORDER_CONTROLS.get(control.code(1)) or _ORDER_STATUSES.get(control.code(5))
+    comments = (comment for each in (control, *group) if each.name != "OBX" for comment in each.comments)
+    parts = (
+        f"Contains {concept_name(each.concept(2))}: {each.value(3)} {each.unit(4)}"
+        for each in group
+        if each.name == "RXC"
+    )
+    resource = {
+        "resourceType": "MedicationRequest",
+        "status": status or ("active" if control.code(1) in _ACTIVE_CONTROLS else "unknown"),
+        "intent": "order",
+        "identifier": [{"value": control.value(2) or control.value(3)}],
+        "medicationCodeableConcept": drug,
+        "authoredOn": control.time(15, 9).value,
+        "reasonCode": order.concepts(27),
+        "dosageInstruction": [_read_dosage(group, control)],
+        "note": build_notes((*parts, *comments)),
+    }
+    # The placer's number comes first here: a new order has no filler's number yet, but its discontinuation has.
+    number = control.value(2) or control.value(3)
+    placed = with_medicine_category(
+        drop_empty(resource), _read_category(control, visit), refer_to_stay(visit.value(19))
+    )
+    return ClinicalFact(placed, (number, concept_key(drug)) if number else (), order=_read_order_event(control))
+
+
+def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:
+    """Return the Dosage of an RXE. Before version 2.5, the schedule was in RXE-1 or ORC-7 instead of TQ1."""
+    order = group[0]
+    route = find_segment(group, "RXR")
+    steps = [each for each in group if each.name == "TQ1"]
+    if steps:
+        schedule = [_describe_timing(each, has_dates=len(steps) > 1) for each in steps]
+        count = steps[0].value(2)
+        codes = f"{steps[0].text(3)} {steps[0].text(9)}"
+        period = build_period(steps[0].time(7), steps[-1].time(8))
+    else:
+        old = order.repetitions(1) or control.repetitions(7) or [[""] * 6]
+        schedule = [*map(_describe_old_timing, old)]
+        count = old[0][0]
+        codes = f"{old[0][1]} {old[0][5]}"
+        period = build_period(parse_time(old[0][3], order.zone), parse_time(old[-1][4], order.zone))
+    amount, dose = _read_amount(order)
+    routes = [concept_name(each.concept(1)) for each in group if each.name == "RXR"]
+    texts = (
+        amount,
+        order.value(22) and f"per {order.value(22)}",
+        order.value(25) and f"strength {order.value(25)} {order.unit(26)}{_describe_volume(order)}",
+        order.value(6) and f"form {concept_name(order.concept(6))}",
+        order.value(23) and f"rate {order.value(23)} {order.unit(24)}",
+        f"routes {', '.join(routes)}" if len(routes) > 1 else "",
+        *schedule,
+        *map(concept_name, order.concepts(7)),
+    )
+    is_simple = len(schedule) == 1 and not order.value(22) and count.partition("&")[0] in ("", "1")
+    return {
+        "text": "; ".join(filter(None, texts)),
+        "timing": {"repeat": {"boundsPeriod": period}},
+        "asNeededBoolean": bool(len(schedule) == 1 and _AS_NEEDED.search(codes.upper())) or None,
+        **({"route": route.concept(1), "site": route.concept(2)} if len(routes) == 1 else {}),
+        "doseAndRate": [dose] if is_simple else None,
+    }
+
+
+def _read_amount(order: Hl7Segment) -> tuple[str, Json]:
+    """Return the amount to give as text, and as a dose if it is beyond doubt. A maximum of zero means none."""
+    low = order.quantity(3, 5)
+    high = order.quantity(4, 5)
+    unit = order.unit(5)
+    least = low.get("value", 0)
+    most = high.get("value", 0)
+    if not order.value(4) or (high and most in (0, least)):
+        return order.value(3) and f"{order.value(3)} {unit}", {"doseQuantity": low} if least > 0 else {}
+    text = f"{order.value(3)}-{order.value(4)} {unit}" if order.value(3) else f"up to {order.value(4)} {unit}"
+    return text, {"doseRange": {"low": low, "high": high}} if 0 < least < most else {}
+
+
+def _describe_volume(order: Hl7Segment) -> str:
+    return order.value(33) and f" in {order.value(33)} {order.unit(34)}"
+
+
+def _describe_timing(timing: Hl7Segment, *, has_dates: bool) -> str:
+    """Return a TQ1 as text. Repeat patterns are local codes, which FHIR could only state by a guess."""
+
+    def amount(number: int) -> str:
+        return f"{timing.value(number)} {timing.value(number, 2).strip('&').partition('&')[0]}".strip()
+
+    parts = {
+        "quantity {}": "" if amount(2) == "1" else amount(2),
+        "{}": " ".join(_describe_pattern(each[0]) for each in timing.repetitions(3)),
+        "at {}": timing.text(4).replace("\n", ", "),
+        "every {}": amount(5),
+        "for {}": amount(6),
+        "each over {}": amount(13),
+        "{} times in all": timing.value(14),
+        "from {}": timing.time(7).value if has_dates else "",
+        "until {}": timing.time(8).value if has_dates else "",
+    }
+    texts = (
+        "as needed" if any(each[0].upper() == "PRN" for each in timing.repetitions(9)) else "",
+        timing.text(10),
+        timing.text(11),
+        "then" if timing.code(12) == "S" else "",
+    )
+    return ", ".join((*(form.format(each) for form, each in parts.items() if each), *filter(None, texts)))
+
+
+def _describe_old_timing(parts: list[str]) -> str:
+    forms = ("quantity {}", "{}", "duration {}", "from {}", "until {}", "priority {}", "{}", "{}")
+    pattern, _, times = parts[1].partition("&")
+    parts = [parts[0], f"{_describe_pattern(pattern)} {times}".strip(), *parts[2:]]
+    return ", ".join(form.format(each.replace("&", " ")) for form, each in zip(forms, parts, strict=False) if each)
+
+
+def _describe_pattern(pattern: str) -> str:
+    """Return a repeat pattern in plain words, with its sender's text if that differs. A local code stays as it is."""
+    code, text, *_ = *pattern.split("&"), ""
+    plain = " ".join(map(_spell_out, code.split()))
+    return text if plain.casefold() in text.casefold() else f"{plain} {text and f'({text})'}".strip()
+
+
+def _spell_out(code: str) -> str:
+    if interval := _INTERVAL.fullmatch(code.upper()):
+        unit = _INTERVAL_UNITS[interval[2]]
+        return f"every {unit}" if interval[1] == "1" else f"every {interval[1]} {unit}s"
+    return _PATTERNS.get(code.upper(), code)

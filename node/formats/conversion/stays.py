@@ -1,0 +1,127 @@
+"""Maps a stay or a visit to an Encounter.
+
+It has no reason, ward or service: all records of a stay take over its labels, so one diagnosis would hide them all.
+"""
+
+from collections.abc import Sequence
+from xml.etree.ElementTree import Element
+
+from node.formats.conversion.cda_values import read_attribute, read_time
+from node.formats.conversion.datatypes import TERMINOLOGY, Hl7Time, build_period, drop_empty
+from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Json
+from node.formats.conversion.hl7_values import Hl7Segment, find_segment
+
+_CLASSES = {"I": "IMP", "B": "IMP", "E": "EMER", "O": "AMB", "R": "AMB", "P": "PRENC"}
+_CDA_CLASSES = (*_CLASSES.values(), "ACUTE", "NONAC", "OBSENC", "SS", "HH", "VR", "FLD")
+_ARRIVALS = ("A01", "A04")
+_PLANS = ("A05", "A14")
+_CANCELLATIONS = ("A11", "A27", "A38")
+_UPDATES = ("A02", "A08", "A12")
+_CLASS_CHANGES = ("A06", "A07")
+_DISCHARGE = "A03"
+_CANCELLED_DISCHARGE = "A13"
+_EVENTS = (*_ARRIVALS, *_PLANS, *_CANCELLATIONS, *_UPDATES, *_CLASS_CHANGES, _DISCHARGE, _CANCELLED_DISCHARGE)
+_ENCOUNTER = "componentOf/encompassingEncounter"
+
+
+def refer_to_stay(visit_number: str) -> Json:
+    """Return a Reference by identifier, because the Encounter may arrive later or never; empty without a number."""
+    return {"type": "Encounter", "identifier": {"value": visit_number}} if visit_number else {}
+
+
+def is_in_hospital(visit: Hl7Segment) -> bool:
+    """Tell whether a PV1 is that of an inpatient, or of the emergency department."""
+    return _read_class(visit) in ("IMP", "EMER")
+
+
+def _read_class(visit: Hl7Segment) -> str:
+    code = visit.code(2)
+    return _CLASSES.get(
+        code[:1] if code in ("IP", "INPATIENT", "OP", "OUTPATIENT", "ED", "ER", "EMERGENCY") else code, ""
+    )
+
+
+def map_hl7_stay(segments: Sequence[Hl7Segment]) -> ClinicalFact | None:
+    """Return the stay of an ADT message; None if it says nothing about one."""
+    header = find_segment(segments, "EVN")
+    event = segments[0].value(9, 2).upper() or header.code(1)
+    visit = find_segment(segments, "PV1")
+    if event not in _EVENTS or not visit.name or visit.code(2) == "N":
+        return None
+    occurred = _first_known(header.time(6, 2), segments[0].time(7))
+    start = visit.time(44)
+    end = Hl7Time() if event == _CANCELLED_DISCHARGE else visit.time(45)
+    # A stay that nothing identifies could never be ended.
+    key = visit.value(19) or (start.value and start.key)
+    if not key or (event in _UPDATES and not (start.value or end.value)):
+        return None
+    status = "in-progress" if is_in_hospital(visit) else "unknown"
+    if event in _ARRIVALS:
+        start = _first_known(start, occurred)
+    if event == _DISCHARGE:
+        end = _first_known(end, occurred)
+    elif event in _PLANS or visit.code(2) == "P":
+        start = _first_known(find_segment(segments, "PV2").time(8), start)
+        status = "planned"
+    # Some senders write the expected discharge into PV1-45.
+    if event != _DISCHARGE and end.seconds > max(occurred.seconds, segments[0].time(7).seconds):
+        end = Hl7Time()
+    resource = _build_encounter(visit.value(19), _read_class(visit), status, start, end)
+    fact = ClinicalFact(resource, ("stay", key), stay="update" if event in _UPDATES else "event")
+    if event in _CANCELLATIONS:
+        fact.stage = ClinicalFactStatus.WITHDRAWN
+    elif event == _DISCHARGE:
+        # It follows an admission or an update of the same second.
+        fact.issued_s = (header.time(2).seconds or segments[0].time(7).seconds) + 1
+    return fact
+
+
+def read_cda_visit_number(document: Element) -> str:
+    """Return the number of the stay or visit that a document is about; empty if it names none."""
+    path = f"{_ENCOUNTER}/id"
+    return read_attribute(document, path, "extension") or read_attribute(document, path, "root")
+
+
+def map_cda_stay(document: Element, *, is_discharge_summary: bool) -> ClinicalFact | None:
+    """Return the stay that a document is about; None if it names none, or no time."""
+    encounter = document.find(_ENCOUNTER)
+    if encounter is None or not (start := read_time(encounter)).value:
+        return None
+    end = read_time(encounter, "effectiveTime/high")
+    number = read_cda_visit_number(document)
+    codes = (read_attribute(encounter, path, "code") for path in ("code", "code/translation"))
+    stay_class = next((each for each in codes if each in _CDA_CLASSES), "IMP" if is_discharge_summary else "")
+    resource = _build_encounter(number, stay_class, "unknown", start, end)
+    # The ADT feed knows better, so a document counts as of the stay's end, or else before all messages.
+    return ClinicalFact(resource, ("stay", number, start.value[:10]), issued_s=end.seconds or 1, stay="event")
+
+
+def _first_known(time: Hl7Time, otherwise: Hl7Time) -> Hl7Time:
+    return time if time.value else otherwise
+
+
+def _build_encounter(number: str, stay_class: str, open_status: str, start: Hl7Time, end: Hl7Time) -> Json:
+    system = "v3-ActCode" if stay_class else "v3-NullFlavor"
+    resource = {
+        "resourceType": "Encounter",
+        "identifier": [{"value": number}],
+        "status": "finished" if end.value else open_status,
+        "class": {"system": TERMINOLOGY + system, "code": stay_class or "UNK"},
+        "period": build_period(start, end),
+    }
+    return drop_empty(resource)
+
+
+def encode_period(encounter: Json) -> str:
+    """Return an Encounter's start and end, as the derivation table stores them."""
+    period = encounter.get("period", {})
+    return f"{period.get('start', '')}/{period.get('end', '')}"
+
+
+def complete_period(fact: ClinicalFact, earlier_period: str) -> Json:
+    """Return an Encounter with the times that its message does not repeat. A mere update reopens no stay."""
+    start, _, end = earlier_period.partition("/")
+    period = drop_empty({"start": start, "end": end if fact.stay == "update" else ""}) | fact.resource.get("period", {})
+    if period.get("end", "9999")[:10] < period.get("start", "")[:10]:
+        return fact.resource
+    return fact.resource | drop_empty({"period": period, "status": "finished" if "end" in period else ""})

@@ -1,0 +1,64 @@
+"""Decides which labels and categories a derived record gets from its context, beside those of its own content."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from caretrace.protocol.codes import CATEGORIES
+from node.formats.analysis.classification import coded_categories, sort_strictest_first
+from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.conversion.facts import ClinicalFact, Conversion
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store.derivation_table import ConversionRoleFlags
+from node.hospital.records.store.held_records import HeldRecords
+
+
+@dataclass(slots=True, kw_only=True)
+class OriginalTopics:
+    """The labels of an original, and its categories ``genetics`` and ``imaging``.
+
+    Attributes:
+        stated: those that its content does not explain, or that the sender or a person has set.
+        denied: those that a person has ruled out.
+    """
+
+    labels: frozenset[str]
+    categories: frozenset[str]
+    denied: tuple[str, ...]
+    stated: frozenset[str] = frozenset()
+
+    def is_restricted(self, conversion: Conversion) -> bool:
+        """Tell whether the whole original is sensitive. Its lists must then leave no trace in other records."""
+        return bool(self.stated or conversion.topics.difference(self.denied))
+
+    def metadata_for(self, patient: bytes, conversion: Conversion, fact: ClinicalFact) -> RecordMetadata:
+        """Return what a fact's context says about it. No reader may miss an allergy because of a guess."""
+        guessed = set[str]()
+        inherited = self.stated & self.labels
+        if not fact.is_about_allergy or fact.inherits_labels:
+            guessed = {*conversion.topics, *fact.topics}.difference(self.denied)
+            inherited = self.stated
+            if fact.needs_all_labels:
+                inherited |= self.labels | (self.categories & {GENETICS})
+        topics = guessed | inherited
+        categories = topics & CATEGORIES.keys()
+        return RecordMetadata(
+            patient=patient,
+            categories=sort_strictest_first((*categories, *coded_categories(fact.resource))) if categories else (),
+            sensitivities=tuple(sorted(topics - categories)),
+            guessed=tuple(sorted(guessed - inherited - (categories - {GENETICS}))),
+            not_about=self.denied,
+            role=ConversionRoleFlags.DERIVED,
+        )
+
+
+def has_context_topics(
+    chart: IngestRecordLookup, held: HeldRecords, record: str, contexts: Iterable[RecordMetadata]
+) -> bool:
+    """Tell whether a record has the labels and categories of its contexts, unless a person has removed them. Blocks."""
+    missing = {topic for each in contexts for topic in (*each.sensitivities, *each.categories)}
+    if missing:
+        missing -= {*chart.topics(record).all, *chart.denied(record)}
+    for outline in filter(None, map(held.knowledge().outline, chart.ids(record)[-1:])) if missing else ():
+        missing -= outline.categories
+    return not missing

@@ -1,0 +1,143 @@
+"""A derived record is withheld for its own content and context. None reveals an excluded topic, and no gap is lost."""
+
+import pytest
+
+from node.config import EhrSettings
+from node.formats.conversion.settings import ConversionSettings
+from node.hospital.records.conversion.converter import RecordConverter
+from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, oru
+from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA
+
+pytestmark = pytest.mark.slow
+MEDICINE = "MedicationStatement"
+PRIVATE = ("11450-4", "<text>HIV infection</text>")
+RAMIPRIL = cda_medicine("Ramipril")
+
+
+@pytest.fixture
+async def town(tmp_path):
+    """The patient has excluded HIV."""
+    async with converting_town(tmp_path) as made:
+        made.exclude(tags=await made.north.labels.for_record(PIA.key, ("HIV",)))
+        yield made
+
+
+async def readable_texts(town):
+    """All that the physician at south can download."""
+    documents, _ = await town.resources("DocumentReference")
+    responses = [await town.town.gateway.send("ito", "GET", f"/Binary/{each['id']}") for each in documents]
+    return "\n".join(each.text for each in responses if each.is_success)
+
+
+def narrative(*items, more=""):
+    return f"<text><list>{''.join(f'<item>{each}</item>' for each in items)}</list>{more}</text>"
+
+
+def indicated(reason):
+    return cda_medicine(
+        "Dapsone", f'<entryRelationship typeCode="RSON"><observation>{reason}</observation></entryRelationship>'
+    )
+
+
+@pytest.mark.parametrize(
+    ("passage", "entry"),
+    [
+        ("Dapsone, for HIV", cda_medicine("Dapsone", "<text>daily</text>")),
+        ("Prophylaxis in HIV", cda_medicine("Dapsone")),
+        ("Dapsone", indicated(cda_code("HIV infection", "value"))),
+        ("Dapsone", indicated('<id root="problem"/>')),
+        ("Dapsone", indicated('<value code="86406008" codeSystem="2.16.840.1.113883.6.96"/>')),
+        ("", cda_medicine("Dapsone").replace('displayName="Dapsone"', "")),
+    ],
+    ids=["its passage", "an unclaimed passage", "its indication", "a linked one", "a nameless one", "a bare code"],
+)
+async def test_neither_a_medicine_nor_its_narrative_reveals_an_excluded_topic(town, passage, entry):
+    allergies = ("48765-2", narrative("Heparin, in 2019"), cda_allergy("Heparin"))
+    course = ("8648-8", "<text>Dapsone was begun.</text>")
+    await town.ingest(ccd(("10160-0", narrative("Ramipril", passage), RAMIPRIL, entry), allergies, course, PRIVATE))
+
+    texts = await readable_texts(town)
+
+    assert await town.search(MEDICINE) == ["Ramipril"]
+    assert [each in texts for each in ("Heparin, in 2019", "Dapsone", "HIV")] == [True, False, False]
+
+
+async def test_a_private_paragraph_hides_neither_the_medicines_nor_the_gap_of_its_section(town):
+    text = narrative("Ramipril", more="<paragraph>Ramipril, as advised by the HIV clinic.</paragraph>")
+    await town.ingest(ccd(("10160-0", text, RAMIPRIL, cda_medicine("")), ("48765-2", cda_allergy(""))))
+
+    assert (await town.search(MEDICINE), await town.search("AllergyIntolerance")) == (["Ramipril", "gap"], ["gap"])
+    assert "HIV" not in await readable_texts(town)
+
+
+@pytest.mark.parametrize(("ward", "count"), [("Ward 3", 1), ("HIV ward", 0)])
+async def test_a_stay_is_found_without_its_excluded_reason_unless_its_ward_reveals_that(town, ward, count):
+    await town.ingest(hl7_message("ADT^A01", f"PV1|1|I|{ward}{'|' * 16}V1", "PV2|||^HIV infection"))
+
+    found, gaps = await town.resources("Encounter")
+
+    assert (len(found), gaps, "HIV" in await readable_texts(town)) == (count, [], False)
+
+
+@pytest.mark.parametrize("is_erased", [False, True])
+async def test_a_narrative_is_withheld_once_the_patient_has_excluded_or_erased_one_of_its_facts(town, is_erased):
+    await town.ingest(ccd(("10160-0", narrative("Ramipril", "Dapsone"), RAMIPRIL, cda_medicine("Dapsone"))))
+    record = await town.record_of(MEDICINE, "Dapsone")
+    assert "Ramipril\nDapsone" in await readable_texts(town)
+
+    if is_erased:
+        await town.erase(record)
+    else:
+        town.exclude(records=(record,))
+
+    assert ("Dapsone" in await readable_texts(town), await town.search(MEDICINE)) == (False, ["Ramipril"])
+
+
+async def test_a_category_that_only_a_person_can_have_known_covers_all_facts(town):
+    await town.ingest(ccd(("10160-0", RAMIPRIL)), categories=("genetics",))
+    assert await town.search(MEDICINE) == ["Ramipril"]
+
+    town.exclude(categories=("genetics",))
+
+    assert await town.search(MEDICINE) == []
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+async def test_the_hospitals_settings_label_a_local_test_and_categorise_a_senders_reports(town, is_stored):
+    report = hl7_message("ORU^R01", "OBR|1||7|W1^Wrist^L", "OBX|1|ST|Finding||Fracture").replace(b"|LAB|", b"|RIS|")
+    messages = [oru(("LAB473", 1, "F"), ("K", 4, "F")), report]
+    stored = [await town.ingest(each) for each in messages if is_stored]
+    settings = EhrSettings(sender_categories={"ris": "imaging"}, sensitive_tests={"lab473": "HIV"})
+    town.north.held.conversion_settings = ConversionSettings(settings)
+    town.exclude(categories=("imaging",))
+
+    for each in stored:
+        await RecordConverter(town.north.filing).convert(each, again=True)
+    for each in () if is_stored else messages:
+        await town.ingest(each)
+
+    assert await town.search("Observation") == ["K 4"]
+
+
+async def test_a_fact_of_an_earlier_release_stays_as_strict_as_its_original_until_it_is_converted_again(town):
+    original = await town.ingest(ccd(("10160-0", RAMIPRIL), PRIVATE))
+    table = town.north.held.derivations
+    row = table.find_original(original)
+    row.independent.clear()
+    table.store_original(original, row)
+    assert await town.search(MEDICINE) == []
+
+    await RecordConverter(town.north.filing).convert(original, again=True)
+
+    assert await town.search(MEDICINE) == ["Ramipril"]
+
+
+async def test_another_hospital_gets_the_unconverted_clinical_segments_of_a_message_and_no_others(town):
+    private = ("NTE|1||Lives in a shelter", "NK1|1|Sommer^Max", "IN1|1|Sommer", "ZPI|Sommer")
+    await town.ingest(hl7_message("OUL^R22", *private, "OBX|1|NM|K||6.9", "NTE|1||Haemolysed"))
+
+    texts = await readable_texts(town)
+
+    assert texts == "Not converted: messages of this type are not converted.\nOBX|1|NM|K||6.9\nHaemolysed"
+    assert await town.search("Observation") == ["gap"]
