@@ -87,6 +87,8 @@ class Mode:
 
     types: ClassVar[set[str]] = set()
     """The types in its CapabilityStatement. Without any, it has no statement."""
+    parameters: tuple[str, ...] = ()
+    """The search parameters that the statement declares for each of them."""
 
     def token(self, scope: str, token: Json) -> Response:
         return 200, {}, token | {"scope": scope}
@@ -115,6 +117,8 @@ class MockEhr:
         self.now_s: Callable[[], float] = time.time
         self.intercept: Callable[[str], Response | None] = lambda _: None
         self.files: dict[str, list[Json]] = {}
+        self.cache: dict[str, Response] | None = None
+        """If it is set, a repeated search gets its first response unless it says ``no-cache``, as at HAPI."""
         self._job: Json | None = None
 
     def put(self, *resources: Json) -> None:
@@ -131,7 +135,10 @@ class MockEhr:
             server = {"token_endpoint": f"{self.origin}/token", "capabilities": ["client-confidential-asymmetric"]}
             return 200, {}, server | {"token_endpoint_auth_signing_alg_values_supported": self.algorithms}
         if path == "metadata":
-            rest = [{"mode": "server", "resource": [{"type": each} for each in self.mode.types]}]
+            declared = [{"name": each, "type": "date"} for each in self.mode.parameters]
+            rest = [
+                {"mode": "server", "resource": [{"type": each, "searchParam": declared} for each in self.mode.types]}
+            ]
             return (
                 (200, {}, {"resourceType": "CapabilityStatement", "rest": rest}) if self.mode.types else (404, {}, b"")
             )
@@ -153,7 +160,9 @@ class MockEhr:
         if name.endswith("$export") or name.startswith("jobs/"):
             return self._export(method, name, query, headers)
         if "/" not in name:
-            return self._search(name, query)
+            found = self._search(name, query)
+            is_cached = self.cache is not None and "no-cache" not in headers.get("Cache-Control", "")
+            return self.cache.setdefault(path, found) if is_cached else found
         if name in self.resources:
             return 200, {}, self.resources[name]
         return outcome(410 if name in self.deleted else 404, "there is no such resource", "not-found")
@@ -193,6 +202,8 @@ class MockEhr:
             return {
                 "patient": subject == {"reference": f"Patient/{value}"},
                 "identifier": any(f"{e['system']}|{e['value']}" == value for e in resource.get("identifier", ())),
+                "date": f"ge{resource.get('effectiveDateTime', '')}" >= value[:12],
+                "_lastUpdated": f"ge{resource.get('meta', {}).get('lastUpdated', '')}" >= value,
                 "birthdate": resource.get("birthDate") == value,
                 "family": _has_name(resource, ("family",), value),
                 "given": _has_name(resource, ("given",), value),
@@ -204,7 +215,7 @@ class MockEhr:
                 ),
             }[name]
 
-        wanted = {name: value for name, value in query.items() if not name.startswith("_")}
+        wanted = {name: value for name, value in query.items() if name == "_lastUpdated" or not name.startswith("_")}
         of_kind = (each for each in [*self.resources.values()] if each["resourceType"] == kind)
         found = [each for each in of_kind if all(fits(each, *pair) for pair in wanted.items())]
         first = int(query.get("_offset", 0))

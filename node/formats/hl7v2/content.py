@@ -1,6 +1,7 @@
 """Tells from its segments what a message may contain. This is much quicker than its conversion."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from datetime import date
 
 _RESULTS = ("DiagnosticReport", "DocumentReference", "Observation")
 _TYPES_BY_SEGMENT: dict[bytes, tuple[str, ...]] = {
@@ -20,6 +21,7 @@ _TYPES_IN_KIND: dict[str, dict[bytes, tuple[str, ...]]] = {
     "VXU": dict.fromkeys((b"RXA", b"OBX"), ("Immunization",)),
 }
 _STATUS_FIELDS = {b"OBR": 25, b"OBX": 11}
+_TIME_FIELDS = {b"OBR": 7, b"OBX": 14}
 _COMMENTS = (b"NTE", b"IAR")
 
 
@@ -43,12 +45,26 @@ def clinical_segments(message: bytes) -> dict[str, list[bytes]]:
 
 def reports_wrong_patient(message: bytes) -> bool:
     """Tell whether a result has the status W: it was sent for the wrong patient."""
+    return "W" in result_statuses(message)
+
+
+def result_statuses(message: bytes) -> set[str]:
+    """Return the statuses of a message's orders and results, such as F."""
+    return {each[:1].upper() for each in _fields(message, _STATUS_FIELDS)}
+
+
+def earliest_observation_day(message: bytes) -> date | None:
+    """Return the earliest day in OBR-7 and OBX-14; None if there is none, or one cannot be read."""
+    try:
+        return min((date.fromisoformat(each[:8]) for each in _fields(message, _TIME_FIELDS) if each), default=None)
+    except ValueError:
+        return None
+
+
+def _fields(message: bytes, places: Mapping[bytes, int]) -> Iterator[str]:
     for segment in _segments(message):
-        if (place := _STATUS_FIELDS.get(segment[:3])) and len(segment) > 3:
-            status = b"".join(segment.split(segment[3:4], place + 1)[place : place + 1])
-            if status.strip().upper().startswith(b"W"):
-                return True
-    return False
+        if (place := places.get(segment[:3])) and len(segment) > 3:
+            yield b"".join(segment.split(segment[3:4], place + 1)[place : place + 1]).strip().decode("latin-1")
 
 
 def _segments(message: bytes) -> Iterator[bytes]:

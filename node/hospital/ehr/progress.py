@@ -85,6 +85,9 @@ class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
         searched_ids: the EHR's patients whom the ``readings`` are about; none if it was not certain who is meant.
         parts_read_ms: when the Binaries and Medications of each type were last read.
         failed_ms: the time of the last attempt, for each type in which a request has failed.
+        additions_ms: the types of which only additions were announced since their last search, each with the earliest
+            clinical time of those; 0 if that is not known.
+        recheck_ms: when a type is searched once more, because a message may come before its resources.
     """
 
     readings: dict[str, SyncWatermark] = {}
@@ -95,10 +98,12 @@ class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
     searched_ids: tuple[str, ...] = ()
     parts_read_ms: dict[str, int] = {}
     failed_ms: dict[str, int] = {}
+    additions_ms: dict[str, int] = {}
+    recheck_ms: dict[str, int] = {}
 
     def retry_times_ms(self) -> dict[str, int]:
-        """Return when each failed type is tried again: after as long as its newest failure has lasted so far."""
-        times = {}
+        """Return when types are searched again. A failed one waits as long as its newest failure has lasted so far."""
+        times = {**self.recheck_ms}
         for kind, last_ms in self.failed_ms.items():
             began = (each.time_ms for each in self.problems if each.code == FAILED and each.kind in (kind, WHOLE_CHART))
             times[kind] = last_ms + min(max(last_ms - max(began, default=last_ms), RETRY_MS_MIN), RETRY_MS_MAX)
@@ -128,6 +133,21 @@ class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
             if with_parts:
                 self.parts_read_ms.pop(kind, None)
             self.notices[kind] = self.notices.get(kind, 0) + 1
+            self.additions_ms.pop(kind, None)
+
+    def mark_added(self, kinds: Iterable[str], earliest_ms: int) -> None:
+        """Mark types as changed in the EHR, by a message that deletes nothing."""
+        for kind in kinds:
+            if kind in self.additions_ms or not self.outdated([kind], 0, 0):
+                self.additions_ms[kind] = min(earliest_ms, self.additions_ms.get(kind, earliest_ms))
+            self.notices[kind] = self.notices.get(kind, 0) + 1
+
+    def end_announcements(self, kinds: Iterable[str], began_ms: int) -> None:
+        """Drop what messages have said about some types, as far as a search that ``began_ms`` has covered it."""
+        for kind in kinds:
+            if self.recheck_ms.get(kind, 0) <= began_ms and not self.outdated([kind], 0, 0):
+                self.recheck_ms.pop(kind, None)
+                self.additions_ms.pop(kind, None)
 
     def replace_problems(self, subjects: Iterable[str], problems: Iterable[SyncProblem]) -> None:
         """Replace the problems of some types or entries. One that is still there keeps its time."""
@@ -172,6 +192,8 @@ class SyncedResourceIndex(msgspec.Struct, kw_only=True):
     ``exported`` has the time of the newest Bulk Data export that had the patient, by type.
 
     ``ruled_out`` has, by type, the lost erased records that are known to match no resource of that type.
+
+    ``moved_servers`` has, for the EHR's address, its earlier addresses under which the ids were the same.
     """
 
     numbers: tuple[str, ...] = ()
@@ -184,6 +206,7 @@ class SyncedResourceIndex(msgspec.Struct, kw_only=True):
     separated: dict[str, bool] = {}
     exported: dict[str, int] = {}
     ruled_out: dict[str, list[str]] = {}
+    moved_servers: dict[str, list[str]] = {}
 
 
 class SyncStateStore:

@@ -11,11 +11,12 @@ from node.hospital.ehr.fhir.chart_locks import ChartLocks
 from node.hospital.ehr.fhir.client import EhrClient, sleep_blocking
 from node.hospital.ehr.fhir.coverage import SyncGapReporter
 from node.hospital.ehr.fhir.directory import EhrPatientDirectory
-from node.hospital.ehr.fhir.exports import UNKNOWN_SERVER, BulkImporter
+from node.hospital.ehr.fhir.exports import BulkImporter
 from node.hospital.ehr.fhir.former_copies import InheritedSyncIndexMerger
 from node.hospital.ehr.fhir.ingest import EhrIngester
 from node.hospital.ehr.fhir.inventories import BulkExportReconciler
 from node.hospital.ehr.fhir.merges import PatientMergeReconciler
+from node.hospital.ehr.fhir.replaced_server import UNKNOWN_SERVER
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.fhir.workers import FullSyncWorker, PeriodicSyncWorker, PrioritySyncWorker
 from node.hospital.ehr.gaps import ChartGapExchange

@@ -223,7 +223,7 @@ class EhrClient:
         self._last_login = ("", "")
         self._paused_until_s = 0.0
         self._finds_bare_ids = False
-        self._offered: frozenset[str] | None = None
+        self._offered = dict[str, set[str]]()
         self._working_search = ""
         self._unauthorised = set[str]()
         self._probe_url = f"{self.base}/metadata"
@@ -306,15 +306,25 @@ class EhrClient:
         Raises:
             EhrError: it does not answer.
         """
+        return frozenset(self.search_parameters()) or None
+
+    def search_parameters(self) -> Mapping[str, set[str]]:
+        """Return the search parameters of each type in the EHR's CapabilityStatement. Raises ``EhrError``."""
         with self._detecting_outage():
             self._read_capabilities()
         return self._offered
 
     def _read_capabilities(self) -> None:
-        if self._offered is None:
-            reply = self._send_with_retries(f"{self.base}/metadata", {"Accept": FHIR_JSON})
-            kinds = frozenset(map(str, values_at(_as_json(reply.body), "rest.resource.type")))
-            self._offered = kinds if "Patient" in kinds else None
+        if self._offered:
+            return
+        statement = _as_json(self._send_with_retries(f"{self.base}/metadata", {"Accept": FHIR_JSON}).body)
+        of_all_types = {*map(str, values_at(statement, "rest.searchParam.name"))}
+        offered = {
+            str(each.get("type")): of_all_types.union(map(str, values_at(each, "searchParam.name")))
+            for each in values_at(statement, "rest.resource")
+            if isinstance(each, dict)
+        }
+        self._offered = offered if "Patient" in offered else {}
 
     def read(self, name: str, gone: tuple[int, ...] = GONE) -> bytes | None:
         """Return a resource by its type and id; None if the EHR answers with a status of ``gone``.

@@ -14,6 +14,7 @@ from node.hospital.ehr.fhir.ingest import EhrIngester, SyncResult
 from node.hospital.ehr.fhir.inventories import BulkExportReconciler, ExportedResourceList
 from node.hospital.ehr.fhir.merges import PatientMergeReconciler
 from node.hospital.ehr.fhir.patients import EhrPerson, is_replaced, merge_survivor_of
+from node.hospital.ehr.fhir.replaced_server import UNKNOWN_SERVER
 from node.hospital.ehr.fhir.sync import ChartSynchroniser, run_ehr_request
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mrn_index import MrnIndex
@@ -24,8 +25,6 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import NO_NAMES, Drop, Key
 from node.hospital.vault.tables import ValueFamily
 
-UNKNOWN_SERVER = "https://ehr.invalid"
-"""Stands for the address of an EHR that gives only exports."""
 _PATIENTS = ValueFamily(
     "number at the source of ",
     Key[str]("Patient/id"),

@@ -17,6 +17,7 @@ from node.formats.analysis.classification import Classification, classify_resour
 from node.formats.analysis.identity_keys import (
     NO_IDENTITY_KEYS,
     deduplication_keys_of,
+    deduplication_keys_of_content,
     dependency_order,
     hash_identifying_texts,
     inherit_classifications,
@@ -26,6 +27,7 @@ from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import PatientReferenceMatcher
 from node.hospital.ehr.fhir.patients import EhrPerson
+from node.hospital.ehr.fhir.replaced_server import pair_resources
 from node.hospital.ehr.progress import SyncedResource, SyncedResourceIndex, SyncProblem, make_sync_problem
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
@@ -54,6 +56,7 @@ class ChartSyncTarget(NamedTuple):
     """A chart being synchronised: its patient, the same person in the EHR, and its copy index.
 
     ``is_live``: the resources are the EHR's newest, whatever their times say. An export may be old.
+    ``may_have_new_id``: the entries of ``copies`` that may come under another name, from a replaced server.
     """
 
     patient: bytes
@@ -61,6 +64,7 @@ class ChartSyncTarget(NamedTuple):
     copies: SyncedResourceIndex
     answers: Mapping[str, str]
     is_live: bool
+    may_have_new_id: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,9 +117,48 @@ class EhrIngester:
         ready = await in_thread(
             self._prepare, target, {k: each for k, each in resources.items() if k not in denied}, sync_result
         )
+        if target.may_have_new_id:
+            await in_thread(self._follow_new_ids, target, ready)
         for batch in _batches(ready):
             await self._deliver(target, batch, resources, sync_result)
+        # Deduplication may have found the records of further ones.
+        entries = target.copies.entries
+        found = {entries[name].record for name in sync_result.outcomes}
+        for name in target.may_have_new_id:
+            if name in entries and name not in resources and entries[name].record in found:
+                del entries[name]
         return sync_result
+
+    def _follow_new_ids(self, target: ChartSyncTarget, resources: Sequence[_Resource]) -> None:
+        """Give entries of the copy index the names that their resources have now. This blocks."""
+        entries = target.copies.entries
+        chart = IngestRecordLookup(self._components.fact_store, target.patient)
+        kinds = {each.type for each in resources}
+        candidates = entries.keys() & {*target.may_have_new_id} - {each.name for each in resources}
+        old = {
+            name: document.newest
+            for name in sorted(candidates)
+            if name.partition("/")[0] in kinds and (document := chart.document(entries[name].record))
+        }
+        new = {}
+        for each in resources:
+            if old and each.name not in entries:
+                keys = deduplication_keys_of_content(
+                    each.content, parse_resource(each.content), EHR_SYSTEM, each.source
+                )
+                new[each.name] = hash_identifying_texts(keys, chart.digest)
+        for name, former in pair_resources(old, new).items():
+            # Without a server, its delivery names the record.
+            entries[name] = SyncedResource(digest="", record=entries.pop(former).record, server="")
+
+    async def current_records(self, target: ChartSyncTarget, names: Sequence[str]) -> dict[str, str]:
+        """Return the records of some copied resources, unless they are withdrawn or erased."""
+
+        def find() -> dict[str, str]:
+            chart = IngestRecordLookup(self._components.fact_store, target.patient)
+            return {name: record for name in names if chart.current(record := target.copies.entries[name].record)}
+
+        return await in_thread(find) if names else {}
 
     async def withdraw(self, patient: bytes, record: str, belongs_to: bytes | None = None) -> bool:
         """Mark a record as entered in error, and wait for the ledger. Return False if it was not current.

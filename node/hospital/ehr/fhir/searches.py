@@ -1,6 +1,7 @@
 """Finds all resources of one type and one patient, with the parameters that the EHR requires. Blocking."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 from node.hospital.ehr.fhir.client import EhrClient, EhrDownError, EhrError, EhrRefusedError, EhrSearchResult
 from node.hospital.ehr.fhir.presets import BEYOND_US_CORE, SUPPLEMENTARY_TYPES, US_CORE, ResourceTypeSearchFilters
@@ -12,24 +13,39 @@ _FAILURES_MAX = 3
 _UNKNOWN_VALUE = {"value", "code-invalid", "not-supported"}
 
 
-def search_resource_type(ehr: EhrClient, kind: str, patient: str, condition: str = "") -> EhrSearchResult:
+def search_resource_type(
+    ehr: EhrClient, kind: str, patient: str, condition: str = "", increment: str = ""
+) -> EhrSearchResult:
     """Return a patient's resources of a type. Without a ``condition``, the node chooses the parameters.
+
+    An ``increment`` is added to each query. If the EHR objects to that in any way, the search is done without it.
 
     Raises:
         EhrError: no search has worked.
     """
+    if increment:
+        with suppress(EhrRefusedError):
+            if not (found := _search(ehr, kind, patient, condition, increment)).warning:
+                return found
+    return _search(ehr, kind, patient, condition, "")
+
+
+def _search(ehr: EhrClient, kind: str, patient: str, condition: str, increment: str) -> EhrSearchResult:
+    def ask(parameters: str) -> EhrSearchResult:
+        return ehr.search_patient(kind, patient, f"{parameters}&{increment}".strip("&"))
+
     if condition:
-        return ehr.search_patient(kind, patient, condition)
+        return ask(condition)
     if required := ehr.plan.preset.required.get(kind):
-        return _search_each(ehr, kind, patient, required)
+        return _search_each(ask, required)
     try:
-        found = ehr.search_patient(kind, patient, "")
+        found = ask("")
     except EhrRefusedError as refusal:
         if is_type_unsupported(ehr, kind):
             return EhrSearchResult({}, "")
         if kind not in US_CORE or refusal.status not in _MAY_LACK_PARAMETER or "too-costly" in refusal.issues:
             raise
-        return _search_each(ehr, kind, patient, US_CORE[kind])
+        return _search_each(ask, US_CORE[kind])
     return (
         EhrSearchResult({}, "") if found.warning and not found.resources and is_type_unsupported(ehr, kind) else found
     )
@@ -45,7 +61,7 @@ def is_type_unsupported(ehr: EhrClient, kind: str) -> bool:
     return is_optional and (offered := ehr.supported_types()) is not None and kind not in offered
 
 
-def _search_each(ehr: EhrClient, kind: str, patient: str, conditions: ResourceTypeSearchFilters) -> EhrSearchResult:
+def _search_each(ask: Callable[[str], EhrSearchResult], conditions: ResourceTypeSearchFilters) -> EhrSearchResult:
     results = list[EhrSearchResult]()
     refusals = list[EhrRefusedError]()
     for condition in (*conditions.usual, *conditions.rare):
@@ -53,7 +69,7 @@ def _search_each(ehr: EhrClient, kind: str, patient: str, conditions: ResourceTy
         if is_rare and len(refusals) == len(conditions.usual):
             break
         try:
-            results.append(ehr.search_patient(kind, patient, condition))
+            results.append(ask(condition))
         except EhrRefusedError as error:
             if not is_rare:
                 refusals.append(error)

@@ -31,6 +31,7 @@ from node.hospital.ehr.fhir.client import (
     referenced_resource_ids,
     resource_type_of,
 )
+from node.hospital.ehr.fhir.increments import increment_condition, may_search_increment
 from node.hospital.ehr.fhir.ingest import (
     NO_FILE,
     NOT_PERMITTED,
@@ -42,9 +43,16 @@ from node.hospital.ehr.fhir.ingest import (
 from node.hospital.ehr.fhir.merges import PatientMergeReconciler
 from node.hospital.ehr.fhir.patients import EhrPerson, PatientIdentityError, find_patient_candidates
 from node.hospital.ehr.fhir.references import STAYS, ReferencedResourceFetcher
+from node.hospital.ehr.fhir.replaced_server import (
+    NOT_MIGRATED,
+    has_former_patient,
+    is_of_former_server,
+    recognise_moved_server,
+    release_former_ids,
+)
 from node.hospital.ehr.fhir.searches import search_resource_type
 from node.hospital.ehr.progress import FAILED, RETRY_MS_MIN, WHOLE_CHART, SyncProblem, SyncStateStore, SyncWatermark
-from node.hospital.ehr.sync_triggers import RequiredFreshness, SyncTriggers, may_add_records, outdated_types
+from node.hospital.ehr.sync_triggers import ANY_TIME, RequiredFreshness, SyncTriggers, may_add_records, outdated_types
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.protections import FORGOTTEN, protection_flags_from_ehr
@@ -220,7 +228,7 @@ class ChartSynchroniser:
                 records = {
                     name: each for name, each in resources.items() if resource_type_of(name) not in INLINED_TYPES
                 }
-                changed = {name: each for name, each in records.items() if _has_changed(target, name, each)}
+                changed = _changed_among(target, records)
                 sync_result = SyncResult(dict.fromkeys(records.keys() - changed, "same"), questions)
                 reader = ReferencedResourceFetcher(self._ehr, self._context.wall_ms, sync_result.problems)
                 await self._ingest(target, reader, changed, sync_result, resources)
@@ -284,7 +292,9 @@ class ChartSynchroniser:
             if ids and ids != progress.searched_ids:
                 progress.mark_changed(progress.readings)
             progress.searched_ids = ids
-        await self._finish(patient, {} if ids else readings, SyncResult({}, questions), WHOLE_CHART)
+        await self._finish(
+            patient, {} if ids else readings, SyncResult({}, questions), self._context.wall_ms(), WHOLE_CHART
+        )
         return person if ids else None
 
     async def _pull_group(self, patient: bytes, person: EhrPerson, group: Sequence[str]) -> str:
@@ -297,29 +307,79 @@ class ChartSynchroniser:
             readings = await self._readings(patient, kinds)
             sync_result = SyncResult({}, [])
             reader = ReferencedResourceFetcher(self._ehr, self._context.wall_ms, sync_result.problems)
-            found = await self._search_group(target, kinds, sync_result)
+            began_ms = self._context.wall_ms()
+            increments = await self._increments(patient, kinds)
+            found = await self._search_group(target, {kind: increments.get(kind, "") for kind in kinds}, sync_result)
             failures = {each.kind: each for each in sync_result.problems if each.is_failed_search}
             readings = {kind: each for kind, each in readings.items() if kind not in failures}
-            failed = {each.entry for each in sync_result.problems if each.code != PARTIAL}
-            partial = {each.entry for each in sync_result.problems}
-            copied = (name for name, each in target.copies.entries.items() if not each.is_withdrawn)
-            for name in [name for name in copied if name not in found and resource_type_of(name) in {*kinds} - failed]:
-                found |= await self._read_missing(
-                    target, reader, name, sync_result, may_hide=resource_type_of(name) in partial
-                )
-            changed = {name: each for name, each in found.items() if _has_changed(target, name, each)}
-            if (await self._progress.of(patient)).is_requested:
-                unchanged = [name for name in found if name not in changed]
-                changed |= {name: found[name] for name in await self._ingester.unreadable(target, unchanged)}
-            await self._ingest(target, reader, changed, sync_result, {})
-            await self._refresh_parts(
-                target, reader, readings, {k: each for k, each in found.items() if k not in changed}, sync_result
-            )
+            full = {kind: each for kind, each in readings.items() if kind not in increments}
+            unchanged = await self._apply_search(target, reader, {*full}, found, sync_result)
+            await self._refresh_parts(target, reader, full, unchanged, sync_result)
             if not sync_result.problems and (erased := await self._ingester.lost_erasures(patient)):
-                target.copies.ruled_out = target.copies.ruled_out | dict.fromkeys(kinds, erased)
-            await self._finish(patient, readings, sync_result)
+                target.copies.ruled_out = target.copies.ruled_out | dict.fromkeys(full, erased)
+            last = (await self._progress.of(patient)).readings
+            kept = {kind: replace(last[kind], notices=readings[kind].notices) for kind in readings if kind in last}
+            await self._finish(patient, kept | full, sync_result, began_ms)
             await self._record_failure(patient, [*failures], ())
             return "; ".join(f"{kind}: {each.detail}" for kind, each in failures.items())
+
+    async def _increments(self, patient: bytes, kinds: Sequence[str]) -> dict[str, str]:
+        """Return a condition for each type that need not be searched in full."""
+        state = await self._progress.of(patient)
+        if state.additions_ms.keys().isdisjoint(kinds):
+            return {}
+        wanted = await self.wanted_types(patient)
+        since_ms = self.fresh_since_ms()
+        narrow = [kind for kind in kinds if may_search_increment(kind, state, wanted.get(kind, ANY_TIME), since_ms)]
+        try:
+            declared = await run_ehr_request(self._ehr.search_parameters) if narrow else {}
+        except EhrError:
+            return {}  # The full search reports an outage.
+        return {kind: condition for kind in narrow if (condition := increment_condition(kind, state, declared))}
+
+    async def _apply_search(
+        self,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
+        fully_searched: set[str],
+        found: Mapping[str, bytes],
+        sync_result: SyncResult,
+    ) -> dict[str, bytes]:
+        """Ingest what has changed, and withdraw what is gone. Return the unchanged resources."""
+        copies = target.copies
+        person = target.person
+        release_former_ids(copies, person)
+        recognise_moved_server(copies, person, found)
+        kinds = fully_searched - {each.entry for each in sync_result.problems if each.code != PARTIAL}
+        partial = {each.entry for each in sync_result.problems}
+
+        async def read_missing(names: Iterable[str]) -> dict[str, bytes]:
+            read = dict[str, bytes]()
+            for name in sorted(names):
+                may_hide = resource_type_of(name) in partial
+                read |= await self._read_missing(target, reader, name, sync_result, may_hide=may_hide)
+            return read
+
+        unlisted = {name: each for name, each in copies.entries.items() if name not in found and not each.is_withdrawn}
+        former = {name for name in unlisted if is_of_former_server(name, copies, person)}
+        # Also of other types: an Encounter is ingested with the first resource that refers to it.
+        may_have_new_id = former | {name for name, each in unlisted.items() if has_former_patient(each, person)}
+        missing = {name for name in unlisted if resource_type_of(name) in kinds}
+        found = {**found, **await read_missing(missing - may_have_new_id)}
+        changed = _changed_among(target, found)
+        if (await self._progress.of(target.patient)).is_requested:
+            changed |= {name: found[name] for name in await self._ingester.unreadable(target, found.keys() - changed)}
+        await self._ingest(target._replace(may_have_new_id=may_have_new_id), reader, changed, sync_result, {})
+        unpaired = missing & may_have_new_id & copies.entries.keys()
+        await self._ingest(
+            target, reader, _changed_among(target, await read_missing(unpaired - former)), sync_result, {}
+        )
+        # An old result stays true. But nothing would ever end a prescription that only the former server has.
+        lasting = sorted(name for name in unpaired & former if resource_type_of(name) in FIRST_KINDS)
+        for name, record in (await self._ingester.current_records(target, lasting)).items():
+            detail = f"only the former FHIR server had it. Enter it in the EHR, or: caretrace record withdraw {record}"
+            sync_result.problems.append(self._ingester.problem(name, NOT_MIGRATED, detail))
+        return {name: each for name, each in found.items() if name not in changed}
 
     async def _refresh_parts(
         self,
@@ -373,8 +433,9 @@ class ChartSynchroniser:
         return resource_digest("".join(digests).encode()) if digests else ""
 
     async def _search_group(
-        self, target: ChartSyncTarget, kinds: Sequence[str], sync_result: SyncResult
+        self, target: ChartSyncTarget, increments: Mapping[str, str], sync_result: SyncResult
     ) -> dict[str, bytes]:
+        kinds = [*increments]
         found = dict[str, bytes]()
         for kind in kinds:
             if any(each.is_failed_search for each in sync_result.problems):
@@ -382,16 +443,18 @@ class ChartSynchroniser:
                     self._ingester.problem(kind, FAILED, f"it waits for the labels of {kinds[0]}")
                 )
             else:
-                found |= await self._search(target, kind, sync_result)
+                found |= await self._search(target, kind, increments[kind], sync_result)
         return found
 
-    async def _search(self, target: ChartSyncTarget, kind: str, sync_result: SyncResult) -> dict[str, bytes]:
+    async def _search(
+        self, target: ChartSyncTarget, kind: str, increment: str, sync_result: SyncResult
+    ) -> dict[str, bytes]:
         found = dict[str, bytes]()
         is_restricted = False
         conditions = self._ehr.plan.conditions.get(kind, [""])
         for own_id, condition in ((one, other) for one in target.person.ids for other in conditions):
             try:
-                matches = await run_ehr_request(search_resource_type, self._ehr, kind, own_id, condition)
+                matches = await run_ehr_request(search_resource_type, self._ehr, kind, own_id, condition, increment)
             except EhrDownError:
                 raise
             except EhrError as error:
@@ -403,7 +466,8 @@ class ChartSynchroniser:
                 sync_result.problems.append(
                     self._ingester.problem(kind, FAILED if matches.has_failed else PARTIAL, matches.warning)
                 )
-        if is_restricted or all(each.code == PARTIAL for each in sync_result.problems if each.entry == kind):
+        has_worked = all(each.code == PARTIAL for each in sync_result.problems if each.entry == kind)
+        if is_restricted or (has_worked and not increment):
             await self._registrar.protections.learn(target.copies.numbers, {f"restricted {kind}": is_restricted})
         if kind in self._ehr.plan.only_directives:
             return await in_thread(_directives_among, found, target)
@@ -449,7 +513,7 @@ class ChartSynchroniser:
         resources = _in_order_of_attempt(changed, (await self._progress.of(target.patient)).failed_ms)
         if resources and self._ehr.base:
             stays = await run_ehr_request(reader.read_stays, target.person.ids, resources, target.copies.entries)
-            resources = {name: each for name, each in stays.items() if _has_changed(target, name, each)} | resources
+            resources = _changed_among(target, stays) | resources
         batch = dict[str, bytes]()
         size_bytes = 0
         known = ChainMap(batch, {name: each for name, each in given.items() if resource_type_of(name) in INLINED_TYPES})
@@ -483,7 +547,12 @@ class ChartSynchroniser:
         return {kind: SyncWatermark(height, self._context.wall_ms(), notices.get(kind, 0)) for kind in kinds}
 
     async def _finish(
-        self, patient: bytes, readings: Mapping[str, SyncWatermark], sync_result: SyncResult, *checked: str
+        self,
+        patient: bytes,
+        readings: Mapping[str, SyncWatermark],
+        sync_result: SyncResult,
+        began_ms: int,
+        *checked: str,
     ) -> None:
         """Store that some types were searched. Their problems, and those of the ``checked`` types, are replaced."""
         async with self._progress.change(patient) as progress:
@@ -492,6 +561,7 @@ class ChartSynchroniser:
             progress.readings = {
                 kind: each for kind, each in (progress.readings | {**readings}).items() if kind not in unused
             }
+            progress.end_announcements(readings, began_ms)
             progress.replace_problems((*checked, *readings, *unused), sync_result.problems)
             failed = {each.kind for each in sync_result.problems if each.code == FAILED}
             progress.failed_ms = {
@@ -525,6 +595,8 @@ class ChartSynchroniser:
             progress.searched_ids = ()
             progress.parts_read_ms = {}
             progress.failed_ms = {}
+            progress.additions_ms = {}
+            progress.recheck_ms = {}
 
 
 def _in_order_of_attempt(resources: Mapping[str, bytes], failed_ms: Mapping[str, int]) -> dict[str, bytes]:
@@ -546,6 +618,10 @@ def _may_be_directive(content: bytes) -> bool:
         return clinical_relevance_of(parse_resource(content)) == "lasting"
     except (FhirError, ValueError, RecursionError):
         return True  # Its ingest reports the problem.
+
+
+def _changed_among(target: ChartSyncTarget, resources: Mapping[str, bytes]) -> dict[str, bytes]:
+    return {name: each for name, each in resources.items() if _has_changed(target, name, each)}
 
 
 def _has_changed(target: ChartSyncTarget, name: str, content: bytes) -> bool:

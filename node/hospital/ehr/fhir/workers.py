@@ -1,6 +1,7 @@
 """Schedules chart syncs. Three workers run concurrently, so that an emergency waits for no other chart."""
 
 import heapq
+import math
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from typing_extensions import override
@@ -226,7 +227,7 @@ def _is_followed(state: ChartSyncState) -> bool:
 
 def _needs_search(state: ChartSyncState, kind: str, since_ms: int, now_ms: int) -> bool:
     """Tell whether a type is searched although nobody reads it. ``since_ms`` is 0 unless it is kept current."""
-    if kind in state.failed_ms and (state.retry_times_ms()[kind] <= now_ms or state.failed_ms[kind] < since_ms):
+    if state.retry_times_ms().get(kind, math.inf) <= now_ms or state.failed_ms.get(kind, math.inf) < since_ms:
         return True
     if any(each.kind in (kind, WHOLE_CHART) for each in state.problems):
         since_ms = max(since_ms, now_ms - RETRY_MS_MAX)

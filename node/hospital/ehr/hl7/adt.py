@@ -1,6 +1,6 @@
 """Turns the EHR's HL7 v2 messages into events of the master patient index (IHE PAM, ITI-30 and ITI-31).
 
-Every ADT message updates the demographics. Any message has the patient's chart copied from the EHR again.
+Every ADT message updates the demographics. What a message announces is copied from the FHIR server.
 """
 
 import logging
@@ -18,7 +18,7 @@ from node.config import Config
 from node.formats.fhir.patient_matching import is_placeholder_identifier, traits_of
 from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
-from node.hospital.ehr.hl7.announcements import announced_types
+from node.hospital.ehr.hl7.announcements import mark_announced
 from node.hospital.ehr.hl7.errors import INVALID, NO_MRN, Hl7MessageError, report_feed_problem
 from node.hospital.ehr.hl7.message_store import Hl7MessageStore
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
@@ -114,7 +114,7 @@ class AdtHandler:
             update_index = partial(self._update_index, notice, subject, subjects)
             await self._visits.follow(notice, subject, subjects.index(subject), update_index)
             if self._synchroniser.kinds and (chart := await self._index.chart_of(*subject.mrns)):
-                await self._follow_news(notice, chart)
+                await self._follow_news(notice, message, chart)
         await self._store.store_message(message, notice, [(each.mrns, each.report) for each in subjects])
 
     async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> MessageSubject:
@@ -144,17 +144,16 @@ class AdtHandler:
         is_alias = stated.is_unidentified
         return replace(report, real=replace(report.real, given="", family="", birth_date="")) if is_alias else report
 
-    async def _follow_news(self, notice: Hl7Event, chart: bytes) -> None:
+    async def _follow_news(self, notice: Hl7Event, message: bytes, chart: bytes) -> None:
         """Copy what the message may announce."""
         # After a merge, messages name only the survivor, although entries may stay with the duplicate.
         for each in (chart, *(await in_thread(self._index.relations.relations, chart)).matched):
-            await self._sync_announced_types(notice, each)
+            await self._sync_announced_types(notice, message, each)
 
-    async def _sync_announced_types(self, notice: Hl7Event, chart: bytes) -> None:
+    async def _sync_announced_types(self, notice: Hl7Event, message: bytes, chart: bytes) -> None:
         if await self._synchroniser.due_types(chart) is not None:
             async with self._progress.change(chart) as progress:
-                kinds = announced_types(notice.kind, notice.event, self._synchroniser.kinds)
-                progress.mark_changed(kinds, with_parts=notice.is_correction)
+                mark_announced(progress, notice, message, self._synchroniser.kinds, self._context.wall_ms())
             self._enqueue_sync(chart)
 
     async def _update_index(

@@ -1,7 +1,16 @@
 """Says which resources an HL7 v2 message may announce, so that the node asks the FHIR server for no others."""
 
 from collections.abc import Sequence
+from datetime import UTC, datetime, time
 
+from node.formats.hl7v2.content import earliest_observation_day, result_statuses
+from node.formats.hl7v2.events import Hl7Event
+from node.hospital.ehr.progress import ChartSyncState
+
+RECHECK_MS = 60_000
+"""The laboratory's message often reaches the node before the EHR has filed it."""
+_RECHECKED = ("MDM", "ORU", "OUL")
+_DELETING_STATUSES = {"D", "W", "X"}
 _RESULTS = ("DiagnosticReport", "Observation")
 _MEDICINES = ("MedicationRequest", "MedicationStatement", "MedicationAdministration", "MedicationDispense")
 _MOVEMENTS = (
@@ -27,3 +36,20 @@ def announced_types(kind: str, event: str, searched: Sequence[str]) -> list[str]
     """Return those of the ``searched`` types that may have changed."""
     announced = _ANNOUNCED.get(event if kind == "ADT" else kind, searched)
     return [each for each in searched if each in announced]
+
+
+def mark_announced(
+    state: ChartSyncState, notice: Hl7Event, message: bytes, searched: Sequence[str], now_ms: int
+) -> None:
+    """Make the types due that a message announces. A correction, a deletion or a merge needs their full search."""
+    kinds = announced_types(notice.kind, notice.event, searched)
+    may_move_entries = len(notice.subjects) > 1 or any(each.merged for each in notice.subjects)
+    if notice.is_correction or may_move_entries or result_statuses(message) & _DELETING_STATUSES:
+        state.mark_changed(kinds, with_parts=notice.is_correction)
+    elif day := earliest_observation_day(message):
+        state.mark_added(kinds, min(now_ms, int(datetime.combine(day, time(), UTC).timestamp() * 1000)))
+    else:
+        # A result without its time may be of any day. Other messages accompany today's care.
+        state.mark_added(kinds, 0 if notice.kind in _RECHECKED else now_ms)
+    if notice.kind in _RECHECKED:
+        state.recheck_ms |= dict.fromkeys(kinds, now_ms + RECHECK_MS)

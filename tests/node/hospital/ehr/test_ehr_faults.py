@@ -47,7 +47,7 @@ async def copied(town, who=PIA):
 
 async def gap_types(town, who=PIA, *read):
     gaps = (await town.north.gaps.find(who.key, SyncCoverageQuery(fresh=read))).gaps
-    return {kind for each in gaps for kind in each.types or ["all"]}
+    return {kind for each in gaps if each.cause != "only_directives" for kind in each.types or ["all"]}
 
 
 def letter(own_id, of="p1"):
@@ -123,7 +123,7 @@ async def test_each_request_of_a_sync_can_fail(town, fault):
         assert (needs.keys() - await copied(town, person), await town.problems()) == (set(), []), failed
         assert await gap_types(town, person) == set(), failed
 
-    assert number == 19
+    assert number == 24
 
 
 async def test_a_request_is_repeated_after_a_bad_gateway(town):
@@ -250,7 +250,7 @@ async def test_a_chart_is_refreshed_during_an_emergency_also_after_a_restart(tow
 
 
 async def test_only_the_type_with_a_problem_is_searched_again_each_day(town):
-    town.ehr.intercept = lambda path: outcome(403, "no") if path.startswith("Device") else None
+    town.ehr.intercept = lambda path: outcome(403, "no") if path.startswith("Device?") else None
     await copy(town, PENICILLIN)
     town.ehr.intercept = lambda _: None
     town.ehr.requests.clear()
