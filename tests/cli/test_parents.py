@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from node.hospital.people.mrn_index import DESK_SYSTEM
+from node.formats.fhir.mrn import DESK_SYSTEM
 from tests.cli.test_claiming_charts import CHECKED, Desk
 from tests.support.operated_nodes import operated
 

@@ -34,6 +34,7 @@ from cli.options import current_os_user_name, scoped_to_member, with_options, wi
 from cli.summary import StatusMark, format_count
 from cli.times import SINCE, UP_TO
 from cli.trail_formats import as_csv, as_excel_tsv, select_output_format
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import name_tokens, preferred_mrn
 from node.hospital.access_log.entries import flag_mistaken_entries
 
@@ -305,7 +306,7 @@ def _name(account: answers.StaffAccount) -> str:
 
 
 def _patient(patient: answers.KnownPatient) -> str:
-    number = preferred_mrn(patient.numbers).rpartition("|")[2] if patient.numbers else patient.did
+    number = Mrn.parse(preferred_mrn(patient.numbers)).value if patient.numbers else patient.did
     return ", ".join(filter(None, (patient.name, number))) or "a forgotten patient"
 
 

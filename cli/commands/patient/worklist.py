@@ -13,6 +13,7 @@ from cli.command import CliCommand, CommandResult
 from cli.layout import format_table, printable
 from cli.options import current_os_user_name, with_read_only_session
 from cli.summary import format_count
+from node.formats.fhir.mrn import Mrn
 
 _QUESTIONS = {
     "overlay": "The EHR reports another person under this MRN. If they differ, repair the EHR first.",
@@ -71,6 +72,6 @@ def _format_task(task: WorklistTask) -> str:
 
 
 def _column_of(person: WorklistPerson) -> list[str]:
-    mrn = (person.number or "").rpartition("|")[2]
+    mrn = Mrn.parse(person.number or "").value
     values = (person.member, mrn, person.name, person.birth_date, person.sex, person.address)
     return [printable(each or "-") for each in values]

@@ -14,6 +14,7 @@ from urllib.parse import unquote
 import msgspec
 
 from node.formats.fhir.elements import R4_TYPES, FhirError, values_at
+from node.formats.fhir.mrn import Mrn, is_resource_id
 
 # --- Whom a resource is about -----------------------------------------------------------------------------------------
 
@@ -148,7 +149,7 @@ def _is_shared(identifier: dict[str, Any]) -> bool:
 
 def is_placeholder_identifier(identifier: str) -> bool:
     """Tell whether a ``system|value`` only says that the identifier is not known, such as 999-99-9999 or UNKNOWN."""
-    system, _, value = identifier.rpartition("|")
+    system, value = Mrn.parse(identifier)
     plain = re.sub(r"[\W_]", "", value.casefold())
     is_invented = system in _SOCIAL_SECURITY and plain in ("123456789", "987654321", "000000001")
     return system in _NULL_FLAVORS or is_invented or _PLACEHOLDER.fullmatch(plain) is not None
@@ -333,9 +334,13 @@ class NameTokens(msgspec.Struct, frozen=True):
 
     def fits(self, other: "NameTokens") -> bool:
         """Tell whether both can name one person, who may leave out given names or take a new family name."""
-        if self.given or other.given:
-            return any(one.given and one.given <= two.words for one, two in ((self, other), (other, self)))
-        return self.words <= other.words or other.words <= self.words
+        has_same_words = self.words <= other.words or other.words <= self.words
+        if not (self.given or other.given):
+            return has_same_words
+        # Wei Zhang is Zhang Wei, but Paul Thomas is not Thomas Berg.
+        if self.given and other.given and self.given.isdisjoint(other.given):
+            return has_same_words
+        return any(one.given and one.given <= two.words for one, two in ((self, other), (other, self)))
 
 
 class IdentityTraits(msgspec.Struct, frozen=True):
@@ -414,7 +419,8 @@ def _names(name: dict[str, Any]) -> list[NameTokens]:
     given, family = (_words(name, element) for element in ("given", "family"))
     if given:
         # Anne-Marie is also written Annemarie.
-        return [NameTokens(frozenset(each), frozenset(each + family)) for each in (given, ["".join(given)])]
+        spellings = (given, ["".join(given)], ["".join(given[:2]), *given[2:]])
+        return [NameTokens(frozenset(each), frozenset(each + family)) for each in spellings]
     text = _words(name, "text")
     # A family name alone says nothing, because it may change.
     return [NameTokens(frozenset(), frozenset(text))] if len({*text} - {*family}) > (0 if family else 1) else []
@@ -549,6 +555,11 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
             earlier=self.earlier,
             contacts=self.contacts if is_old else _updated_contacts(self.contacts, new.contacts),
         )
+
+    def has_name_of(self, other: "Demographics") -> bool:
+        """Tell whether both names fit, by the same rule as their digests do."""
+        first, second = (_names({"given": each.given, "family": each.family}) for each in (self, other))
+        return any(one.fits(two) for one in first for two in second)
 
     def resource(self) -> dict[str, Any]:
         """Return the name and the birth date as elements of a Patient."""
@@ -698,11 +709,11 @@ def _nearest(word: str, known: Iterable[str]) -> int | None:
     for each in known:
         longest = max(len(word), len(each))
         allowed = 0 if longest < 4 else 1 if longest < 8 else 2
-        found += [errors for errors in range(allowed + 1) if _is_within(word, each, errors)]
+        found += [errors for errors in range(allowed + 1) if is_within_edits(word, each, errors)]
     return min(found, default=None)
 
 
-def _is_within(one: str, other: str, errors: int) -> bool:
+def is_within_edits(one: str, other: str, errors: int) -> bool:
     """Tell whether two words differ by at most so many missing, added, wrong or swapped letters."""
     if one == other or not errors or abs(len(one) - len(other)) > errors:
         return one == other
@@ -713,7 +724,7 @@ def _is_within(one: str, other: str, errors: int) -> bool:
     other = other[same:]
     rests = [(one[1:], other), (one, other[1:]), (one[1:], other[1:])]
     rests += [(one[2:], other[2:])] if one[:2] == other[1::-1] else []
-    return any(_is_within(*rest, errors - 1) for rest in rests)
+    return any(is_within_edits(*rest, errors - 1) for rest in rests)
 
 
 def is_government_id(identifier: str) -> bool:
@@ -723,4 +734,4 @@ def is_government_id(identifier: str) -> bool:
 
 def preferred_mrn(identifiers: Iterable[str]) -> str:
     """Return the first ``system|value`` that is likely a hospital's own: with a system, and not issued by a state."""
-    return min(identifiers, key=lambda each: (is_government_id(each), each.startswith("|")))
+    return min(identifiers, key=lambda each: (is_government_id(each), is_resource_id(each)))

@@ -9,6 +9,7 @@ from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from node.formats.hl7v2.contacts import read_contact_elements
+from node.formats.hl7v2.parser import given_names
 
 if TYPE_CHECKING:
     from node.formats.hl7v2.parser import Hl7Message
@@ -184,7 +185,7 @@ def _patient_resource(message: "Hl7Message") -> dict[str, Any]:
     return patient | {
         "identifier": [*patient["identifier"], *({"system": _US_SSN, "value": each[0]} for each in repetitions(19))],
         "name": [
-            {"family": each[0].partition("&")[0], "given": [each[1]], "use": _NAME_USES.get(each[6].upper())}
+            {"family": each[0].partition("&")[0], "given": given_names(each), "use": _NAME_USES.get(each[6].upper())}
             for each in repetitions(5)
         ],
         "gender": _SEXES.get(message.first("PID", 8).upper(), ""),

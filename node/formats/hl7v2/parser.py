@@ -5,7 +5,7 @@ The resources only serve to classify a message. ``node.formats.conversion`` tran
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
@@ -13,6 +13,7 @@ from typing import Any
 import hl7
 
 from node.formats.fhir.file_formats import GZIP, LOCAL_SYSTEM, PARTIAL, deceased_element, hl7_time_to_date
+from node.formats.fhir.patient_matching import is_placeholder_identifier
 from node.formats.text_extraction import PDF, ZIP, decode_text, from_base64
 from node.formats.xml_tree import ELEMENTS_MAX
 
@@ -164,7 +165,7 @@ class Hl7Message:
             "resourceType": "Patient",
             "id": "patient",
             "identifier": [{"system": self._system(parts[3]), "value": parts[0]} for parts in identifiers],
-            "name": [{"family": parts[0], "given": [parts[1]]} for parts in self._field(segment, 5)],
+            "name": [{"family": parts[0], "given": given_names(parts)} for parts in self._field(segment, 5)],
             "birthDate": hl7_time_to_date(self._value(segment, 7)),
             **deceased_element(self._value(segment, 29), has_died=self._value(segment, 30).upper() == "Y"),
         }
@@ -259,6 +260,13 @@ def decode_encapsulated_data(components: list[str]) -> bytes:
         with suppress(ValueError):
             return bytes.fromhex(data)
     return data.encode(errors="replace") if "A" in said else from_base64(data)
+
+
+def given_names(name: Sequence[str]) -> list[str]:
+    """Return the first and the further given names of an XPN. Twins may differ only in the further ones."""
+    first, further = name[1:3]
+    has_none = further.upper() in ("NMN", "NMI", "NN") or is_placeholder_identifier(further)
+    return [first] if has_none else [first, further]
 
 
 def _coding(code: str, display: str, system: str) -> Json:

@@ -17,6 +17,7 @@ from nacl.secret import Aead
 from nacl.utils import random
 
 from caretrace.keys.encryption import open_at_rest, seal_at_rest
+from node.formats.fhir.mrn import Mrn
 from node.home import ACCESS_LOG_FILE
 from node.hospital.access_log.cipher import LogCipher, Stored
 from node.hospital.member.custodian import Custodian
@@ -128,7 +129,7 @@ def month_file_name(time_ms: int) -> str:
 
 def normalise_patient_id(patient: str) -> str:
     """Return a patient's id without its system, letter case and leading zeros."""
-    return patient.rpartition("|")[2].lower().lstrip("0")
+    return Mrn.parse(patient).value.lower().lstrip("0")
 
 
 def _list_plain_parts(connection: sqlite3.Connection, is_used: bool) -> None:

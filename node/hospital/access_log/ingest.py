@@ -17,6 +17,7 @@ import msgspec
 
 from caretrace.keys.did import is_did
 from node.config import LogSourceSettings
+from node.formats.fhir.mrn import Mrn
 from node.hospital.access_log.entries import AHEAD_MAX_MS, LIST, Access, Gap, ImportedFile, Line
 
 # --- Events, in the form that all readers give them -------------------------------------------------------------------
@@ -159,7 +160,7 @@ def _split_mrn(text: str, source: LogSourceSettings) -> tuple[str, str]:
     if "^" in text:
         # After a tilde, other identifiers of the same patient follow.
         return choose_local_mrn([_split_hl7_mrn(each) for each in text.split("~") if each], source)
-    system, _, value = text.rpartition("|")
+    system, value = Mrn.parse(text)
     return system, value
 
 
@@ -569,7 +570,7 @@ def _names_to_look_up(event: ParsedAuditEvent) -> Sequence[str]:
     if len(names) > _NAMES_MAX or len(event.patients) == 1:
         return ()
     # Two MRNs of one system are a list, even if their patients were merged later.
-    return names if len({each.rpartition("|")[0] for each in event.patients}) == len(event.patients) else ()
+    return names if len({Mrn.parse(each).system for each in event.patients}) == len(event.patients) else ()
 
 
 def _placed(event: ParsedAuditEvent, owners: Mapping[str, str]) -> ParsedAuditEvent:

@@ -19,6 +19,7 @@ from caretrace.operations.officer import Judgement
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.receipt import Proven
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
+from node.formats.fhir.mrn import Mrn, is_resource_id
 from node.formats.fhir.patient_matching import Demographics, name_edit_distance, name_tokens, preferred_mrn
 from node.hospital.access_log.anomaly_rules import (
     POINTS,
@@ -98,13 +99,13 @@ class PatientIdentity(NamedTuple):
     @property
     def shown(self) -> KnownPatient:
         """The patient as a response shows them."""
-        mrns = sorted((each for each in self.ids if "|" in each), key=lambda each: each.startswith("|"))
+        mrns = sorted((each for each in self.ids if "|" in each), key=lambda each: is_resource_id(each))
         did = next((each for each in self.ids if "|" not in each), None)
         return KnownPatient(
             id=next(iter(self.ids), None),
             did=did,
             numbers=mrns,
-            number=preferred_mrn(mrns).rpartition("|")[2] if mrns else None,
+            number=Mrn.parse(preferred_mrn(mrns)).value if mrns else None,
             name=self.person.name or None,
             birth_date=self.person.birth_date or None,
             address=self.person.address or None,

@@ -28,6 +28,7 @@ from nacl.exceptions import CryptoError
 from typing_extensions import override
 
 from caretrace.keys.encryption import SealError
+from node.formats.fhir.mrn import Mrn
 from node.hospital.access_log.anomaly_rules import (
     DAY_MS,
     AnomalyReviewScope,
@@ -287,7 +288,7 @@ class LogEntryStore:
 
     def _has_original(self, patient: str) -> bool:
         """Tell whether the log has an MRN with leading zeros, or without separators of thousands."""
-        system, _, value = patient.rpartition("|")
+        system, value = Mrn.parse(patient)
         digits = re.sub(r"\D", "", value) if _THOUSANDS.fullmatch(value) else value
         return any(
             known != patient and known == f"{system}|{digits.zfill(len(known) - len(system) - 1)}"

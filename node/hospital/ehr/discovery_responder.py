@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
 from node.config import Config
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.ehr.fhir.directory import EhrPatientDirectory
 from node.hospital.ehr.identity.consenting import has_treatment_consent_for_member
@@ -130,8 +131,8 @@ class DiscoveryResponder:
 
     def _own_mrns_in(self, queried: Demographics) -> list[str]:
         systems = {self._store.system, self._config.source.mllp_authority} - {""}
-        stated = (each.rpartition("|") for each in queried.other_mrns)
-        return [f"{self._store.system}|{value}" for system, _, value in stated if system in systems]
+        stated = (Mrn.parse(each) for each in queried.other_mrns)
+        return [f"{self._store.system}|{value}" for system, value in stated if system in systems]
 
     async def _find_charts(self, queried: Demographics) -> tuple[list[bytes], bool]:
         """Return the charts that may be a person's, and whether that is all. Register those who have none."""

@@ -142,6 +142,7 @@ class EhrConnector:
         index = self.index
         registrar = self.index.store.registrar
         index.resync = self._resync
+        index.store.mrn_index.check_document = index.store.check_document
         index.separate_records = self.merges.separate
         directory = EhrPatientDirectory(context, self.ehr, index) if self.settings.fhir else None
         self.lost_mrns = ChartsMissingMrnScanner(context, registrar.lost_mrns)

@@ -148,8 +148,7 @@ class IdentityReviewWorklist:
 
     def _task_id(self, task: _Task) -> str:
         sides = [(each.mrn, each.chart, each.person.version) for each in (task.first, task.second) if each]
-        (digest,) = self._store.mrn_index.digests([repr((task.kind, sides))])
-        return digest[:10]
+        return self._store.digest(repr((task.kind, sides)))[:10]
 
     def _mrn_tasks(self, by: str) -> Iterator[_Task]:
         index = self._index

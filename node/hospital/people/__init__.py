@@ -4,6 +4,7 @@
 |---|---|
 | ``mrn_index``, ``demographics_store`` | store patients' MRNs, and their names, birth dates and addresses |
 | ``mpi`` | the master patient index as a state machine, with ``identity_rules``. ``mpi_store`` stores its entries |
+| ``record_provenance`` | stores under which MRNs each record arrived |
 | ``lost_mrns`` | lists the patients whose MRNs a restore may have lost |
 | ``patient_search``, ``search_log`` | search for patients, and log each search |
 | ``unclaimed`` | registers patients who have no key, and stores their objections |

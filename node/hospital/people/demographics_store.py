@@ -14,9 +14,10 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, normalise_mrn
 from node.formats.fhir.patient_matching import Demographics, preferred_mrn, traits_of
-from node.hospital.people.identity_rules import normalise_identifier
-from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
+from node.hospital.people.identity_rules import compare, normalise_identifier
+from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.mrn_states import MRN_STATES
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultUnreachableError
@@ -250,7 +251,7 @@ class DemographicsStore:
         elif is_keyless and before and before.person == stated:
             return True
         elif (known := self.by_mrn(mrn)) and stated != known.person:
-            if traits_of([known.person.resource()]).differences(traits_of([stated.resource()])):
+            if compare(known.person, stated).verdict != "same":
                 return False
             if (person := known.person.updated(stated)) != known.person:
                 self.store_manually_entered(mrn, person)
@@ -284,7 +285,7 @@ class DemographicsStore:
 
         It gets the member's name if it has no system of its own, or if it belongs to somebody else here.
         """
-        system, _, value = mrn.rpartition("|")
+        system, value = Mrn.parse(mrn)
         if system in ("", DESK_SYSTEM):
             return f"{DESK_SYSTEM}:{member}{'' if system else ':id'}|{value}"
         here = self.by_mrn(mrn)
@@ -356,7 +357,7 @@ class DemographicsStore:
         if entry == before:
             return
         self.additions += 1
-        if system := mrn.rpartition("|")[0]:
+        if system := Mrn.parse(mrn).system:
             self._index_value(mrn)
             if len(self._listed(_SYSTEMS)) < _SYSTEMS_MAX:
                 self._list(_SYSTEMS, system)
@@ -406,11 +407,6 @@ def _birth_dates(now_ms: int) -> Iterable[str]:
     tomorrow = datetime.fromtimestamp(now_ms / 1000, UTC).toordinal() + 1
     days = (date.fromordinal(each).isoformat() for each in range(_FIRST_BIRTH.toordinal(), tomorrow + 1))
     return dict.fromkeys(each for day in days for each in (day, day[:7], day[:4]))
-
-
-def normalise_mrn(mrn: str) -> str:
-    """Return an MRN without its system, letter case, separators and leading zeros."""
-    return re.sub(r"[\W_]", "", mrn.rpartition("|")[2].casefold()).lstrip("0")
 
 
 def _in_pattern(pattern: str, plain: str) -> str:

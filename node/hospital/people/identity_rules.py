@@ -6,7 +6,7 @@ from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, name_tokens
+from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, is_within_edits, name_tokens
 
 LinkGrade = Literal["match", "possible", "distinct", "ended"]
 """One person, perhaps one person, two people; or one chart has lost its MRNs to another."""
@@ -39,19 +39,19 @@ def without_placeholders(person: Demographics, placeholder_names: Collection[str
 
 
 def _same_given_name(one: Demographics, other: Demographics) -> bool | None:
-    """Compare the first given names. Anne-Marie is also written Annemarie."""
-    first = name_tokens(one.given)
-    second = name_tokens(other.given)
-    if not (first and second):
-        return None
-    return not {first[0], "".join(first[:2])}.isdisjoint({second[0], "".join(second[:2])})
+    """Compare all given names. Some may be left out or abbreviated, and the family name may come first."""
+    return one.has_name_of(other) if name_tokens(one.given) and name_tokens(other.given) else None
+
+
+def _is_swapped(one: Demographics, other: Demographics) -> bool:
+    return {*name_tokens(one.name)} == {*name_tokens(other.name)} != set()
 
 
 def compare_traits(one: Demographics, other: Demographics) -> dict[Trait, bool]:
     """Return, for each trait that both have, whether it agrees. A year agrees with each of its days."""
     found: dict[Trait, bool | None] = {"given name": _same_given_name(one, other)}
     if one.family and other.family:
-        found["family name"] = not one.family_tokens.isdisjoint(other.family_tokens)
+        found["family name"] = not one.family_tokens.isdisjoint(other.family_tokens) or _is_swapped(one, other)
     if one.birth_date and other.birth_date:
         found["birth date"] = one.birth_date[: len(other.birth_date)] == other.birth_date[: len(one.birth_date)]
     exact: dict[Trait, tuple[str, str]] = {
@@ -73,6 +73,52 @@ def conflicting_traits(one: Demographics, other: Demographics) -> list[Trait]:
     lasting: tuple[Trait, ...] = ("given name", "birth date", "birth order", "national identifier")
     compared = compare_traits(one, other)
     return [trait for trait in lasting if compared.get(trait) is False]
+
+
+class Comparison(NamedTuple):
+    """Whether a report under an MRN is about its patient. A ``correction`` mends one typing error in ``traits``."""
+
+    verdict: Literal["same", "correction", "different"]
+    traits: tuple[Trait, ...] = ()
+
+    @property
+    def conflicts(self) -> list[str]:
+        """The traits that differ, as refusals name them."""
+        return ["name" if each == "given name" else each for each in self.traits]
+
+
+def compare(known: Demographics, reported: Demographics, baseline: Demographics | None = None) -> Comparison:
+    """Compare a report with the patient of its MRN. Every interface decides by this, and only reacts differently.
+
+    ``baseline`` has the first real value of each trait. Corrections count from it, so that they cannot add up to
+    another person.
+    """
+    baseline = known if baseline is None else baseline
+    current = known if name_tokens(known.given) else baseline
+    agreeing = compare_traits(current, reported)
+    traits = conflicting_traits(replace(baseline, given=""), reported)
+    if "birth date" in traits and reported.birth_date == known.birth_date:
+        traits.remove("birth date")
+    if agreeing.get("given name") is False and name_tokens(baseline.given) not in ([], name_tokens(reported.given)):
+        traits.insert(0, "given name")
+    if not traits:
+        return Comparison("same")
+    if traits == ["birth date"]:
+        is_typo = is_mistyped_date(baseline.birth_date, reported.birth_date)
+    elif traits == ["given name"]:
+        # Maria and Mario may be twins. Only the national identifier tells.
+        is_identified = bool(agreeing.get("national identifier") and agreeing.get("birth date"))
+        is_typo = is_identified and all(_is_misspelt(each.given, reported.given) for each in (baseline, current))
+    else:
+        is_typo = False
+    has_other_family = compare_traits(known, reported).get("family name") is False
+    return Comparison("correction" if is_typo and not has_other_family else "different", tuple(traits))
+
+
+def _is_misspelt(one: str, other: str) -> bool:
+    """Tell whether the given names that both have differ in at most one letter."""
+    pairs = [pair for pair in zip(name_tokens(one), name_tokens(other), strict=False) if pair[0] != pair[1]]
+    return len(pairs) <= 1 and all(is_within_edits(*pair, 1) for pair in pairs)
 
 
 def mistyped_date_variants(date: str) -> list[str]:
@@ -110,7 +156,7 @@ def apply_demographics_update(current: Demographics, new: Demographics) -> Demog
     # "Baby Girl" has no tokens, and is replaced only by a name.
     person = replace(person, given=person.given or (current.given if new.family in ("", current.family) else ""))
     former = (each for each in (*current.former, *person.former) if each != person.family)
-    earlier = (each for each in (*current.earlier, current.version) if each != person.version and each[2])
+    earlier = (each for each in (*current.earlier, current.version, *new.earlier) if each != person.version and each[2])
     return replace(person, former=(*dict.fromkeys(former),)[-KEPT_MAX:], earlier=(*dict.fromkeys(earlier),)[-KEPT_MAX:])
 
 

@@ -12,14 +12,13 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from caretrace.protocol.treatment import Reason
-from node.formats.fhir.patient_matching import Demographics, name_tokens
+from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, name_tokens
 from node.hospital.people.identity_rules import (
     LinkGrade,
     apply_demographics_update,
+    compare,
     compare_traits,
-    conflicting_traits,
     fill_missing_traits,
-    is_mistyped_date,
 )
 
 NOBODY = Demographics()
@@ -262,7 +261,7 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
         return _hold_mrn(entry, event) if event.may_hold else MpiTransition()
     has_no_baseline = entry.chart and entry.person == NOBODY and not event.may_hold
     if has_no_baseline or (state.hold and not (state.hold.is_read and event.is_read)):
-        return _hold_mrn(entry, event) if _updates_held_person(entry, event) else MpiTransition()
+        return _hold_mrn(entry, event) if _updates_held_person(entry, event) else _keep_version_of_held(entry, event)
     if entry.person == NOBODY or (is_overlay and not entry.chart):
         person = event.person
         baseline = NOBODY
@@ -290,18 +289,12 @@ def _updates_held_person(entry: MpiEntry, event: DemographicsReceived) -> bool:
 
 def _is_overlay(entry: MpiEntry, event: DemographicsReceived) -> bool:
     """Tell whether a report describes another person than the entry. An overlay keeps the EHR's Patient id."""
-    baseline = entry.state.baseline
-    real = event.real
     if event.on_file == "contradicted" and not (entry.person.given or entry.state.is_reported):
         return True
-    if (conflicts := conflicting_traits(baseline, real)) != ["birth date"]:
-        return bool(conflicts)
-    if real.birth_date == entry.person.birth_date:
-        return False
+    verdict, _ = compare(entry.person, event.real, entry.state.baseline)
     # At the first read, the desk may have typed the MRN of a namesake.
     is_doubtful = event.describes_another or (event.is_read and not entry.state.is_reported)
-    has_other_name = compare_traits(entry.person, real).get("family name") is False
-    return is_doubtful or has_other_name or not is_mistyped_date(baseline.birth_date, real.birth_date)
+    return verdict == "different" or (verdict == "correction" and is_doubtful)
 
 
 def find_demographic_conflicts(
@@ -309,32 +302,44 @@ def find_demographic_conflicts(
 ) -> list[str]:
     """Return the traits for which a delivered Patient is refused. Its sender can be asked, so the MRN is not held.
 
-    ``unfamiliar`` are the traits that fit no earlier delivery, in any spelling or order of names. They are accepted if
-    they replace placeholders. A Patient that ``is_update`` may also correct what an A08 may.
+    ``unfamiliar`` are the traits that fit the digests of no earlier delivery. They decide only where the entry cannot
+    be compared. Only a Patient that ``is_update`` corrects a birth date.
     """
     known = entry.person
     real = event.real
-    traits = compare_traits(known, real)
-    if traits.get("national identifier") is False:
+    if compare_traits(known, real).get("national identifier") is False:
         return ["national identifier"]
-    baseline = entry.state.baseline
-    conflicts = conflicting_traits(baseline, real)
+    verdict, traits = compare(known, real, entry.state.baseline)
     if not unfamiliar:
-        # In another order of names, Paul Thomas fits any Thomas.
-        is_new_name = traits.get("family name") is False and {*name_tokens(real.given)}.isdisjoint(
-            name_tokens(known.name)
-        )
-        return ["name"] if "given name" in conflicts and is_new_name and event.on_file != "known" else []
+        # The digests of "Jose" fit both Jose Luis and his twin Jose Antonio.
+        is_new_name = verdict == "different" and "given name" in traits and event.on_file != "known"
+        return ["name"] if is_new_name else []
     is_comparable = bool(known.given and name_tokens(real.given) and real.birth_date) and not entry.state.hold
-    changes_real_name = "name" in unfamiliar and bool(baseline.given)
-    is_overlay = _is_overlay(entry, event) if is_update else bool(conflicts) or changes_real_name
-    return [] if is_comparable and not is_overlay and "birth order" not in unfamiliar else [*unfamiliar]
+    is_refused = _is_overlay(entry, event) or ("birth date" in traits and not is_update)
+    return [] if is_comparable and not is_refused and "birth order" not in unfamiliar else [*unfamiliar]
 
 
 def _hold_mrn(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     before = entry.state.hold or SuspectedOverlayHold(NOBODY, is_read=True)
-    hold = replace(before, person=event.person, is_read=before.is_read and event.is_read)
+    person = _with_versions_of(event.person, before.person)
+    hold = replace(before, person=person, is_read=before.is_read and event.is_read)
     return MpiTransition((entry.changed(hold=hold),))
+
+
+def _keep_version_of_held(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
+    hold = entry.state.hold
+    if hold is None:
+        return MpiTransition()
+    return MpiTransition((entry.changed(hold=replace(hold, person=_with_versions_of(hold.person, event.real))),))
+
+
+def _with_versions_of(person: Demographics, other: Demographics) -> Demographics:
+    """Add another report of the same held person. If the desk confirms her, results under either version are hers."""
+    is_alike = compare(replace(person, family=other.family), other).verdict != "different"
+    if not (is_alike and all(person.version) and all(other.version)):
+        return person
+    versions = dict.fromkeys((*person.earlier, *other.earlier, other.version))
+    return replace(person, earlier=tuple(each for each in versions if each != person.version)[-KEPT_MAX:])
 
 
 def _release_mrn(entry: MpiEntry, *, has_changed: bool = False) -> MpiTransition:

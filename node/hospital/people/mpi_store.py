@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from node.config import Config
 from node.formats.fhir.elements import values_at
+from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id
 from node.formats.fhir.patient_matching import (
     KEPT_MAX,
     Demographics,
@@ -39,7 +40,7 @@ from node.hospital.people.mpi import (
     apply_mpi_event,
     find_demographic_conflicts,
 )
-from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
+from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.mrn_states import MRN_STATES, MRNS_WITH_TASKS
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.vault.data_keys import DataKeyStore
@@ -76,6 +77,7 @@ class MpiStore:
         self._config = config
         self._states = MRN_STATES.open(data_keys)
         self.mrn_index = mrn_index
+        self.digest = data_keys.digest
         self.names = names
         self.registrar = registrar
         self.system = config.patient_number_system
@@ -119,7 +121,7 @@ class MpiStore:
 
     def own_mrn(self, mrn: str) -> str:
         """Return an identifier as an MRN of this index; empty if it is of another system."""
-        system, _, value = mrn.rpartition("|")
+        system, value = Mrn.parse(mrn)
         is_own = self.system and system in (self.system, DESK_SYSTEM) and self.mrn_index.may_identify(mrn)
         return f"{self.system}|{value}" if is_own else ""
 
@@ -164,19 +166,45 @@ class MpiStore:
         national_id = next((each.removeprefix(prefix) for each in national if not is_placeholder_identifier(each)), "")
         person = replace(demographics_of(people), national_id=sanitise_text(national_id))
         known = (each for each in self.mrn_index.identifying_mrns(mrns) if self.mrn_index.owner(each) == chart)
-        mrn = min(known, key=lambda each: (not self.own_mrn(each), each.startswith("|")), default="")
+        mrn = min(known, key=lambda each: (not self.own_mrn(each), is_resource_id(each)), default="")
         return DemographicsReceived(mrn=mrn, person=person, real=self.real_traits(person), may_hold=False)
 
-    def check_delivery(self, report: DemographicsReceived, unfamiliar: Sequence[str], *, is_update: bool) -> list[str]:
-        """Apply ``find_demographic_conflicts`` to the stored entry. While names are withheld, only digests compare."""
+    def check_delivery(
+        self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]], *, is_update: bool
+    ) -> list[str]:
+        """Return the traits in which delivered Patients with some identifiers cannot be a chart's person."""
+        traits = traits_of(people)
+        unfamiliar = self.mrn_index.unfamiliar_traits(chart, mrns, traits)
+        report = self.report_of_delivery(chart, mrns, people)
+        # While names are withheld, only digests compare.
         if not report.mrn or self.names.are_withheld:
-            return [*unfamiliar]
+            return unfamiliar
         entry = self.load(report.mrn)
         # The desk, a table or a delivery may have filled a blank since the last event.
         entry = entry.changed(baseline=fill_missing_traits(entry.state.baseline, self.real_traits(entry.person)))
-        return find_demographic_conflicts(
-            entry, self._with_stored_facts(entry, report), unfamiliar, is_update=is_update
-        )
+        report = self._with_stored_facts(entry, report)
+        if not unfamiliar and self.mrn_index.has_given_names(chart, mrns, traits):
+            report = replace(report, on_file="known")
+        return find_demographic_conflicts(entry, report, unfamiliar, is_update=is_update)
+
+    def check_document(self, chart: bytes, mrns: Sequence[str], patient: dict[str, Any]) -> list[str]:
+        """Like ``check_delivery``, for the patient within a message or a document. It changes no demographics."""
+        traits = traits_of([patient])
+        unfamiliar = self.mrn_index.unfamiliar_traits(chart, mrns, traits)
+        if not unfamiliar and (not traits.names or self.mrn_index.has_given_names(chart, mrns, traits)):
+            return []
+        identifiers = identifier_pairs_of(patient)
+        values = {value for _, value in identifiers}
+        named = [each for each in mrns if self.mrn_index.owner(each) == chart and Mrn.parse(each).value in values]
+        # Without her MRN, anybody's document would fit an unidentified patient.
+        if not named or self.names.are_withheld:
+            return unfamiliar
+        systems = {self.national_system, self._config.source.mllp_national_authority} - {""}
+        national_id = next((value for system, value in sorted(identifiers) if system in systems), "")
+        known = self.load(named[0]).person
+        is_identified = compare_traits(known, Demographics(national_id=national_id)).get("national identifier", False)
+        national = [f"{self.national_system}|{national_id}"] if national_id else []
+        return self.check_delivery(chart, [*named, *national], [patient], is_update=is_identified)
 
     def _stored_spelling(self, mrn: str) -> str:
         return (
@@ -220,7 +248,9 @@ class MpiStore:
         if entry.person != before.person:
             self.names.store_reported(spelling, entry.person)
             if entry.chart:
-                self.mrn_index.store_traits(entry.chart, [spelling], traits_of([entry.person.resource()]))
+                known = {each.version for each in before.person.versions} - {entry.person.version}
+                new = (each.resource() for each in reversed(entry.person.versions) if each.version not in known)
+                self.mrn_index.store_traits(entry.chart, [spelling], traits_of(new))
         self._states.put(spelling, state)
         if state.hold or state.reviews:
             self._with_tasks.put(entry.mrn, entry.mrn)

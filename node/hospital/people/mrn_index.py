@@ -3,46 +3,38 @@
 An MRN (``number`` in fields) is written as ``system|value``. The id of a Patient resource counts as an MRN without a
 system. MRNs are encrypted and stored with the data keys, so every backup has them.
 
-The index also stores which records arrived under each MRN. So the node can check that a delivered file belongs to the
-given patient, and correct a wrong link. For this, it compares names and birth dates as keyed digests.
+The index also keeps keyed digests of the names and birth dates that came with each MRN. They recognise a patient's
+earlier names, and decide alone for an MRN without stored demographics.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import partial, reduce
+from functools import reduce
 from itertools import count
 from secrets import token_hex
 from threading import RLock
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from node.formats.fhir.patient_matching import IdentityTraits, is_placeholder_identifier
+from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id
+from node.formats.fhir.patient_matching import IdentityTraits, is_placeholder_identifier, traits_of
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.table_rules import (
     BY_MRN,
     BY_PATIENT,
-    BY_RECORD,
     NO_NAMES,
     Drop,
-    Import,
     Keep,
     Key,
-    Merger,
-    Stage,
     With,
 )
 from node.hospital.vault.tables import MARK, Table, ValueFamily
-from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
-from node.ledger.views.rendering import walk_linked_list
 
 MrnMatch = Literal["known", "first", "unfamiliar", "another"]
-
-DESK_SYSTEM = "urn:caretrace:patient-number"
-"""The system of an MRN that somebody has typed, if the settings name none."""
 
 _NO_TRAITS = IdentityTraits()
 
@@ -84,13 +76,6 @@ class MrnMoveInTombstone(NamedTuple):
     by: str
 
 
-class RecordMove(msgspec.Struct, frozen=True):
-    """The version of a record that moves to another patient, and the new record once the move is complete."""
-
-    version: bytes
-    result: bytes = b""
-
-
 class _MrnInfo(msgspec.Struct, frozen=True, kw_only=True):
     """What is known of an MRN beside its patient. Earlier releases stored none of it.
 
@@ -108,18 +93,13 @@ class _MrnInfo(msgspec.Struct, frozen=True, kw_only=True):
     is_restored: bool = False
 
 
-class _Delivery(msgspec.Struct, frozen=True):
-    """Records that came together, and the digests of the MRNs by which their patient was named."""
-
-    records: tuple[bytes, ...]
-    numbers: frozenset[str]
-
-
 class MrnIndex:
     """Finds patients by the hospital's MRNs.
 
     Attributes:
         on_move: called after a confirmation has taken an MRN from another patient.
+        check_document: returns the traits in which a Patient differs from a chart's, under some MRNs. It blocks. It
+            compares digests, until the master patient index puts its own check here.
     """
 
     def __init__(self, data_keys: DataKeyStore, own_system: str = "", systems: Collection[str] = ()) -> None:
@@ -138,11 +118,12 @@ class MrnIndex:
         self._mrns = _MRNS.open(data_keys)
         self._by_fhir_id = _BY_FHIR_ID.open(data_keys)
         self._fhir_ids = _FHIR_IDS.open(data_keys)
-        self._deliveries = _DELIVERIES.open(data_keys)
-        self._record_moves = _RECORD_MOVES.open(data_keys)
         self._moved = MRN_MOVES.open(data_keys)
         self._move_count = 0
         self.on_move: Callable[[], None] = lambda: None
+        self.check_document: Callable[[bytes, Sequence[str], dict[str, Any]], list[str]] = lambda chart, mrns, person: (
+            self.unfamiliar_traits(chart, mrns, traits_of([person]))
+        )
 
     def may_identify(self, mrn: str) -> bool:
         """Tell whether an MRN can identify a patient. Ids and the MRNs that people have typed always can."""
@@ -157,7 +138,7 @@ class MrnIndex:
         return [each for each in usable if not has_named or self._is_named(each) or _is_local(each)]
 
     def _is_named(self, mrn: str) -> bool:
-        return mrn.rpartition("|")[0] in self.named_systems
+        return Mrn.parse(mrn).system in self.named_systems
 
     async def compare(self, patient: bytes, mrns: Sequence[str], *, is_confirmed: bool = False) -> MrnMatch:
         """Tell whether MRNs from a file belong to a patient (a DID).
@@ -171,7 +152,7 @@ class MrnIndex:
         """Return which traits in a file contradict those that came with the patient's MRNs before."""
         if traits == _NO_TRAITS:
             return []
-        return await in_thread(lambda: self._traits(patient, mrns).differences(self._hidden(traits)))
+        return await in_thread(self.unfamiliar_traits, patient, mrns, traits)
 
     async def link(self, patient: bytes, mrns: Sequence[str], confirmation: ChangeAttribution | None = None) -> None:
         """Store that these MRNs belong to a patient, one after the other.
@@ -206,17 +187,16 @@ class MrnIndex:
         """
         return await in_thread(self._find_patient, mrn, patient_id, did)
 
-    async def record_delivery(self, records: Sequence[bytes], mrns: Sequence[str]) -> None:
-        """Store by which MRNs the patient of new records was named."""
-        if mrns:
-            await in_thread(self.keep_delivery, records, mrns)
-
     # The methods below block on the disk.
 
-    def keep_delivery(self, records: Sequence[bytes], mrns: Sequence[str]) -> None:
-        """Do what ``record_delivery`` does, as a part of this thread's transaction."""
-        if records and mrns:
-            self._deliveries.put(records[0], _Delivery(tuple(records), self.digests(mrns)))
+    def unfamiliar_traits(self, patient: bytes, mrns: Sequence[str], traits: IdentityTraits) -> list[str]:
+        """Do what ``differences`` does, in this thread."""
+        return [] if traits == _NO_TRAITS else self._traits(patient, mrns).differences(self._hidden(traits))
+
+    def has_given_names(self, patient: bytes, mrns: Sequence[str], traits: IdentityTraits) -> bool:
+        """Tell whether exactly the given names of one of some names came with a patient's MRNs before."""
+        stored = {each.given for each in self._traits(patient, mrns).names}
+        return any(each.given and each.given in stored for each in self._hidden(traits).names)
 
     def check_traits(self, patient: bytes, mrn: str, traits: IdentityTraits) -> Literal["", "known", "contradicted"]:
         """Tell whether exactly this name and birth date came with an MRN before, or contradict all that did."""
@@ -291,15 +271,6 @@ class MrnIndex:
         self._moved.put(self._move_row_name(move), move)
         self._move_count += 1
 
-    def digests(self, mrns: Collection[str]) -> frozenset[str]:
-        """Return MRNs in the form in which ``deliveries`` has them."""
-        return frozenset(map(self._data_keys.digest, mrns))
-
-    def deliveries(self, records: Collection[bytes]) -> dict[bytes, frozenset[str]]:
-        """Return the digests of the MRNs that each record came by, if known. Give all records of a patient."""
-        found = map(self._deliveries.get, records)
-        return {record: each.numbers for each in found if each for record in each.records}
-
     def adopt(
         self, old: "MrnIndex", patient: bytes, mrn: str, names: Mapping[str, str], traits: IdentityTraits
     ) -> None:
@@ -340,7 +311,7 @@ class MrnIndex:
 
         def follows(one: str, other: str) -> bool:
             pairs = (about[one].replaces, other), (about[other].replaces, one), (about[one].merged_into, other)
-            return any(mrn in (named, f"{DESK_SYSTEM}|{named.rpartition('|')[2]}") for named, mrn in pairs)
+            return any(mrn in (named, Mrn.parse(named).in_system(DESK_SYSTEM)) for named, mrn in pairs)
 
         for mrn in found:
             found += [each for each in own if each not in found and follows(each, mrn)]
@@ -358,14 +329,6 @@ class MrnIndex:
             if (about := self._about(mrn)).traits != _NO_TRAITS:
                 self._info.put(mrn, msgspec.structs.replace(about, traits=_NO_TRAITS))
 
-    def record_move(self, record: bytes) -> RecordMove | None:
-        """Return how far a record has moved with an MRN; None if it has not. Give its first version."""
-        return self._record_moves.get(record)
-
-    def keep_record_move(self, record: bytes, move: RecordMove) -> None:
-        """Store how far a record has moved."""
-        self._record_moves.put(record, move)
-
     def companions(self, mrns: Sequence[str], *, only_ids: bool) -> list[str]:
         """Return the other MRNs of the same patient that came with these, and that the patient did not have before.
 
@@ -374,9 +337,9 @@ class MrnIndex:
         found = []
         for mrn in mrns:
             owner = self.owner(mrn)
-            system, _, value = mrn.rpartition("|")
+            system, value = Mrn.parse(mrn)
             for other in self.mrns_of(owner) if owner else ():
-                other_system = other.rpartition("|")[0]
+                other_system = Mrn.parse(other).system
                 is_wanted = not other_system or (other_system != system and not only_ids)
                 if is_wanted and (mrn in self._about(other).came_with or other == f"|{value}"):
                     found.append(other)
@@ -395,9 +358,7 @@ class MrnIndex:
     def _typed(self, patient: bytes, mrns: Sequence[str]) -> list[str]:
         """Return the numbers that the desk has typed for a patient without a system, and that are among these."""
         typed = (
-            f"{DESK_SYSTEM}|{each.rpartition('|')[2]}"
-            for each in self.identifying_mrns(mrns)
-            if not each.startswith("|")
+            Mrn.parse(each).in_system(DESK_SYSTEM) for each in self.identifying_mrns(mrns) if not is_resource_id(each)
         )
         return [each for each in typed if self.owner(each) == patient]
 
@@ -409,7 +370,7 @@ class MrnIndex:
             return {each: owner for each in counting if (owner := self.owner(each))}
 
         mrns = self.identifying_mrns(mrns)
-        of_systems = [mrn for mrn in mrns if not mrn.startswith("|")]
+        of_systems = [mrn for mrn in mrns if not is_resource_id(mrn)]
         found = owners(of_systems)
         # Two systems may use the same id for different patients. So use ids only if no number with a system is known.
         return found if found or (is_confirmed and of_systems) else owners(mrns)
@@ -528,18 +489,6 @@ def _place(patient: bytes, place: int) -> bytes:
     return patient + place.to_bytes(2)
 
 
-def _adopt_record_moves(merger: Merger) -> None:
-    """Import where each record went when its MRN was moved to another chart. The record itself may be erased."""
-    old = MrnIndex(merger.old)
-    own = MrnIndex(merger.own)
-    for source in {source for patient in merger.patients for _, source in old.former_charts(patient)}:
-        person = PEOPLE.get(merger.state, source)
-        newest = person.newest_record if isinstance(person, Patient) else None
-        for record, _ in walk_linked_list(newest, partial(RECORDS.get, merger.state), 1 << 40):
-            if (move := old.record_move(record)) and move.result and not own.record_move(record):
-                own.keep_record_move(record, move)
-
-
 _FINDS_CHART = Keep("the MRN must not get a second chart")
 _OWN_IDS = Drop("each FHIR server has its own ids")
 _CHARTS = ValueFamily(
@@ -609,26 +558,6 @@ _FHIR_IDS = ValueFamily(
     content="a chart's id at the gateway",
     on_damage="fail",
     at_merger=_OWN_IDS,
-    at_forget=NO_NAMES,
-    after_restore="backup",
-)
-_DELIVERIES = ValueFamily(
-    "delivery of ",
-    BY_RECORD,
-    _Delivery,
-    content="the records that came together, and keyed digests of the MRNs that named their patient",
-    on_damage="fail",
-    at_merger=Drop("the digests have another key"),
-    at_forget=NO_NAMES,
-    after_restore="backup",
-)
-_RECORD_MOVES = ValueFamily(
-    "move of ",
-    BY_RECORD,
-    RecordMove,
-    content="where a record went when its MRN was moved",
-    on_damage="fail",
-    at_merger=Import(_adopt_record_moves, Stage.RESTRICTIONS),
     at_forget=NO_NAMES,
     after_restore="backup",
 )

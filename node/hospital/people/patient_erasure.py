@@ -20,11 +20,12 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did
+from node.formats.fhir.mrn import normalise_mrn
 from node.formats.fhir.patient_matching import Demographics, name_edit_distance
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
-from node.hospital.people.demographics_store import DemographicsStore, normalise_mrn
+from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.protections import PatientProtections

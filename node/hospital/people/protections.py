@@ -9,10 +9,9 @@ from threading import Lock
 from typing import Any, NamedTuple
 
 from node.config import ProtectionPolicy
+from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id, normalise_mrn
 from node.formats.fhir.patient_matching import patient_security_labels
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import normalise_mrn
-from node.hospital.people.mrn_index import DESK_SYSTEM
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import Import, Keep, Key, Merger, Stage
 from node.hospital.vault.tables import Table
@@ -153,12 +152,12 @@ class PatientProtections:
 
 
 def _has_system(mrn: str) -> bool:
-    return not mrn.startswith("|")
+    return not is_resource_id(mrn)
 
 
 def _has_same_system(mrn: str, other: str) -> bool:
     """An MRN that was typed without a system may be of any."""
-    systems = {mrn.rpartition("|")[0], other.rpartition("|")[0]}
+    systems = {Mrn.parse(mrn).system, Mrn.parse(other).system}
     return len(systems) == 1 or DESK_SYSTEM in systems
 
 

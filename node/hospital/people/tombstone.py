@@ -11,7 +11,7 @@ from nacl.exceptions import CryptoError
 from nacl.secret import Aead
 
 from caretrace.keys.did import encode_did
-from node.hospital.people.demographics_store import normalise_mrn
+from node.formats.fhir.mrn import normalise_mrn
 from node.hospital.vault.data_keys import DataKeyStore
 
 _PADDED_BYTES = 256

@@ -30,6 +30,7 @@ from caretrace.protocol.people import (
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, encode_body, encode_envelope, sign_body, transaction_id
 from caretrace.protocol.treatment import BY_TREATMENT
+from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id, normalise_mrn
 from node.formats.fhir.patient_matching import Demographics, name_tokens, traits_of
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import (
@@ -39,10 +40,11 @@ from node.hospital.member.custodian import (
     await_acceptance_or_refusal,
 )
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import DemographicsStore, normalise_mrn
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.identity_rules import compare
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.lost_mrns import ChartsMissingMrnStore
-from node.hospital.people.mrn_index import DESK_SYSTEM, ChangeAttribution, MrnIndex
+from node.hospital.people.mrn_index import ChangeAttribution, MrnIndex
 from node.hospital.people.patient_search import MatchedPatient
 from node.hospital.people.protections import PROTECTED, PatientProtections
 from node.hospital.vault.data_keys import DataKeyStore
@@ -114,7 +116,7 @@ class RegistrationOptOut(msgspec.Struct, frozen=True):
     def ends(self, noted: "RegistrationOptOut") -> bool:
         """Tell whether this withdrawal ends an objection. One with an origin ends only what came from there."""
         is_later = self.cause.time_ms >= noted.cause.time_ms
-        return is_later and self.origin in ("", noted.origin) and _may_be_same(self.number, noted.number)
+        return is_later and self.origin in ("", noted.origin) and Mrn.parse(self.number).may_be(Mrn.parse(noted.number))
 
 
 class IdentityCheck(msgspec.Struct, frozen=True):
@@ -123,13 +125,6 @@ class IdentityCheck(msgspec.Struct, frozen=True):
     key: bytes
     evidence: IdentityEvidence
     cause: ChangeAttribution
-
-
-def _may_be_same(mrn: str, other: str) -> bool:
-    """Tell whether two MRNs differ only in their spelling, or in that one was typed without a system."""
-    systems = {mrn.rpartition("|")[0], other.rpartition("|")[0]}
-    is_typed = DESK_SYSTEM in systems and "" not in systems
-    return normalise_mrn(mrn) == normalise_mrn(other) and (len(systems) == 1 or is_typed)
 
 
 class ChartOptOutStore:
@@ -147,7 +142,9 @@ class ChartOptOutStore:
 
     def find(self, mrns: Sequence[str]) -> RegistrationOptOut | None:
         """Return an objection of the patient with these MRNs."""
-        found = (each for mrn in mrns for each in self.with_value_of(mrn) if _may_be_same(mrn, each.number))
+        found = (
+            each for mrn in mrns for each in self.with_value_of(mrn) if Mrn.parse(mrn).may_be(Mrn.parse(each.number))
+        )
         return next(found, None)
 
     def for_chart(self, state: StateReader, did: bytes, mrns: Sequence[str]) -> RegistrationOptOut | None:
@@ -221,7 +218,7 @@ class IdentityCheckStore:
 
 
 def _first_mrn(identifiers: Sequence[str]) -> str:
-    return next(each for each in identifiers if not each.startswith("|"))
+    return next(each for each in identifiers if not is_resource_id(each))
 
 
 def _seed_keys(data_keys: DataKeyStore) -> list[bytes]:
@@ -380,7 +377,7 @@ class PatientRegistrar:
 
     async def recover(self, mrn: str, person: Demographics, *, stores_name: bool = True) -> bytes | None:
         """Link an unused MRN to its unclaimed chart again, if a restore has lost the link. Return that chart."""
-        if not self.is_on or mrn.startswith("|"):
+        if not self.is_on or is_resource_id(mrn):
             return None
         async with self._changing:
             seed = await in_thread(self._derived_seed, [mrn], person)
@@ -455,7 +452,7 @@ class PatientRegistrar:
         """Tell whether a patient was forgotten, and the hospital has not stored their name again. This blocks."""
         if not self.protections.was_forgotten(mrns):
             return False
-        typed = (f"{DESK_SYSTEM}|{each.rpartition('|')[2]}" for each in mrns)
+        typed = (Mrn.parse(each).in_system(DESK_SYSTEM) for each in mrns)
         return not any(known.person.name for known in map(self._names.by_mrn, (*mrns, *typed)) if known)
 
     def record_readmission(self, did: bytes, mrns: Sequence[str], person: Demographics) -> None:
@@ -555,23 +552,22 @@ class PatientRegistrar:
     def _with_spellings(self, mrns: Sequence[str], person: Demographics) -> list[str]:
         """Return the MRNs that identify the patient, and those under which the desk has typed the same person."""
         own = self._mrn_index.identifying_mrns(mrns)
-        traits = traits_of([person.resource()])
-        if all(each.startswith("|") for each in own):
+        if all(is_resource_id(each) for each in own):
             raise PatientRegistrationError(
                 "registration.incomplete", "the patient has no MRN that identifies them here"
             )
         typed = (
             other
             for mrn in own
-            for known in self._names.by_typed_mrn(mrn.rpartition("|")[2])
-            if not traits_of([known.person.resource()]).differences(traits)
+            for known in self._names.by_typed_mrn(Mrn.parse(mrn).value)
+            if compare(known.person, person).verdict == "same"
             for other in known.mrns
-            if _may_be_same(mrn, other)
+            if Mrn.parse(mrn).may_be(Mrn.parse(other))
         )
         return list(dict.fromkeys((*own, *typed)))
 
     def _owner(self, mrns: Sequence[str]) -> bytes | None:
-        owners = set(filter(None, (self._mrn_index.owner(each) for each in mrns if not each.startswith("|"))))
+        owners = set(filter(None, (self._mrn_index.owner(each) for each in mrns if not is_resource_id(each))))
         if len(owners) > 1:
             raise PatientRegistrationError("patient.another", "these MRNs belong to different patients here")
         return next(iter(owners), None)
@@ -591,7 +587,7 @@ class PatientRegistrar:
 
     def _seed_for(self, mrns: Sequence[str], person: Demographics | None = None) -> bytes:
         """Return the key of a pending registration, or store a new one. It is stored before the submission."""
-        names = [each for each in mrns if not each.startswith("|")]
+        names = [each for each in mrns if not is_resource_id(each)]
         seed = next(filter(None, map(self._pending_seeds.get, names)), None)
         seed = seed or (self._derived_seed(mrns, person) if person else None) or random(32)
         for name in names:
@@ -613,7 +609,7 @@ class PatientRegistrar:
 
     def _derive_seeds(self, mrn: str, person: Demographics) -> list[bytes]:
         given = name_tokens(person.given)[:1]
-        about = msgspec.json.encode((mrn.rpartition("|")[0], normalise_mrn(mrn), person.birth_date, given))
+        about = msgspec.json.encode((Mrn.parse(mrn).system, normalise_mrn(mrn), person.birth_date, given))
         return [hmac.digest(key, about, "sha256") for key in _seed_keys(self._data_keys)]
 
     async def _commit(self, seed: bytes, timeout_s: float) -> None:

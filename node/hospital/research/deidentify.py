@@ -18,6 +18,7 @@ from caretrace.protocol.study import Dates
 from node.formats.analysis.classification import is_entered_in_error
 from node.formats.fhir.elements import FhirError, parse_span_ms, type_definition_of, values_at
 from node.formats.fhir.file_formats import convert_to_r4, read_file_as_resource
+from node.formats.fhir.mrn import Mrn
 from node.hospital.research.codes import (
     LOINC,
     NEWER_SYSTEMS,
@@ -132,7 +133,7 @@ class Deidentifier:
         self._today = today
         self._local = local or {}
         self._shift = timedelta(1 + int.from_bytes(derive_from_secret(secret, b"shift")[:8]) % SHIFT_DAYS_MAX)
-        self._mrns = {digits for each in numbers if len(digits := _digits(each.rpartition("|")[2])) >= 5}
+        self._mrns = {digits for each in numbers if len(digits := _digits(Mrn.parse(each).value)) >= 5}
         self.pseudonym = pseudonym_of(secret)
         self.left_out = Counter[str]()
         self.names = set[tuple[str, str]]()

@@ -33,6 +33,7 @@ from caretrace.keys.did import encode_did
 from caretrace.operations import patient_names as operations
 from caretrace.operations.operation import ShortText
 from caretrace.operations.patient_names import NameSearch, NameToForget, NumbersToMove, TypedName
+from node.formats.fhir.mrn import Mrn, is_resource_id, normalise_mrn
 from node.formats.fhir.patient_matching import (
     Demographics,
     parse_birth_dates,
@@ -43,7 +44,8 @@ from node.hospital.access_log.days import hospital_time_zone_name, local_date, t
 from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.member.threads import in_thread
 from node.hospital.people import patient_search
-from node.hospital.people.demographics_store import PatientWithDemographics, normalise_mrn
+from node.hospital.people.demographics_store import PatientWithDemographics
+from node.hospital.people.identity_rules import compare
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.patient_search import PATIENTS_MAX, MatchedPatient, PatientSearchError, is_clinician
 from node.hospital.people.search_log import SearchLogEntry
@@ -221,7 +223,7 @@ class MrnRoutes:
     async def _owner_of_national_id(self, identifier: str) -> bytes | None:
         """Return the chart of the only person with a national identifier, unless they are protected or opt out."""
         index = self._services.ehr.index
-        system, _, value = identifier.rpartition("|")
+        system, value = Mrn.parse(identifier)
         if not system or system != index.store.national_system:
             return None
         found = await in_thread(index.store.names.by_national_id, value)
@@ -360,7 +362,7 @@ class MrnMoveRoutes:
         value = sanitise_text(typed)
         known = {each for patient in names.by_typed_mrn(value) for each in patient.mrns}
         # The id of a Patient resource has no system, and often repeats the MRN.
-        fitting = [each for each in known if not each.startswith("|") and normalise_mrn(each) == normalise_mrn(value)]
+        fitting = [each for each in known if not is_resource_id(each) and normalise_mrn(each) == normalise_mrn(value)]
         if len(fitting) > 1:
             detail = f"{value} matches {len(fitting)} MRNs"
             hint = "write the MRN as SYSTEM|VALUE"
@@ -405,7 +407,7 @@ class PatientNameRoutes:
         stated = await read_body(request, TypedName)
         names = self._search.names
         did = require_patient_did(self._services, stated.patient) if stated.patient else None
-        if not sanitise_text(stated.number).rpartition("|")[2]:
+        if not Mrn.parse(sanitise_text(stated.number)).value:
             raise ProblemError(400, "request.invalid", "give the patient's MRN", field="number")
         async with self._stating:
             mrn = await in_thread(names.qualify_mrn, sanitise_text(stated.number))
@@ -489,7 +491,7 @@ class PatientNameRoutes:
             sanitise_text(stated.given), sanitise_text(stated.family), "".join(days), sanitise_text(stated.address)
         )
         for each in () if stated.same_person else known:
-            _require_same(traits_of([each.resource()]).differences(traits_of([new.resource()])))
+            _require_same(compare(each, new).conflicts)
         before = known[0] if known else Demographics()
         typed = msgspec.structs.replace(before.updated(new), **{k: v for k, v in msgspec.to_builtins(new).items() if v})
         if not typed.name or not typed.birth_date:
@@ -522,7 +524,8 @@ class PatientNameRoutes:
         found = PEOPLE.get(state, did)
         newest = found.newest_record if isinstance(found, Patient) else None
         records = [record for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), RECORDS_MAX)]
-        return any(self._mrn_index.digests([mrn]) & each for each in self._mrn_index.deliveries(records).values())
+        provenance = self._services.ingest_components.provenance
+        return any(provenance.digests([mrn]) & each for each in provenance.deliveries(records).values())
 
     @route(
         operations.FIND_PATIENTS.name,

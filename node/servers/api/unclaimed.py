@@ -19,6 +19,7 @@ from caretrace.keys.did import encode_did
 from caretrace.operations import patient_names as operations
 from caretrace.operations.operation import ShortText
 from caretrace.operations.patient_names import CheckedIdentity, ObjectionChange
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import demographics_of, sanitise_text
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import PatientWithDemographics
@@ -222,7 +223,7 @@ class UnclaimedChartRoutes:
         )
 
     async def _whole(self, typed: str) -> str:
-        if not sanitise_text(typed).rpartition("|")[2]:
+        if not Mrn.parse(sanitise_text(typed)).value:
             raise ProblemError(400, "request.invalid", "give the patient's MRN", field="number")
         return await in_thread(self._names.qualify_mrn, sanitise_text(typed))
 

@@ -6,6 +6,7 @@ from caretrace.answers.emergency import LinkedFiles
 from caretrace.answers.patient_names import IdentifierSystems, PatientMatch, PatientMatches
 from caretrace.operations.patient_names import NameSearch
 from node.formats.fhir.elements import URI_SYSTEM, without_empty_elements
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import demographics_of
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.people import LocalPatient, find_patient
@@ -42,7 +43,7 @@ async def cross_reference_patient_ids(request: FhirRequest) -> Response:
         find_patient(request, patient=did) if did else find_patient(request, number=source, national="true")
     )
     if patient is None:
-        if await _unknown_systems(request, {source.rpartition("|")[0]}):
+        if await _unknown_systems(request, {Mrn.parse(source).system}):
             detail = "sourceIdentifier Assigning Authority not found"
             raise ProblemError(400, "request.invalid", detail, field="sourceIdentifier")
         raise ProblemError(404, "patient.unknown", "sourceIdentifier Patient Identifier not found")

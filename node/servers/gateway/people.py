@@ -15,6 +15,7 @@ from starlette.responses import Response
 
 from caretrace.keys.did import is_did
 from node.formats.fhir.elements import URI_SYSTEM, without_empty_elements
+from node.formats.fhir.mrn import Mrn, is_resource_id
 from node.formats.fhir.patient_matching import (
     group_same_people,
     merge_links_of,
@@ -69,7 +70,7 @@ class LocalPatient(msgspec.Struct, frozen=True, kw_only=True):
 
     def named(self, mrns: Sequence[str]) -> "LocalPatient":
         """Return a copy whose ``named_by`` has those of these MRNs that are the patient's."""
-        own = [each for each in mrns if each in self.numbers and not each.startswith("|")]
+        own = [each for each in mrns if each in self.numbers and not is_resource_id(each)]
         return msgspec.structs.replace(self, named_by=tuple(own[:_NUMBERS_MAX]))
 
     @property
@@ -80,8 +81,8 @@ class LocalPatient(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def resource(self) -> Resource:
         """The Patient resource, which has only identifiers."""
-        named = [mrn.rpartition("|") for mrn in self.numbers if not mrn.startswith("|")]
-        listed = [{"system": system, "value": value} for system, _, value in named]
+        named = [Mrn.parse(mrn) for mrn in self.numbers if not is_resource_id(mrn)]
+        listed = [{"system": system, "value": value} for system, value in named]
         return {
             "resourceType": "Patient",
             "id": self.id,
@@ -189,7 +190,7 @@ async def _patient_with(request: FhirRequest, identifiers: Sequence[str]) -> Loc
     """
     did = find_did_identifier(identifiers)
     known = [await _by_did(request, did)] if did else []
-    own = [each for each in _without_did(identifiers) if not each.startswith("|") and not each.endswith("|")]
+    own = [each for each in _without_did(identifiers) if not is_resource_id(each) and not each.endswith("|")]
     known += filter(None, [await find_patient(request, number=each, beside=own[:_NUMBERS_MAX]) for each in own])
     if len({each.patient for each in known} - {each.shown_did for each in known}) > 1:
         detail = f"{', '.join(identifiers)[:200]}: this hospital knows two patients by these identifiers"
@@ -215,7 +216,7 @@ async def _identified(request: FhirRequest, identifier: str) -> str | None:
     """Return the DID that an identifier stands for; None if this hospital does not know it."""
     if did := find_did_identifier([identifier]):
         return did
-    system, _, value = identifier.rpartition("|")
+    system, value = Mrn.parse(identifier)
     found = await find_patient(request, number=identifier) if system and value else None
     return found.patient if found else None
 
@@ -249,7 +250,7 @@ async def _by_did(request: FhirRequest, did: str) -> LocalPatient:
 
 
 def _with_system(identifier: str) -> str:
-    system, _, value = identifier.rpartition("|")
+    system, value = Mrn.parse(identifier)
     if not system or not value:
         detail = f"{identifier[:100]}: identifiers are found by system and value: identifier=SYSTEM|VALUE"
         raise ProblemError(400, "fhir.not_enforced", detail)
@@ -394,7 +395,7 @@ async def _identify(
         patient = await _patient_with(request, [*(f"{URI_SYSTEM}|{each}" for each in dids), *own])
     if is_linked:
         # Without a DID, identifiers that have no system are left out, as they are in records.
-        own = [_with_system(each) for each in own if did or not each.startswith("|")]
+        own = [_with_system(each) for each in own if did or not is_resource_id(each)]
         compared = await _compare(
             request,
             people,

@@ -8,13 +8,14 @@ from weakref import WeakValueDictionary
 import trio
 from msgspec.structs import replace
 
+from node.formats.fhir.mrn import DESK_SYSTEM, Mrn
 from node.hospital.ehr.fhir.former_copies import InheritedSyncIndexMerger
 from node.hospital.ehr.fhir.ingest import NO_FILE, ChartSyncTarget, EhrIngester
 from node.hospital.ehr.fhir.patients import EhrPerson
 from node.hospital.ehr.progress import SyncedResourceIndex, SyncStateStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
+from node.hospital.people.mrn_index import MrnIndex
 from node.ledger.contracts.entries import PEOPLE, Patient
 
 NOBODY = EhrPerson((), "")
@@ -45,8 +46,8 @@ class ChartLocks:
     async def mrns_of(self, patient: bytes) -> tuple[str, ...]:
         """Return a patient's MRNs in the EHR. An MRN entered without a system counts as the hospital's."""
         mrns = await in_thread(self._mrn_index.mrns_of, patient, reads_only=True)
-        parts = (each.rpartition("|") for each in mrns if self._mrn_index.may_identify(each))
-        own = (f"{self._system}|{value}" for system, _, value in parts if system in (self._system, DESK_SYSTEM))
+        parts = (Mrn.parse(each) for each in mrns if self._mrn_index.may_identify(each))
+        own = (f"{self._system}|{value}" for system, value in parts if system in (self._system, DESK_SYSTEM))
         return tuple(dict.fromkeys(own))
 
     @asynccontextmanager

@@ -12,6 +12,7 @@ from caretrace.protocol.ids import IdKind
 from node.hospital.ehr.progress import COPIES, SyncedResourceIndex
 from node.hospital.member.context import MemberContext
 from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Import
 from node.hospital.vault.tables import Table
@@ -66,6 +67,7 @@ class InheritedSyncIndexMerger:
         self._context = context
         self._data_keys = data_keys
         self._mrn_index = mrn_index
+        self._provenance = RecordProvenance(data_keys)
         self._server = server
 
     def add_to(self, patient: bytes, copies: SyncedResourceIndex) -> None:
@@ -104,6 +106,6 @@ class InheritedSyncIndexMerger:
             if entry.patient == patient:
                 return IdKind.RECORD.id(record)
             seen.add(record)
-            move = self._mrn_index.record_move(record)
+            move = self._provenance.record_move(record)
             record = load_versions(state, move.result)[0] if move and move.result else b""
         return ""

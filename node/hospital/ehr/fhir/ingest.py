@@ -186,10 +186,12 @@ class EhrIngester:
         def find() -> list[str]:
             known = self._components.mrn_index
             chart_records = IngestRecordLookup(self._components.fact_store, patient)
-            named = known.digests(mrns)
-            others = known.digests({*known.mrns_of(patient)} - {*mrns})
+            named = self._components.provenance.digests(mrns)
+            others = self._components.provenance.digests({*known.mrns_of(patient)} - {*mrns})
             records = [each.record for each in chart_records.documents()]
-            deliveries = known.deliveries([version for each in records for version in chart_records.ids(each)])
+            deliveries = self._components.provenance.deliveries(
+                [version for each in records for version in chart_records.ids(each)]
+            )
             came_by = {each: deliveries.get(IdKind.RECORD.parse(each), frozenset()) for each in records}
             return [each for each in records if came_by[each] & named and not came_by[each] & others]
 

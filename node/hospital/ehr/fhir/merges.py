@@ -11,6 +11,7 @@ from shlex import quote
 
 from msgspec.structs import replace
 
+from node.formats.fhir.mrn import DESK_SYSTEM
 from node.formats.fhir.patient_matching import IdentityTraits, NameTokens, demographics_of, traits_of
 from node.hospital.ehr.fhir.chart_locks import NOBODY, ChartLocks
 from node.hospital.ehr.fhir.ingest import NO_FILE, ChartSyncTarget, EhrIngester
@@ -20,7 +21,6 @@ from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import WHOLE_CHART, SyncProblem, SyncStateStore
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mpi import MrnRelationReported
-from node.hospital.people.mrn_index import DESK_SYSTEM
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.ingest.planner import IngestError, IngestErrorKind
 

@@ -6,7 +6,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from node.hospital.people.demographics_store import normalise_mrn
+from node.formats.fhir.mrn import normalise_mrn
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.table_rules import BY_MRN, Drop, Erase, ForgottenPatient, Import, Keep, Key, Merge, Merger

@@ -6,6 +6,7 @@ import msgspec
 
 from caretrace.operations.patient_names import NameText
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, sanitise_text
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.people.identity_rules import LinkGrade, Trait
@@ -30,7 +31,7 @@ class PatientTraits(Value, frozen=True, kw_only=True):
 
     def to_demographics(self, national_system: str = "") -> Demographics:
         """Return them cleaned. A national identifier counts only if both hospitals use the same system."""
-        system, _, value = self.national_id.rpartition("|")
+        system, value = Mrn.parse(self.national_id)
         return Demographics(
             given=sanitise_text(self.given),
             family=sanitise_text(self.family),

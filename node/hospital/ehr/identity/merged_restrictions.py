@@ -3,8 +3,8 @@
 from collections.abc import Collection
 from itertools import product
 
+from node.formats.fhir.mrn import normalise_mrn
 from node.hospital.member.threads import in_thread
-from node.hospital.people.demographics_store import normalise_mrn
 from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.unclaimed import PatientRegistrar
 

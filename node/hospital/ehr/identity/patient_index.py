@@ -112,9 +112,7 @@ class MasterPatientIndex:
         self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]], *, is_update: bool
     ) -> list[str]:
         """Return the traits in which Patients from the gateway or from a file cannot be a chart's person."""
-        unfamiliar = await self._mrn_index.differences(chart, mrns, traits_of(people))
-        report = await in_thread(self.store.report_of_delivery, chart, mrns, people)
-        return await in_thread(lambda: self.store.check_delivery(report, unfamiliar, is_update=is_update))
+        return await in_thread(lambda: self.store.check_delivery(chart, mrns, people, is_update=is_update))
 
     async def store_delivery(
         self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]], *, is_confirmed: bool

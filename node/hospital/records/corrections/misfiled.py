@@ -23,10 +23,12 @@ from node.formats.analysis.identity_keys import RECORD_URN, DeduplicationKeys, d
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json, read_file_as_resource
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import patient_identifiers_in
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import ChartRelationStore, has_active_exclusion
-from node.hospital.people.mrn_index import ChangeAttribution, RecordMove
+from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.record_provenance import RecordMove
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.classification import RecordLabels, propagate_labels
@@ -279,9 +281,9 @@ class IngestMistakeReviewer:
         """Yield the records that named their patient only by MRNs which others may have too."""
         numbers = self._components.mrn_index
         why = "it came with an MRN that does not identify a patient"
-        if not (void := numbers.digests(numbers.void_mrns(chart_records.patient))):
+        if not (void := self._components.provenance.digests(numbers.void_mrns(chart_records.patient))):
             return
-        deliveries = numbers.deliveries(
+        deliveries = self._components.provenance.deliveries(
             [version for each in chart_records.stored.all_records() for version in chart_records.ids(each)]
         )
         for document in (
@@ -571,11 +573,11 @@ class MrnMover:
         always gets the chart's possible matches: it is unknown by which MRN's name a search found them.
         """
         state = self._components.ledger.state
-        systems = {each.rpartition("|")[0] for each in mrns} - {""}
+        systems = {Mrn.parse(each).system for each in mrns} - {""}
         for source in {*filter(None, map(self._mrn_index.owner, mrns))} - {target}:
             self._relation_store.copy_possible_matches(state, source, target)
             kept = {*self._mrn_index.mrns_of(source)} - {*mrns, *self._mrn_index.renumberings(mrns, source)}
-            if any(each.rpartition("|")[0] in systems for each in kept):
+            if any(Mrn.parse(each).system in systems for each in kept):
                 continue
             linked, _ = self._relation_store.linked(state, source)
             if any(has_active_exclusion(state, each) for each in linked) and not self._components.holds.freezes(source):
@@ -609,10 +611,10 @@ class MrnMover:
             gone = [each for each in known.mrns_of(target) if source in {m.source for m in known.moves(each)}]
             kept = [each for each in known.mrns_of(source) if each not in mrns]
             plan.kept_mrns.extend(kept)
-            wrong = known.digests({*gone, *mrns})
-            own = known.digests(kept)
+            wrong = self._components.provenance.digests({*gone, *mrns})
+            own = self._components.provenance.digests(kept)
             # The renumbering itself may have been the mistake, so a person decides.
-            doubtful = wrong | known.digests(known.renumberings(request.numbers, source))
+            doubtful = wrong | self._components.provenance.digests(known.renumberings(request.numbers, source))
             for record, came_by in self._records_of(source).items():
                 if self._is_begun(record) or (came_by & wrong and not came_by & own):
                     plan.moving.append(record)
@@ -633,7 +635,7 @@ class MrnMover:
         found = PEOPLE.get(state, patient)
         newest = found.newest_record if isinstance(found, Patient) else None
         listed = [record for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), _RECORDS_MAX)]
-        deliveries = self._mrn_index.deliveries(listed)
+        deliveries = self._components.provenance.deliveries(listed)
         records = {}
         for record in reversed(listed):
             versions = load_versions(state, record)
@@ -644,7 +646,7 @@ class MrnMover:
             )
             if record == versions[0] and is_own and not (self._has_ended(record) and self._is_closed(versions)):
                 noted = frozenset[str]().union(*(deliveries.get(each, ()) for each in versions))
-                records[record] = noted or self._mrn_index.digests(self._mrns_in(versions[-1]))
+                records[record] = noted or self._components.provenance.digests(self._mrns_in(versions[-1]))
         return records
 
     def _has_ended(self, record: bytes) -> bool:
@@ -678,7 +680,7 @@ class MrnMover:
         return []
 
     def _is_begun(self, record: bytes) -> bool:
-        move = self._mrn_index.record_move(record)
+        move = self._components.provenance.record_move(record)
         return move is not None and not move.result
 
     def _take_next(self, left: dict[bytes, None]) -> bytes:
@@ -697,17 +699,17 @@ class MrnMover:
         """Add a record to the right patient and withdraw it, and return its new id."""
         version = await in_thread(self._moving_version, record)
         content = await in_thread(self._rewritten, version, target)
-        await in_thread(self._mrn_index.keep_record_move, record, RecordMove(version))
+        await in_thread(self._components.provenance.keep_record_move, record, RecordMove(version))
         made = (await self._filing.move(version, target, content)).deposited
         assert made is not None, "ingestion refuses a record that it does not add"
         await in_thread(self._keep_former_ids, target, record, made.record)
-        await self._mrn_index.record_delivery([made.record], mrns)
-        await in_thread(self._mrn_index.keep_record_move, record, RecordMove(version, made.record))
+        await self._components.provenance.record_delivery([made.record], mrns)
+        await in_thread(self._components.provenance.keep_record_move, record, RecordMove(version, made.record))
         return made.record
 
     def _moving_version(self, record: bytes) -> bytes:
         """Return the newest version, or the one that an interrupted request was moving when it withdrew it."""
-        move = self._mrn_index.record_move(record)
+        move = self._components.provenance.record_move(record)
         newest = load_versions(self._components.ledger.state, record)[-1]
         stored = self._components.fact_store.find(newest)
         return move.version if move and stored and stored.facts and stored.facts.withdrawn else newest
@@ -716,7 +718,7 @@ class MrnMover:
         """Return a content that names the right patient, and the new ids of the moved records that it refers to."""
 
         def moved(link: re.Match[bytes]) -> bytes:
-            move = self._mrn_index.record_move(self._first_version(link[1]))
+            move = self._components.provenance.record_move(self._first_version(link[1]))
             return (RECORD_URN + IdKind.RECORD.id(move.result)).encode() if move and move.result else link[0]
 
         if any(map(self._components.fact_store.is_erased, self._derived_from(version))):

@@ -249,7 +249,7 @@ class IngestExecutor:
         """Store the facts of the steps' new versions, and the MRNs under which they arrived."""
         for step, version in zip(steps, versions, strict=True):
             self._keep(plan, step, version, ids)
-        self._components.mrn_index.keep_delivery(versions, plan.patient_mrns)
+        self._components.provenance.keep_delivery(versions, plan.patient_mrns)
 
     async def _correct(self, plan: IngestPlan, steps: Sequence[IngestStep], ids: Ids) -> list[UploadedRecord]:
         """Register new versions of different records."""

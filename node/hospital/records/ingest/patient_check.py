@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from node.formats.analysis.contents import extract_embedded_contents
+from node.formats.fhir.mrn import DESK_SYSTEM, Mrn
 from node.formats.fhir.patient_matching import (
     IdentityTraits,
     NameTokens,
@@ -13,7 +14,7 @@ from node.formats.fhir.patient_matching import (
     traits_of,
 )
 from node.hospital.member.threads import in_thread
-from node.hospital.people.mrn_index import DESK_SYSTEM, MrnIndex
+from node.hospital.people.mrn_index import MrnIndex
 
 # Only a known name or birth date can differ from one that nobody has.
 _NOBODYS_NAME = NameTokens(frozenset({"?"}), frozenset({"?"}))
@@ -40,10 +41,10 @@ async def find_patient_mismatch(mrn_index: MrnIndex, patient: bytes, documents: 
         return ""
     own = await in_thread(mrn_index.mrns_of, patient, reads_only=True)
     seen = IdentityTraits()
-    systems = {"", DESK_SYSTEM, *mrn_index.named_systems, *(each.rpartition("|")[0] for each in own)}
+    systems = {"", DESK_SYSTEM, *mrn_index.named_systems, *(Mrn.parse(each).system for each in own)}
     for person in people.values():
         traits = traits_of([person])
-        if differences := await mrn_index.differences(patient, own, traits):
+        if differences := await in_thread(mrn_index.check_document, patient, own, person):
             return f"this hospital knows the patient with another {' and '.join(differences)} than the document has"
         if seen.differences(traits):
             return "the file has documents about different people"
@@ -71,7 +72,7 @@ async def has_unverifiable_patient(mrn_index: MrnIndex, patient: bytes, document
     for person in people.values():
         traits = traits_of([person])
         values = {value for _, value in identifier_pairs_of(person)}
-        if not (values or traits.names or traits.births) or any(each.rpartition("|")[2] in values for each in own):
+        if not (values or traits.names or traits.births) or any(Mrn.parse(each).value in values for each in own):
             continue
         probe = IdentityTraits((_NOBODYS_NAME,) if traits.names else (), (_NOBODYS_BIRTH,) if traits.births else ())
         if not await mrn_index.differences(patient, own, probe):

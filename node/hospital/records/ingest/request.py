@@ -13,6 +13,7 @@ from node.hospital.member.batching import SubmissionBarrier
 from node.hospital.member.custodian import CommitFeed
 from node.hospital.member.priorities import Priority, at_priority, current_priority
 from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.ingest.classification import ClassificationReviewer
 from node.hospital.records.ingest.fact_store import DeduplicationFactStore
 from node.hospital.records.ingest.planner import IngestError, IngestErrorKind, IngestItem
@@ -126,6 +127,11 @@ class IngestComponents:
     mrn_index: MrnIndex
     patient_locks: PatientIngestLocks
     wall_ms: Callable[[], int]
+
+    @property
+    def provenance(self) -> RecordProvenance:
+        """Under which MRNs the records have arrived."""
+        return RecordProvenance(self.fact_store.data_keys)
 
 
 class IngestResult(msgspec.Struct, frozen=True, kw_only=True):

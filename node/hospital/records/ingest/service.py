@@ -40,7 +40,6 @@ from node.formats.fhir.patient_matching import (
     identifier_pairs_of,
     patient_identifiers_in,
     patients_in,
-    traits_of,
 )
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
@@ -196,7 +195,7 @@ class IngestService:
     async def _noted(self, made: IngestResult, options: IngestOptions) -> IngestResult:
         """Store the MRNs under which a new version arrived, unless the executor has already stored them."""
         if made.deposited and made.answer in ADDING | CORRECTING:
-            await self._components.mrn_index.record_delivery([made.deposited.record], options.patient_mrns)
+            await self._components.provenance.record_delivery([made.deposited.record], options.patient_mrns)
         return made
 
     async def _deny(self, record: bytes, reviewed: RecordClassificationReview | None, topics: tuple[str, ...]) -> None:
@@ -680,7 +679,7 @@ async def _require_patient(parts: IngestComponents, patient: bytes, resource: di
         raise IngestError(IngestErrorKind.INVALID, "patient.another", detail, field="patient", hint=hint)
     for each in patients_in(resource):
         own = [f"{system}|{value}" for system, value in identifier_pairs_of(each)]
-        if differences := await parts.mrn_index.differences(patient, own, traits_of([each])):
+        if differences := await in_thread(parts.mrn_index.check_document, patient, own, each):
             raise demographics_mismatch_error(differences)
 
 

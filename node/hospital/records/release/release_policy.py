@@ -31,6 +31,7 @@ from node.hospital.people.lost_mrns import ChartsMissingMrnStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.person import RelatedCharts, person_of
 from node.hospital.people.protections import PROTECTED, PatientProtections
+from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.people.unclaimed import OBJECTED, ChartOptOutStore
 from node.hospital.records.labels.tags import decode_label_tags, unreadable_tags
 from node.hospital.records.release.chart_holds import ChartHolds
@@ -365,6 +366,7 @@ class ReleasePolicyFactory:
         self._data_keys = data_keys = held.data_keys
         self._messages = RawMessageDetector(held)
         self._mrn_index = MrnIndex(data_keys)
+        self._provenance = RecordProvenance(data_keys)
         self._objections = ChartOptOutStore(data_keys)
         self._lost_mrns = ChartsMissingMrnStore(data_keys)
         self.holds = holds
@@ -469,7 +471,7 @@ class ReleasePolicyFactory:
     def _has_moved(self, record: bytes) -> bool:
         """Tell whether a version has moved with an MRN. Releases before 0.7.0 stored no hold for that."""
         versions = load_versions(self._context.state, record)
-        move = self._mrn_index.record_move(versions[0]) if len(versions) > 1 else None
+        move = self._provenance.record_move(versions[0]) if len(versions) > 1 else None
         if move is None or not move.result or move.version not in versions:
             return False
         return record in versions[: versions.index(move.version) + 2]

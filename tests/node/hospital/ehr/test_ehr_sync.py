@@ -7,9 +7,10 @@ import pytest
 import trio
 
 from caretrace.protocol.consent import Exclude, Grant, Provision
+from node.formats.fhir.mrn import DESK_SYSTEM
 from node.formats.fhir.patient_matching import traits_of
 from node.hospital.ehr.fhir.workers import CHARTS_AT_ONCE
-from node.hospital.people.mrn_index import DESK_SYSTEM, ChangeAttribution
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.patient_search import PatientQuery, PatientSearchError
 from node.hospital.people.unclaimed import RegistrationOptOut
 from tests.support.api_server import until

@@ -6,6 +6,7 @@ import pytest
 
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.patient_matching import traits_of
+from node.hospital.people.record_provenance import RecordProvenance
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM, entry, outcome, patient
@@ -148,7 +149,7 @@ async def test_records_that_other_senders_gave_by_the_wrong_number_are_withdrawn
     await town.settle()
     await send(town, "A40", pid(BRUNO), "MRG|4711")
     record = (await town.source.progress.copies(PIA.key)).entries[f"{ALLERGY}/a3"].record
-    await town.north.patient_numbers.record_delivery([IdKind.RECORD.parse(record)], [f"{SYSTEM}|4800"])
+    await RecordProvenance(town.north.data_keys).record_delivery([IdKind.RECORD.parse(record)], [f"{SYSTEM}|4800"])
 
     await send(town, "A37", pid(OWN), pid(BRUNO))
 

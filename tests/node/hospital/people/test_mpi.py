@@ -32,6 +32,8 @@ IDA = "Ida,Alt,1991-02-01"
         (IDA, "Ida Maria,Alt,1991-02-01"),
         (IDA, "Ida,Alt,1919-02-01", "Ida,Neu,1919-02-01"),
         (IDA, "Ida,Alt,1991-01-02,x1"),
+        ("Wei,Zhang,1991-02-01", "Zhang,Wei,1991-02-01", "Zhang,Wei,1991-02-01", "Wei,Zhang,1991-02-01"),
+        ("Katherine,Alt,1991-02-01,x1", "Catherine,Alt,1991-02-01,x1", "Catherine,Neu,1991-02-01"),
         ("Jürgen,Alt,1991", "JUERGEN,ALT,1991-02-01"),
         ("Anne-Marie,Alt,1991-02-01", "Annemarie,Alt,1991-02-01"),
         ("Baby Girl A,Alt,1991-02-01", IDA),
@@ -52,6 +54,8 @@ def test_an_ordinary_change_is_accepted(versions):
     "versions",
     [
         ("Thomas,Berg,1991-02-01", "Paul,Thomas,1991-02-01"),
+        ("Jose,Alt,1991-02-01", "Jose Luis,Alt,1991-02-01", "Jose,Alt,1991-02-01", "Jose Antonio,Alt,1991-02-01"),
+        ("Maria,Alt,1991-02-01,x1", "Mario,Alt,1991-02-01,x1", "Dario,Alt,1991-02-01,x1"),
         (IDA, "Ida,Alt,1992-03-01"),
         (IDA, "Ida,Neu,1992-02-01"),
         (IDA, "Ida,Alt,1992-02-01", "Ida,Alt,1992-03-01"),

@@ -17,6 +17,7 @@ from node.formats.analysis import classification
 from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
 from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.ingest import fact_store
 from node.hospital.records.ingest import request as ingest_request
 from node.hospital.records.ingest.uploads import RecordMetadata
@@ -668,7 +669,7 @@ async def test_a_transaction_of_results_is_written_in_one_transaction_of_the_sto
 
     # The facts and the name of each, and the number by which the sender has named the patient.
     assert [(each[RECORD], each["known"]) for each in commits] == [(20, 2 * 20 + 1)]
-    assert [*nodes["north"].patient_numbers.deliveries(records)] == records
+    assert [*RecordProvenance(nodes["north"].data_keys).deliveries(records)] == records
 
 
 async def test_a_post_takes_one_request_to_the_node_once_its_patient_was_looked_up(north, counts) -> None:
