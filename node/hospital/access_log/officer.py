@@ -99,7 +99,7 @@ class PatientIdentity(NamedTuple):
     @property
     def shown(self) -> KnownPatient:
         """The patient as a response shows them."""
-        mrns = sorted((each for each in self.ids if "|" in each), key=lambda each: is_resource_id(each))
+        mrns = sorted((each for each in self.ids if "|" in each), key=is_resource_id)
         did = next((each for each in self.ids if "|" not in each), None)
         return KnownPatient(
             id=next(iter(self.ids), None),

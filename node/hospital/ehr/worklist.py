@@ -18,6 +18,7 @@ from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartI
 from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import SyncStateStore
+from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
@@ -189,7 +190,7 @@ class IdentityReviewWorklist:
 
     def _link_tasks(self, by: str) -> Iterator[_Task]:
         for chart, link in self._index.relations.links_to_review():
-            if task := self._link_task(chart, link, by):
+            if (task := self._link_task(chart, link, by)) and task.kind != "matched":
                 yield task
 
     def _tasks_of_chart(self, chart: bytes, by: str) -> Iterator[_Task]:
@@ -212,6 +213,9 @@ class IdentityReviewWorklist:
         if not first.mrn or (link.is_suspected_duplicate and link.chart in self._index.person_of(chart).same):
             return None
         kind = _kind_of(link, is_local=bool(second.mrn))
+        context = self._context
+        if kind == "move" and not may_add_records(context.state, chart, context.member, context.wall_ms()):
+            kind = "matched"  # She has closed her chart, or left this hospital.
         decide = partial(self._index.link_charts, chart, link.chart, by=by)
         actions: dict[Decision, Callable[[], Awaitable[object]]] = {}
         if kind == "move":

@@ -162,7 +162,8 @@ class MpiStore:
     ) -> DemographicsReceived:
         """Return the event for delivered Patients with some identifiers. It has no MRN if none is the chart's."""
         prefix = f"{self._config.national_identifier_system}|"
-        national = (each for each in mrns if prefix != "|" and each.startswith(prefix))
+        stated = ("|".join(pair) for each in people for pair in sorted(identifier_pairs_of(each)))
+        national = (each for each in (*mrns, *stated) if prefix != "|" and each.startswith(prefix))
         national_id = next((each.removeprefix(prefix) for each in national if not is_placeholder_identifier(each)), "")
         person = replace(demographics_of(people), national_id=sanitise_text(national_id))
         known = (each for each in self.mrn_index.identifying_mrns(mrns) if self.mrn_index.owner(each) == chart)

@@ -112,7 +112,11 @@ class IdentityWorklistRoutes:
         waiting = (
             each for each in gaps if each.cause == "matching" or (each.cause == LINKED and each.member not in found)
         )
-        return LinkedFiles(linked=self._show_charts(shown), unanswered=sorted({each.member for each in waiting}))
+        response = LinkedFiles(linked=self._show_charts(shown), unanswered=sorted({each.member for each in waiting}))
+        if any(each.cause == "possible_match" for each in gaps):
+            person = await in_thread(self._services.ehr.index.person_of, chart, reads_only=True)
+            response.possible_at = sorted({each.member for each in self._show_charts([*person.possible])})
+        return response
 
     @route(operations.OWN_CHARTS.name, reveals=DisclosureLevel.REGISTRATION, people=authorization.allow_patient_alone)
     async def own_charts(self, patient: PatientDid) -> OwnCharts:

@@ -419,7 +419,12 @@ async def _identify(
 
 async def _compare(asked: FhirRequest, people: Sequence[Resource], *, is_update: bool, **query: object) -> Json:
     """Let the node compare names and birth dates with those that it knows. Only with ``keep`` can they be confirmed."""
-    body = {"people": [strip_patient_to_demographics(each) for each in people], "same_person": _is_confirmed(asked)}
+    stated = [strip_patient_to_demographics(each) for each in people]
+    if is_update:
+        # The national identifier tells a corrected name from a twin's.
+        for demographics, person in zip(stated, people, strict=True):
+            demographics["identifier"] = objects_in_element(person, "identifier")
+    body = {"people": stated, "same_person": _is_confirmed(asked)}
     body |= {"update": True} if is_update else {}
     try:
         return await asked.post(_NUMBERS if "keep" in query else f"{_NUMBERS}/check", Json, body, **query)

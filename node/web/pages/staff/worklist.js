@@ -103,8 +103,8 @@ function taskCard(here, task, tasks, decide) {
  * @param {Decide} decide
  */
 function decisionButtons({ names }, { task, kind, first, second, decisions }, decide) {
-  /** @type {(group: string, decision: string) => string} */
-  const keyOf = (group, decision) => (hasWords(`${group}.${decision}.${kind}`) ? `${group}.${decision}.${kind}` : `${group}.${decision}`);
+  /** @type {(key: string) => string} A kind of task may have its own wording. */
+  const keyOf = (key) => (hasWords(`${key}.${kind}`) ? `${key}.${kind}` : key);
   /** @param {Entry} entry */
   const describe = (entry) => `${nameOf(entry)} (${[factsOf({ ...entry, address: null }), names.hospital(entry.member)].filter(Boolean).join(' · ')})`;
   const buttons = stateful({ chosen: '' }, ({ chosen }, update) => {
@@ -117,10 +117,10 @@ function decisionButtons({ names }, { task, kind, first, second, decisions }, de
     }
     if (!chosen || !second) {
       return html`<div class="row">${decisions.map((decision) =>
-        html`<button data-decision=${decision} @click=${doing(() => choose(decision))}>${words(keyOf('worklist.decision', decision))}</button>`)}</div>`;
+        html`<button data-decision=${decision} @click=${doing(() => choose(decision))}>${words(keyOf(`worklist.decision.${decision}`))}</button>`)}</div>`;
     }
     return html`<div class="stack question" tabindex="-1">
-      <p><strong>${words(keyOf('worklist.sure', chosen), { first: describe(first), second: describe(second) })}</strong></p>
+      <p><strong>${words(keyOf(`worklist.sure.${chosen}`), { first: describe(first), second: describe(second) })}</strong></p>
       <div class="row"><button class="main" data-confirm @click=${doing(() => decide(task, chosen))}>${words('worklist.confirm')}</button>
         <button @click=${() => choose('')}>${words('app.back')}</button></div></div>`;
   });
