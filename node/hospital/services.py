@@ -47,7 +47,8 @@ from node.hospital.records.release.fetcher import RecordFetcher
 from node.hospital.records.release.guardian_limits import GuardianRecordFilter
 from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.records.release.release_policy import ReleasePolicyFactory
-from node.hospital.records.search.record_search import ChartListingLogger, RecordSearchService
+from node.hospital.records.search.listing_log import ChartListingLogger
+from node.hospital.records.search.record_search import RecordSearchService
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
 from node.hospital.records.store.held_records import HeldRecords, IntegrityReport, WholePartLinkService
 from node.hospital.research.study import StudyMatcher

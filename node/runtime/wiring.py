@@ -71,7 +71,8 @@ from node.hospital.records.release.fetcher import RecordFetcher
 from node.hospital.records.release.guardian_limits import GuardianRecordFilter
 from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.records.release.release_policy import ReleasePolicyFactory
-from node.hospital.records.search.record_search import ChartListingLogger, RecordSearchService
+from node.hospital.records.search.listing_log import ChartListingLogger
+from node.hospital.records.search.record_search import RecordSearchService
 from node.hospital.records.store.erasure import RecordErasureWorker, RetentionPolicy
 from node.hospital.records.store.held_records import HeldRecords, WholePartLinkService
 from node.hospital.records.store.inspection import VaultVerifier

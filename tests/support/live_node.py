@@ -65,7 +65,8 @@ from node.hospital.records.release.fetcher import RecordFetcher
 from node.hospital.records.release.guardian_limits import GuardianRecordFilter
 from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.records.release.release_policy import ReleasePolicyFactory
-from node.hospital.records.search.record_search import ChartListingLogger, RecordSearchService
+from node.hospital.records.search.listing_log import ChartListingLogger
+from node.hospital.records.search.record_search import RecordSearchService
 from node.hospital.records.store.held_records import HeldRecords, WholePartLinkService
 from node.hospital.records.store.inspection import VaultVerifier
 from node.hospital.research.loinc_map import LoincMap
@@ -304,6 +305,7 @@ class MemberNode:
         for_studies = (records, self.matching, self.data_keys)
         self.study_data = ResearchComponents(context, self.gatekeeper, self.reader, *for_studies, chain.foreseen)
         self.catalogue = RecordSearchService(self.context, self.held, self.clearance)
+        chain.followers.append(self.catalogue.index)
         self.patient_logs = PatientLogService(
             self.context, self.own_log, StaffNameDisclosurePolicy(), self.patient_numbers, self.clearance.relation_store
         )

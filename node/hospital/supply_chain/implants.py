@@ -26,7 +26,7 @@ from caretrace.protocol.product_state import LOTS, SERIES, UNITS, Dispensing, ho
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import RAW, PeerRpcMethod, optional_codec
-from node.hospital.records.search.record_search import ChartListingLogger, wait_until_listing_logged
+from node.hospital.records.search.listing_log import ChartListingLogger, wait_until_listing_logged
 from node.hospital.supply_chain.dispensing import DispensingService, patient_commitment
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.sending import Submission

@@ -5,7 +5,7 @@ from pathlib import Path
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import collect_peer_handlers
 from node.hospital.member.transaction_outbox import TransactionOutbox
-from node.hospital.records.search.record_search import ChartListingLogger
+from node.hospital.records.search.listing_log import ChartListingLogger
 from node.hospital.supply_chain.arrivals import IncomingGoodsQueries
 from node.hospital.supply_chain.deliveries import PartnerMessageWorker
 from node.hospital.supply_chain.dispensing import DispensingService, PharmacistActionRecorder

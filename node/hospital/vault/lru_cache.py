@@ -1,46 +1,43 @@
 """Keeps the newest values in memory, for caches that ``functools.lru_cache`` cannot fill from outside."""
 
 from collections import OrderedDict
-from collections.abc import Callable, Hashable
+from collections.abc import Hashable
 from threading import Lock
 from typing import Generic, TypeVar
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
+_ABSENT = (None, 0)
 
 
 class BoundedCache(Generic[K, V]):
     """A thread-safe cache with a maximum number, or weight, of entries."""
 
-    def __init__(self, count_max: int, weigh: Callable[[V], int] = lambda _: 1) -> None:
-        """``weigh`` says for how many entries a value counts. That must not change while the value is in the cache."""
-        self._weigh = weigh
-        self._count = 0
+    def __init__(self, count_max: int) -> None:
+        """Begin empty."""
         self._count_max = count_max
-        self._values = OrderedDict[K, V]()
+        self._count = 0
+        self._values = OrderedDict[K, tuple[V, int]]()
         self._changing = Lock()
 
-    def put(self, key: K, value: V) -> None:
-        """Keep a value. If there are too many, those that were put longest ago are dropped."""
+    def put(self, key: K, value: V, weight: int = 1) -> None:
+        """Keep a value, which counts as ``weight`` entries. If there are too many, drop those put longest ago."""
         with self._changing:
-            if key in self._values:
-                self._count -= self._weigh(self._values[key])
-            self._values[key] = value
+            _, replaced = self._values.get(key, _ABSENT)
+            self._values[key] = value, weight
             self._values.move_to_end(key)
-            self._count += self._weigh(value)
+            self._count += weight - replaced
             while self._count > self._count_max and len(self._values) > 1:
-                self._remove(next(iter(self._values)))
+                _, (_, dropped) = self._values.popitem(last=False)
+                self._count -= dropped
 
     def get(self, key: K) -> V | None:
         """Return a value; None if there is none."""
-        return self._values.get(key)
+        return self._values.get(key, _ABSENT)[0]
 
     def pop(self, key: K) -> V | None:
         """Like ``get``, and drop the value."""
         with self._changing:
-            return self._remove(key) if key in self._values else None
-
-    def _remove(self, key: K) -> V:
-        value = self._values.pop(key)
-        self._count -= self._weigh(value)
-        return value
+            value, weight = self._values.pop(key, _ABSENT)
+            self._count -= weight
+            return value

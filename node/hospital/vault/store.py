@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from itertools import chain, islice
 from threading import Lock, RLock, local
 from typing import TypeVar
+from weakref import WeakValueDictionary
 
 from node.hospital.vault.errors import (
     DatabaseDamagedError,
@@ -88,7 +89,18 @@ class _Group:
     erases: bool = False
 
 
+class RowWatch:
+    """Says whether a row was written or removed since it was read."""
+
+    __slots__ = ("__weakref__", "has_changed")
+
+    def __init__(self) -> None:
+        """Use ``CustodyStore.watching``."""
+        self.has_changed = False
+
+
 class _Thread(local):
+    watches: list[RowWatch] | None = None
     group: _Group | None = None
     seen: dict[str, bytes | None] | None = None
 
@@ -110,6 +122,7 @@ class CustodyStore:
         self._writing = RLock()
         self._reading = Lock()
         self._thread = _Thread()
+        self._watches = WeakValueDictionary[str, RowWatch]()
         self._is_closed = False
         self.writes = 0
         self._repairs = 0
@@ -125,6 +138,10 @@ class CustodyStore:
         """
         if (group := self._thread.group) and name in group.changes:
             return group.changes[name]
+        if (watches := self._thread.watches) is not None:
+            with self._reading:
+                watches.append(self._watches.setdefault(name, RowWatch()))
+            return self._row_or_file(name)
         if (seen := self._thread.seen) is None:
             return self._row_or_file(name)
         if name not in seen:
@@ -150,6 +167,21 @@ class CustodyStore:
             yield
         finally:
             self._thread.seen = None
+
+    @contextmanager
+    def watching(self) -> Iterator[list[RowWatch]]:
+        """Yield a list that gets a watch for each row that this thread reads. They tell when a result is outdated."""
+        watches = self._thread.watches = list[RowWatch]()
+        try:
+            yield watches
+        finally:
+            self._thread.watches = None
+
+    def _notify_watches(self, names: Iterable[str]) -> None:
+        with self._reading:
+            for name in names if self._watches else ():
+                if watch := self._watches.pop(name, None):
+                    watch.has_changed = True
 
     def items(self, kind: str) -> Iterator[tuple[str, bytes]]:
         """Yield the names and contents of one kind, in no order. A row that changes meanwhile may come twice."""
@@ -337,6 +369,7 @@ class CustodyStore:
                 # A file becomes a row first, so that no crash loses it or brings it back.
                 self.move_files([name for name in changes if self._may_be_file(name)])
             _commit(database, keys, changes, sync=_is_synced.get())
+        self._notify_watches(changes)
 
     def erase(self, *names: str) -> None:
         """Remove rows and overwrite their keys. It is no error if they are gone; repeat the call after an error."""
@@ -423,6 +456,7 @@ class CustodyStore:
     def _add(self, contents: Mapping[str, bytes]) -> None:
         with self._for_writing() as (database, keys):
             _commit(database, keys, _absent(database, keys, contents), sync=True)
+        self._notify_watches(contents)
 
     def _may_be_file(self, name: str) -> bool:
         return row_kind(name) != BLOB and (self.place.keys / name).exists()
@@ -520,6 +554,7 @@ class CustodyStore:
                     if lost:
                         database.execute("DELETE FROM notes WHERE name LIKE 'own %'").connection.commit()
                         _commit(database, keys, dict(lost.values()), sync=True, dead=lost)
+                self._notify_watches(name for name, _ in lost.values())
                 count += len(lost)
             self.purge()
         return count

@@ -2,7 +2,8 @@
 
 A chart has hundreds of records, and its consents test only a few of their facts. Records with the same tested facts are
 a *class*. A record is decided by itself if a rule names it, if it has corrections or other holders, or if a consent
-counts reads. So the decisions are always those that each record would get alone.
+counts reads. So the decisions are always those that each record would get alone. For a holder, a record's newest
+version has a class too.
 """
 
 from bisect import bisect_right
@@ -22,7 +23,7 @@ from node.ledger.contracts.access_decisions import (
 from node.ledger.contracts.entries import PEOPLE, Practitioner, RecordEntry
 from node.ledger.contracts.policy import RecordFacts, has_usage_limits
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.record_state import KINDS, VERSIONS
+from node.ledger.contracts.record_state import KINDS, VERSIONS, load_versions
 from node.ledger.contracts.signers import DELEGATES
 from node.ledger.contracts.standing_denials import find_standing_denials
 
@@ -89,22 +90,38 @@ class AccessDecisionCache(Generic[T]):
     ) -> Hashable | None:
         """Return the facts of a record that rules can test; None if it needs a decision of its own."""
         state = self._state
-        periods = list[int]()
-        is_dated = False
-        for chart in charts:
-            if chart not in self._criteria:
-                self._criteria[chart] = self._load_criteria(chart)
-            criteria = self._criteria[chart]
-            if criteria is None or criteria.counts_reads or record in criteria.records:
-                return None
-            if criteria.day_cuts:
-                is_dated = True
-                periods += [bisect_right(criteria.day_cuts, day) for day in facts.days] if facts else []
-        if entry.patient != self._patient or VERSIONS.get(state, record) or HOLDERS.get(state, record):
+        if entry.patient != self._patient or HOLDERS.get(state, record):
             return None
+        versions: tuple[bytes, ...] = (record,)
+        if VERSIONS.get(state, record):
+            versions = load_versions(state, record)
+            # An older version also has the facts of its corrections.
+            if not self._is_holder or versions[-1] != record:
+                return None
+        is_dated = False
+        for criteria in map(self._criteria_of, charts):
+            if criteria is None or criteria.counts_reads or not criteria.records.isdisjoint(versions):
+                return None
+            is_dated |= bool(criteria.day_cuts)
         kinds = KINDS.get(state, record)
         stated = (entry.year, kinds) if is_dated else kinds and (kinds.categories, kinds.labels)
-        return entry.custodian, entry.category, entry.tags, stated, facts and replace(facts, days=(0, 0)), *periods
+        return entry.custodian, entry.category, entry.tags, stated, facts and self.tested_part(facts, charts[1:])
+
+    def tested_part(self, facts: RecordFacts, other_charts: Sequence[bytes]) -> Hashable:
+        """Return a holder's facts with only the periods, and the wholes and parts, that the rules name."""
+        periods = list[int]()
+        named = set[bytes]()
+        for criteria in map(self._criteria_of, (self._patient, *other_charts)):
+            if criteria is None:
+                return facts
+            periods += [bisect_right(criteria.day_cuts, day) for day in facts.days] if criteria.day_cuts else []
+            named.update(criteria.records.intersection(facts.together) if criteria.records else ())
+        return replace(facts, days=(0, 0), together=tuple(sorted(named))), bool(facts.together), *periods
+
+    def _criteria_of(self, chart: bytes) -> _Criteria | None:
+        if chart not in self._criteria:
+            self._criteria[chart] = self._load_criteria(chart)
+        return self._criteria[chart]
 
     def _load_criteria(self, patient: bytes) -> _Criteria | None:
         """Return what a patient's rules for the reader test; None if the reader is no practitioner."""

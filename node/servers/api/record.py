@@ -3,8 +3,7 @@
 Related routes are in ``record_ingest``, ``record_corrections``, ``record_erasure`` and ``record_review``.
 """
 
-from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from itertools import islice
 from operator import attrgetter
@@ -16,23 +15,20 @@ from fastapi import Query, Request
 from msgspec import UNSET
 from starlette.responses import Response
 
-from caretrace.answers.record import CategoryCount, OverviewRecord, Record, RecordOverview, RecordPage, RecordRelease
+from caretrace.answers.record import Record, RecordOverview, RecordPage, RecordRelease
 from caretrace.operations import record as operations
 from caretrace.protocol.codec import Bytes32, Bytes64
 from caretrace.protocol.ids import IdKind
-from node.formats.fhir.relevance import Relevance
-from node.formats.fhir.search import FILED_BY
 from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
 from node.hospital.ehr.gaps import ChartCompleteness
 from node.hospital.ehr.unserved import gaps_of_departed_members
-from node.hospital.member.batching import run_both, run_concurrently
+from node.hospital.member.batching import run_both
+from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.records.release.delayed_release import DelayedReleaseError
 from node.hospital.records.search.conversion_status import ConversionStatus
-from node.hospital.records.search.record_search import FOUND_MAX, RecordRelevanceRequest, RecordSearchRequest
 from node.hospital.services import NodeServices, add_custodian_fields, find_creating_transaction
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.people import LINKS_MAX
-from node.ledger.contracts.record import CORRECTIONS
 from node.ledger.contracts.record_state import require_record
 from node.ledger.views.record import show_record
 from node.ledger.views.rendering import LIST_LENGTH_MAX, walk_linked_list
@@ -50,6 +46,7 @@ from node.servers.api.delegates import (
     is_record_hidden_from_delegate,
 )
 from node.servers.api.people import list_patient_links
+from node.servers.api.record_overview import find_visible_groups, show_overview
 from node.servers.api.responses import (
     Limit,
     PatientDid,
@@ -63,8 +60,6 @@ from node.servers.api.responses import (
     parse_id_param,
 )
 from node.servers.api.routes import PACKED, DisclosureLevel, route
-
-# --- Lists of records, and releases -----------------------------------------------------------------------------------
 
 RECORDS_MAX = 1 << 40
 RECORDS_PER_TURN = 128
@@ -121,23 +116,26 @@ class RecordRoutes:
             # Attack: simultaneous entries in two trails show that both belong to one person. So only one is logged.
             await self._services.listing_logger.log_listing(did, caller_did(request))
         reader = None if is_own else caller_did(request)
-        unlisted = () if before else patients
+        unlisted = () if before and not overview else patients
         charts, conversions = await self._find_gaps_and_conversions(unlisted, query, did, reader, overview)
         gaps = [gap for each in charts for gap in each.gaps]
         select = _seen_by(request, self._services, did)
         for each in unlisted:
             gaps += await gaps_of_departed_members(self._ledger.state, each, partial(_is_selected, select))
-        found = await _page_of_records(self._services, patients, select, before, RECORDS_MAX if overview else limit)
-        found.incomplete = gaps or UNSET
-        found.ehr_copies = [copy for each in charts for copy in each.ehr_copies] or UNSET
-        await add_custodian_fields(self._services, found.records)
+        ehr_copies = [copy for each in charts for copy in each.ehr_copies]
         if not overview:
+            found = await _page_of_records(self._services, patients, select, before, limit)
+            found.incomplete = gaps or UNSET
+            found.ehr_copies = ehr_copies or UNSET
+            await add_custodian_fields(self._services, found.records)
             found.withheld = bool(await caller_as_restricted_delegate(request, self._services, did)) or UNSET
             return found
-        shown = await _show_overview(self._services, did, reader, found.records, overview, conversions)
-        shown.newest = found.records[0].record if found.records else UNSET
-        shown.incomplete = found.incomplete
-        shown.ehr_copies = found.ehr_copies
+        delegates = [await caller_as_restricted_delegate(request, self._services, each) for each in patients]
+        with at_priority(Priority.READER):
+            visible = await find_visible_groups(self._services, did, patients, select, decides_each=any(delegates))
+            shown = await show_overview(self._services, did, reader, visible, overview, conversions)
+        shown.incomplete = gaps or UNSET
+        shown.ehr_copies = ehr_copies or UNSET
         context: authorization.AuthorizationContext | None = request.scope.get("asked")
         if context and not is_own and (access := context.treatment(did)):
             shown.scope = UNSET if access.scope is None else sorted(access.scope)
@@ -280,168 +278,3 @@ async def _page_of_records(
     return RecordPage(
         records=shown, next=",".join(IdKind.RECORD.id(record) for record in last.values()) if goes_on else None
     )
-
-
-# --- Overviews --------------------------------------------------------------------------------------------------------
-
-SUMMARY_COUNTS = dict.fromkeys(("allergy", "device", "immunization"), 1000) | {"medication": 256, "condition": 256}
-SUMMARY_COUNTS |= {"laboratory": 128, "vital-signs": 32, "imaging": 8, "procedure": 64, "note": 24, "document": 16}
-SUMMARY_COUNTS |= {"genetics": 32}  # Inherited diseases are in this category.
-"""How many of the newest records of each category a summary reads. Each read is an entry in the audit trail."""
-_SORTED_TYPES = {"medication": "MedicationRequest", "laboratory": "Observation", "vital-signs": "Observation"}
-"""The type of record in each category that custodians can sort by date."""
-_WITH_PAPERWORK = ("laboratory", "note", "document")
-_WITH_LASTING = ("medication", "condition", "vital-signs", "imaging", "procedure")
-"""Custodians are asked about these categories only if the summary cannot read all of their records."""
-_FOR_SAFETY = ("medication", "condition", "document")
-"""A summary reads all current medicines, problems and alerts, however many there are. Alerts are documents."""
-_PARTS = {"summary": (*SUMMARY_COUNTS,), "early": (*_FOR_SAFETY, "device", "genetics")}
-"""The categories in the overviews that have several."""
-_UNDATED = 10_000
-
-
-async def _show_overview(
-    services: NodeServices,
-    patient: bytes,
-    reader: bytes | None,
-    records: Sequence[Record],
-    listed: str,
-    conversions: ConversionStatus,
-) -> RecordOverview:
-    """Count a patient's current records by category. They are given as in a list, the newest first.
-
-    ``listed`` is a category or one of ``_PARTS``. Its ``records`` are named, with only what a reader needs of them.
-    The ledger knows only their years. For a practitioner, the ``reader``, the custodians sort them by date,
-    and tell their relevance.
-    """
-    kinds = defaultdict[str, list[Record]](list)
-    originals = {IdKind.RECORD.id(each.record): each for each in conversions.originals}
-    withheld = {*map(IdKind.RECORD.id, conversions.withheld)}
-    for each in records:
-        if each.newest == each.record and each.servable and each.record not in withheld:
-            kinds[each.category].append(each)
-    for same in kinds.values():
-        same.sort(key=lambda each: -_year(each))
-    named = {kind: same for kind, same in kinds.items() if kind in _PARTS.get(listed, (listed,))}
-    relevances = await _sort_and_find_relevances(services, patient, reader, named) if reader else {}
-    summary = [each for kind in SUMMARY_COUNTS for each in _for_summary(kind, kinds.get(kind, []), relevances)]
-    shown = [each for each in summary if each.category in named] if listed in _PARTS else kinds.get(listed, [])
-    disputes = await _find_disputes(services, shown)
-    return RecordOverview(
-        kinds=[
-            CategoryCount(
-                category=kind,
-                count=len(same),
-                waiting=sum(bool(each.waits_until) for each in same),
-                paperwork=sum(relevances.get(each.record) == "paperwork" for each in same) or UNSET,
-            )
-            for kind, same in kinds.items()
-        ],
-        custodians=sorted({each.present_custodian for each in records}),
-        has_copies=any({*each.holders} - {each.present_custodian} for each in records if not each.erasure),
-        in_summary=len(summary),
-        records=[
-            OverviewRecord(
-                record=each.record,
-                custodian=each.custodian,
-                category=each.category,
-                waits_until=each.waits_until,
-                earlier=each.versions[:-1],
-                dispute=disputes.get(each.record, UNSET),
-                paperwork=relevances.get(each.record) == "paperwork" or UNSET,
-                unconverted=[*originals[each.record].unconverted] if each.record in originals else UNSET,
-                outdated=(each.record in originals and originals[each.record].is_outdated) or UNSET,
-            )
-            for each in shown
-        ],
-    )
-
-
-async def _find_disputes(services: NodeServices, records: Sequence[Record]) -> dict[str, str]:
-    """Return the state of each request to correct one of some current versions, unless it is withdrawn."""
-    state = services.ledger.state
-    ids = (IdKind.RECORD.parse(each.record) for each in records)
-    entries = {record: entry for record in ids if (entry := CORRECTIONS.get(state, record))}
-    pending = [record for record, entry in entries.items() if entry.refusal is None]
-    withdrawn = await services.messaging.withdrawn_corrections.find(pending)
-    return {IdKind.RECORD.id(each): "open" if each in pending else "declined" for each in entries.keys() - withdrawn}
-
-
-async def _sort_and_find_relevances(
-    services: NodeServices, patient: bytes, reader: bytes, kinds: Mapping[str, list[Record]]
-) -> dict[str, Relevance]:
-    """Have the custodians sort the long categories by date, and return the relevances of the newest records."""
-    long = [kind for kind in _SORTED_TYPES if len(kinds.get(kind, [])) > SUMMARY_COUNTS[kind]]
-    sortings = [partial(_sort_by_date, services, patient, reader, kind, kinds[kind]) for kind in long]
-    find_relevances = partial(_relevances, services, patient, reader, kinds)
-    if any(len(kinds[kind]) > FOUND_MAX for kind in long):  # The order then decides which records to ask about.
-        await run_concurrently(sortings)
-        return await find_relevances()
-    return (await run_both(partial(run_concurrently, sortings), find_relevances))[1]
-
-
-async def _relevances(
-    services: NodeServices, patient: bytes, reader: bytes, kinds: Mapping[str, Sequence[Record]]
-) -> dict[str, Relevance]:
-    """Ask the custodians for paperwork and lasting facts among the newest ``FOUND_MAX`` records of each category."""
-    crowded = [kind for kind in _WITH_LASTING if len(kinds.get(kind, [])) > SUMMARY_COUNTS[kind]]
-    checked = (each.record for kind in (*_WITH_PAPERWORK, *crowded) for each in kinds.get(kind, [])[:FOUND_MAX])
-    found = dict[str, Relevance]()
-
-    async def ask(records: tuple[bytes, ...]) -> None:
-        request = RecordRelevanceRequest(patient, reader, services.ledger.head.header.height, records)
-        relevances = await services.record_search.relevances(request)
-        found.update({IdKind.RECORD.id(raw): each for raw, each in relevances.items()})
-
-    records = tuple(map(IdKind.RECORD.parse, checked))
-    async with trio.open_nursery() as nursery:
-        for first in range(0, len(records), FOUND_MAX):
-            nursery.start_soon(ask, records[first : first + FOUND_MAX])
-    return found
-
-
-def _for_summary(category: str, same: Sequence[Record], relevances: Mapping[str, Relevance]) -> list[Record]:
-    """Return what a summary reads of a category: the newest, older lasting facts, and no paperwork."""
-    most = SUMMARY_COUNTS[category]
-    wanted = [each for each in same[:FOUND_MAX] if relevances.get(each.record) != "paperwork"]
-    newest = wanted[:most]
-    if category == "laboratory" and same:
-        # Results of earlier years are not worth the reads that the questionnaires have saved.
-        since = min(map(_year, same[:most]))
-        newest = [each for each in newest if _year(each) >= since]
-    taken = {each.record for each in newest}
-    lasting = (each for each in wanted if each.record not in taken and relevances.get(each.record) == "lasting")
-    return [*newest, *islice(lasting, None if category in _FOR_SAFETY else most)]
-
-
-def _year(record: Record) -> int:
-    """Return a record's last year. One without a year may be the newest."""
-    return (record.years[-1] if record.years else None) or record.year or _UNDATED
-
-
-async def _sort_by_date(
-    services: NodeServices, patient: bytes, reader: bytes, category: str, same: list[Record]
-) -> None:
-    """Sort a category's records, which are in order by year, so that a summary gets the newest."""
-    kind = _SORTED_TYPES[category]
-    most = SUMMARY_COUNTS[category]
-    since = _year(same[most - 1])
-    request = RecordSearchRequest(
-        patient=patient,
-        reader=reader,
-        height=services.ledger.head.header.height,
-        kind=kind,
-        category=category,
-        records=(),
-        dates=() if since == _UNDATED else ((FILED_BY[kind], f"ge{since:04}"),),
-        order=f"-{FILED_BY[kind]}",
-        after=None,
-        limit=FOUND_MAX,
-    )
-    # Records of other types have no dates to sort by.
-    found = [each for each in (await services.record_search.select(request)).found if each.kind in (kind, None)]
-    places = {IdKind.RECORD.id(each.record): place for place, each in enumerate(found)}
-    dated = sorted((each for each in same if each.record in places), key=lambda each: places[each.record])
-    # The last quarter is left for records that no custodian has sorted, such as a laboratory's reports.
-    first = {each.record for each in dated[: most - most // 4]}
-    same.sort(key=lambda each: (each.record not in first, -_year(each), places.get(each.record, -1)))

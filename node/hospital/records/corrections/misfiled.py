@@ -46,7 +46,8 @@ from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.ingest.service import IngestService, quote_name_for_log
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
-from node.hospital.records.store.held_records import Link, WholePartLinkService, explicitly_denied_record_ids
+from node.hospital.records.store.held_records import WholePartLinkService, explicitly_denied_record_ids
+from node.hospital.records.store.part_links import Link
 from node.hospital.records.store.record_identity import (
     DeduplicationDecision,
     DeliveryOptions,

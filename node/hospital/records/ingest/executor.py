@@ -137,6 +137,8 @@ class IngestExecutor:
         is_whole = step.delivery.content.startswith(b"{") or ConversionRoleFlags.ORIGINAL in step.metadata.role
         if resource and is_whole and resource["resourceType"] in (*ALL_KINDS, "Composition"):
             self._components.held.just_ingested.put(version, search_fields_of(resource, ()))
+        elif step.delivery.original and step.decision.verdict in ADDING:  # It is a message.
+            self._components.held.just_ingested.put(version, search_fields_of(resource, step.metadata.categories))
         if step.delivery.original:
             self._components.held.just_parsed.put(version, step.delivery.original)
 

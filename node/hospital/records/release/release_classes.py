@@ -9,7 +9,11 @@ from node.ledger.contracts.record_classes import AccessDecisionCache
 
 # Taken from the declaration, so that a new fact of the policy tells classes apart without a change here.
 _holders_facts = attrgetter(
-    *(each.name for each in fields(RecordReleasePolicy) if each.name not in ("record", "entry", "known"))
+    *(
+        each.name
+        for each in fields(RecordReleasePolicy)
+        if each.name not in ("record", "entry", "known", "through_originals")
+    )
 )
 
 
@@ -23,11 +27,13 @@ def cached_release_refusal_code(
     charts = policy.other_files
     if charts.moved:  # Rules in the former chart name such records by their former ids.
         return decide_alone()
+    other_charts = (*charts.linked, *charts.possible)
+    through_originals = frozenset(decisions.tested_part(each, other_charts) for each in policy.through_originals)
     return decisions.decide(
         policy.record,
         policy.entry,
         decide_alone,
         facts=policy.known,
-        other_charts=(*charts.linked, *charts.possible),
-        other_facts=(_holders_facts(policy), ground),
+        other_charts=other_charts,
+        other_facts=(_holders_facts(policy), through_originals, ground),
     )

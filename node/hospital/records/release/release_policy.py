@@ -20,6 +20,7 @@ from typing import Literal, NamedTuple
 from msgspec.structs import replace
 
 from caretrace.protocol.codes import EMERGENCY_PURPOSE, HIDDEN_MARK, marks_in
+from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
@@ -37,7 +38,8 @@ from node.hospital.records.labels.tags import decode_label_tags, unreadable_tags
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.release.derived_release import ERASED, NO_LIMITS, DerivedRestrictionReader
 from node.hospital.records.release.raw_messages import RAW_MESSAGE, RawMessageDetector
-from node.hospital.records.store.held_records import HeldRecords, find_label_key
+from node.hospital.records.store.chart_groups import has_rules_within_groups
+from node.hospital.records.store.held_records import HeldRecords, all_provisions_of, find_label_key
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.ledger.contracts.access_decisions import (
     applicable_consents,
@@ -385,9 +387,27 @@ class ReleasePolicyFactory:
     def is_restricted(self, patient: bytes) -> bool:
         """Tell whether a chart's records may be refused for a reason that a response must mention. This blocks."""
         try:
-            return self._of_chart(patient) != _OPEN_CHART
+            facts = self._of_chart(patient)
         except _DAMAGE:
             return True
+        related = facts.related_charts
+        return (
+            facts._replace(related_charts=RelatedCharts()) != _OPEN_CHART
+            or bool(related.unanswered)
+            or any(each.effect == "deny" for each in self._provisions_in(related.possible))
+            # Other denials of the person's own charts are certain, and so are silent.
+            or any(each.tags for each in self._provisions_in(related.linked))
+        )
+
+    def _provisions_in(self, charts: Iterable[bytes]) -> Iterable[Provision]:
+        return (each for chart in charts for each in all_provisions_of(self._context.state, chart))
+
+    def decides_by_groups(self, patient: bytes) -> bool:
+        """Tell whether the rules of all the person's charts treat the records of a group alike. This blocks."""
+        if self.is_restricted(patient):
+            return False
+        charts = (patient, *self._of_chart(patient).related_charts.linked)
+        return not any(has_rules_within_groups(self._context.state, each) for each in charts)
 
     def chart_block_reason(self, patient: bytes) -> str:
         """Return the code of a freeze or of damage that blocks this member's part of a chart. Reads the disk."""

@@ -1,1 +1,5 @@
-"""Finds a patient's records at all their holders, and names what a reader misses."""
+"""Finds a patient's records at all their holders, and names what a reader misses.
+
+``record_search`` selects and sorts them, as of the height that ``snapshot`` explains. ``conversion_status`` tells what
+only an original has, and ``chart_originals`` does so for a whole chart. ``listing_log`` logs each listing.
+"""

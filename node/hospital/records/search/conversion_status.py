@@ -1,7 +1,7 @@
 """Tells searches and charts which facts a reader gets only from an original, and which derived records are withheld."""
 
 import logging
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Hashable, Sequence
 from itertools import filterfalse
 from typing import Annotated
 
@@ -13,6 +13,7 @@ from node.formats.analysis.identity_keys import RESULTS
 from node.formats.analysis.search_fields import SearchFields
 from node.formats.analysis.unsearchable import ALL_KINDS
 from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES
+from node.formats.fhir.search import DOCUMENT
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
@@ -28,17 +29,16 @@ from node.hospital.records.store.derivation_table import (
     read_row_unless_damaged,
     resource_type_of_fact,
 )
-from node.hospital.records.store.search_index import SearchIndexEntry
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import RECORDS, is_member_or_successor, member_and_predecessors
-from node.ledger.contracts.record_state import load_versions
+from node.ledger.contracts.entries import RECORDS, is_member_or_successor
+from node.ledger.contracts.record_state import load_versions, require_record
 
 log = logging.getLogger("caretrace.custody")
 
 ORIGINALS_MAX = 1024
 WITHHELD_MAX = 65_536
 TIMEOUT_S = 3.0
-_TYPES_OF_ORIGINALS = ("", "Composition", "DocumentReference")
+TYPES_OF_ORIGINALS = ("", "Composition", "DocumentReference")
 
 
 class ConversionStatusRequest(Value, frozen=True):
@@ -105,18 +105,19 @@ class ConversionStatusReader:
 
         The request sees the records up to ``height``.
         """
-        self._height = height
+        self.height = height
         self._state = context.state
-        self._member = context.member
         self._table = table
         self._refusal = refusal
 
-    def narrow_unsearched(self, record: bytes, fields: SearchFields | None, kind: str) -> SearchFields | None:
-        """Take a type out of an original's ``unsearched`` ones, if a search returns those facts as derived records."""
-        row = self._find(record) if fields and fields.kind in _TYPES_OF_ORIGINALS else None
-        if fields is None or row is None or not (row.is_done and row.version == record):
-            return fields
-        return msgspec.structs.replace(fields, unsearched=self._unconverted_types(row, (kind,)))
+    def has_facts_of(self, record: bytes, fields: SearchFields, kind: str) -> bool:
+        """Tell whether a record is of a type, or may hold facts of it that a search does not get as derived records."""
+        if kind in (fields.kind, DOCUMENT):
+            return True
+        row = self._find(record) if fields.kind in TYPES_OF_ORIGINALS else None
+        if row is None or not (row.is_done and row.version == record):
+            return kind in fields.unsearched
+        return kind in self._unconverted_types(row, (kind,))
 
     def is_orphan(self, record: bytes) -> bool:
         """Tell whether a record is refused because its rows are lost or unfinished. A search must not hide that."""
@@ -126,27 +127,45 @@ class ConversionStatusReader:
             return not (row and row.is_done and row.version == record) and self._refusal(record) == IN_DOUBT
         return ConversionRoleFlags.DERIVED in role and self._refusal(record) == DAMAGED
 
-    def status_of(self, entries: Sequence[SearchIndexEntry]) -> ConversionStatus:
-        """Return the status of this member's originals among a chart's records."""
-        names = member_and_predecessors(self._member, self._state)
-        originals = list[SourceDocumentStatus]()
-        withheld = set[bytes]()
-        for each in reversed(entries):
-            is_candidate = each.custodian in names and (each.facts is None or each.facts.kind in _TYPES_OF_ORIGINALS)
-            if (row := self._find(each.record) if is_candidate else None) is None or row.version != each.record:
-                continue
-            code = self._refusal(each.record)
-            if code == RAW_MESSAGE and not self._unconverted_types(row):
-                withheld.add(each.record)
-            elif code not in ("", RAW_MESSAGE):
-                related = (each.record, *map(self._newest, row.records.values()))
-                withheld.update(
-                    one for one in related if RECORDS.get(self._state, one) and self._refusal(one) in SILENT
-                )
-            elif row.is_done and len(originals) < ORIGINALS_MAX:
-                is_outdated = bool(row.outdated) or self._is_superseded(row)
-                originals.append(SourceDocumentStatus(each.record, self._unconverted_types(row), is_outdated))
-        return ConversionStatus(tuple(originals), tuple(sorted(withheld)[:WITHHELD_MAX]))
+    def status_of(self, original: bytes) -> ConversionStatus:
+        """Return the status of one of this member's records; an empty one if it is no original."""
+        row = self._find(original) if is_registered_at(self._state, original, self.height) else None
+        if row is None or row.version != original:
+            return ConversionStatus()
+        code = self._refusal(original)
+        if code not in ("", RAW_MESSAGE):
+            related = (original, *map(self._newest, row.records.values()))
+            listed = (each for each in related if is_registered_at(self._state, each, self.height))
+            return ConversionStatus(withheld=tuple(each for each in listed if self._refusal(each) in SILENT))
+        unconverted = self._unconverted_types(row)
+        if code == RAW_MESSAGE and not unconverted:
+            return ConversionStatus(withheld=(original,))
+        if not row.is_done:
+            return ConversionStatus()
+        is_outdated = bool(row.outdated) or self._is_superseded(row)
+        return ConversionStatus((SourceDocumentStatus(original, unconverted, is_outdated),))
+
+    def shape_of(self, original: bytes) -> tuple[Hashable, int] | None:
+        """Return all that an original's status depends on, beside its group, and the height of its newest record.
+
+        Return None if it needs a decision of its own. Raise ``VaultError`` if its row cannot be read.
+        """
+        height = require_record(self._state, original).height
+        if (row := self._table.find_original(load_versions(self._state, original)[0])) is None:
+            return (), height
+        if not row.is_done or row.version != original or row.misfiled or row.all_gaps():
+            return None
+        derived = set[Hashable]()
+        for name, first in row.records.items():
+            if (entry := RECORDS.get(self._state, load_versions(self._state, first)[-1])) is None:
+                return None
+            derived.add((resource_type_of_fact(name), entry.category, entry.tags))
+            height = max(height, entry.height)
+        return (row.is_message, bool(row.outdated) or self._is_superseded(row), frozenset(derived)), height
+
+    def is_permitted(self, original: bytes) -> bool:
+        """Tell whether the patient's rules let the reader have an original, even if it is a raw message."""
+        return self._refusal(original) in ("", RAW_MESSAGE)
 
     def is_superseded(self, record: bytes) -> bool:
         """Tell whether other messages have replaced or cancelled all letters of a message that has no results."""
@@ -173,12 +192,12 @@ class ConversionStatusReader:
             return None
 
     def _newest(self, record: bytes) -> bytes:
-        return version_at(self._state, record, self._height) or record
+        return version_at(self._state, record, self.height) or record
 
     def _is_derived_later(self, first: bytes, original: bytes) -> bool:
         """Tell whether the version of a fact that an original states was registered above the request's height."""
         later = (
-            each for each in load_versions(self._state, first) if not is_registered_at(self._state, each, self._height)
+            each for each in load_versions(self._state, first) if not is_registered_at(self._state, each, self.height)
         )
         stated = (read_row_unless_damaged(self._table.originals_of, each) for each in later)
         return any(each is None or original in each[1] for each in stated)

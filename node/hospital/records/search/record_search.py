@@ -1,4 +1,4 @@
-"""Searches a patient's records, and logs each listing on the ledger (docs/spec/records.md, Searches).
+"""Searches a patient's records (docs/spec/records.md, Searches).
 
 The ledger knows only categories and years. The custodian also discloses a record's FHIR type and dates, but only of
 records that the reader may read, and only after the listing is on the ledger. It discloses no codes: a search by code
@@ -11,7 +11,7 @@ For a chart summary, it discloses on the same terms which records are paperwork,
 import heapq
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import cache, partial
 from itertools import chain as joined
 from itertools import islice
@@ -21,7 +21,6 @@ import msgspec
 import trio
 
 from caretrace.keys.encryption import BlobError, SealError
-from caretrace.protocol.access import NoteListing
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.search_fields import SearchFields
@@ -43,24 +42,24 @@ from node.hospital.records.ingest.uploads import is_entered_in_error_version
 from node.hospital.records.release.raw_messages import RAW_MESSAGE
 from node.hospital.records.release.release_classes import cached_release_refusal_code
 from node.hospital.records.release.release_policy import DENIED, MISFILED, SILENT, ReleasePolicyFactory
+from node.hospital.records.search.chart_originals import ChartOriginals
 from node.hospital.records.search.conversion_status import (
     CONVERSION_SERVICE,
+    TYPES_OF_ORIGINALS,
     ConversionStatus,
     ConversionStatusReader,
     ConversionStatusRequest,
 )
+from node.hospital.records.search.listing_log import wait_until_listing_logged
 from node.hospital.records.search.snapshot import NEWEST_HEIGHT, is_registered_at, version_at
 from node.hospital.records.store.held_records import HeldRecords
 from node.hospital.records.store.search_index import SearchIndex, SearchIndexEntry
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.lru_cache import BoundedCache
-from node.ledger.contracts.access import is_listing_logged
 from node.ledger.contracts.entries import (
     CUSTODIANS,
-    MEMBERS,
     PEOPLE,
     RECORDS,
-    Patient,
     Practitioner,
     RecordEntry,
     is_member_or_successor,
@@ -68,13 +67,11 @@ from node.ledger.contracts.entries import (
     member_and_predecessors,
 )
 from node.ledger.contracts.policy import RecordFacts
-from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import load_holders, load_versions, serving_members
 from node.ledger.contracts.signers import enrolment_refusal_code
 from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.rendering import format_time_ms
-from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.custody")
 
@@ -164,8 +161,8 @@ STATUS_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Statuses] = PeerRpcMethod
 )
 FIRST = -(1 << 50)
 """The position of a letter that may hold facts of the wanted type, so that the first page names it."""
-CURSORS_MAX = 32
-"""So many searches can go on where their last page has stopped."""
+QUEUED_MAX = 100_000
+"""How many positions of records are remembered, for all recent searches together."""
 
 _Knowledge = Callable[[bytes], RecordFacts | None]
 
@@ -183,18 +180,18 @@ class RecordSearchHits(NamedTuple):
 
 
 class _Candidate(NamedTuple):
-    """A record that may match, and the lowest position that it can have. ``found`` is set once that is exact."""
+    """A record that may match, and the lowest position that it can have. It ``is_placed`` once that is exact."""
 
     position: int
     name: str
     index_entry: SearchIndexEntry
-    found: RecordSearchHit | None = None
+    is_placed: bool = False
 
 
-class _Cursor(NamedTuple):
-    """The records that may come behind a rank, as a heap. It has no decision about a reader's rights."""
+class _Queue(NamedTuple):
+    """Those of a chart's first ``listed`` records that may match a search, as a heap. All readers share it."""
 
-    after: tuple[int, str] | None
+    listed: int
     waiting: list[_Candidate]
 
 
@@ -211,7 +208,8 @@ class RecordSearchService:
         self._held = held
         self._release_policies = release_policies
         self.index = SearchIndex(context, held)
-        self._cursors = BoundedCache[RecordSearchRequest, _Cursor](CURSORS_MAX)
+        self._queues = BoundedCache[Hashable, _Queue](QUEUED_MAX)
+        self._originals = ChartOriginals(context, held.data_keys.store, release_policies.holds)
 
     async def select(self, request: RecordSearchRequest) -> RecordSearchHits:
         """Ask all custodians of a patient, and merge their responses.
@@ -357,19 +355,18 @@ class RecordSearchService:
 
     def _own_relevances(self, request: RecordRelevanceRequest) -> _Relevances:
         """Return the relevance of this member's records; None if it cannot read them now. This blocks on the vault."""
-        named = frozenset(request.records)
         names = member_and_predecessors(self._context.member, self._context.state)
-        index_entries = self.index.entries_of(request.patient)
+        index_entries = self.index.entries_named(request.patient, request.records)
         is_offered = self._offer(request)
         known = self._held.knowledge().known
         try:
             return tuple(
                 (index_entry.record, facts.relevance)
                 for index_entry in index_entries
-                if index_entry.record in named and index_entry.custodian in names
+                if index_entry.custodian in names
                 if (
                     facts := index_entry.facts
-                    or (is_offered(index_entry.record, lambda _: None) and self._facts(index_entry))
+                    or (is_offered(index_entry.record, _no_knowledge) and self._facts(index_entry))
                 )
                 if facts.relevance and is_offered(index_entry.record, known)
             )
@@ -392,12 +389,13 @@ class RecordSearchService:
             return False
         refusal = self._refusals(request)
         known = self._held.knowledge().known
-        own = [each for each in self.index.entries_of(request.patient) if each.custodian in names]
-        wanted = (each.record for each in own if categories.issuperset(each.categories))
+        groups = self.index.groups_of(request.patient)
+        own = [key for key in groups if key.custodian in names]
+        wanted = (each for key in own if categories.issuperset(key.kinds.categories) for each in groups[key])
         if not own:
             return False
         # Only the release policy knows of holds, objections, protections and the person's other charts.
-        chart = self._release_policies.for_request()(own[0].record, None)
+        chart = self._release_policies.for_request()(next(iter(groups[own[0]])), None)
         access_to = partial(PractitionerChartRights, state, request.reader, reader, time_ms=now_ms)
         access = access_to(request.patient)
         others = chart.other_files
@@ -408,7 +406,7 @@ class RecordSearchService:
             access.covers_all_of(categories)
             and not others.unanswered
             and not any(access_to(each).has_exclusions for each in (*others.linked, *others.possible))
-            and not all(refusal(each.record, known) for each in own)
+            and not all(refusal(each, known) for key in reversed(own) if key.is_current for each in groups[key])
             and all(
                 refusal(each, known) in ("", RAW_MESSAGE) for each in wanted if load_versions(state, each)[-1] == each
             )
@@ -434,7 +432,7 @@ class RecordSearchService:
     async def local_conversions(self, patient: bytes) -> ConversionStatus:
         """Return the status of this member's originals, for the patient's own chart."""
         reader = ConversionStatusReader(self._context, self._held.derivations, lambda _: "")
-        return await in_thread(lambda: reader.status_of(self.index.entries_of(patient)), reads_only=True)
+        return await in_thread(self._conversion_status, patient, reader, reads_only=True)
 
     @CONVERSION_SERVICE.handler
     async def on_conversion_request(self, peer: str, request: ConversionStatusRequest) -> ConversionStatus | None:
@@ -445,9 +443,14 @@ class RecordSearchService:
         return found if found == ConversionStatus() or await self._is_noted(request) else None
 
     async def _own_conversions(self, request: ConversionStatusRequest) -> ConversionStatus:
-        return await in_thread(
-            lambda: self._conversions(request).status_of(self.index.entries_of(request.patient)), reads_only=True
-        )
+        return await in_thread(self._conversion_status, request.patient, self._conversions(request), reads_only=True)
+
+    def _conversion_status(self, patient: bytes, reader: ConversionStatusReader) -> ConversionStatus:
+        groups = self.index.groups_of(patient)
+        with self._held.data_keys.store.cached_reads():
+            return self._originals.status_of(
+                groups, reader, by_groups=self._release_policies.decides_by_groups(patient)
+            )
 
     def _conversions(self, request: _ReadersRequest) -> ConversionStatusReader:
         refusals = cache(partial(self._refusals, request))
@@ -475,7 +478,8 @@ class RecordSearchService:
     def _own(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit] | None:
         """Return this member's first records; None if it cannot read them now. This blocks on the vault."""
         try:
-            found = self._in_order(request, timing)
+            with self._held.data_keys.store.cached_reads():
+                found = self._in_order(request, timing)
             last = found[-1].position if len(found) == request.limit else None
             distinct = {each.record: each for each in joined(found, self._withheld(request, timing, last))}
             return heapq.nsmallest(request.limit, distinct.values(), _rank)
@@ -496,10 +500,8 @@ class RecordSearchService:
         refusal = self._refusals(request)
         names = member_and_predecessors(self._context.member, self._context.state)
         after = _after(request)
-        for index_entry in self.index.entries_of(request.patient):
-            is_wanted = index_entry.custodian in names and (
-                not request.records or index_entry.record in request.records
-            )
+        for index_entry in self._entries_for(request):
+            is_wanted = index_entry.custodian in names
             is_filed_so = may_match_categories(index_entry.categories, request.kind, request.category)
             if not is_wanted or (not is_filed_so and LETTERS.isdisjoint(index_entry.categories)):
                 continue
@@ -516,72 +518,80 @@ class RecordSearchService:
                 # With a type, a refused read makes the result incomplete, also at a gateway of 0.6.0.
                 yield RecordSearchHit(position, index_entry.record, request.kind)
 
+    def _entries_for(self, request: RecordSearchRequest) -> Sequence[SearchIndexEntry]:
+        if request.records:
+            return self.index.entries_named(request.patient, request.records)
+        return self.index.entries_of(request.patient)
+
     def _in_order(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit]:
-        """Return this member's first records in order. Look at each only when its years and days let it be next."""
-        is_offered = self._offer(request)
+        """Return this member's first records in order. The same search next begins with the positions found."""
+        member = self._context.member
+        names = member_and_predecessors(member, self._context.state)
+        search = (request.patient, request.kind, request.category, request.dates, request.order, names)
+        queue = (None if request.records else self._queues.get(search)) or _Queue(0, [])
+        index_entries = self._entries_for(request)
+        waiting = queue.waiting.copy()
+        for each in self._unopened(member, index_entries[queue.listed :], request, timing, with_letters=True):
+            heapq.heappush(waiting, each)
+        found = self._first_of(waiting, request, timing)
+        if not request.records:
+            self._queues.put(search, _Queue(len(index_entries), waiting), weight=len(waiting) + 1)
+        return found
+
+    def _first_of(
+        self, waiting: list[_Candidate], request: RecordSearchRequest, timing: DateFilterAndSort
+    ) -> list[RecordSearchHit]:
+        """Return a heap's first records. Look at each only when its years and days let it be next.
+
+        The heap keeps what was learned about positions, and nothing that depends on the reader or can change.
+        """
+        refusal = self._refusals(request)
         known = self._held.knowledge().known
+        conversions = ConversionStatusReader(
+            self._context, self._held.derivations, lambda record: refusal(record, known), request.height
+        )
         after = _after(request)
-        search = msgspec.structs.replace(request, after=None, limit=1)
-        index_entries = self.index.entries_of(request.patient)
-        cursor = self._cursors.pop(search)
-        if cursor and after and (cursor.after is None or cursor.after <= after):
-            waiting = cursor.waiting
-        else:
-            waiting = list(self._unopened(self._context.member, index_entries, request, timing, with_letters=True))
-            heapq.heapify(waiting)
-        conversions = self._conversions(request)
         found = list[RecordSearchHit]()
         kept = list[_Candidate]()
         while waiting and len(found) < request.limit:
             each = heapq.heappop(waiting)
-            if each.found is None:
-                index_entry = each.index_entry
-                may_look = (
-                    index_entry.facts
-                    or _needs_days(index_entry, timing)
-                    or is_offered(index_entry.record, lambda _: None)
-                )
-                if not (may_look or conversions.is_orphan(index_entry.record)):
-                    kept.append(each)
-                elif closer := self._closer(index_entry, request.kind, timing, conversions):
-                    heapq.heappush(waiting, closer)
-            elif after is None or (each.position, each.name) > after:
-                # Other custodians' records may fill this page, so the next one can begin with any of these.
-                kept.append(each)
-                found += (
-                    [each.found]
-                    if is_offered(each.index_entry.record, known) or conversions.is_orphan(each.index_entry.record)
-                    else []
-                )
-        if len(found) == request.limit and not request.records:
-            for each in kept:
-                heapq.heappush(waiting, each)
-            self._cursors.put(search, _Cursor(after, waiting))
+            index_entry = each.index_entry
+            record = index_entry.record
+            if not each.is_placed and (
+                index_entry.facts
+                or _needs_days(index_entry, timing)
+                or not refusal(record, _no_knowledge)
+                or conversions.is_orphan(record)
+            ):
+                if placed := self._closer(index_entry, request.kind, timing):
+                    heapq.heappush(waiting, placed)
+                continue
+            facts = index_entry.facts
+            # A damaged record may come back, and then has another position.
+            kept.append(each if facts else _unplaced(index_entry, request.kind, timing) or each)
+            if not each.is_placed or (after and (each.position, each.name) <= after):
+                continue
+            if facts and not conversions.has_facts_of(record, facts, request.kind):
+                continue
+            if not refusal(record, known) or conversions.is_orphan(record):
+                found.append(RecordSearchHit(each.position, record, facts.kind if facts else None))
+        for each in kept:
+            heapq.heappush(waiting, each)
         return found
 
-    def _closer(
-        self, index_entry: SearchIndexEntry, kind: str, timing: DateFilterAndSort, conversions: ConversionStatusReader
-    ) -> _Candidate | None:
-        """Return a record with a more exact position; None if it does not match."""
+    def _closer(self, index_entry: SearchIndexEntry, kind: str, timing: DateFilterAndSort) -> _Candidate | None:
+        """Return a record with a more exact position; None if it can never match."""
         if _needs_days(index_entry, timing):
             self.index.read_days(index_entry)
-            lowest = _lowest_position(index_entry, kind, timing)
-            return None if lowest is None else _Candidate(lowest, index_entry.name, index_entry)
-        facts = conversions.narrow_unsearched(index_entry.record, self._facts(index_entry), kind)
-        if (position := _position(index_entry, facts, kind, timing)) is None:
-            return None
-        return _Candidate(
-            position,
-            index_entry.name,
-            index_entry,
-            RecordSearchHit(position, index_entry.record, facts.kind if facts else None),
-        )
+            return _unplaced(index_entry, kind, timing)
+        position = _position(index_entry, self._facts(index_entry), kind, timing)
+        return None if position is None else _Candidate(position, index_entry.name, index_entry, is_placed=True)
 
     def _by_ledger(self, member: str, request: RecordSearchRequest, timing: DateFilterAndSort) -> RecordSearchHits:
         """Return at most a page of those records of a member that may match, by what the ledger knows."""
         refusal = self._refusals(request)
         known = self._held.knowledge().known
-        unopened = self._unopened(member, self.index.entries_of(request.patient), request, timing)
+        unopened = self._unopened(member, self._entries_for(request), request, timing)
         hits = [RecordSearchHit(each.position, each.index_entry.record, None) for each in unopened]
 
         def first_permitted(some: Iterable[RecordSearchHit]) -> list[RecordSearchHit]:
@@ -620,12 +630,11 @@ class RecordSearchService:
 
         A letter may hold facts that its categories do not show. Only its custodian can look without a read.
         """
-        named = frozenset(request.records)
         names = member_and_predecessors(member, self._context.state)
         may_fit = cache(partial(may_match_categories, kind=request.kind, wanted_category=request.category))
         for index_entry in index_entries:
             is_letter = with_letters and not LETTERS.isdisjoint(index_entry.categories)
-            if not (is_letter or may_fit(index_entry.categories)) or (named and index_entry.record not in named):
+            if not (is_letter or may_fit(index_entry.categories)):
                 continue
             earliest = (
                 timing.earliest_position(index_entry.added_ms, index_entry.time_range)
@@ -657,6 +666,7 @@ class RecordSearchService:
         takes_any_version = has_all_versions or (isinstance(request, RecordSearchRequest) and bool(request.records))
         height = _snapshot_height(request)
 
+        @cache
         def refusal(record: bytes, known: _Knowledge) -> str:
             holders = load_holders(state, record, self._entry(record))
             if takes_any_version:
@@ -692,7 +702,16 @@ class RecordSearchService:
 
 
 def _snapshot_height(request: _ReadersRequest) -> int:
-    return request.height if isinstance(request, RecordSearchRequest) else NEWEST_HEIGHT
+    return NEWEST_HEIGHT if isinstance(request, RecordRelevanceRequest) else request.height
+
+
+def _no_knowledge(_record: bytes) -> None:
+    return None
+
+
+def _unplaced(index_entry: SearchIndexEntry, kind: str, timing: DateFilterAndSort) -> _Candidate | None:
+    lowest = _lowest_position(index_entry, kind, timing)
+    return None if lowest is None else _Candidate(lowest, index_entry.name, index_entry)
 
 
 def _needs_days(index_entry: SearchIndexEntry, timing: DateFilterAndSort) -> bool:
@@ -709,7 +728,9 @@ def _position(
         return earliest
     # Every record has a DocumentReference.
     if kind not in (facts.kind, DOCUMENT):
-        return _lowest_position(index_entry, kind, timing) if kind in facts.unsearched else None
+        # An original's conversion may find a gap of any type.
+        may_hold = kind in facts.unsearched or facts.kind in TYPES_OF_ORIGINALS
+        return _lowest_position(index_entry, kind, timing) if may_hold else None
     dates = facts.dates_for(kind, format_time_ms(index_entry.added_ms))
     return max(timing.position(dates), earliest) if timing.matches(dates) else None
 
@@ -731,64 +752,3 @@ def _after(request: RecordSearchRequest) -> tuple[int, str] | None:
 
 def _is_after(found: RecordSearchHit, request: RecordSearchRequest) -> bool:
     return (after := _after(request)) is None or _rank(found) > after
-
-
-# --- Logging each listing  --------------------------------------------------------------------------------------------
-# The ledger has these entries since protocol version 1.
-
-
-NOTE_LIFETIME_S = 600
-NOTED_WITHIN_MS = 600_000
-"""A listing of the previous day still counts for this long, because members' clocks differ."""
-
-
-async def wait_until_listing_logged(
-    ledger: Ledger,
-    patient: bytes,
-    reader: bytes,
-    wall_ms: Callable[[], int],
-    wait_for_height: Callable[[int], Awaitable[bool]],
-    timeout_s: float,
-) -> bool:
-    """Wait until the ledger says that a reader has listed a patient's records today. Return whether it does.
-
-    ``wait_for_height`` waits for a height. If it returns False, the waiting ends early.
-    """
-    with trio.move_on_after(timeout_s):
-        while True:
-            height = ledger.head.header.height
-            now_ms = wall_ms()
-            times = (now_ms, now_ms - NOTED_WITHIN_MS, now_ms + NOTED_WITHIN_MS)
-            if any(is_listing_logged(ledger.state, patient, reader, each) for each in times):
-                return True
-            if not await wait_for_height(height + 1):
-                break
-    return False
-
-
-class ChartListingLogger:
-    """Logs on the ledger who has listed a patient's records, at most once a day per reader and patient."""
-
-    def __init__(self, context: MemberContext) -> None:
-        """Sign the transactions as the member."""
-        self._context = context
-        self._pending_until_ms: dict[tuple[bytes, bytes], int] = {}
-
-    async def log_listing(self, patient: bytes, practitioner: bytes | None) -> None:
-        """Log that a practitioner, or the operator of this node, was shown the list of a patient's records."""
-        state = self._context.state
-        now_ms = self._context.wall_ms()
-        if version_in_force(state) < 1 or not isinstance(PEOPLE.get(state, patient), Patient):
-            return
-        member = MEMBERS.get(state, self._context.member)
-        if member is None or not member.roles:
-            return
-        reader = practitioner or member.organisation_key
-        pending = {key: until_ms for key, until_ms in self._pending_until_ms.items() if until_ms > now_ms}
-        if is_listing_logged(state, patient, reader, now_ms) or (patient, reader) in pending:
-            return
-        self._pending_until_ms = pending | {(patient, reader): now_ms + NOTE_LIFETIME_S * 1000}
-        response = await self._context.send(NoteListing(patient, practitioner), now_ms // 1000 + NOTE_LIFETIME_S)
-        if not isinstance(response, bytes):
-            del self._pending_until_ms[patient, reader]
-            log.warning("a listing of a patient's records was not logged on the ledger: %s", response.code)

@@ -394,6 +394,11 @@ def read_record_categories_and_dates(record: RecordEntry, location: Location) ->
     return RecordCategoriesAndDates(tuple(dict.fromkeys((record.category, *further))), days)
 
 
+def flags_in(location: Location) -> int:
+    """Return a record's details without its days: the further categories, and the conversion role."""
+    return location.details & ((1 << _CATEGORY_BITS) - 1)
+
+
 def format_record_date(days: tuple[int, int]) -> str:
     """Return the day of a record in ISO 8601; empty if it has several days or none."""
     return _date(days[0]).isoformat() if days[0] == days[1] else ""
@@ -642,6 +647,14 @@ def _rules_of(state: StateReader, patient: bytes) -> Iterator[ConsentEntry]:
     person = PEOPLE.get(state, patient)
     newest = person.newest_consent if isinstance(person, Patient) else None
     return (rule for _, rule in walk_linked_list(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX))
+
+
+def all_provisions_of(state: StateReader, patient: bytes) -> Iterator[Provision]:
+    """Yield every provision that may count, at any depth. The exceptions of an ended grant still bind treatments."""
+    left = [rule.provision for rule in _rules_of(state, patient) if rule.ended_ms is None or not rule.is_exclusion]
+    while left:
+        yield (provision := left.pop())
+        left += provision.provisions
 
 
 def _denied_in(provision: Provision) -> Iterator[bytes]:

@@ -196,7 +196,7 @@ def _graph_of_row(row: tuple[Link, ...]) -> _LinkGraph:
     return graph
 
 
-_page_graphs = BoundedCache[tuple[bytes, ...], _LinkGraph](CACHED_LINKS_MAX, weigh=lambda graph: graph.count)
+_page_graphs = BoundedCache[tuple[bytes, ...], _LinkGraph](CACHED_LINKS_MAX)
 """The links of some pages and of all before them. Ids are random, so the stores of one process can share this."""
 
 
@@ -216,5 +216,5 @@ def _graph_of_pages(data_keys: DataKeyStore, newest: tuple[bytes, ...]) -> _Link
     for row in rows:
         graph.add_row(row)
     if rows and graph.is_complete:  # A backup may bring a lost page back.
-        _page_graphs.put(newest, graph)
+        _page_graphs.put(newest, graph, weight=graph.count)
     return graph

@@ -5,7 +5,7 @@ or damaged in them is read again from the ledger and from the records.
 """
 
 import logging
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib.metadata import version
@@ -21,7 +21,14 @@ from typing_extensions import override
 
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.record import RegisterRecord, RegisterRecordOfKinds, RegisterRecords
+from caretrace.protocol.record import (
+    DestroyedRecord,
+    HoldRecord,
+    RegisterRecord,
+    RegisterRecordOfKinds,
+    RegisterRecords,
+    RequestErasure,
+)
 from caretrace.protocol.transaction import calls_of
 from node.formats.analysis.search_fields import AMBIGUOUS, SearchFields, search_fields_of
 from node.formats.fhir.elements import FhirError
@@ -31,10 +38,12 @@ from node.formats.text_extraction import PDF
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
-from node.hospital.records.store.held_records import HeldRecords, read_record_categories_and_dates
+from node.hospital.records.store.chart_groups import ChartGroups, Group, GroupKey, HeldFacts
+from node.hospital.records.store.held_records import HeldRecords, flags_in, read_record_categories_and_dates
 from node.hospital.records.store.identity_index import INDEX_PAGES
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError, VaultUnreachableError
+from node.hospital.vault.lru_cache import BoundedCache
 from node.hospital.vault.rows import INDEX
 from node.hospital.vault.store import ErasableRows, deferred_fsync
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, RecordEntry, member_and_predecessors
@@ -70,6 +79,7 @@ class SearchIndexEntry(msgspec.Struct, kw_only=True, array_like=True, gc=False):
         years: the moments within its years on the ledger.
         days: those within its days; None until its pointer is decrypted.
         facts: None until its content is decrypted.
+        flags: the categories and the conversion role in its pointer; None until that is decrypted.
     """
 
     record: bytes
@@ -80,6 +90,7 @@ class SearchIndexEntry(msgspec.Struct, kw_only=True, array_like=True, gc=False):
     years: Span
     days: Span | None = None
     facts: SearchFields | None = None
+    flags: int | None = None
 
     @property
     def time_range(self) -> Span:
@@ -98,13 +109,24 @@ class _Page(msgspec.Struct, array_like=True):
 _decode_page = msgspec.msgpack.Decoder(_Page).decode
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class _ChartIndex:
-    """A patient's entries. ``stored`` has the size of each page, and ``tried`` counts the completed entries."""
+    """A patient's entries. ``stored`` has the size of each page, and ``tried`` counts the completed entries.
+
+    ``places`` are those of the records in ``entries``. ``lock`` is for extending these and ``groups``.
+    """
 
     entries: list[SearchIndexEntry] = field(default_factory=list)
     stored: list[tuple[int, int]] = field(default_factory=list)
     tried: int = 0
+    places: dict[bytes, int] = field(default_factory=dict)
+    groups: ChartGroups = field(default_factory=ChartGroups)
+    lock: Lock = field(default_factory=Lock)
+
+    def extend(self, new: list[SearchIndexEntry]) -> None:
+        """Add entries. Other threads may be reading the list, so it is replaced."""
+        self.entries = self.entries + new
+        self.places |= {each.record: place for place, each in enumerate(new, len(self.places))}
 
 
 def _size(index_entries: Sequence[SearchIndexEntry]) -> tuple[int, int]:
@@ -150,8 +172,7 @@ class SearchIndex(Worker[bytes]):
         self._held = held
         self._store = held.data_keys.store
         self._rows = INDEX_PAGES.open(held.data_keys).rows
-        self._chart_indexes: dict[bytes, _ChartIndex] = {}
-        self._entry_count = 0
+        self._chart_indexes = BoundedCache[bytes, _ChartIndex](LINES_MAX)
         self._listing = Lock()
 
     # --- Reading ------------------------------------------------------------------------------------------------------
@@ -160,14 +181,35 @@ class SearchIndex(Worker[bytes]):
         """Return all records of a patient, the oldest first. The result is the same object until there is a new one."""
         return self._chart_index_of(patient).entries
 
+    def entries_named(self, patient: bytes, records: Iterable[bytes]) -> list[SearchIndexEntry]:
+        """Return those of some records that are a patient's, the oldest first."""
+        chart_index = self._chart_index_of(patient)
+        places = {chart_index.places[each] for each in records if each in chart_index.places}
+        return [chart_index.entries[place] for place in sorted(places)]
+
+    def groups_of(self, patient: bytes) -> dict[GroupKey, Group]:
+        """Return all versions of a patient's records, grouped by what rules can test."""
+        chart_index = self._chart_index_of(patient)
+        with chart_index.lock:
+            entries = chart_index.entries
+            new = [each.record for each in entries[chart_index.groups.count :]]
+            return chart_index.groups.update(self._context, new, lambda place: self._held_facts(entries[place]))
+
+    def _held_facts(self, index_entry: SearchIndexEntry) -> HeldFacts:
+        if index_entry.flags is None:
+            self.read_days(index_entry)
+        facts = index_entry.facts or self._held.just_ingested.get(index_entry.record)
+        return HeldFacts(index_entry.flags or 0, facts.kind if facts else None)
+
     def read_days(self, index_entry: SearchIndexEntry) -> None:
-        """Fill in an entry's days."""
+        """Fill in an entry's days and flags."""
         entry = self._entry(index_entry.record)
         days = index_entry.years
         # Without the key of a predecessor, the years on the ledger are all that is known.
         with suppress(SealError):
             location = self._held.data_keys.describe(index_entry.record, entry.pointer, entry.commitment)
             days = span_of_days(*read_record_categories_and_dates(entry, location).days)
+            index_entry.flags = flags_in(location)
         index_entry.days = days
 
     def read_facts(self, index_entry: SearchIndexEntry) -> SearchFields:
@@ -193,25 +235,24 @@ class SearchIndex(Worker[bytes]):
 
     def _chart_index_of(self, patient: bytes) -> _ChartIndex:
         with self._listing:
-            chart_index = self._chart_indexes.get(patient) or self._load(patient)
-            new = self._new_entries(patient, chart_index.entries)
-            if self._chart_indexes.pop(patient, None):
-                self._entry_count -= len(chart_index.entries) + 1
-            while self._chart_indexes and self._entry_count > LINES_MAX:
-                self._entry_count -= len(self._chart_indexes.pop(next(iter(self._chart_indexes))).entries) + 1
-            chart_index.entries = chart_index.entries + new if new else chart_index.entries
-            self._chart_indexes[patient] = chart_index
-            self._entry_count += len(chart_index.entries) + 1
-            return chart_index
+            chart_index = self._chart_indexes.get(patient) or _ChartIndex()
+            self._chart_indexes.put(patient, chart_index, weight=len(chart_index.entries) + 1)
+        with chart_index.lock:
+            if not chart_index.entries:
+                self._load(patient, chart_index)
+            if new := self._new_entries(patient, chart_index.places):
+                chart_index.extend(new)
+        with self._listing:
+            # One that was dropped meanwhile has missed blocks.
+            if self._chart_indexes.get(patient) is chart_index:
+                self._chart_indexes.put(patient, chart_index, weight=len(chart_index.entries) + 1)
+        return chart_index
 
-    def _new_entries(self, patient: bytes, known: Sequence[SearchIndexEntry]) -> list[SearchIndexEntry]:
+    def _new_entries(self, patient: bytes, listed: Container[bytes]) -> list[SearchIndexEntry]:
         state = self._context.state
         new = list[SearchIndexEntry]()
         person = PEOPLE.get(state, patient)
         newest = person.newest_record if isinstance(person, Patient) else None
-        if known and known[-1].record == newest:
-            return []
-        listed = {index_entry.record for index_entry in known}
         for record, entry in walk_linked_list(newest, lambda each: RECORDS.get(state, each), 1 << 40):
             if record in listed:
                 break
@@ -227,9 +268,8 @@ class SearchIndex(Worker[bytes]):
             new.append(index_entry)
         return new[::-1]
 
-    def _load(self, patient: bytes) -> _ChartIndex:
+    def _load(self, patient: bytes, chart_index: _ChartIndex) -> None:
         """Read the pages as far as they are intact, of this release, and on this node's ledger."""
-        chart_index = _ChartIndex()
         try:
             while stored := self._rows.get(_page_name(patient, len(chart_index.stored))):
                 page = _decode_page(stored)
@@ -242,13 +282,12 @@ class SearchIndex(Worker[bytes]):
                 entry = RECORDS.get(self._context.state, page.lines[-1].record)
                 if entry is None or entry.time_ms != page.lines[-1].added_ms:
                     break
-                chart_index.entries += page.lines
+                chart_index.extend(page.lines)
                 chart_index.stored.append(_size(page.lines))
         except (RowDamagedError, DataKeyDamagedError, msgspec.DecodeError) as error:
             log.warning("a patient's search index is being rebuilt: %s", error)
         except VaultError as error:
             log.debug("a patient's records are listed from the ledger: %s", error)  # The node's status names the disk.
-        return chart_index
 
     def _entry(self, record: bytes) -> RecordEntry:
         entry = RECORDS.get(self._context.state, record)
@@ -256,6 +295,15 @@ class SearchIndex(Worker[bytes]):
         return entry
 
     # --- Writing ------------------------------------------------------------------------------------------------------
+
+    @override
+    def on_block(self, block: CommittedBlock) -> None:
+        """Also mark the records whose holders have changed."""
+        for each in calls_of(block.transactions, HoldRecord, RequestErasure, DestroyedRecord):
+            entry = RECORDS.get(self._context.state, each.arguments.record)
+            if entry and (chart_index := self._chart_indexes.get(entry.patient)):
+                chart_index.groups.changed.add(each.arguments.record)
+        super().on_block(block)
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
@@ -309,6 +357,8 @@ class SearchIndex(Worker[bytes]):
             index_entry = index_entries[place]
             if index_entry.custodian in names and (index_entry.facts is None or index_entry.days is None):
                 opened += self._complete(index_entry)
+                if place < chart_index.groups.count:  # Its group lacks its type.
+                    chart_index.groups.changed.add(index_entry.record)
             if opened >= OPENED_PER_TURN and len(index_entries) - place > UNSAVED_MAX:
                 chart_index.tried = place + 1
                 return True
@@ -361,7 +411,7 @@ class SearchIndex(Worker[bytes]):
     def _storable(self, index_entry: SearchIndexEntry) -> SearchIndexEntry:
         """Leave out what is known about an erased record, and dates that would fill a page or cannot be encoded."""
         if self._is_erased(index_entry):
-            index_entry.days = index_entry.facts = None
+            index_entry.days = index_entry.facts = index_entry.flags = None
         dates = (
             "".join(joined.from_iterable(joined.from_iterable(index_entry.facts.dates.values())))
             if index_entry.facts

@@ -38,7 +38,8 @@ class RandomChart(Story):
         self.records = [derived_id(each.id) for each in outcomes]
         self.known = dict(zip(self.records, map(self._facts, calls, days), strict=True))
         correction = AmendRecord(self.records[5], *self._kind(DAYS[0]), b"d" * 32, b"pointer")
-        self.require("record.amend", correction, service("north"))
+        corrected = derived_id(self.do("record.amend", correction, [service("north")]).id)
+        self.known[corrected] = self._facts(correction, DAYS[0])
         self.require("record.request_erasure", RequestErasure(self.records[9]), self.pia)
         self.register(OTTO)
         self.require("identity.delegate", Delegate(OTTO.key, ("read", "consent"), self.time_s + DAY_S), self.pia)
@@ -62,7 +63,7 @@ class RandomChart(Story):
 
     def _facts(self, call: RegisterRecord, day: int) -> RecordFacts:
         categories = CATEGORIES if self.chance.random() < 0.1 else (call.category,)
-        together = (self.chance.choice(self.records),) if self.chance.random() < 0.1 else ()
+        together = (self.chance.choice(self.records),) if self.chance.random() < 0.3 else ()
         labels = (call.tags,) if call.tags else ()
         return RecordFacts(categories=categories, labels=labels, days=(day, day), together=together)
 

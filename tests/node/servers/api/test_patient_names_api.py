@@ -22,7 +22,7 @@ from caretrace.protocol.versions import RELEASED
 from node.formats.fhir.patient_matching import Demographics, demographics_of, name_edit_distance, parse_birth_dates
 from node.hospital.people.patient_search import DISCOVERIES_PER_HOUR, NUMBERS_PER_HOUR, PatientQuery, PatientSearchError
 from node.ledger.contracts.access import is_listing_logged
-from node.servers.api.record import SUMMARY_COUNTS
+from node.servers.api.record_overview import SUMMARY_COUNTS
 from tests.support.api_server import operating, services_of
 from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.live_node import LiveChain, MemberNode

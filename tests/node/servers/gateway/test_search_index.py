@@ -161,7 +161,7 @@ async def test_a_later_page_obeys_a_new_exclusion_and_has_no_new_record(records,
     assert (after_exclusion, with_new_record, second_again) == ([5, 7, 8, 9], [10, 11, 12, 13], [5, 7, 8, 9])
 
 
-async def test_a_cursor_keeps_the_records_that_another_custodian_has_pushed_off_a_page(records, nodes, chain, south):
+async def test_the_next_page_has_the_records_that_another_custodian_has_pushed_off_a_page(records, nodes, chain, south):
     catalogue = nodes["north"].catalogue
     asked = []
     own = RecordSearchService._own
