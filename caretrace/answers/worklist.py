@@ -24,6 +24,9 @@ class WorklistTask(Struct, kw_only=True):
     ``account`` or ``lost_mrn``. One chart's list also has the decided ones: ``matched`` and ``separated``.
     ``agrees`` and ``differs`` name traits. ``records`` were withdrawn, and must be sent again. ``decisions`` are the
     possible ones, of ``same``, ``different`` and ``done``.
+
+    The kinds ``silent_stay`` and, in one chart's list, ``closed_visit`` ask whether ``first`` is in the hospital's
+    care. Their decisions are ``staying`` and ``left``.
     """
 
     task: str

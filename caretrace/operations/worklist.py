@@ -8,7 +8,7 @@ from caretrace.answers.emergency import LinkedFiles
 from caretrace.answers.worklist import DiscoveryResult, OwnCharts, Worklist
 from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
 
-Decision = Literal["same", "different", "done"]
+Decision = Literal["same", "different", "done", "staying", "left"]
 
 
 class TaskDecision(Struct, forbid_unknown_fields=True):

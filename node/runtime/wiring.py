@@ -425,7 +425,9 @@ class NodeComponents(ReplicaComponents):
         self.gaps = ChartGapExchange(self.context, self.data_keys)
         self.network.on_connected(self.gaps.on_connected)
         people = (self.patient_search, self.registrar, self.forgetting, self.chart_matcher)
-        self.ehr: EhrConnector = EhrConnector(home, self.config, self.context, self.ingest, *people, self.gaps)
+        self.ehr: EhrConnector = EhrConnector(
+            home, self.config, self.context, self.ingest, *people, self.gaps, self.chart_holds
+        )
         self.release_policies.permit_checks += [
             self.ehr.coverage.refresh_before_release,
             self.ehr.unprocessed.check_read,

@@ -398,7 +398,9 @@ class MemberNode:
 
     def new_source(self, config: Config, **more: Callable[[float], object]) -> EhrConnector:
         people = (self.patient_search, self.registrar, self.forgetting, self.namesakes)
-        source = EhrConnector(Home(self.folder), config, self.context, self.filing, *people, self.gaps, **more)
+        source = EhrConnector(
+            Home(self.folder), config, self.context, self.filing, *people, self.gaps, self.closures, **more
+        )
         self.clearance.permit_checks += [source.coverage.refresh_before_release, source.unprocessed.check_read]
         self.linked.matches = source.matches.known_matches
         return source

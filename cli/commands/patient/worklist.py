@@ -25,6 +25,7 @@ _QUESTIONS = {
     "link": "The EHR has linked two patients who differ, such as a mother and her baby.",
     "unmerge": "The EHR has undone a merge. Check the first chart, and have the listed records sent again.",
     "account": "The EHR has moved a visit between two patients. Check the first chart.",
+    "silent_stay": "The EHR has sent nothing about this stay for weeks. Unless you confirm it, the ward loses access.",
     "lost_mrn": "A restore may have lost this patient's MRN. If they have one, enter it: caretrace patient name",
 }
 _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
@@ -34,20 +35,34 @@ _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 @click.option("--same", metavar="TASK", help="Decide that both entries are the same person.")
 @click.option("--different", metavar="TASK", help="Decide that they are different people.")
 @click.option("--done", metavar="TASK", help="Close a task that asks only for a check.")
+@click.option("--staying", metavar="TASK", help="Confirm that the patient is still in the hospital.")
+@click.option("--left", metavar="TASK", help="End the stay of a patient who has left.")
 @with_read_only_session
 def list_or_resolve_identity_tasks(
-    session: Session, same: str | None, different: str | None, done: str | None
+    session: Session,
+    *,
+    same: str | None,
+    different: str | None,
+    done: str | None,
+    staying: str | None,
+    left: str | None,
 ) -> CommandResult:
     """List the questions of identity that wait for the desk, or decide one.
 
     Until a question is decided, clinicians see that the chart may be incomplete.
     """
-    options: dict[Decision, str | None] = {"same": same, "different": different, "done": done}
+    options: dict[Decision, str | None] = {
+        "same": same,
+        "different": different,
+        "done": done,
+        "staying": staying,
+        "left": left,
+    }
     decisions = [
         TaskDecision(task, decision, current_os_user_name()) for decision, task in options.items() if task is not None
     ]
     if len(decisions) > 1:
-        raise usage_error("choose --same, --different or --done")
+        raise usage_error("choose --same, --different, --done, --staying or --left")
     if decisions:
         found, _ = call_operation(session, DECIDE_TASK, decisions[0])
     else:
@@ -63,6 +78,8 @@ def _format_task(task: WorklistTask) -> str:
     if task.second:
         rows = [[*row] for row in zip(_TRAITS, _column_of(task.first), _column_of(task.second), strict=True)]
         lines.append(format_table(["", "FIRST", "SECOND"], rows, ""))
+    elif task.first.number:
+        lines.append(format_table([each.upper() for each in _TRAITS], [_column_of(task.first)], ""))
     else:
         lines.append(f"patient: {task.first.patient}")
     lists = {"agrees": task.agrees, "differs": task.differs, "records": task.records}

@@ -13,5 +13,6 @@ Commands, settings, routes and error codes call the EHR the ``source``. A ``numb
 | ``gaps`` | exchanges the gaps of charts between hospitals, as ``gap_messages`` |
 | ``unserved`` | reports the records whose hospital has left the network |
 | ``sync_triggers`` | decides whether a consent, a treatment or an emergency requires a sync |
-| ``progress``, ``visits`` | store each chart's sync state, problems and visits |
+| ``stays`` | derives treatments from visits |
+| ``progress`` | stores each chart's sync state and problems |
 """

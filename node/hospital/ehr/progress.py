@@ -10,7 +10,7 @@ from copy import deepcopy
 import msgspec
 import trio
 
-from node.hospital.ehr.visits import VisitHistoryStore
+from node.hospital.ehr.stays.history import VisitHistoryStore
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Rebuild, With

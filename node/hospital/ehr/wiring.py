@@ -32,7 +32,6 @@ from node.hospital.ehr.identity.matched_charts import MatchedChartFinder
 from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
-from node.hospital.ehr.identity.treatments import VisitTreatmentDeclarer
 from node.hospital.ehr.progress import (
     EXPORT_FAILED,
     HOSPITAL,
@@ -41,6 +40,9 @@ from node.hospital.ehr.progress import (
     SyncStateStore,
     make_sync_problem,
 )
+from node.hospital.ehr.stays.plans import PreAdmissionWorker
+from node.hospital.ehr.stays.situation import SituationReader
+from node.hospital.ehr.stays.worker import TreatmentWorker
 from node.hospital.ehr.worklist import IdentityReviewWorklist
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import Worker
@@ -53,6 +55,7 @@ from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.records.ingest.request import IngestComponents
+from node.hospital.records.release.chart_holds import ChartHolds
 
 LATE_S = 900.0
 INBOX_NEARLY_FULL = 0.8
@@ -81,6 +84,7 @@ class EhrConnector:
         forgetting: PatientErasureService,
         notices: UnclaimedChartMatchWorker,
         gaps: ChartGapExchange,
+        holds: ChartHolds,
         sleep: Callable[[float], object] = sleep_blocking,
     ) -> None:
         """Connect the components, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
@@ -96,7 +100,10 @@ class EhrConnector:
         registrar.record_registration = forgetting.record_registration
         entries = MpiStore(context, config, data_keys, numbers, search.names, registrar)
         relations = ChartRelationStore(data_keys)
-        treatments = VisitTreatmentDeclarer(context, relations, settings.treatment_days, settings.follow_up_days)
+        situations = SituationReader(context, data_keys, entries, progress.histories, holds)
+        self.treatments = treatments = TreatmentWorker(context, data_keys, settings, situations)
+        registrar.protections.on_flagged = forgetting.on_objection = treatments.on_restriction
+        holds.on_freeze = treatments.enqueue
         self.discovery = PatientDiscoveryWorker(context, config, data_keys, entries, treatments, notices, forgetting)
         self.index = index = MasterPatientIndex(
             context, entries, relations, restrictions, treatments, self.discovery, progress.histories
@@ -111,7 +118,7 @@ class EhrConnector:
         self.coverage = SyncGapReporter(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
         self.upkeep = AdtCleanupWorker(context, progress, index, () if settings.fhir else (EXPORT_FAILED,))
         self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
-        self.workers: list[Worker[Any]] = [*self._copying, *([self.upkeep] if system else ())]
+        self.workers: list[Worker[Any]] = [treatments, *self._copying, *([self.upkeep] if system else ())]
         self.workers += [self.coverage.rereads] if settings.fhir else []
         self.exports = BulkImporter(ehr, system, data_keys, numbers, registrar, intake, pulls, merges, inventories)
         self._connect_feed(home, config, context, filing)
@@ -154,7 +161,7 @@ class EhrConnector:
             gaps.own = partial(self.matches.add_identity_gaps, partial(self.unprocessed.add_gaps, coverage))
             self.workers += [self.discovery, *([self.discovery.consenting] if registrar.is_on else ())]
         if registrar.is_on:
-            self.workers.append(self.lost_mrns)
+            self.workers += [self.lost_mrns, PreAdmissionWorker(context, self.treatments, index.apply)]
             search.look_up = directory.look_up if directory else None
 
     async def _resync(self, patient: bytes) -> None:

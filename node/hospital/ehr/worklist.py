@@ -18,6 +18,7 @@ from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartI
 from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import SyncStateStore
+from node.hospital.ehr.stays.desk import VisitConfirmations
 from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
@@ -31,7 +32,19 @@ from node.hospital.people.person import BY_MERGE
 from node.ledger.contracts.signers import is_unclaimed_patient
 
 TASKS_SHOWN = 100
-_URGENCY = ("overlay", "match", "duplicate", "merge", "lost_mrn", "unmerge", "not_moved", "account", "link", "move")
+_URGENCY = (
+    "overlay",
+    "match",
+    "duplicate",
+    "merge",
+    "silent_stay",
+    "lost_mrn",
+    "unmerge",
+    "not_moved",
+    "account",
+    "link",
+    "move",
+)
 
 log = logging.getLogger("caretrace.custody")
 
@@ -87,6 +100,7 @@ class IdentityReviewWorklist:
         self._moves = moves
         self._progress = progress
         self._lost = lost
+        self._visits = VisitConfirmations(context, index.treatments)
 
     async def show_tasks(self, chart: bytes | None = None) -> Worklist:
         """Return the open tasks; or all links of a ``chart``, whose decided ones can be undone.
@@ -142,6 +156,7 @@ class IdentityReviewWorklist:
         def find() -> dict[str, _Task]:
             tasks = [*self._mrn_tasks(by), *self._link_tasks(by), *(self._unmerge_task(*each) for each in unmerged)]
             tasks += map(self._lost_mrn_task, self._store.registrar.lost_mrns.patients())
+            tasks += map(self._silent_stay_task, self._index.treatments.silent_stays.copy())
             tasks.sort(key=lambda each: (_URGENCY.index(each.kind), each.first.mrn))
             return {self._task_id(each): each for each in tasks}
 
@@ -193,7 +208,15 @@ class IdentityReviewWorklist:
             if (task := self._link_task(chart, link, by)) and task.kind != "matched":
                 yield task
 
+    def _silent_stay_task(self, chart: bytes) -> _Task:
+        confirm = partial(self._visits.confirm, chart)
+        end = partial(self._visits.end_stays, chart)
+        return _Task(kind="silent_stay", first=self._entry_of(chart), actions={"staying": confirm, "left": end})
+
     def _tasks_of_chart(self, chart: bytes, by: str) -> Iterator[_Task]:
+        if not self._index.treatments.current(chart) and self._visits.find_visit(chart):
+            confirm = partial(self._visits.confirm, chart)
+            yield _Task(kind="closed_visit", first=self._entry_of(chart), actions={"staying": confirm})
         relations = self._index.relations
         links = (
             *relations.relations(chart).graded,

@@ -101,19 +101,16 @@ class DemographicsReceived(Struct, frozen=True, kw_only=True):
 
 
 class PatientAdmitted(Struct, frozen=True):
-    """A visit begins, or its discharge is cancelled. ``aliases`` are the patient's further MRNs without a chart."""
+    """A patient has a visit. ``aliases`` are their further MRNs without a chart.
+
+    Unless the patient ``is_arriving``, other hospitals are only asked for them once a treatment is declared.
+    """
 
     mrn: str
     reason: Reason
     person: Demographics = NOBODY
     aliases: tuple[str, ...] = ()
-
-
-class PatientDischarged(Struct, frozen=True):
-    """The last visit that needs a kind of treatment ends."""
-
-    mrn: str
-    reason: Reason
+    is_arriving: bool = True
 
 
 class IdentityConfirmedAtDesk(Struct, frozen=True):
@@ -145,30 +142,15 @@ class MrnRelationReported(Struct, frozen=True):
     misfits: tuple[str, ...] = ()
 
 
-IndexEvent = (
-    DemographicsReceived
-    | PatientAdmitted
-    | PatientDischarged
-    | IdentityConfirmedAtDesk
-    | MrnReviewChanged
-    | MrnRelationReported
-)
+IndexEvent = DemographicsReceived | PatientAdmitted | IdentityConfirmedAtDesk | MrnReviewChanged | MrnRelationReported
 
 # --- Effects ----------------------------------------------------------------------------------------------------------
 
 
 class StartTreatmentEffect(NamedTuple):
-    """Give the MRN a chart that this hospital can write, declare the treatment, and look for other charts."""
+    """Give the MRN a chart that this hospital can write, and look for other charts."""
 
     admission: PatientAdmitted
-
-
-class EndTreatmentEffect(NamedTuple):
-    """End the treatment on a chart and on its matches."""
-
-    chart: bytes
-    reason: Reason
-    has_died: bool
 
 
 class RematchChartEffect(NamedTuple):
@@ -211,15 +193,7 @@ class UnmergeMrns(NamedTuple):
     misfits: tuple[str, ...]
 
 
-IndexEffect = (
-    StartTreatmentEffect
-    | EndTreatmentEffect
-    | RematchChartEffect
-    | CopyRestrictions
-    | AttachMrn
-    | LinkCharts
-    | UnmergeMrns
-)
+IndexEffect = StartTreatmentEffect | RematchChartEffect | CopyRestrictions | AttachMrn | LinkCharts | UnmergeMrns
 
 
 class MpiTransition(NamedTuple):
@@ -238,8 +212,8 @@ def apply_mpi_event(entries: Mapping[str, MpiEntry], event: IndexEvent) -> MpiTr
     match event:
         case DemographicsReceived():
             return _report_patient(entry, event)
-        case PatientAdmitted() | PatientDischarged():
-            return _follow_visit(entry, event)
+        case PatientAdmitted():
+            return _admit_patient(entry, event)
         case IdentityConfirmedAtDesk():
             return _confirm_patient(entry, event)
         case MrnReviewChanged(review=review, is_open=is_open):
@@ -362,16 +336,10 @@ def _confirm_patient(entry: MpiEntry, event: IdentityConfirmedAtDesk) -> MpiTran
     )
 
 
-def _follow_visit(entry: MpiEntry, event: PatientAdmitted | PatientDischarged) -> MpiTransition:
-    hold = entry.state.hold
-    is_admission = isinstance(event, PatientAdmitted)
-    if hold and (is_admission or hold.admission):
-        return MpiTransition((entry.changed(hold=replace(hold, admission=event.reason if is_admission else None)),))
-    if isinstance(event, PatientAdmitted):
-        return MpiTransition(effects=(StartTreatmentEffect(event),))
-    return MpiTransition(
-        effects=(EndTreatmentEffect(entry.chart, event.reason, entry.person.has_died),) if entry.chart else ()
-    )
+def _admit_patient(entry: MpiEntry, event: PatientAdmitted) -> MpiTransition:
+    if hold := entry.state.hold:
+        return MpiTransition((entry.changed(hold=replace(hold, admission=event.reason)),))
+    return MpiTransition(effects=(StartTreatmentEffect(event),))
 
 
 def _relate_mrns(survivor: MpiEntry, duplicate: MpiEntry, event: MrnRelationReported) -> MpiTransition:

@@ -240,6 +240,7 @@ class PatientErasureService(Worker[str]):
         self._warned_on_day: dict[str, int] = {}
         self._has_large_quota = False
         self.replayed = trio.Event()
+        self.on_objection: Callable[[Sequence[str]], Awaitable[None]] | None = None
         data.names.are_withheld = is_restored
         data.mrn_index.on_move = self.announce_changes_soon
         self.exchange = TombstoneExchange(
@@ -287,6 +288,8 @@ class PatientErasureService(Worker[str]):
         except VaultError:
             self.replay_soon()
             raise
+        if self.on_objection:
+            await self.on_objection(mrns)
         return await self.exchange.announce(made)
 
     def _store_objections(self, mrns: Sequence[str], new: Sequence[Tombstone]) -> list[bytes]:

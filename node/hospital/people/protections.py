@@ -4,7 +4,7 @@ Both are flags on the hospital's MRNs, because such a patient may have neither a
 ``node.hospital.people.patient_erasure`` has the other members keep the flags, so that they outlast the disk.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from threading import Lock
 from typing import Any, NamedTuple
 
@@ -60,6 +60,7 @@ class PatientProtections:
     Attributes:
         policy: the setting ``source.protected_patients``.
         on_change: called after ``learn`` has changed a flag.
+        on_flagged: called then too, with the MRNs.
     """
 
     _changing = Lock()
@@ -72,6 +73,7 @@ class PatientProtections:
         self._wall_ms = wall_ms
         self.policy = policy
         self.on_change: Callable[[], None] = lambda: None
+        self.on_flagged: Callable[[Sequence[str]], Awaitable[None]] | None = None
 
     def policy_for(self, mrns: Iterable[str]) -> ProtectionPolicy:
         """Return what the hospital has decided for the patient with these MRNs; ``open`` if nothing protects them."""
@@ -107,9 +109,12 @@ class PatientProtections:
 
     async def learn(self, mrns: Iterable[str], marks: Mapping[str, bool]) -> None:
         """Set or end flags, and have the other members told."""
+        mrns = [*mrns]
         has_changed = await in_thread(self.set_flags, mrns, marks) if marks else False
         if has_changed:
             self.on_change()
+            if self.on_flagged:
+                await self.on_flagged(mrns)
 
     def set_flags(self, mrns: Iterable[str], marks: Mapping[str, bool]) -> bool:
         """Set or end flags, and tell whether one has changed. Ending ``ARV`` also ends ``ARV LOC``."""

@@ -1,5 +1,7 @@
 """Shows the treatments that hospitals have declared."""
 
+from collections.abc import Sequence
+
 from caretrace.answers.treatment import Treatment
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import DeclareTreatment
@@ -36,19 +38,19 @@ def list_treatments(state: StateReader, patient: bytes, time_s: int, only_for: s
         if entry := load_unexpired_treatment(state, patient, member, time_s):
             moments = (max(time_s, entry.start_s), entry.end_s)
             shown.append(show_treatment(patient, member, entry, time_s))
-            if not only_for and _is_excluded(state, patient, member, moments):
+            if not only_for and is_member_excluded(state, patient, member, moments):
                 shown[-1].status = "excluded"
     return shown
 
 
-def _is_excluded(state: StateReader, patient: bytes, member: str, moments: tuple[int, int]) -> bool:
-    """Tell whether one exclusion without exceptions forbids everybody at a member everything, at both times."""
-    first, last = (
+def is_member_excluded(state: StateReader, patient: bytes, member: str, moments: Sequence[int]) -> bool:
+    """Tell whether one exclusion without exceptions forbids everybody at a member everything, at all times."""
+    requests = [
         PolicyRequest.of_member(member, action="read", purpose=TREATMENT_PURPOSE, time_s=each) for each in moments
-    )
+    ]
     return any(
         entry.is_exclusion
         and not entry.provision.provisions
-        and not (first_unmatched_criterion(entry.provision, first) or first_unmatched_criterion(entry.provision, last))
-        for _, entry in applicable_consents(state, patient, first)
+        and not any(first_unmatched_criterion(entry.provision, each) for each in requests)
+        for _, entry in applicable_consents(state, patient, requests[0])
     )

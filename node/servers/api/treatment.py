@@ -1,6 +1,8 @@
 """The routes by which a hospital's EHR or registration desk declares treatments, and patients see them."""
 
 from codecs import BOM_UTF8
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime, time, timedelta
 from typing import TypeVar
 
@@ -10,11 +12,9 @@ from msgspec.structs import asdict
 from caretrace.answers import treatment as answers
 from caretrace.operations import treatment as operations
 from caretrace.operations.treatment import DECLARE_TREATMENT, END_TREATMENT, TreatmentToDeclare, TreatmentToEnd
-from caretrace.protocol.codec import Value
-from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.refusals import REFUSALS
-from caretrace.protocol.treatment import DeclareTreatment, EndTreatment
-from node.hospital.member.custodian import await_acceptance_or_refusal
+from caretrace.protocol.treatment import DeclareTreatment
+from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import load_key_owner
@@ -23,6 +23,7 @@ from node.ledger.views.rendering import format_id
 from node.ledger.views.treatment import list_treatments, show_treatment
 from node.servers.api import authorization
 from node.servers.api.authorization import viewer_of
+from node.servers.api.record_ingest import translate_ingest_errors
 from node.servers.api.responses import ProblemError, QueryDid, decode_json, hint_for_code, parse_did_param
 from node.servers.api.routes import (
     JSON,
@@ -32,7 +33,6 @@ from node.servers.api.routes import (
     route,
 )
 
-LIFETIME_S = 60
 _STATUS = {"refused": 403, "not_found": 404, "not_committed": 504, "unreachable": 503}
 T = TypeVar("T")
 
@@ -87,9 +87,10 @@ class TreatmentRoutes:
         if wanted.start is not None:
             start_s = _seconds(wanted.start, "start")
         payload = DeclareTreatment(patient, start_s, _seconds(wanted.end, "end"), wanted.reason)
-        sent = await self._commit(payload, unchanged="treatment.same")
+        with self._translate_refusals():
+            payload, sent = await self._services.ehr.treatments.declare(payload)
         shown = asdict(show_treatment(patient, self._member, payload, self._now_s))
-        return answers.TreatmentDeclaration(**shown, changed=bool(sent), transaction=sent)
+        return answers.TreatmentDeclaration(**shown, changed=bool(sent), transaction=sent.hex() if sent else None)
 
     @route(
         END_TREATMENT.name,
@@ -100,9 +101,13 @@ class TreatmentRoutes:
     async def end(self, request: Request) -> answers.TreatmentEnd:
         """End this member's treatment of a patient now. The body has `patient`. Without one, nothing changes."""
         patient = self._patient((await _read_json(request, TreatmentToEnd)).patient)
-        sent = await self._commit(EndTreatment(patient), unchanged="treatment.not_found")
+        with self._translate_refusals():
+            sent = await self._services.ehr.treatments.end(patient)
         return answers.TreatmentEnd(
-            patient=format_id("patient", patient), member=self._member, changed=bool(sent), transaction=sent
+            patient=format_id("patient", patient),
+            member=self._member,
+            changed=bool(sent),
+            transaction=sent.hex() if sent else None,
         )
 
     def _patient(self, text: str) -> bytes:
@@ -110,20 +115,15 @@ class TreatmentRoutes:
         speaker = load_key_owner(self._services.ledger.state, key)
         return key if speaker is None else speaker[0]
 
-    async def _commit(self, payload: Value, unchanged: str) -> str | None:
-        """Commit a transaction and return its id. Return None if it is refused with the code ``unchanged``."""
-        services = self._services
-        if version_in_force(services.ledger.state) < 3:
+    @contextmanager
+    def _translate_refusals(self) -> Iterator[None]:
+        if version_in_force(self._services.ledger.state) < 3:
             raise _refused("treatment.no_ground", REFUSALS["treatment.no_ground"].words)
-        not_after_s = max(self._now_s, services.wall_ms() // 1000) + LIFETIME_S
-        _, envelope = services.custodian.sign(not_after_s, DECLARED[type(payload)].name, payload)
-        (sent,) = await services.submit((envelope,))
-        if not isinstance(sent, bytes):
-            raise _refused(sent.code, sent.detail)
-        refusal = await await_acceptance_or_refusal(services.ledger, services.commits, sent)
-        if refusal and refusal[0] != unchanged:
-            raise _refused(*refusal)
-        return None if refusal else sent.hex()
+        try:
+            with translate_ingest_errors():
+                yield
+        except PatientRegistrationError as error:
+            raise _refused(error.code, str(error)) from None
 
 
 def _refused(code: str, detail: str) -> ProblemError:

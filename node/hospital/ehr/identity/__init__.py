@@ -2,7 +2,7 @@
 
 | module | job |
 |---|---|
-| ``patient_index`` | runs the master patient index. ``treatments`` follow its visits |
+| ``patient_index`` | runs the master patient index |
 | ``discovery`` | matches charts between hospitals, by ``discovery_messages`` |
 | ``consenting`` | remembers other hospitals' patients who have given this one a consent |
 | ``matched_charts`` | tells readers of a chart's matches |

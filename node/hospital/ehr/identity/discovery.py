@@ -27,7 +27,7 @@ from node.hospital.ehr.identity.discovery_messages import (
     PatientTraits,
     name_birth_and_sex_of,
 )
-from node.hospital.ehr.identity.treatments import VisitTreatmentDeclarer
+from node.hospital.ehr.stays.worker import TreatmentWorker
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.patient_worker import PersistentPatientWorker
@@ -100,7 +100,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         config: Config,
         data_keys: DataKeyStore,
         store: MpiStore,
-        treatments: VisitTreatmentDeclarer,
+        treatments: TreatmentWorker,
         notices: UnclaimedChartMatchWorker,
         tombstones: PatientErasureService,
     ) -> None:
@@ -218,6 +218,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         member = self._context.member
         for pair in await in_thread(self._relations.set_link, state, chart, link):
             await self._tombstones.record_possible_match(*pair)
+        self._treatments.enqueue(chart, link.chart)
         if link.grade in ("match", "possible") and not link.is_suspected_duplicate:
             for own, other in ((chart, link.chart), (link.chart, chart)):
                 if sponsor_of_chart(state, own) == member and is_unclaimed_patient(state, other):
@@ -283,7 +284,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         left = await run_jobs_concurrently(sorted(asked), partial(self._ask, chart, relations, silent))
         try:
             if is_own and not await in_thread(self._index.is_held, chart):
-                await self._treatments.extend_to_matches(chart)
+                await self._treatments.review(chart)
         except PatientRegistrationError as error:
             log.warning("a treatment cannot be extended to a matched chart now; the node retries: %s", error)
             return False

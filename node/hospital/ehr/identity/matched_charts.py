@@ -45,11 +45,23 @@ class MatchedChartFinder:
 
     def may_read(self, reader: bytes, chart: bytes) -> bool:
         """Tell whether somebody is a clinician who may read a chart now."""
-        state = self._context.state
-        person = PEOPLE.get(self._context.state, reader)
-        if not isinstance(person, Practitioner) or not is_clinician(person):
+        rights = self._rights(reader, chart)
+        return rights is not None and (bool(rights.purposes) or rights.is_treating())
+
+    def is_hidden_from(self, reader: bytes, chart: bytes, match: bytes) -> bool:
+        """Tell whether the patient has shut a clinician out of a match, so that they must not learn of it."""
+        own = self._rights(reader, chart)
+        other = self._rights(reader, match)
+        if own is None or other is None:
             return False
-        return PractitionerChartRights(state, reader, person, chart, self._context.wall_ms()).is_under_way
+        return other.is_blocked and not self.may_read(reader, match) and not own.is_treating(other)
+
+    def _rights(self, reader: bytes, chart: bytes) -> PractitionerChartRights | None:
+        state = self._context.state
+        person = PEOPLE.get(state, reader)
+        if not isinstance(person, Practitioner) or not is_clinician(person):
+            return None
+        return PractitionerChartRights(state, reader, person, chart, self._context.wall_ms())
 
     async def find(self, chart: bytes, reader: bytes, gaps: Iterable[RecordGap]) -> dict[str, list[bytes]]:
         """Return a chart's matches by hospital: this one, and each that has reported the gap ``linked`` and answers."""
@@ -63,7 +75,8 @@ class MatchedChartFinder:
                 named = await MATCHES_SERVICE.try_request(context.peers, member, request)
                 if named and all(sponsor_of_chart(context.state, each) for each in named):
                     found[member] = [each for each in named if each != chart]
-        return found
+        is_hidden = partial(self.is_hidden_from, reader, chart)
+        return {member: [each for each in some if not is_hidden(each)] for member, some in found.items()}
 
     @MATCHES_SERVICE.handler
     async def on_request(self, peer: str, request: ChartIdentityRequest) -> tuple[bytes, ...] | None:

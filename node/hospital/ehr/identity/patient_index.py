@@ -11,9 +11,11 @@ from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import Demographics, IdentityTraits, traits_of
 from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
-from node.hospital.ehr.identity.treatments import VisitTreatmentDeclarer
+from node.hospital.ehr.stays.history import VisitHistoryStore
+from node.hospital.ehr.stays.rules import Situation, derive_treatment
+from node.hospital.ehr.stays.visits import Visit
+from node.hospital.ehr.stays.worker import TreatmentWorker
 from node.hospital.ehr.sync_triggers import may_add_records
-from node.hospital.ehr.visits import VisitHistoryStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
@@ -60,7 +62,7 @@ class MasterPatientIndex:
         store: MpiStore,
         relations: ChartRelationStore,
         restrictions: MrnRestrictionCopier,
-        treatments: VisitTreatmentDeclarer,
+        treatments: TreatmentWorker,
         discovery: PatientDiscoveryWorker,
         visits: VisitHistoryStore,
     ) -> None:
@@ -80,15 +82,16 @@ class MasterPatientIndex:
         await self.run_effects(await in_thread(self.store.apply, event))
         await self.on_change(event.mrn)
 
-    async def run_effects(self, effects: Iterable[mpi.IndexEffect]) -> None:
+    async def run_effects(self, effects: Sequence[mpi.IndexEffect]) -> None:
         """Carry out the effects of a stored event."""
         for effect in effects:
             match effect:
                 case mpi.StartTreatmentEffect(admission):
                     await self._open_visit(admission)
-                case mpi.EndTreatmentEffect(chart, reason, has_died):
-                    await self.treatments.discharge(chart, reason, has_died=has_died)
                 case mpi.RematchChartEffect(chart, was_held):
+                    if was_held:
+                        is_admitted = any(isinstance(each, mpi.StartTreatmentEffect) for each in effects)
+                        await self._release_held_visits(chart, is_same_person=is_admitted)
                     await self.rematch_chart(chart)
                     if was_held:
                         await self.resync(chart)
@@ -106,6 +109,7 @@ class MasterPatientIndex:
     async def rematch_chart(self, chart: bytes) -> None:
         """Compare a chart with other hospitals' again, because its demographics have changed."""
         if self.store.system:
+            self.treatments.enqueue(chart)
             await self.discovery.request(chart, is_visit=self.treatments.current(chart) is not None)
 
     async def check_delivery(
@@ -205,7 +209,7 @@ class MasterPatientIndex:
             if identifiers and self.store.system:
                 await self.discovery.request(each, is_visit=False)
                 await self.resync(each)
-            await self.treatments.extend_to_matches(each)
+            await self.treatments.review(each)
 
     async def review_old_merge(self, duplicate: str, survivor: str) -> None:
         """Give the desk a merge of two charts that release 0.7.0 only noted. The EHR may have undone it since."""
@@ -265,10 +269,13 @@ class MasterPatientIndex:
         for mrn in mrns:
             await in_thread(self.store.reset_state, mrn)
         is_empty = not await in_thread(self.store.mrns_of, source)
-        treatment = self.treatments.current(source)
         relations = await in_thread(self.relations.relations, source)
-        if treatment and (relations.grade_of(target) in ("match", "possible") or await self.open_visit_reason(mrns)):
-            await self._open_visit(mpi.PatientAdmitted(mrns[0], treatment.reason))
+        if relations.grade_of(target) in ("match", "possible"):
+            await self.treatments.copy_declaration(source, target)
+        if reason := await self._open_visit_reason(mrns):
+            await self._open_visit(mpi.PatientAdmitted(mrns[0], reason))
+        for chart in (target, source):
+            await self.treatments.review(chart)
         is_merge = relations.grade_of(target) == "match"
         # The link between both comes last: while it is a match, the desk can repeat an interrupted merge.
         for link in sorted(relations.graded, key=lambda each: each.chart == target) if is_empty else ():
@@ -289,12 +296,26 @@ class MasterPatientIndex:
         else:
             await self.link_charts(target, link.chart, link.grade if link.by else "possible", link.by)
 
-    async def open_visit_reason(self, mrns: Sequence[str]) -> Reason | None:
+    async def _open_visit_reason(self, mrns: Sequence[str]) -> Reason | None:
         """Return the kind of the visit that has begun under one of these MRNs, and still needs a treatment."""
-        return (await in_thread(self._visits.of, mrns)).open_reason(self.treatments.lapsed_before_ms())
+        visits = [*(await in_thread(self._visits.of, mrns)).visits.values()]
+        wanted = derive_treatment(Situation(visits=visits), self.treatments.limits, self._context.now_s())
+        return wanted.reason if wanted else None
+
+    async def _release_held_visits(self, chart: bytes, *, is_same_person: bool) -> None:
+        """Let the visits that came during a hold count, or cancel them."""
+
+        def release(visit: Visit) -> Visit:
+            if is_same_person and visit.state != "cancelled":
+                return replace(visit, is_held=False)
+            return replace(visit, state="cancelled") if visit.is_held else visit
+
+        mrns = await in_thread(self.treatments.situations.mrns_of_person, chart)
+        await in_thread(self._visits.change_visits, mrns, self._context.wall_ms(), release)
+        await self.treatments.review(chart)
 
     async def _open_visit(self, admission: mpi.PatientAdmitted) -> None:
-        """Register the patient and declare the treatment, unless the hospital or the patient has decided otherwise."""
+        """Register the patient, unless the hospital or the patient has decided otherwise."""
         entry = await in_thread(self.store.load, admission.mrn)
         stated = [admission.mrn, *admission.aliases]
         person = admission.person if entry.person == mpi.NOBODY else entry.person
@@ -309,8 +330,9 @@ class MasterPatientIndex:
             raise
         await in_thread(self._registrar.record_readmission, chart, stated, person)
         chart = await self._writable_chart(chart, entry.mrn, person)
-        await self.discovery.request(chart, is_visit=True)
-        await self.treatments.begin(chart, admission.reason)
+        if admission.is_arriving:
+            await self.discovery.request(chart, is_visit=True)
+        self.treatments.enqueue(chart)
 
     async def _writable_chart(self, chart: bytes, mrn: str, person: Demographics) -> bytes:
         """Return the chart for this hospital's records. Another hospital's patient gets one that is matched to theirs.
@@ -364,7 +386,6 @@ class MasterPatientIndex:
         is_mixed = await self._has_records_since_merge(one, other)
         for chart in filter(None, dict.fromkeys([await self.chart_of(one), await self.chart_of(other)])):
             own = await in_thread(self.store.mrns_of, chart)
-            treatment = self.treatments.current(chart)
             staying = min((each for each in own if each in (one, other)), key=misfits.__contains__, default=one)
             leaving = other if staying == one else one
             for each in (chart, *await in_thread(self._charts_staying_with, chart, await self.chart_of(leaving))):
@@ -373,9 +394,7 @@ class MasterPatientIndex:
                     await self.apply(mpi.MrnReviewChanged(staying, mpi.MrnReview("unmerge", leaving), is_open=True))
                 await self.undo_merge(each, [leaving], ())
                 await self.resync(each)
-            has_visit_left = leaving in own and await self.open_visit_reason([leaving])
-            if treatment and has_visit_left and not await self.open_visit_reason([*{*own} - {leaving}]):
-                await self.treatments.end(chart, treatment.reason)
+            await self.treatments.review(chart)
 
     async def _has_records_since_merge(self, one: str, other: str) -> bool:
         """Tell whether two merged charts have got a record meanwhile. It may be either person's."""

@@ -97,6 +97,7 @@ class ChartHolds(Worker[str]):
         self._fetched = set[str]()
         self._informed = set[str]()
         self._has_asked = trio.Event()
+        self.on_freeze: Callable[[bytes], None] = lambda _: None
 
     # The next methods block on the disk.
 
@@ -148,6 +149,7 @@ class ChartHolds(Worker[str]):
     async def freeze(self, patient: bytes, cause: ChangeAttribution, *, is_frozen: bool = True) -> None:
         """Freeze a chart for everybody, or end this member's freeze of it."""
         await self._close(patient, int(is_frozen), cause)
+        self.on_freeze(patient)
 
     async def mark_misfiled(self, versions: Sequence[bytes], count: int, right_patient: bytes | None) -> None:
         """Block the first ``count`` versions of another patient's record, and tell that patient who has read it."""

@@ -89,7 +89,7 @@ function taskCard(here, task, tasks, decide) {
   return html`<article class="card stack" data-kind=${task.kind}>
     <p>${words(`worklist.kind.${task.kind}`)}</p>
     ${place && rivals.length > 1 ? html`<p>${words('worklist.rivals', { place, total: rivals.length, hospital: here.names.hospital(task.second?.member) })}</p>` : omitted}
-    ${task.second ? sideBySide(here, task, [task.first, task.second]) : html`<p class="ids">${task.first.patient}</p>`}
+    ${task.second || task.first.number ? sideBySide(here, task, [task.first, ...task.second ? [task.second] : []]) : html`<p class="ids">${task.first.patient}</p>`}
     ${traitsLine('worklist.agrees', task.agrees)} ${traitsLine('worklist.differs', task.differs)}
     ${task.records.length ? html`<p class="ids">${words('worklist.records', { records: task.records.join(', ') })}</p>` : omitted}
     ${decisionButtons(here, task, decide)}
@@ -110,7 +110,7 @@ function decisionButtons({ names }, { task, kind, first, second, decisions }, de
   const buttons = stateful({ chosen: '' }, ({ chosen }, update) => {
     /** @param {string} decision */
     async function choose(decision) {
-      if (decision === 'done') return decide(task, decision);
+      if (decision === 'done' || !second) return decide(task, decision);
       update({ chosen: decision });
       // The focus goes to the question, so that a second Enter confirms nothing.
       return /** @type {HTMLElement} */ (buttons.querySelector('[tabindex], button')).focus();

@@ -5,7 +5,7 @@ import pytest
 from caretrace.protocol.record import RequestErasure
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.fhir.former_copies import adopt_predecessor_sync_state
-from node.hospital.ehr.visits import VisitHistoryStore
+from node.hospital.ehr.stays.history import VisitHistoryStore
 from node.ledger.contracts.treatment import TREATMENTS
 from tests.node.hospital.ehr.test_merges import (
     ALLERGY,

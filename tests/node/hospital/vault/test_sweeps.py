@@ -9,7 +9,7 @@ import pytest
 
 from caretrace.keys.keyfile import public_key
 from node.hospital.ehr import visits
-from node.hospital.ehr.visits import KEPT_MS, VisitHistory, VisitHistoryStore
+from node.hospital.ehr.stays.history import KEPT_MS, VisitHistory, VisitHistoryStore
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.store import CustodyStore, ErasableRows

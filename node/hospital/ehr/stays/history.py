@@ -4,13 +4,12 @@ Integration engines send a message again after an outage, and not always in its 
 digests and times.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from hashlib import blake2b
-from typing import Literal
 
 import msgspec
 
-from caretrace.protocol.treatment import Reason
+from node.hospital.ehr.stays.visits import Visit, upgrade_visit
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Import, Keep, Key, With
 from node.hospital.vault.tables import Table, ValueFamily
@@ -23,25 +22,10 @@ KEPT_MAX = 256
 _PURPOSE = b"CARETRACE/visits/1"
 
 
-class Visit(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
-    """A visit after its last message. ``event_s`` is the sender's time of that event, or 0. ``seen_ms`` is ours."""
-
-    state: Literal["open", "ended", "cancelled"]
-    reason: Reason
-    event_s: int
-    seen_ms: int
-    began_s: int = 0
-    """When it was admitted again after an end; 0 if it was not."""
-    mrn: str = ""
-    """The digest of the MRN under which it began, which it follows after an unmerge. Release 0.7.0 stored none."""
-    account: str = ""
-    """The digest of its account number (PID-18)."""
-
-
 class VisitHistory(msgspec.Struct):
     """A patient's visits by the digest of their number (PV1-19), and when each message was carried out.
 
-    Both are in the order of their last change. A visit without a number is not remembered. ``protected_s`` is
+    Both are in the order of their last change. ``protected_s`` is
     the time of the newest event that has protected the patient.
     """
 
@@ -55,50 +39,9 @@ class VisitHistory(msgspec.Struct):
             self.protected_s = max(self.protected_s, event_s)
         return {name: is_set for name, is_set in protections.items() if is_set or not 0 < event_s < self.protected_s}
 
-    def has_ended(self, key: str, event_s: int) -> bool:
-        """Tell whether the visit of an admission has ended since. Some hospitals admit again under the same number."""
-        if (known := self.visits.get(key)) is None or known.state == "open":
-            return False
-        if event_s and known.event_s and event_s != known.event_s:
-            return event_s < known.event_s
-        return known.state == "ended"
-
-    def open_reason(self, since_ms: int) -> Reason | None:
-        """Return the kind of treatment that the open visits with a message ``since_ms`` need."""
-        reasons = [each.reason for each in self.visits.values() if each.state == "open" and each.seen_ms >= since_ms]
-        return "inpatient" if "inpatient" in reasons else next(iter(reasons), None)
-
-    def admit(self, key: str, visit: Visit) -> None:
-        """Record an admission. An inpatient visit stays inpatient until it ends, like its treatment."""
-        known = self.visits.pop(key, None)
-        if known and known.state == "open":
-            reason = known.reason if known.reason == "inpatient" else visit.reason
-            visit = msgspec.structs.replace(visit, reason=reason, began_s=known.began_s)
-        elif known:
-            visit = msgspec.structs.replace(visit, began_s=visit.event_s)
-        if key:
-            self.visits[key] = visit
-
-    def discharge(self, key: str, visit: Visit, since_ms: int) -> Reason | None:
-        """Record the end of a visit. Return the kind of treatment that ends with it; None if another visit needs it.
-
-        Visits without a message ``since_ms`` do not count: many never get a discharge.
-        """
-        known = self.visits.get(key)
-        keys = [*self.visits]
-        # A cancellation has the time of the event that it cancels.
-        if known and (known.state != "open" or (visit.state == "ended" and 0 < visit.event_s < known.began_s)):
-            return None
-        reason = "inpatient" if known and known.reason == "inpatient" else visit.reason
-        if not key:
-            return reason
-        # A patient has one stay at a time, so an earlier stay has ended, with or without a message.
-        rivals = keys[keys.index(key) + 1 :] if known and reason == "inpatient" else [e for e in keys if e != key]
-        self.visits.pop(key, None)
-        self.visits[key] = msgspec.structs.replace(visit, reason=reason, mrn=(known or visit).mrn)
-        others = (self.visits[each] for each in rivals)
-        is_needed = any(each.state == "open" and each.reason == reason and each.seen_ms >= since_ms for each in others)
-        return None if is_needed else reason
+    def next_ms(self, now_ms: int) -> int:
+        """Return the time of a new change. It is later than all others, also if the clock was set back."""
+        return max([now_ms, *(each.seen_ms + 1 for each in self.visits.values())])
 
     def rename(self, old: str, new: str) -> None:
         """Give a visit another number."""
@@ -114,6 +57,7 @@ class VisitHistoryStore:
         self._expired_ms = 0
         self._rows = _VISITS.open(data_keys)
         self._data_keys = data_keys
+        self.transaction = self._rows.transaction
 
     def adopt(self, old: DataKeyStore) -> None:
         """Add a predecessor's histories, with the keys of their digests."""
@@ -146,9 +90,9 @@ class VisitHistoryStore:
         messages = sorted((pair for each in found for pair in each.messages.items()), key=lambda pair: pair[1])
         mrns = {"", *(self._digest(each, key) for key in keys for each in numbers)}
         return VisitHistory(
-            {own.get(key, key): each for key, each in visits if each.mrn in mrns},
+            {own.get(key, key): upgrade_visit(each) for key, each in visits if each.mrn in mrns},
             {own.get(key, key): each for key, each in messages},
-            max(each.protected_s for each in found),
+            max((each.protected_s for each in found), default=0),
         )
 
     def store(self, mrns: Sequence[str], history: VisitHistory) -> None:
@@ -159,6 +103,19 @@ class VisitHistoryStore:
         with self._rows.transaction():
             for each in mrns:
                 self._rows.put(self._digest(each).encode(), newest)
+                # A predecessor's row would bring back, under its own digest, a visit that has ended since.
+                for key in self._former_keys():
+                    self._rows.remove(self._digest(each, key).encode())
+
+    def change_visits(self, mrns: Sequence[str], now_ms: int, change: Callable[[Visit], Visit]) -> None:
+        """Apply a function to each visit of a person."""
+        with self._rows.transaction():
+            history = self.of(mrns)
+            changed = {key: new for key, old in history.visits.items() if (new := change(old)) != old}
+            for key, visit in changed.items():
+                history.visits[key] = msgspec.structs.replace(visit, seen_ms=history.next_ms(now_ms))
+            if changed:
+                self.store(mrns, history)
 
     def expire(self, now_ms: int) -> None:
         """Drop the histories without a message in ``KEPT_MS``. Each call checks some, in at most one pass a day."""
@@ -169,7 +126,9 @@ class VisitHistoryStore:
             self._expired_ms = now_ms
         for name in names:
             with self._rows.transaction():
-                if max(self._read(name).messages.values(), default=0) < now_ms - KEPT_MS:
+                history = self._read(name)
+                times = (*history.messages.values(), *(each.seen_ms for each in history.visits.values()))
+                if max(times, default=0) < now_ms - KEPT_MS:
                     self._rows.remove(name)
 
     def _read(self, name: bytes) -> VisitHistory:

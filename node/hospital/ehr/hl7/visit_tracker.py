@@ -1,0 +1,234 @@
+"""Records what HL7 v2 messages say about visits and protections."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+from weakref import WeakValueDictionary
+
+import trio
+from msgspec.structs import replace
+
+from node.formats.hl7v2.events import Hl7Event, Hl7Patient
+from node.hospital.ehr.fhir.sync import ChartSynchroniser
+from node.hospital.ehr.identity.patient_index import MasterPatientIndex
+from node.hospital.ehr.stays.history import VisitHistory, VisitHistoryStore
+from node.hospital.ehr.stays.rules import DAY_S, Situation, care_periods, find_open_stays
+from node.hospital.ehr.stays.statements import CANCELLED_DISCHARGE, VISIT_MOVES, read_visit_statement
+from node.hospital.ehr.stays.visits import Evidence, Visit, apply_statement
+from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
+from node.hospital.people import mpi
+
+_UNLINK = "A37"
+_NEWS_EVERY_S = 3600
+"""Results come by the hundred. Only one in so long is stored as a sign that a stay goes on."""
+
+
+class MessageSubject(NamedTuple):
+    """A message's patient with this hospital's MRNs in PID-3, first one that has a chart, and those in MRG-1."""
+
+    stated: Hl7Patient
+    mrns: list[str]
+    former: list[str]
+    report: mpi.DemographicsReceived
+
+
+class VisitTracker:
+    """Keeps the visit histories of one hospital current."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        index: MasterPatientIndex,
+        synchroniser: ChartSynchroniser,
+        histories: VisitHistoryStore,
+    ) -> None:
+        """Use a node's components."""
+        self._context = context
+        self._index = index
+        self._registrar = index.store.registrar
+        self._synchroniser = synchroniser
+        self._histories = histories
+        self._locks = WeakValueDictionary[str, trio.Lock]()
+
+    async def follow(
+        self, notice: Hl7Event, subject: MessageSubject, position: int, update_index: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Carry out a message for its patient at a ``position``. A repeated one does not ``update_index`` again."""
+        async with self._locks.setdefault(subject.mrns[0], trio.Lock()):
+            if notice.kind == "ADT" or subject.stated.protections:
+                await self._act_once(notice, subject, position, update_index)
+            elif not await self._follow_clinical_message(notice, subject):
+                return
+        await self._review(*subject.mrns, *subject.former)
+
+    async def _review(self, *mrns: str) -> None:
+        for chart in filter(None, dict.fromkeys([await self._index.chart_of(each) for each in mrns])):
+            await self._index.treatments.review(chart)
+
+    async def _mrns_of_person(self, mrns: Sequence[str]) -> tuple[list[str], list[str]]:
+        """Return some MRNs with the others of their chart; and these with those of the merged charts."""
+        if (chart := await self._index.chart_of(*mrns)) is None:
+            return [*mrns], [*mrns]
+        own = [*dict.fromkeys((*mrns, *await self._synchroniser.mrns_of(chart)))]
+        return own, [*own, *await in_thread(self._index.matched_mrns, chart)]
+
+    async def _act_once(
+        self, notice: Hl7Event, subject: MessageSubject, position: int, update_index: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Carry out an event for one patient, unless this message was carried out before."""
+        own, mrns = await self._mrns_of_person(subject.mrns)
+        fingerprint = f"{notice.fingerprint} {position}"
+        history = await in_thread(self._histories.of, mrns, [fingerprint])
+        if await in_thread(self._histories.key, fingerprint) in history.messages:
+            return
+        await self._registrar.protections.learn(
+            own, history.apply_protections(subject.stated.protections, notice.event_s)
+        )
+        if read_visit_statement(notice, self._context.wall_ms()).opened_ms:
+            await self._find_protections(subject)
+        await update_index()
+        if notice.event in VISIT_MOVES:
+            for former in {*subject.former} - {*subject.mrns}:
+                await self._move_visits(notice, former, subject)
+        elif notice.event == _UNLINK and not await self._index.chart_of(*subject.mrns):
+            # Whoever loses the chart takes their visit along.
+            await self._register(subject, await in_thread(self._histories.of, subject.mrns), is_admission=True)
+        await self._record(notice, subject, mrns, fingerprint)
+
+    async def _follow_clinical_message(self, notice: Hl7Event, subject: MessageSubject) -> bool:
+        """Let a result or an order open or prolong an inpatient stay. Return whether it has changed one."""
+        _, mrns = await self._mrns_of_person(subject.mrns)
+        visits = (await in_thread(self._histories.of, mrns, [notice.visit])).visits
+        now_s = self._context.now_s()
+        stated = read_visit_statement(notice, now_s * 1000)
+        stays = find_open_stays(Situation(visits=[*visits.values()]), self._index.treatments.limits, now_s)
+        known = visits.get(await in_thread(self._histories.key, notice.visit))
+        if stays:
+            is_news = stated.is_over or all(each.heard_s + _NEWS_EVERY_S < now_s for each in stays)
+        else:
+            is_news = stated.is_open_stay and not (known and known.is_over) and await self._fits_its_mrn(subject)
+        if is_news:
+            await self._find_protections(subject)
+            await self._record(notice, subject, mrns)
+        return is_news
+
+    async def _fits_its_mrn(self, subject: MessageSubject) -> bool:
+        """Only ADT messages pass the index's check for an overlay."""
+        if chart := await self._index.chart_of(*subject.mrns):
+            return not await self._index.check_delivery(chart, subject.mrns, [subject.stated.resource], is_update=False)
+        return bool(subject.report.real.family and subject.report.real.birth_date)
+
+    async def _find_protections(self, subject: MessageSubject) -> None:
+        """Ask the EHR whether it protects a patient who is about to get a chart."""
+        may_be_protected = self._registrar.is_on and self._registrar.protections.policy != "open"
+        if may_be_protected and not await self._index.chart_of(*subject.mrns):
+            await self._synchroniser.find_labels(subject.mrns)
+
+    async def _record(self, notice: Hl7Event, subject: MessageSubject, mrns: list[str], fingerprint: str = "") -> None:
+        """Register the patient, and then store the message's effect. So a message that fails can be sent again."""
+        load_changed = partial(self._history_after, notice, subject, mrns, fingerprint)
+        stated = read_visit_statement(notice, self._context.wall_ms())
+        if stated.opened_ms and _is_about_its_visit(notice):
+            await self._register(subject, await in_thread(load_changed), is_admission=bool(stated.admitted_ms))
+
+        def store() -> None:
+            with self._histories.transaction():
+                history = load_changed()
+                self._histories.store(mrns, history)
+                if self._registrar.is_on and any(each.state == "planned" for each in history.visits.values()):
+                    self._index.treatments.situations.plans.put(subject.mrns[0], subject.mrns[0])
+
+        await in_thread(store)
+
+    def _history_after(
+        self, notice: Hl7Event, subject: MessageSubject, mrns: list[str], fingerprint: str
+    ) -> VisitHistory:
+        digest = self._histories.key
+        history = self._histories.of(mrns, (notice.visit, notice.former_visit))
+        now_ms = history.next_ms(self._context.wall_ms())
+        history.apply_protections(subject.stated.protections, notice.event_s)
+        if fingerprint:
+            history.messages[digest(fingerprint)] = now_ms
+        history.rename(digest(notice.former_visit), digest(notice.visit))
+        stated = self._for_subject(read_visit_statement(notice, now_ms), subject)
+        if _is_about_its_visit(notice) and (stated.evidence or (notice.visit and notice.kind == "ADT")):
+            reopens = notice.event == CANCELLED_DISCHARGE
+            history.visits = apply_statement(history.visits, digest(notice.visit), stated, reopens=reopens)
+        if notice.kind != "ADT" and (stated.is_open_stay or not notice.patient_class):
+            # PV1 is optional in results, and laboratories have visit numbers of their own.
+            situation = Situation(visits=[*history.visits.values()])
+            stays = find_open_stays(situation, self._index.treatments.limits, now_ms // 1000)
+            heard = partial(replace, heard_s=now_ms // 1000, seen_ms=now_ms)
+            history.visits = {key: heard(each) if each in stays else each for key, each in history.visits.items()}
+        return history
+
+    def _for_subject(self, visit: Visit, subject: MessageSubject) -> Visit:
+        state = self._index.store.state_of(subject.mrns[0])
+        digest = self._histories.key
+        return replace(
+            visit,
+            mrn=digest(subject.mrns[0]),
+            account=digest(subject.stated.account),
+            is_held=bool(state and state.hold),
+            has_died=visit.is_over and self._index.store.load(subject.mrns[0]).person.has_died,
+        )
+
+    async def _register(self, subject: MessageSubject, history: VisitHistory, *, is_admission: bool) -> None:
+        """Give a patient with a current visit a chart. Only an admission brings back a forgotten one."""
+        treatments = self._index.treatments
+        now_s = self._context.now_s()
+        visits = [replace(each, is_held=False) for each in history.visits.values()]
+        # A hospital that declares no treatments registers its patients too.
+        limits = treatments.limits._replace(length_s=treatments.limits.length_s or DAY_S)
+        current = [each for each in care_periods(Situation(visits=visits), limits, now_s) if each.start_s <= now_s]
+        if not current:
+            return
+        if not is_admission:
+            chart = await self._index.chart_of(*subject.mrns)
+            if (chart and treatments.current(chart)) or await in_thread(self._registrar.is_forgotten, subject.mrns):
+                return
+        aliases = [each for each in subject.mrns[1:] if not await self._index.chart_of(each)]
+        reason = current[-1].reason
+        person = subject.report.person
+        await self._index.apply(mpi.PatientAdmitted(subject.mrns[0], reason, person, (*aliases,), is_admission))
+
+    async def _move_visits(self, notice: Hl7Event, former: str, subject: MessageSubject) -> None:
+        """Move the visits with some numbers, or of an account, to their right patient. The desk checks both charts."""
+        _, source = await self._mrns_of_person([former])
+        _, target = await self._mrns_of_person(subject.mrns)
+        history = await in_thread(self._store_move, notice, subject, source, target)
+        await self._find_protections(subject)
+        await self._register(subject, history, is_admission=True)
+        if chart := await self._index.chart_of(former):
+            for one, other in ((former, subject.mrns[0]), (subject.mrns[0], former)):
+                await self._index.apply(mpi.MrnReviewChanged(one, mpi.MrnReview("account", other), is_open=True))
+            await self._index.resync(chart)
+
+    def _store_move(
+        self, notice: Hl7Event, subject: MessageSubject, source: list[str], target: list[str]
+    ) -> VisitHistory:
+        histories = self._histories
+        numbers = [*filter(None, (notice.visit, notice.former_visit))]
+        keys = {*map(histories.key, numbers)}
+        account = histories.key(subject.stated.account)
+        with histories.transaction():
+            wrong = histories.of(source, numbers)
+            right = histories.of(target, numbers)
+            now_ms = right.next_ms(wrong.next_ms(self._context.wall_ms()))
+            for key, visit in wrong.visits.items():
+                is_named = key in keys if keys else bool(account) and visit.account == account
+                if is_named and not visit.is_over:
+                    moved = replace(visit, seen_ms=now_ms, changed_ms=now_ms)
+                    wrong.visits[key] = replace(
+                        moved, state="cancelled", evidence=Evidence.VISIT_EVENT, ended_s=now_ms // 1000
+                    )
+                    right.visits[key] = self._for_subject(moved, subject)
+            histories.store(source, wrong)
+            histories.store(target, right)
+        return right
+
+
+def _is_about_its_visit(notice: Hl7Event) -> bool:
+    """In a message about several patients, such as a swap of beds, the first PV1 is not everybody's."""
+    return len(notice.subjects) == 1 and notice.event not in VISIT_MOVES

@@ -1,0 +1,134 @@
+"""Loads what decides about a chart's treatment, and stores what was declared by hand. All calls block on the disk."""
+
+import msgspec
+
+from caretrace.protocol.treatment import Reason
+from node.hospital.ehr.stays.history import VisitHistoryStore
+from node.hospital.ehr.stays.rules import CarePeriod, Situation
+from node.hospital.member.context import MemberContext
+from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.mpi_store import MpiStore
+from node.hospital.people.person import Person, person_of
+from node.hospital.people.protections import PROTECTED
+from node.hospital.people.unclaimed import OBJECTED
+from node.hospital.records.release.chart_holds import ChartHolds
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import BY_MRN, BY_PATIENT, NO_NAMES, Erase, Import, Merger
+from node.hospital.vault.tables import Table
+from node.ledger.views.treatment import is_member_excluded
+
+Terms = tuple[int, Reason] | None
+"""The end and the reason of a treatment on the ledger; None for no treatment."""
+
+
+class ChartTreatment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What this hospital keeps about a chart that has a treatment, or may get one.
+
+    Attributes:
+        declared: the treatment that was declared by hand, or adopted.
+        ended_ms: as in ``Situation``.
+        expected: what the ledger had at ``expected_ms``, and what a transaction under way may make of it.
+            Anything else is a change that this store does not know.
+        matches: the person's other charts, which must be reviewed when they lose the match.
+    """
+
+    declared: CarePeriod | None = None
+    ended_ms: int = 0
+    expected: tuple[Terms, ...] = (None,)
+    expected_ms: int = 0
+    matches: tuple[bytes, ...] = ()
+
+
+def _import_charts(merger: Merger) -> None:
+    """The predecessor's treatments keep its name on the ledger, and are adopted from there."""
+    own = CHART_TREATMENTS.open(merger.own)
+    for chart, row in CHART_TREATMENTS.open(merger.old).items():
+        if own.get(chart) is None:
+            own.put(chart, ChartTreatment(ended_ms=row.ended_ms, matches=row.matches))
+
+
+CHART_TREATMENTS = Table(
+    "treatments",
+    BY_PATIENT,
+    ChartTreatment,
+    content="the declaration by hand, and the state of the ledger, for a chart with a current or planned treatment",
+    on_damage="rebuild",
+    at_merger=Import(_import_charts),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+
+
+def _import_plans(merger: Merger) -> None:
+    for mrn in map(merger.renamed, PLANNED_MRNS.open(merger.old).values()):
+        PLANNED_MRNS.open(merger.own).put(mrn, mrn)
+
+
+PLANNED_MRNS = Table(
+    "plans",
+    BY_MRN,
+    str,
+    content="the MRN of a patient whose pre-admission has not opened yet",
+    on_damage="rebuild",
+    at_merger=Import(_import_plans),
+    at_forget=Erase(),
+    after_restore="backup",
+)
+
+
+class SituationReader:
+    """Reads the visits, declarations and restrictions of one hospital."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        data_keys: DataKeyStore,
+        index: MpiStore,
+        histories: VisitHistoryStore,
+        holds: ChartHolds,
+    ) -> None:
+        """Use a node's components."""
+        self._context = context
+        self._relations = ChartRelationStore(data_keys)
+        self._holds = holds
+        self.index = index
+        self.histories = histories
+        self.rows = CHART_TREATMENTS.open(data_keys)
+        self.plans = PLANNED_MRNS.open(data_keys)
+
+    def person_of(self, chart: bytes) -> Person:
+        """Return the other charts of the person who has this one."""
+        return person_of(self._relations, self._context.state, chart)
+
+    def mrns_of_person(self, chart: bytes) -> list[str]:
+        """Return the MRNs of a chart, and of those that are merged with it."""
+        return [mrn for each in (chart, *self.person_of(chart).merged) for mrn in self.index.mrns_of(each)]
+
+    def situation_of(self, chart: bytes, row: ChartTreatment) -> Situation:
+        """Return what decides about a chart with this row."""
+        context = self._context
+        matched = self.person_of(chart).merged
+        own = {each for match in matched for each in (match, *self.person_of(match).merged)} - {chart}
+        sources = [each for each in sorted(own) if chart in self.person_of(each).same]
+        refusal_code = next(filter(None, map(self._refusal_code, (chart, *sources))), "")
+        # A frozen chart may be another person's. It keeps its own treatment, so that its readers learn of the freeze.
+        if not self.index.mrns_of(chart) and any(map(self._holds.is_frozen, sources)):
+            sources = []
+        if sources and is_member_excluded(context.state, chart, context.member, [context.now_s()]):
+            sources = []
+        rows = [row, *filter(None, map(self.rows.get, sources))]
+        mrns = [mrn for each in (chart, *sources) for mrn in self.index.mrns_of(each)]
+        visits = [*self.histories.of(mrns).visits.values()] if mrns else []
+        return Situation(
+            visits=visits,
+            declared=[each.declared for each in rows if each.declared],
+            ended_ms=max(each.ended_ms for each in rows),
+            refusal_code=refusal_code,
+        )
+
+    def _refusal_code(self, chart: bytes) -> str:
+        registrar = self.index.registrar
+        identifiers = self.index.mrn_index.mrns_of(chart)
+        if registrar.protections.policy_for(identifiers) != "open":
+            return PROTECTED
+        return OBJECTED if registrar.objections.for_chart(self._context.state, chart, identifiers) else ""

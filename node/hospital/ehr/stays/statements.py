@@ -1,0 +1,89 @@
+"""Reads what an HL7 v2 message says about its visit."""
+
+from node.formats.hl7v2.events import Hl7Event
+from node.hospital.ehr.stays.visits import Evidence, Visit, VisitState
+
+ADMISSIONS = ("A01", "A04", "A06", "A07", "A13")
+"""Admitted, registered for a visit, changed between inpatient and outpatient, or the discharge was cancelled."""
+DISCHARGES = ("A03", "A11", "A23")
+"""Discharged, or the visit was cancelled or deleted."""
+VISIT_MOVES = ("A44", "A45")
+CANCELLED_DISCHARGE = "A13"
+_STATES: dict[str, tuple[VisitState, Evidence]] = {
+    **dict.fromkeys(ADMISSIONS, ("open", Evidence.VISIT_EVENT)),
+    "A03": ("ended", Evidence.VISIT_EVENT),
+    "A11": ("cancelled", Evidence.VISIT_EVENT),
+    "A23": ("cancelled", Evidence.VISIT_EVENT),
+    "A05": ("planned", Evidence.PLANNING_EVENT),
+    "A14": ("planned", Evidence.PLANNING_EVENT),
+    "A27": ("cancelled", Evidence.PLANNING_EVENT),
+    "A38": ("cancelled", Evidence.PLANNING_EVENT),
+}
+_WITHOUT_REAL_DISCHARGE_TIME = (CANCELLED_DISCHARGE, "A16", "A25")
+"""Their PV1-45 is that of a cancelled or a pending discharge."""
+_ABOUT_THE_PERSON = ("A28", "A29", "A31")
+"""Their PV1 is only there because the syntax needs one."""
+_INPATIENT_CLASSES = ("I", "B")
+_PREADMITTED = "P"
+_ZONES_S = 86_400
+"""A time without a zone may be wrong by less than this."""
+
+
+def read_visit_statement(notice: Hl7Event, now_ms: int) -> Visit:
+    """Return the visit as it would be if this were its only message."""
+    now_s = now_ms // 1000
+    event_s = notice.recorded_s or notice.event_s
+    is_inpatient = notice.patient_class in _INPATIENT_CLASSES
+    discharged_s = _discharge_time(notice, now_s)
+    state, evidence = _state_of(notice, now_s, is_discharged=bool(discharged_s))
+    is_admission = state == "open" and evidence == Evidence.VISIT_EVENT
+    # A message that an engine sends again after months says nothing about today.
+    stated_s = event_s or (notice.admitted_s if is_admission and not is_inpatient else 0)
+    happened_s = stated_s if 0 < stated_s < now_s - _ZONES_S else now_s
+    ended_s = discharged_s or happened_s
+    if notice.event in DISCHARGES or state == "cancelled":
+        ended_s = min(ended_s, happened_s)
+    return Visit(
+        state=state,
+        reason="inpatient" if is_inpatient else "outpatient",
+        evidence=evidence,
+        event_s=event_s,
+        seen_ms=now_ms,
+        changed_ms=now_ms,
+        began_s=event_s if is_admission else 0,
+        admitted_ms=now_ms if is_admission else 0,
+        opened_ms=now_ms if state in ("open", "planned") or (is_admission_event(notice) and ended_s > now_s) else 0,
+        heard_s=happened_s if state == "open" else 0,
+        planned_s=notice.expected_s or notice.admitted_s,
+        planned_event_s=event_s,
+        ended_s=ended_s if state in ("ended", "cancelled") else 0,
+    )
+
+
+def is_admission_event(notice: Hl7Event) -> bool:
+    """Tell whether a message's event begins a visit, whatever its dates say."""
+    return notice.kind == "ADT" and notice.event in ADMISSIONS
+
+
+def _discharge_time(notice: Hl7Event, now_s: int) -> int:
+    """Return PV1-45, unless it is an estimate, a placeholder, or left over from an earlier admission."""
+    is_plausible = notice.admitted_s <= notice.discharged_s <= now_s + _ZONES_S
+    return notice.discharged_s if is_plausible and notice.event not in _WITHOUT_REAL_DISCHARGE_TIME else 0
+
+
+def _state_of(notice: Hl7Event, now_s: int, *, is_discharged: bool) -> tuple[VisitState, Evidence]:
+    is_adt = notice.kind == "ADT"
+    if notice.event in _ABOUT_THE_PERSON:
+        return "mentioned", Evidence.NONE
+    by_event = _STATES.get(notice.event) if is_adt else None
+    if by_event and by_event[0] == "cancelled":
+        return by_event
+    if is_discharged:
+        return "ended", Evidence.VISIT_EVENT if is_adt else Evidence.PATIENT_CLASS
+    is_ahead = notice.patient_class == _PREADMITTED or notice.admitted_s > now_s + _ZONES_S
+    if by_event:
+        return _STATES["A05"] if is_ahead and by_event[0] == "open" else by_event
+    if is_ahead:
+        return "planned", Evidence.PATIENT_CLASS
+    is_in_bed = notice.patient_class in _INPATIENT_CLASSES
+    return ("open", Evidence.PATIENT_CLASS) if is_in_bed else ("mentioned", Evidence.NONE)

@@ -1,0 +1,138 @@
+"""The state of a visit, and how a message changes it.
+
+Messages with different event times (EVN-2) give the same state in any order. Others count as they arrive.
+"""
+
+from enum import IntEnum
+from typing import Literal
+
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.protocol.treatment import Reason
+
+VisitState = Literal["mentioned", "planned", "open", "ended", "cancelled"]
+UNNUMBERED = "without a number: "
+"""With the reason, this is the key of a visit that has no PV1-19."""
+
+
+class Evidence(IntEnum):
+    """How directly a message states a visit's state. Weaker evidence never overrides stronger. Values are stored."""
+
+    NONE = 0
+    PATIENT_CLASS = 1
+    PLANNING_EVENT = 2
+    VISIT_EVENT = 3
+
+
+class Visit(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
+    """A visit, or what one message says about it. Times are 0 if there is none. Stored: only append fields.
+
+    Attributes:
+        event_s, began_s, planned_event_s: the sender's times of the events that gave the state, the last admission,
+            and ``planned_s``. They only order its messages.
+        seen_ms, changed_ms, admitted_ms: when the last message, the state and the last admission arrived.
+        mrn: the digest of the MRN under which it began, which it follows after an unmerge. Release 0.7.0 stored none.
+        account: the digest of its account number (PID-18).
+        opened_ms: when it was first reported as planned or open, or last admitted or confirmed.
+        heard_s: the last sign that it goes on.
+        planned_s, ended_s: when it begins and ends.
+        confirmed_s: when the registration desk last said that the patient is in care.
+        is_held: it came while its MRN seemed overlaid, so it may be another person's.
+        has_died: the patient was dead when it ended.
+    """
+
+    state: VisitState
+    reason: Reason
+    event_s: int
+    seen_ms: int
+    began_s: int = 0
+    mrn: str = ""
+    account: str = ""
+    evidence: Evidence = Evidence.VISIT_EVENT
+    changed_ms: int = 0
+    admitted_ms: int = 0
+    opened_ms: int = 0
+    heard_s: int = 0
+    planned_s: int = 0
+    planned_event_s: int = 0
+    ended_s: int = 0
+    confirmed_s: int = 0
+    is_held: bool = False
+    has_died: bool = False
+
+    @property
+    def is_over(self) -> bool:
+        """Whether it was ended or cancelled."""
+        return self.state in ("ended", "cancelled")
+
+    @property
+    def is_open_stay(self) -> bool:
+        """Whether the patient is in a bed, as far as this visit's messages tell."""
+        return self.state == "open" and self.reason == "inpatient"
+
+
+def upgrade_visit(visit: Visit) -> Visit:
+    """Fill in the times that releases up to 0.8.0 did not store."""
+    if visit.changed_ms:
+        return visit
+    seen_ms = visit.seen_ms
+    visit = replace(visit, changed_ms=seen_ms, admitted_ms=seen_ms, began_s=visit.event_s)
+    if visit.is_over:
+        return replace(visit, ended_s=seen_ms // 1000)
+    return replace(visit, opened_ms=seen_ms, heard_s=seen_ms // 1000)
+
+
+def apply_statement(visits: dict[str, Visit], key: str, stated: Visit, *, reopens: bool = False) -> dict[str, Visit]:
+    """Return a patient's visits after a message about one of them. It ``reopens`` if it cancels a discharge."""
+    visits = dict(visits)
+    if not key:
+        key = _key_of_unnumbered(visits, stated)
+        reopens |= bool(stated.admitted_ms)
+    elif key not in visits and stated.is_over and (unnumbered := visits.pop(UNNUMBERED + stated.reason, None)):
+        visits[key] = unnumbered
+    known = visits.pop(key, None)
+    visits[key] = _combine(known, stated, reopens=reopens) if known else stated
+    return visits
+
+
+def _key_of_unnumbered(visits: dict[str, Visit], stated: Visit) -> str:
+    """Take a message for one about the newest visit that it can mean, unless it begins one."""
+    is_about_plan = stated.evidence == Evidence.PLANNING_EVENT
+    if not stated.admitted_ms and stated.state != "planned":
+        for key, visit in reversed(visits.items()):
+            is_alike = visit.state == "open" and visit.reason == stated.reason
+            if visit.state == "planned" if is_about_plan else is_alike:
+                return key
+    return UNNUMBERED + ("planned" if is_about_plan else stated.reason)
+
+
+def _combine(known: Visit, stated: Visit, *, reopens: bool) -> Visit:
+    deciding = stated if _overrides(stated, known, reopens=reopens) else known
+    dated = max((stated, known), key=lambda each: (bool(each.planned_s), each.planned_event_s))
+    is_admitted_again = deciding is stated and bool(stated.admitted_ms)
+    is_planned_again = deciding is stated and known.is_over and not stated.is_over
+    is_opened = is_admitted_again or is_planned_again or not known.opened_ms
+    return replace(
+        deciding,
+        reason="inpatient" if "inpatient" in (known.reason, stated.reason) else deciding.reason,
+        seen_ms=stated.seen_ms,
+        mrn=stated.mrn if is_admitted_again else known.mrn,
+        account=stated.account or known.account,
+        began_s=max(known.began_s, stated.began_s),
+        admitted_ms=stated.admitted_ms if is_admitted_again or not known.admitted_ms else known.admitted_ms,
+        opened_ms=stated.opened_ms if is_opened else known.opened_ms,
+        heard_s=max(known.heard_s, stated.heard_s),
+        planned_s=dated.planned_s,
+        planned_event_s=dated.planned_event_s,
+        confirmed_s=0 if is_planned_again else known.confirmed_s,
+        is_held=stated.is_held if is_opened and known.state != "open" else known.is_held,
+    )
+
+
+def _overrides(stated: Visit, known: Visit, *, reopens: bool) -> bool:
+    if stated.evidence != known.evidence:
+        return stated.evidence > known.evidence
+    if stated.event_s and known.event_s and stated.event_s != known.event_s:
+        return stated.event_s > known.event_s
+    return reopens or known.state != "ended"
