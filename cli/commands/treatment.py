@@ -4,23 +4,30 @@ from dataclasses import replace
 from typing import get_args
 
 import click
+import msgspec
 
-from caretrace.client.lookup import call_operation, find_did, find_signing_key_for_patient
+from caretrace.client.errors import CareTraceError
+from caretrace.client.lookup import call_operation, find_did, find_signing_key_for_patient, resolve_id_prefix
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
+from caretrace.client.writing import PreparedTransaction, commit_prepared
 from caretrace.keys.did import parse_did
 from caretrace.operations.operation import OfPatient
 from caretrace.operations.treatment import (
     DECLARE_TREATMENT,
     END_TREATMENT,
+    PAST_READS,
     TREATMENTS,
+    PastReadsQuestion,
     TreatmentToDeclare,
     TreatmentToEnd,
 )
-from caretrace.protocol.consent import Exclude, ExclusionSet, Provision
+from caretrace.protocol.codec import Form
+from caretrace.protocol.consent import EndExclusion, Exclude, ExclusionSet, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.treatment import TREATMENT_DAYS_MAX, Reason
 from cli.command import CommandGroup, CommandResult
+from cli.consent_text import format_provision_tree
 from cli.layout import format_fields, format_table, is_terminal
 from cli.options import (
     SinglePatientOption,
@@ -28,11 +35,13 @@ from cli.options import (
     scoped_to_member,
     with_read_only_session,
     with_revocation_session,
+    with_transaction_session,
 )
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 from cli.times import END, MOMENT
 from cli.writing import submit_payload
 
+_PROVISION: Form[Provision] = Form(Provision, 1 << 16)
 _patient = click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
 
 
@@ -94,6 +103,8 @@ def list_treatments(session: Session, who: str) -> CommandResult:
     rows = [[each.member, each.status, each.reason, each.start, each.end] for each in found.treatments]
     empty = "no treatment is declared" if found.is_ground else "on this network, treatments permit no reads"
     text = format_table(["MEMBER", "STATUS", "REASON", "START", "END"], rows, empty)
+    for each in found.exceptions:
+        text += "\n\n" + format_provision_tree(session.wallet, each.provision, f"in any treatment, by {each.consent}")
     may_read = any(each.status != "excluded" for each in found.treatments)
     return CommandResult(
         fields, text, "The patient can object: caretrace treatment object MEMBER" if may_read else ""
@@ -128,3 +139,50 @@ def object_to_treatment_access(session: Session, member: str, who: str) -> Comma
     if is_terminal():
         note = f"In an emergency, their clinicians can still read your records.\n{note}"
     return replace(done, note=f"{done.note}\n{note}".strip())
+
+
+@treatment.command("lift", example="caretrace treatment lift c-4fq2 --patient pia --node north")
+@click.argument("consent", metavar="CONSENT")
+@_patient
+@with_transaction_session
+def lift_exceptions(session: Session, consent: str, who: str) -> CommandResult:
+    """Let treatments open what an ended consent had excepted.
+
+    An exception binds all staff of the consent's hospital, also after the consent has ended: see caretrace treatment
+    list. The trail shows the lifting as an exclusion, and its end.
+    """
+    key = find_signing_key_for_patient(session, who)
+    patient = parse_did(find_did(session, who))
+    consent = resolve_id_prefix(session, IdKind.CONSENT, consent)
+    found, _ = call_operation(session, TREATMENTS, OfPatient(find_did(session, who)))
+    lifts = [each.lifted_by for each in found.exceptions if each.consent == consent and each.lifted_by]
+    if not lifts:
+        hint = "revoke a consent that is in force first; see caretrace treatment list"
+        raise CareTraceError("consent.not_found", "this consent has no exception that can be lifted", hint=hint)
+    for each in lifts:
+        exclude = Exclude(_PROVISION.decode(bytes.fromhex(each)), False, None if patient == key.did else patient)
+        made = commit_prepared(session, PreparedTransaction(key, exclude, lambda done: done.event(ExclusionSet)))
+        commit_prepared(session, PreparedTransaction(key, EndExclusion(made.exclusion), lambda _: None))
+    fields = {"consent": consent, "lifted": len(lifts)}
+    sentence = "Treatments now open what this consent had excepted."
+    return CommandResult(fields, format_fields(fields.items())).with_summary(lambda: Summary(sentence))
+
+
+@treatment.command("past-reads", example="caretrace treatment past-reads --node north")
+@with_read_only_session
+def list_past_reads(session: Session) -> CommandResult:
+    """List the reads that releases up to 0.8.0 served, and that would be refused today.
+
+    Run it once at each hospital, for its privacy officer. The causes are: excepted (a treatment opened what a consent
+    excepts), raw_message (another hospital got a whole HL7 v2 message), and restricted (your staff read another
+    hospital's record of a patient who is now protected, opted out or frozen here; check since when).
+    """
+    page, _ = call_operation(session, PAST_READS, PastReadsQuestion())
+    reads = page.reads
+    while page.next:
+        page, _ = call_operation(session, PAST_READS, PastReadsQuestion(page.next))
+        reads += page.reads
+    rows = sorted([each.time, each.cause, each.patient, each.record, each.reader, each.member] for each in reads)
+    text = format_table(["TIME", "CAUSE", "PATIENT", "RECORD", "READER", "MEMBER"], rows, "no such read was found")
+    note = f"This node lacks the blocks before {page.history_from}, and their reads." if page.history_from > 1 else ""
+    return CommandResult({"reads": msgspec.to_builtins(reads), "history_from": page.history_from}, text, note)

@@ -70,6 +70,7 @@ from node.hospital.records.release.disclosures import DisclosureService
 from node.hospital.records.release.fetcher import RecordFetcher
 from node.hospital.records.release.guardian_limits import GuardianRecordFilter
 from node.hospital.records.release.key_release import KeyReleaseService
+from node.hospital.records.release.older_holders import OlderHolderFinder
 from node.hospital.records.release.release_policy import ReleasePolicyFactory
 from node.hospital.records.search.listing_log import ChartListingLogger
 from node.hospital.records.search.record_search import RecordSearchService
@@ -270,6 +271,7 @@ class NodeComponents(ReplicaComponents):
             self.patient_transfers,
             self.wholes,
             self.chart_holds,
+            self.older_holders,
             self.link_notices,
             self.chart_matcher,
             *self.ehr.workers,
@@ -293,6 +295,7 @@ class NodeComponents(ReplicaComponents):
             *self.study_data.answering,
             self.linked,
             self.chart_holds,
+            self.older_holders,
             self.link_notices,
             self.chart_matcher,
             self.gaps,
@@ -366,6 +369,8 @@ class NodeComponents(ReplicaComponents):
         self.link_notices = ChartLinkExchange(self.context, data_keys, files)
         self.protections = PatientProtections(data_keys, self.config.source.protected_patients, self.context.wall_ms)
         self.release_policies = ReleasePolicyFactory(self.context, self.held, self.chart_holds, files, self.protections)
+        self.older_holders = OlderHolderFinder(self.context)
+        self.network.on_connected(self.older_holders.enqueue)
         self.network.on_connected(self.chart_holds.enqueue)
         self.network.on_connected(self.link_notices.on_connected)
 

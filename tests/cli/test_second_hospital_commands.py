@@ -123,6 +123,14 @@ def test_a_declared_treatment_lets_clinicians_read_until_the_patient_objects(net
     assert (read["ground"], read["consent"]) == ("treatment", None)
     assert network.refusal("record", "get", labelled, *get, exit_code=4)["code"] == "consent.denied"
 
+    grant = ("consent", "grant", "--to", "south/nurse", "--purpose", "TREAT", "--except", "note")
+    consent = network.ask(*grant, *of_pia, "north")["consent"]
+    network.ask("consent", "revoke", consent, "--as", "pia", "--node", "north")
+    assert network.refusal("record", "get", plain, *get, exit_code=4)["code"] == "consent.denied"
+    assert network.ask("treatment", "past-reads", "--node", "north")["reads"] == []
+    assert network.ask("treatment", "lift", consent, *of_pia, "north")["lifted"] == 1
+    assert network.ask("treatment", "list", *of_pia, "north")["exceptions"] == []
+
     network.ask("treatment", "object", "South", *of_pia, "north")
     assert network.refusal("record", "get", plain, *get, exit_code=4)["code"] == "consent.denied"
     assert network.ask("treatment", "list", *of_pia, "north")["treatments"][0]["status"] == "excluded"
@@ -133,6 +141,7 @@ def test_a_declared_treatment_lets_clinicians_read_until_the_patient_objects(net
     assert [each for each in actions if "treatment" in each] == [
         *["declare-treatment"] * 2,
         "treatment",
+        "treatment",  # Permitted, and not served.
         "end-treatment",
     ]
 

@@ -64,6 +64,7 @@ from node.hospital.records.release.disclosures import DisclosureService
 from node.hospital.records.release.fetcher import RecordFetcher
 from node.hospital.records.release.guardian_limits import GuardianRecordFilter
 from node.hospital.records.release.key_release import KeyReleaseService
+from node.hospital.records.release.older_holders import OlderHolderFinder
 from node.hospital.records.release.release_policy import ReleasePolicyFactory
 from node.hospital.records.search.listing_log import ChartListingLogger
 from node.hospital.records.search.record_search import RecordSearchService
@@ -352,6 +353,7 @@ class MemberNode:
         self.notices = PatientNoticeLogger(self.context, self.own_log, self.staff)
         files = ChartRelationStore(self.data_keys)
         self.closures = ChartHolds(self.context, self.data_keys, self.notices.log_misfiled_reads)
+        self.older_holders = OlderHolderFinder(self.context)
         self.link_notices = ChartLinkExchange(self.context, self.data_keys, files)
         self._chain.followers.append(self.link_notices)
         self.protections = PatientProtections(self.data_keys, wall_ms=self.context.wall_ms)

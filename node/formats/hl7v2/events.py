@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 _SEGMENTS = (b"MSH", b"EVN", b"PID", b"PD1", b"PV1", b"PV2", b"MRG", b"ARV", b"NK1")
 _LINE = re.compile(rb"[^\r\n]+")
 _TIME = re.compile(r"([0-9]{8,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
+_YEARS = range(1971, 2999)
 _INDICATORS = (("PD1", 12), ("PV2", 22))
 _NO_RESTRICTIONS = ("NO", "OI")
 """None, and opt in."""
@@ -58,7 +59,7 @@ class Hl7Event:
         event_s, recorded_s: when the event happened, and when it was entered, by EVN; 0 if the message does not say.
         patient_class: PV1-2, such as I for an inpatient.
         visit, former_visit: the numbers in PV1-19 and MRG-5; empty if there is none.
-        admitted_s, discharged_s, expected_s: PV1-44, PV1-45 and PV2-8; 0 if the message does not say.
+        admitted, discharged, expected: PV1-44, PV1-45 and PV2-8. They have no zone if MSH-7 has none either.
         is_correction: it may report that the text of a document or a report has changed.
     """
 
@@ -71,9 +72,9 @@ class Hl7Event:
     patient_class: str
     visit: str
     former_visit: str
-    admitted_s: int = 0
-    discharged_s: int = 0
-    expected_s: int = 0
+    admitted: datetime | None = None
+    discharged: datetime | None = None
+    expected: datetime | None = None
     is_correction: bool
     subjects: tuple[Hl7Patient, ...]
 
@@ -114,9 +115,9 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
             patient_class=whole.first("PV1", 2).upper(),
             visit=whole.first("PV1", 19).strip('"'),
             former_visit=whole.first("MRG", 5).strip('"'),
-            admitted_s=_instant(whole.first("PV1", 44), header[6]),
-            discharged_s=_instant(whole.first("PV1", 45), header[6], time_of_day="235959"),
-            expected_s=_instant(whole.first("PV2", 8), header[6]),
+            admitted=_instant(whole.first("PV1", 44), header[6]),
+            discharged=_instant(whole.first("PV1", 45), header[6], time_of_day="235959"),
+            expected=_instant(whole.first("PV2", 8), header[6]),
             is_correction=kind.upper() == "MDM" or _has_corrected_order(message, lines[0][3:4]),
             subjects=tuple(_subject_of(Hl7Message(f"{start}\r{each}")) for each in groups),
         )
@@ -150,15 +151,16 @@ def _seconds(text: str) -> int:
     return 0
 
 
-def _instant(text: str, sent: str, time_of_day: str = "") -> int:
-    """Return a time as seconds since 1970, or 0. Its zone is its own, or that of MSH-7, or else this machine's."""
-    with suppress(ValueError, OverflowError):
+def _instant(text: str, sent: str, time_of_day: str = "") -> datetime | None:
+    """Return a time with its own zone, or that of MSH-7. Placeholders, such as the years 1 and 9999, are none."""
+    with suppress(ValueError):
         if found := _TIME.fullmatch(text):
             digits = (found[1] + time_of_day if len(found[1]) == len("20270301") else found[1]).ljust(14, "0")
             of_header = _TIME.match(sent)
             zone = found[2] or (of_header and of_header[2]) or ""
-            return max(0, int(datetime.fromisoformat(f"{digits[:8]}T{digits[8:]}{zone}").timestamp()))
-    return 0
+            moment = datetime.fromisoformat(f"{digits[:8]}T{digits[8:]}{zone}")
+            return moment if moment.year in _YEARS else None
+    return None
 
 
 def _has_corrected_order(message: bytes, bar: bytes) -> bool:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from node.config import Config
 from node.formats.fhir.mrn import Mrn
-from node.formats.fhir.patient_matching import Demographics
+from node.formats.fhir.patient_matching import Demographics, sanitise_text
 from node.hospital.ehr.fhir.directory import EhrPatientDirectory
 from node.hospital.ehr.identity.consenting import has_treatment_consent_for_member
 from node.hospital.ehr.identity.discovery import (
@@ -18,10 +18,12 @@ from node.hospital.ehr.identity.discovery import (
     is_sponsor_or_custodian,
 )
 from node.hospital.ehr.identity.discovery_messages import (
+    DESK_DISCOVERY_SERVICE,
     DISCOVERY_SERVICE,
     LINKS_MAX,
     TRAITS_SERVICE,
     ChartIdentityRequest,
+    DeskDiscoveryRequest,
     DiscoveredChart,
     DiscoveryRequest,
     DiscoveryResponse,
@@ -86,6 +88,14 @@ class DiscoveryResponder:
     @DISCOVERY_SERVICE.handler
     async def on_discovery_request(self, peer: str, request: DiscoveryRequest) -> DiscoveryResponse | None:
         """Link this hospital's charts of a person with the peer's, and return them. None means: ask again later."""
+        return await self._discover(peer, request, "")
+
+    @DESK_DISCOVERY_SERVICE.handler
+    async def on_desk_request(self, peer: str, asked: DeskDiscoveryRequest) -> DiscoveryResponse | None:
+        """Do the same, and log who asks. The prefix keeps a peer from naming one of this hospital's accounts."""
+        return await self._discover(peer, asked.request, f"desk: {sanitise_text(asked.by)}")
+
+    async def _discover(self, peer: str, request: DiscoveryRequest, by: str) -> DiscoveryResponse | None:
         context = self._context
         if not await context.catch_up(request.height) or not is_sponsor_or_custodian(
             context.state, peer, request.chart
@@ -107,7 +117,7 @@ class DiscoveryResponder:
             lambda: self._with_duplicates(self._leave_to_desk(links, request), request.chart)[:LINKS_MAX]
         )
         for link in links:
-            await self._store_link(peer, request.chart, link, before.link_to(link.chart))
+            await self._store_link(peer, request.chart, link, before.link_to(link.chart), by)
         charts = tuple(DiscoveredChart(each.chart, each.grade, each.traits) for each in links)
         return DiscoveryResponse(charts, context.ledger.head.height, is_complete)
 
@@ -211,15 +221,15 @@ class DiscoveryResponder:
                     found[other] = ChartLink(other, "match", by=BY_MERGE)
         return [*found.values()]
 
-    async def _store_link(self, peer: str, asking: bytes, link: ChartLink, before: ChartLink | None) -> None:
+    async def _store_link(self, peer: str, asking: bytes, link: ChartLink, before: ChartLink | None, by: str) -> None:
         """Log a new hit for the privacy officer and the patient, before the peer learns of it."""
         own = replace(link, chart=asking)
-        if before is None:
+        if before is None or by:
             found = await in_thread(self._store.mrns_of, link.chart) or (encode_did(link.chart),)
-            entry = SearchLogEntry(time_ms=self._context.wall_ms(), who="admission", member=peer, found=found[:1])
+            entry = SearchLogEntry(time_ms=self._context.wall_ms(), who=by or "admission", member=peer, found=found[:1])
             await in_thread(self._search.search_log.add, entry)
             await in_thread(self._search.log_discovery, link.chart, peer, None)
-        elif link.grade == "possible":
+        if before and link.grade == "possible":
             stored = (await in_thread(self._relations.relations, link.chart)).link_to(asking)
             own = replace(own, is_review=bool(stored and stored.is_review))
         await self._discovery.store_link(link.chart, own)

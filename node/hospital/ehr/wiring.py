@@ -155,7 +155,10 @@ class EhrConnector:
         self.lost_mrns = ChartsMissingMrnScanner(context, registrar.lost_mrns)
         self.worklist = IdentityReviewWorklist(context, index, self.merges, self.moves, self.progress, self.lost_mrns)
         self.matches = MatchedChartFinder(context, index, self.pulls.triggers)
-        self.answering = (self.matches, DiscoveryResponder(context, config, index, self.discovery, search, directory))
+        self.answering = (
+            self.matches,
+            DiscoveryResponder(context, config, index, self.discovery, search, directory),
+        )
         if self.system:
             coverage = self.coverage.of if self.settings.fhir else self.coverage.of_exports
             gaps.own = partial(self.matches.add_identity_gaps, partial(self.unprocessed.add_gaps, coverage))

@@ -103,7 +103,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         discovered_ms: when the last round of discovery was complete.
         too_old: those of them whose release could not compare it.
         revision: counts the requests for that, so that an outdated response settles none.
-        extended_to: the charts on which this hospital has declared a treatment only because of this one's.
+        extended_to: only release 0.8.0 used it, for its treatments on matched charts.
         follows_restore: it was registered while ``lost_mrns`` listed patients.
     """
 

@@ -177,8 +177,9 @@ class PatientSearch:
         """Gets an emergency's search, its practitioner, and this hospital's matches, before they are shown."""
         self._found: dict[tuple[bytes, bytes], tuple[int, MatchedPatient]] = {}
         self._hour = 0
-        self._tried = defaultdict[bytes, set[str]](set)
-        self._discoveries = Counter[bytes]()
+        self._tried = defaultdict[bytes | str, set[str]](set)
+        self._discoveries = Counter[bytes | str]()
+        self._looked_up = set[tuple[bytes | str, bytes | str]]()
 
     @property
     def today(self) -> date:
@@ -214,9 +215,7 @@ class PatientSearch:
             field = "birth_date" if query.name else "name"
             raise PatientSearchError("search.incomplete", "give the name and the birth date", field)
         self._check(query, who, everywhere=True)
-        if not self._take_discovery_quota(who):
-            detail = f"other hospitals answer {DISCOVERIES_PER_HOUR} of your searches an hour; try in the next hour"
-            raise PatientSearchError("search.quota", detail, "for_consent")
+        self._require_discovery_quota(who, "for_consent")
         request = _Request(who, self._context.ledger.head.header.height, query.name, query.birth_date, ())
         others, silent = await self._ask(dict.fromkeys(self.hospitals(), request), DISCOVERY_SERVICE)
         found = _once([*others, *await in_thread(self._matches, query, False)])
@@ -257,14 +256,49 @@ class PatientSearch:
             detail = "this is not a possible birth date; write it like 1951-02-09 or 9.2.1951"
             raise PatientSearchError("search.birth_date", detail, "birth_date")
         if isinstance(who, bytes) and not query.birth_date:
-            # Attack: somebody tries one MRN after the other, and so lists all patients.
-            self._renew_quotas()
-            if query.number not in self._tried[who] and len(self._tried[who]) >= NUMBERS_PER_HOUR:
-                detail = f"you have tried {NUMBERS_PER_HOUR} MRNs in this hour; add the patient's birth date"
-                raise PatientSearchError("search.too_many", detail, "birth_date")
-            self._tried[who].add(query.number)
+            self._count_mrn(who, query.number, "add the patient's birth date")
 
-    def _take_discovery_quota(self, who: bytes) -> bool:
+    def _count_mrn(self, who: bytes | str, mrn: str, advice: str) -> None:
+        # Attack: somebody tries one MRN after the other, and so lists all patients.
+        self._renew_quotas()
+        if mrn not in self._tried[who] and len(self._tried[who]) >= NUMBERS_PER_HOUR:
+            detail = f"you have tried {NUMBERS_PER_HOUR} MRNs in this hour; {advice}"
+            raise PatientSearchError("search.too_many", detail, "birth_date")
+        self._tried[who].add(mrn)
+
+    async def log_look_up(self, who: bytes | str, typed: str, found: bytes | None, *, is_counted: bool) -> None:
+        """Log that somebody has resolved an identifier to a chart. Each FHIR request does that, so once in an hour.
+
+        Raises:
+            PatientSearchError: the look-up ``is_counted``, and they have tried too many MRNs.
+            SearchLogError: it cannot be logged.
+        """
+        self._renew_quotas()
+        logged = self._looked_up
+        if (who, found or typed) in logged or not (found or typed):
+            return
+        if is_counted and typed:
+            self._count_mrn(who, typed, "try again in the next hour")
+        await self._note(who, self._context.member, await self._as_found(found), number=typed)
+        logged.add((who, found or typed))
+
+    async def log_question(self, who: str, chart: bytes) -> None:
+        """Log that somebody at the desk asks another hospital for a patient. Raises the errors of ``log_look_up``."""
+        self._require_discovery_quota(who, "member")
+        await self._note(who, self._context.member, await self._as_found(chart), patient=encode_did(chart))
+
+    async def _as_found(self, chart: bytes | None) -> list[MatchedPatient]:
+        if chart is None:
+            return []
+        known = None if self.names.are_withheld else await in_thread(self.names.by_did, chart, reads_only=True)
+        return [self._match(known) if known else MatchedPatient(did=chart, member="", name="", birth_date="")]
+
+    def _require_discovery_quota(self, who: bytes | str, field: str) -> None:
+        if not self._take_discovery_quota(who):
+            detail = f"other hospitals answer {DISCOVERIES_PER_HOUR} of your searches an hour; try in the next hour"
+            raise PatientSearchError("search.quota", detail, field)
+
+    def _take_discovery_quota(self, who: bytes | str) -> bool:
         self._renew_quotas()
         self._discoveries[who] += 1
         return self._discoveries[who] <= DISCOVERIES_PER_HOUR
@@ -274,6 +308,7 @@ class PatientSearch:
             self._hour = hour
             self._tried = defaultdict(set)
             self._discoveries = Counter()
+            self._looked_up = set()
 
     def close_matches(self, query: PatientQuery) -> list[MatchedPatient]:
         """Return the patients who fit a search as closely as another hospital requires. This blocks on the disk."""

@@ -74,10 +74,17 @@ def find_standing_denials(state: StateReader, patient: bytes) -> list[StandingDe
 
 
 def decide_by_standing_denials(
-    state: StateReader, patient: bytes, request: PolicyRequest, facts: RecordFacts | None
+    state: StateReader,
+    patient: bytes,
+    request: PolicyRequest,
+    facts: RecordFacts | None,
+    *,
+    before_ms: int = sys.maxsize,
 ) -> PolicyDecision | None:
-    """Return the refusal of a read under a treatment; None if no exception forbids it."""
+    """Return the refusal of a read under a treatment; None if no exception from ``before_ms`` forbids it."""
     for denial in find_standing_denials(state, patient):
+        if denial.grant.time_ms > before_ms:
+            continue
         members = (name for each in denial.provision.members for name in member_and_predecessors(each, state))
         provision = replace(denial.provision, members=tuple(members))
         exclusion = [(denial.consent, replace(denial.grant, is_exclusion=True, ended_ms=None, provision=provision))]

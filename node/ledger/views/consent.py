@@ -13,6 +13,7 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import split_names_clause
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.treatment import BY_TREATMENT
 from node.formats.fhir.consent import ParsedConsent, build_fhir_consent
 from node.formats.fhir.elements import LedgerNameMapper
 from node.ledger.contracts.access_decisions import (
@@ -54,6 +55,7 @@ from node.ledger.contracts.policy import (
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.registry import execute_contract_rule
 from node.ledger.contracts.rule import ExecutionContext, StateOverlay
+from node.ledger.contracts.standing_denials import decide_by_standing_denials
 from node.ledger.views.access import list_key_releasing_holders
 from node.ledger.views.delegates import RestrictedDelegate
 from node.ledger.views.rendering import (
@@ -291,6 +293,9 @@ def _try_on(
     else:
         decision = decide_emergency(consents, request)
     decision = decide_as_holder(consents, request, facts, decision)
+    if decision.consent is None and isinstance(event, AccessPermitted) and event.consent == BY_TREATMENT:
+        excepted = decide_by_standing_denials(state, record.patient, request, facts)
+        decision = excepted if excepted and excepted.consent == _DRAFT else decision
     excluded_by = None
     if decision.is_permitted:
         state.apply(count_consent_use(state, decision.consent, request))

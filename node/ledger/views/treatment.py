@@ -2,7 +2,8 @@
 
 from collections.abc import Sequence
 
-from caretrace.answers.treatment import Treatment
+from caretrace.answers.treatment import StandingException, Treatment
+from caretrace.protocol.codec import encode
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import DeclareTreatment
 from node.ledger.contracts.access_decisions import applicable_consents
@@ -11,8 +12,9 @@ from node.ledger.contracts.policy import (
     PolicyRequest,
     first_unmatched_criterion,
 )
+from node.ledger.contracts.standing_denials import find_standing_denials
 from node.ledger.contracts.treatment import TREATMENT_PURPOSE, TreatmentEntry, load_unexpired_treatment
-from node.ledger.views.rendering import format_id, format_time_s
+from node.ledger.views.rendering import format_id, format_time_s, show_provision
 
 
 def show_treatment(patient: bytes, member: str, entry: TreatmentEntry | DeclareTreatment, time_s: int) -> Treatment:
@@ -41,6 +43,19 @@ def list_treatments(state: StateReader, patient: bytes, time_s: int, only_for: s
             if not only_for and is_member_excluded(state, patient, member, moments):
                 shown[-1].status = "excluded"
     return shown
+
+
+def list_standing_exceptions(state: StateReader, patient: bytes, time_ms: int) -> list[StandingException]:
+    """List the exceptions that bind a patient's treatments. Of equal ones, list one whose consent lasts, if any."""
+    denials = sorted(find_standing_denials(state, patient), key=lambda each: not each.may_be_lifted(time_ms))
+    return [
+        StandingException(
+            consent=format_id("consent", each.consent),
+            provision=show_provision(each.provision),
+            lifted_by=encode(each.provision).hex() if each.may_be_lifted(time_ms) else None,
+        )
+        for each in {denial.provision: denial for denial in denials}.values()
+    ]
 
 
 def is_member_excluded(state: StateReader, patient: bytes, member: str, moments: Sequence[int]) -> bool:

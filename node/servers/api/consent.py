@@ -25,10 +25,12 @@ from caretrace.answers.consent import (
     SensitiveRecords,
     TriedRead,
 )
+from caretrace.answers.consent import Provision as ShownProvision
 from caretrace.keys.did import parse_did
 from caretrace.operations import consent as operations
 from caretrace.operations.consent import Check
 from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.codes import CLAIM_PURPOSE
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind, consent_or_exclusion
 from caretrace.protocol.refusals import REFUSALS
@@ -39,9 +41,16 @@ from node.hospital.records.labels.sensitive import current_records, find_sensiti
 from node.hospital.records.labels.service import SEALED_RULE
 from node.hospital.records.release.delayed_release import WAITS, format_delay_message
 from node.hospital.services import NodeServices, decrypt_justification
-from node.ledger.contracts.entries import CONSENTS, RECORDS, latest_successor_or_self
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS, Practitioner, latest_successor_or_self
+from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.rule import ContractError
-from node.ledger.views.access import check_study_may_read, predict_access_decision, predict_refused_reads
+from node.ledger.contracts.signers import may_read_as_patient_or_delegate
+from node.ledger.views.access import (
+    PractitionerChartRights,
+    check_study_may_read,
+    predict_access_decision,
+    predict_refused_reads,
+)
 from node.ledger.views.consent import (
     list_care_teams,
     list_consent_requests,
@@ -111,7 +120,6 @@ class ConsentRoutes:
         self._genesis = services.genesis
         self._held = services.held_records
         self._wholes = services.part_links
-        self._labels = services.label_tags
         self._waiting = services.delayed_releases
         self._wall_ms = services.wall_ms
 
@@ -140,7 +148,7 @@ class ConsentRoutes:
         listed = list_consents(
             state, did, self._time_s, limit + 1, last, keep, caller_if_restricted_delegate(request, self._services, did)
         )
-        await self._name_labels(did, listed)
+        await add_label_names(self._services, did, [each.provision for each in listed])
         return ConsentPage(consents=listed[:limit], next=next_page_cursor(listed, limit, lambda each: each.consent))
 
     @route(operations.CONSENT.name, reveals=DisclosureLevel.CONSENTS, people=authorization.allow_patient_of_consent)
@@ -150,18 +158,8 @@ class ConsentRoutes:
         raw = require_consent_id(state, consent)
         shown = show_consent(state, raw, self._time_s, caller_if_consent_redacted(request, self._services, raw))
         assert shown is not None, "it is known"
-        await self._name_labels(parse_did_param(shown.patient, "patient"), [shown])
+        await add_label_names(self._services, parse_did_param(shown.patient, "patient"), [shown.provision])
         return shown
-
-    async def _name_labels(self, patient: bytes, consents: list[Consent]) -> None:
-        """Add the names of its labels to each provision, as far as this member can read the tags."""
-        provisions = [each.provision for each in consents]
-        for provision in provisions:
-            provisions += provision.provisions
-        tags = await in_thread(self._labels.known_tags, patient, reads_only=True)
-        names = {tag.hex(): label for label, tag in tags.items()}
-        for provision in provisions:
-            provision.labels = [names[tag] for tag in provision.tags if tag in names]
 
     @route(
         operations.CARE_TEAMS.name,
@@ -229,8 +227,12 @@ class ConsentRoutes:
             shown = predict_access_decision(
                 *question, *about, action=body.action, facts=known, is_for_patient=is_for_patient
             )
+        code = ""
         if shown.decision == "permit" and await self._is_closed_to(question[1], raw):
             code = "consent.denied"
+        elif shown.decision == "permit" and body.action == "read" and body.purpose not in ("", CLAIM_PURPOSE):
+            code = await in_thread(self._holders_refusal, question[1], raw, known, reads_only=True)
+        if code:
             shown = ReadCheck(decision="deny", code=code, message=message_for_code(code), hint=hint_for_code(code))
         if shown.decision == "permit":
             await self._deny_if_waiting(shown, question[1], raw)
@@ -258,6 +260,18 @@ class ConsentRoutes:
             for record, code in refused.items()
         ]
         return ReadsCheck(refused=shown, height=head.height)
+
+    def _holders_refusal(self, requester: bytes, record: bytes, known: RecordFacts | None) -> str:
+        """Return why this member would not release its record to a practitioner whom the consents permit. Blocks."""
+        state = self._ledger.state
+        reader = PEOPLE.get(state, requester)
+        if known is None or known.is_partial or not isinstance(reader, Practitioner):
+            return ""
+        policy = self._services.release_policies.for_request()(record, known)
+        if may_read_as_patient_or_delegate(state, policy.entry.patient, requester, self._time_s):
+            return policy.closed
+        rights = PractitionerChartRights(state, requester, reader, policy.entry.patient, self._time_s * 1000)
+        return policy.for_search(state, requester, rights, self._time_s) or policy.for_staff_of(state, reader.member)
 
     async def _is_closed_to(self, requester: bytes, record: bytes) -> bool:
         """Tell whether the requester is a guardian from whom the record holder withholds this record."""
@@ -308,6 +322,17 @@ class ConsentRoutes:
         while some := await in_thread(lambda: list(islice(readings, TRIED_PER_TURN)), reads_only=True):
             tried += some
         return DraftTrial(readings=tried, height=head.height)
+
+
+async def add_label_names(services: NodeServices, patient: bytes, roots: list[ShownProvision]) -> None:
+    """Add the names of its labels to each provision, as far as this member can read the tags."""
+    provisions = [*roots]
+    for provision in provisions:
+        provisions += provision.provisions
+    tags = await in_thread(services.label_tags.known_tags, patient, reads_only=True)
+    names = {tag.hex(): label for label, tag in tags.items()}
+    for provision in provisions:
+        provision.labels = [names[tag] for tag in provision.tags if tag in names]
 
 
 def require_consent_id(state: StateReader, consent: str) -> bytes:

@@ -629,8 +629,8 @@ class PrivacyOfficerRoutes:
         )
         until_ms = min(scope.until_ms or now_ms + 1, now_ms + 1)
         logged = self._services.patient_search.search_log.between(min(scope.from_ms, until_ms), until_ms)
-        ids = {each.id for each in accounts}
-        searches = [each for each in logged if each is None or each.who in ids]
+        ids = {normalise_user_id(each.id) for each in accounts}
+        searches = [each for each in logged if each is None or normalise_user_id(each.who.split(" at ")[0]) in ids]
         affected, failed = self._inquiry.affected(
             accounts, scope, AFFECTED_MAX, filter(None, searches), self._charts_of
         )

@@ -200,10 +200,12 @@ class MrnRoutes:
         mrn_index = self._services.mrn_index
         if number:
             self._services.patient_search.names.require_current()
+        typed = sanitise_text(number)
         known = await mrn_index.find_patient(mrn=number, patient_id=patient_id, did=did)
         if known is None and national and (owner := await self._owner_of_national_id(number)):
             number = ""
             known = await mrn_index.find_patient(did=owner)
+        await self._log_look_up(request, typed, known.did if known else None)
         if known is None or (number and number not in mrn_index.identifying_mrns([number, *beside])):
             detail = "this member knows no such patient"
             hint = "store their MRNs: POST /v1/patient-numbers"
@@ -219,6 +221,20 @@ class MrnRoutes:
         shown = await in_thread(index.find_shown_did, known.did, reads_only=True)
         is_service_client = not getattr(request.scope.get("login"), "subject", "")
         return replace(found, shown_did=encode_did(shown) if shown else UNSET, is_matched=is_service_client or UNSET)
+
+    async def _log_look_up(self, request: Request, typed: str, found: bytes | None) -> None:
+        """Log who asks with a token. Service clients have no limit, and neither have clinicians for their patients."""
+        services = self._services
+        if (login := request.scope.get("login")) is None:
+            return
+        is_person = bool(getattr(login, "subject", ""))
+        did = await request.scope["find_did"]() if is_person else None
+        is_counted = is_person and not (did and found and services.ehr.matches.may_read(did, found))
+        who = did or build_change_attribution(services, request, "", "").by
+        try:
+            await services.patient_search.log_look_up(who, typed, found, is_counted=is_counted)
+        except PatientSearchError as error:
+            raise ProblemError(429, error.code, str(error), field="number") from None
 
     async def _owner_of_national_id(self, identifier: str) -> bytes | None:
         """Return the chart of the only person with a national identifier, unless they are protected or opt out."""

@@ -4,6 +4,7 @@ from codecs import BOM_UTF8
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, time, timedelta
+from time import monotonic
 from typing import TypeVar
 
 from fastapi import Request
@@ -14,17 +15,22 @@ from caretrace.operations import treatment as operations
 from caretrace.operations.treatment import DECLARE_TREATMENT, END_TREATMENT, TreatmentToDeclare, TreatmentToEnd
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.treatment import DeclareTreatment
+from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import PatientRegistrationError
+from node.hospital.records.release.past_reads import PastReadFinder
 from node.hospital.services import NodeServices
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import load_key_owner
 from node.ledger.contracts.treatment import TREATMENT_GROUND, load_unexpired_treatment
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_id
-from node.ledger.views.treatment import list_treatments, show_treatment
+from node.ledger.views.treatment import list_standing_exceptions, list_treatments, show_treatment
 from node.servers.api import authorization
 from node.servers.api.authorization import viewer_of
+from node.servers.api.consent import add_label_names
+from node.servers.api.delegates import caller_if_restricted_delegate
 from node.servers.api.record_ingest import translate_ingest_errors
-from node.servers.api.responses import ProblemError, QueryDid, decode_json, hint_for_code, parse_did_param
+from node.servers.api.responses import PatientDid, ProblemError, QueryDid, decode_json, hint_for_code, parse_did_param
 from node.servers.api.routes import (
     JSON,
     DisclosureLevel,
@@ -33,6 +39,7 @@ from node.servers.api.routes import (
     route,
 )
 
+_PAGE_S = 3.0
 _STATUS = {"refused": 403, "not_found": 404, "not_committed": 504, "unreachable": 503}
 T = TypeVar("T")
 
@@ -64,8 +71,41 @@ class TreatmentRoutes:
         """
         state = self._services.ledger.state
         viewer = viewer_of(request)
-        shown = list_treatments(state, self._patient(patient), self._now_s, viewer.member if viewer else None)
-        return answers.Treatments(is_ground=TREATMENT_GROUND.get(state) is not None, treatments=shown)
+        did = self._patient(patient)
+        shown = list_treatments(state, did, self._now_s, viewer.member if viewer else None)
+        found = answers.Treatments(is_ground=TREATMENT_GROUND.get(state) is not None, treatments=shown)
+        if not viewer and self._may_see_consents(request, did):
+            found.exceptions = list_standing_exceptions(state, did, self._services.ledger.head.header.time_ms)
+        if found.exceptions:
+            await add_label_names(self._services, did, [each.provision for each in found.exceptions])
+        return found
+
+    def _may_see_consents(self, request: Request, patient: bytes) -> bool:
+        if (context := request.scope.get("asked")) is None:
+            return "login" not in request.scope
+        is_restricted = caller_if_restricted_delegate(request, self._services, patient) is not None
+        return not is_restricted and authorization.allow_patient_or_consent_delegates(context)
+
+    @route(operations.PAST_READS.name, reveals=DisclosureLevel.TRAIL)
+    async def past_reads(self, after: PatientDid = "") -> answers.PastReads:
+        """The served reads of this member's records, or by its staff, that today's rules refuse; a page at a time."""
+        return await in_thread(
+            self._find_past_reads, parse_did_param(after, "after") if after else b"", reads_only=True
+        )
+
+    def _find_past_reads(self, after: bytes) -> answers.PastReads:
+        services = self._services
+        is_restricted = services.ehr.treatments.situations.is_restricted
+        finder = PastReadFinder(services.ledger, self._member, services.held_records, is_restricted)
+        page = answers.PastReads(reads=[], history_from=services.ledger.history_from, next=None)
+        patients = sorted(each for each in LedgerIndex(services.ledger).list_patients() if each > after)
+        deadline = monotonic() + _PAGE_S
+        for patient in patients:
+            page.reads += finder.find(patient)
+            if monotonic() > deadline:
+                page.next = format_id("patient", patient)
+                break
+        return page
 
     @route(
         DECLARE_TREATMENT.name,

@@ -14,6 +14,7 @@ from node.hospital.ehr.identity.discovery import PatientDiscoveryError, is_spons
 from node.hospital.ehr.identity.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
+from node.hospital.people.patient_search import PatientSearchError
 from node.hospital.services import NodeServices
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.servers.api import authorization
@@ -77,7 +78,10 @@ class IdentityWorklistRoutes:
         by = build_change_attribution(services, request, sanitise_text(stated.by) or "operator", "").by
         try:
             with translate_mpi_errors():
-                await services.ehr.discovery.ask_hospital(chart, member)
+                await services.patient_search.log_question(by, chart)
+                await services.ehr.discovery.ask_hospital(chart, member, by)
+        except PatientSearchError as error:
+            raise ProblemError(429, error.code, str(error), field=error.field) from None
         except PatientDiscoveryError as error:
             raise ProblemError(409, "patient.not_discoverable", str(error)) from None
         log.info("%s has asked %s for a patient's chart", by, member)

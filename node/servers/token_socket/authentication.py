@@ -6,6 +6,7 @@ clients, staff and staff roles may also use the operator's routes that name them
 
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 
 from fastapi import Request
 from typing_extensions import override
@@ -81,6 +82,7 @@ class TokenAuthenticator(NodeAuthenticator):
             if isinstance(login, VerifiedUserLogin):
                 await self._people.require_not_revoked(login)
                 self._log_if_new(login, request)
+                request.scope["find_did"] = partial(self._people.find, login)
             if route not in self._own:
                 self._require_in_service(request)
             await self._require_permitted(route, request, login)

@@ -11,6 +11,7 @@ import { consentNotice, formatScope } from './scope.js';
 import { naming } from './naming.js';
 import { peopleOf, purposeWords, sentence, span, terms, whose } from './provisions.js';
 import { studyCard } from './research.js';
+import { areImagesClosed, staysSection } from './stays.js';
 import { isSwitch, stateOf, TOPICS } from './topics.js';
 import { doing, h, lead, menuItem, nothing, say, summary, sure as twice } from './view.js';
 
@@ -24,12 +25,12 @@ export async function show(here) {
   await names.look(consents.flatMap(({ provision }) => peopleOf(provision)).concat(consents.flatMap((each) => each.paused_for ?? [])));
   const isOfTeams = consents.some(({ provision }) => provision.care_teams.length > 0);
   if (isOfTeams && here.offers('care-team')) await names.teams(patient);
-  const { treatments } = await get(me, '/v1/treatments', { patient });
+  const { treatments, is_ground: isGround, exceptions = [] } = await get(me, '/v1/treatments', { patient });
   if (here.argument) return stopping(here, here.argument, consents, treatments);
   const { member, delegates = [], moved_practitioners: moved = [] } = await get(me, `/v1/people/${patient}`);
   if (patient === me.did) await noteMember(me, member);
   await names.look(moved.map(({ practitioner }) => practitioner));
-  const standing = [...treatments.map((each) => treatmentCard(here, each)),
+  const standing = [...treatments.map((each) => treatmentCard(here, each, consents)),
     ...consents.filter((each) => isStanding(each) && !TOPICS.some((topic) => isSwitch(each, topic))).map((consent) => card(here, consent, consents)),
     ...await withoutConsent(here, consents, delegates)];
   const past = consents.filter((consent) => !isStanding(consent));
@@ -42,6 +43,7 @@ export async function show(here) {
       h('a', { class: 'button', id: 'to-private', href: '#private' }, words('page.private'))),
     h('div', { class: 'stack part' },
       await openEmergencies(here), standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents)),
+    isGround && staysSection(here, consents, exceptions),
     ways(here), patient !== me.did && noResearch(here, consents), past.length > 0 && pastCards(here, past), await closing(here, consents),
   ];
 }
@@ -105,7 +107,7 @@ async function stopping(here, did, consents, treatments) {
   const exclusions = names.excluding(did, consents);
   const granted = theirs.filter(isStanding);
   const treating = treatments.filter(({ member, status }) => member === names.memberOf(did) && status !== 'excluded' && !exclusions.length);
-  const standing = [...granted.map((consent) => card(here, consent, consents, true)), ...treating.map((each) => treatmentCard(here, each))];
+  const standing = [...granted.map((consent) => card(here, consent, consents, true)), ...treating.map((each) => treatmentCard(here, each, consents))];
   const isAmongOthers = treating.length > 0 || granted.some(({ provision }) => String(actorsOf(provision)) !== did);
   const places = { who: names.person(did).name, count: standing.length };
   const all = h('a', { href: '#allowed' }, words('stop.all'));
@@ -185,7 +187,7 @@ async function withoutConsent({ me, names, patient }, consents, delegates) {
 }
 
 /** A hospital that has declared a treatment, and the way to object: an exclusion of everybody there. */
-function treatmentCard(here, { member, status, reason, start, end }) {
+function treatmentCard(here, { member, status, reason, start, end }, consents) {
   const { me, names, patient } = here;
   const [hospital, contact] = [names.hospital(member), names.contact(member)];
   const actions = h('div', { class: 'stack' });
@@ -209,7 +211,9 @@ function treatmentCard(here, { member, status, reason, start, end }) {
   return h('article', { class: 'card stack', 'data-treatment': member },
     h('div', { class: 'tight' },
       h('p', {}, wordsWith(isExcluded ? 'treatment.excluded' : 'treatment.may', { hospital: h('strong', {}, hospital) })),
+      !isExcluded && h('p', {}, words(areImagesClosed(consents, member) ? 'stays.opensUsual' : 'stays.opensAll')),
       h('p', { class: 'soft' }, words('treatment.span', { reason: words(`treatment.${reason}`), start: day(start), end: day(end) })),
+      reason === 'inpatient' && h('p', { class: 'soft' }, words('stays.prolonged')),
       contact && h('p', { class: 'soft' }, words('treatment.ask', { contact }))),
     !isExcluded && actions);
 }

@@ -70,10 +70,12 @@ export async function show(here) {
       return choice('who', did, names.person(did).name, hint, did === argument);
     }),
     hospitals.hospitals.map(({ member }) => choice('who', member, names.hospital(member), words('letIn.staff'))));
+  const { is_ground: isGround } = await get(me, '/v1/treatments', { patient });
   const only = [...wanted].join(' ');
   const what = h('fieldset', {}, h('legend', {}, words('letIn.what')),
     only && choice('what', only, words('letIn.only', { what: namedKinds([...wanted]) }), null, true),
-    whatChoices(only ? null : USUAL, only));
+    whatChoices(only ? null : USUAL, only),
+    isGround && h('p', { class: 'soft', id: 'in-stays' }, words('stays.besideConsent'), ' ', h('a', { href: '#allowed' }, words('stays.change'))));
   const howLong = h('fieldset', {}, h('legend', {}, words('letIn.howLong')),
     SPANS.map(([key, days], i) => choice('days', days, words(key), null, i === 0)));
 

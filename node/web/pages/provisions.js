@@ -112,7 +112,7 @@ function exception(here, outer, inner) {
   return tags.length ? words('terms.withoutLabels', { labels: labelWords(labels) }) : words('terms.without', { who: namedKinds(categories) });
 }
 
-function labelWords(labels) {
+export function labelWords(labels) {
   const { topics, otherLabels } = topicsOf(labels);
   return [...topics.map(({ name }) => words(`topic.${name}`)), ...otherLabels].join(', ') || words('terms.unknownLabels');
 }

@@ -70,7 +70,7 @@ class AdtHandler:
         self._progress = progress
         self._enqueue_sync = enqueue_sync
         self._store = store
-        self._visits = VisitTracker(context, index, synchroniser, progress.histories)
+        self._visits = VisitTracker(context, index, synchroniser, progress.histories, config.source.time_zone)
 
     def check(self, notice: Hl7Event) -> tuple[str, ...]:
         """Return all of this hospital's MRNs in a message. This does no I/O.

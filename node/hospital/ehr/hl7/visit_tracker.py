@@ -42,6 +42,7 @@ class VisitTracker:
         index: MasterPatientIndex,
         synchroniser: ChartSynchroniser,
         histories: VisitHistoryStore,
+        time_zone: str,
     ) -> None:
         """Use a node's components."""
         self._context = context
@@ -49,6 +50,7 @@ class VisitTracker:
         self._registrar = index.store.registrar
         self._synchroniser = synchroniser
         self._histories = histories
+        self._read_statement = partial(read_visit_statement, time_zone=time_zone)
         self._locks = WeakValueDictionary[str, trio.Lock]()
 
     async def follow(
@@ -85,7 +87,7 @@ class VisitTracker:
         await self._registrar.protections.learn(
             own, history.apply_protections(subject.stated.protections, notice.event_s)
         )
-        if read_visit_statement(notice, self._context.wall_ms()).opened_ms:
+        if self._read_statement(notice, self._context.wall_ms()).opened_ms:
             await self._find_protections(subject)
         await update_index()
         if notice.event in VISIT_MOVES:
@@ -101,7 +103,7 @@ class VisitTracker:
         _, mrns = await self._mrns_of_person(subject.mrns)
         visits = (await in_thread(self._histories.of, mrns, [notice.visit])).visits
         now_s = self._context.now_s()
-        stated = read_visit_statement(notice, now_s * 1000)
+        stated = self._read_statement(notice, now_s * 1000)
         stays = find_open_stays(Situation(visits=[*visits.values()]), self._index.treatments.limits, now_s)
         known = visits.get(await in_thread(self._histories.key, notice.visit))
         if stays:
@@ -128,7 +130,7 @@ class VisitTracker:
     async def _record(self, notice: Hl7Event, subject: MessageSubject, mrns: list[str], fingerprint: str = "") -> None:
         """Register the patient, and then store the message's effect. So a message that fails can be sent again."""
         load_changed = partial(self._history_after, notice, subject, mrns, fingerprint)
-        stated = read_visit_statement(notice, self._context.wall_ms())
+        stated = self._read_statement(notice, self._context.wall_ms())
         if stated.opened_ms and _is_about_its_visit(notice):
             await self._register(subject, await in_thread(load_changed), is_admission=bool(stated.admitted_ms))
 
@@ -151,7 +153,7 @@ class VisitTracker:
         if fingerprint:
             history.messages[digest(fingerprint)] = now_ms
         history.rename(digest(notice.former_visit), digest(notice.visit))
-        stated = self._for_subject(read_visit_statement(notice, now_ms), subject)
+        stated = self._for_subject(self._read_statement(notice, now_ms), subject)
         if _is_about_its_visit(notice) and (stated.evidence or (notice.visit and notice.kind == "ADT")):
             reopens = notice.event == CANCELLED_DISCHARGE
             history.visits = apply_statement(history.visits, digest(notice.visit), stated, reopens=reopens)
@@ -186,7 +188,8 @@ class VisitTracker:
             return
         if not is_admission:
             chart = await self._index.chart_of(*subject.mrns)
-            if (chart and treatments.current(chart)) or await in_thread(self._registrar.is_forgotten, subject.mrns):
+            is_forgotten = await in_thread(self._registrar.is_forgotten, subject.mrns)
+            if is_forgotten or (chart and treatments.current(chart)):
                 return
         aliases = [each for each in subject.mrns[1:] if not await self._index.chart_of(each)]
         reason = current[-1].reason

@@ -20,8 +20,10 @@ from node.config import Config
 from node.formats.fhir.patient_matching import TEXT_MAX, Demographics
 from node.hospital.ehr.identity.consenting import ConsentingPatientIndex
 from node.hospital.ehr.identity.discovery_messages import (
+    DESK_DISCOVERY_SERVICE,
     DISCOVERY_SERVICE,
     LINKS_MAX,
+    DeskDiscoveryRequest,
     DiscoveryRequest,
     DiscoveryResponse,
     PatientTraits,
@@ -113,6 +115,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         self._relations = ChartRelationStore(data_keys)
         self._tombstones = tombstones
         self._outdated = set[str]()
+        self._asked_by = dict[tuple[bytes, str], str]()
         self._refresh_locks = WeakValueDictionary[bytes, trio.Lock]()
         self.consenting = ConsentingPatientIndex(context, data_keys, store.names, partial(self.request, is_visit=True))
 
@@ -169,7 +172,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         knowing = {sponsor_of_chart(state, each.chart) for each in links}
         return (self._partners() & relations.discovered_at) - knowing - relations.too_old
 
-    async def ask_hospital(self, chart: bytes, member: str) -> None:
+    async def ask_hospital(self, chart: bytes, member: str, by: str) -> None:
         """Have a hospital compare a chart now, because the desk names it. If it is offline, it is asked again later.
 
         Raises:
@@ -187,6 +190,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             raise PatientDiscoveryError(
                 "no discovery for a patient who is unidentified, on hold, protected or opted out"
             )
+        self._asked_by[chart, member] = by[:TEXT_MAX]
         await self._mark_to_ask(chart, {member})
         try:
             with trio.move_on_after(DESK_WAIT_S):
@@ -313,7 +317,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         if not (traits or decided):
             return True
         try:
-            response = await DISCOVERY_SERVICE.request(context.peers, member, request)
+            response = await self._send(member, request)
         except (PeerUnreachableError, DecodeError) as error:
             log.debug("%s has not compared an admitted patient: %s", member, error)
             # Releases up to 0.7.0 cannot compare, and must not keep sensitive records withheld.
@@ -326,6 +330,21 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             return False
         await self._store_links(chart, relations, member, response)
         return response.is_complete
+
+    async def _send(self, member: str, request: DiscoveryRequest) -> DiscoveryResponse | None:
+        """Name the person at the desk who asks, if there is one. Release 0.8.0 knows only the request without."""
+        peers = self._context.peers
+        if (by := self._asked_by.get((request.chart, member))) is None:
+            return await DISCOVERY_SERVICE.request(peers, member, request)
+        try:
+            response = await DESK_DISCOVERY_SERVICE.request(peers, member, DeskDiscoveryRequest(request, by))
+        except PeerUnreachableError as error:
+            if str(error) != NO_SUCH_SERVICE:
+                raise
+            response = await DISCOVERY_SERVICE.request(peers, member, request)
+        if response and response.is_complete:
+            self._asked_by.pop((request.chart, member), None)
+        return response
 
     async def _store_links(
         self, chart: bytes, relations: StoredChartRelations, member: str, response: DiscoveryResponse

@@ -66,6 +66,13 @@ class DiscoveryRequest(Value, frozen=True):
     needs_desk: bool
 
 
+class DeskDiscoveryRequest(Value, frozen=True):
+    """A request that the person ``by`` has made at the registration desk."""
+
+    request: DiscoveryRequest
+    by: NameText
+
+
 class DiscoveredChart(Value, frozen=True):
     """A chart, its grade, and for each trait that both hospitals have whether it agrees."""
 
@@ -92,6 +99,13 @@ class ChartIdentityRequest(Value, frozen=True):
 
 DISCOVERY_SERVICE: PeerRpcMethod[DiscoveryRequest, DiscoveryResponse | None] = PeerRpcMethod(
     "identity.discover", Form(DiscoveryRequest, 48 << 10), Form(DiscoveryResponse | None, 8192), 15.0, lambda _: None
+)
+DESK_DISCOVERY_SERVICE: PeerRpcMethod[DeskDiscoveryRequest, DiscoveryResponse | None] = PeerRpcMethod(
+    "identity.desk_discover",
+    Form(DeskDiscoveryRequest, 50 << 10),
+    Form(DiscoveryResponse | None, 8192),
+    15.0,
+    lambda _: None,
 )
 TRAITS_SERVICE: PeerRpcMethod[ChartIdentityRequest, PatientTraits | None] = PeerRpcMethod(
     "identity.traits", Form(ChartIdentityRequest, 128), Form(PatientTraits | None, 48 << 10), 3.0, lambda _: None

@@ -126,6 +126,11 @@ class SituationReader:
             refusal_code=refusal_code,
         )
 
+    def is_restricted(self, chart: bytes) -> bool:
+        """Tell whether a person is protected here, has opted out, or has a frozen chart here."""
+        own = (chart, *self.person_of(chart).merged)
+        return any(map(self._refusal_code, own)) or any(map(self._holds.is_frozen, own[1:]))
+
     def _refusal_code(self, chart: bytes) -> str:
         registrar = self.index.registrar
         identifiers = self.index.mrn_index.mrns_of(chart)

@@ -1,5 +1,8 @@
 """Reads what an HL7 v2 message says about its visit."""
 
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
 from node.formats.hl7v2.events import Hl7Event
 from node.hospital.ehr.stays.visits import Evidence, Visit, VisitState
 
@@ -29,16 +32,20 @@ _ZONES_S = 86_400
 """A time without a zone may be wrong by less than this."""
 
 
-def read_visit_statement(notice: Hl7Event, now_ms: int) -> Visit:
-    """Return the visit as it would be if this were its only message."""
+def read_visit_statement(notice: Hl7Event, now_ms: int, time_zone: str = "") -> Visit:
+    """Return the visit as it would be if this were its only message. ``time_zone`` is the sender's."""
     now_s = now_ms // 1000
     event_s = notice.recorded_s or notice.event_s
     is_inpatient = notice.patient_class in _INPATIENT_CLASSES
-    discharged_s = _discharge_time(notice, now_s)
-    state, evidence = _state_of(notice, now_s, is_discharged=bool(discharged_s))
+    admitted_s = _seconds(notice.admitted, time_zone)
+    discharged_s = _seconds(notice.discharged, time_zone)
+    if not admitted_s <= discharged_s <= now_s + _ZONES_S or notice.event in _WITHOUT_REAL_DISCHARGE_TIME:
+        discharged_s = 0  # It is an estimate, or left over from an earlier admission.
+    is_ahead = notice.patient_class == _PREADMITTED or admitted_s > now_s + _ZONES_S
+    state, evidence = _state_of(notice, is_ahead=is_ahead, is_discharged=bool(discharged_s))
     is_admission = state == "open" and evidence == Evidence.VISIT_EVENT
     # A message that an engine sends again after months says nothing about today.
-    stated_s = event_s or (notice.admitted_s if is_admission and not is_inpatient else 0)
+    stated_s = event_s or (admitted_s if is_admission and not is_inpatient else 0)
     happened_s = stated_s if 0 < stated_s < now_s - _ZONES_S else now_s
     ended_s = discharged_s or happened_s
     if notice.event in DISCHARGES or state == "cancelled":
@@ -52,26 +59,23 @@ def read_visit_statement(notice: Hl7Event, now_ms: int) -> Visit:
         changed_ms=now_ms,
         began_s=event_s if is_admission else 0,
         admitted_ms=now_ms if is_admission else 0,
-        opened_ms=now_ms if state in ("open", "planned") or (is_admission_event(notice) and ended_s > now_s) else 0,
+        opened_ms=now_ms if state in ("open", "planned") or (notice.event in ADMISSIONS and ended_s > now_s) else 0,
         heard_s=happened_s if state == "open" else 0,
-        planned_s=notice.expected_s or notice.admitted_s,
+        planned_s=_seconds(notice.expected, time_zone) or admitted_s,
         planned_event_s=event_s,
         ended_s=ended_s if state in ("ended", "cancelled") else 0,
     )
 
 
-def is_admission_event(notice: Hl7Event) -> bool:
-    """Tell whether a message's event begins a visit, whatever its dates say."""
-    return notice.kind == "ADT" and notice.event in ADMISSIONS
+def _seconds(moment: datetime | None, time_zone: str) -> int:
+    if moment is None:
+        return 0
+    if moment.tzinfo is None and time_zone:
+        moment = moment.replace(tzinfo=ZoneInfo(time_zone))
+    return int(moment.timestamp())
 
 
-def _discharge_time(notice: Hl7Event, now_s: int) -> int:
-    """Return PV1-45, unless it is an estimate, a placeholder, or left over from an earlier admission."""
-    is_plausible = notice.admitted_s <= notice.discharged_s <= now_s + _ZONES_S
-    return notice.discharged_s if is_plausible and notice.event not in _WITHOUT_REAL_DISCHARGE_TIME else 0
-
-
-def _state_of(notice: Hl7Event, now_s: int, *, is_discharged: bool) -> tuple[VisitState, Evidence]:
+def _state_of(notice: Hl7Event, *, is_ahead: bool, is_discharged: bool) -> tuple[VisitState, Evidence]:
     is_adt = notice.kind == "ADT"
     if notice.event in _ABOUT_THE_PERSON:
         return "mentioned", Evidence.NONE
@@ -80,7 +84,6 @@ def _state_of(notice: Hl7Event, now_s: int, *, is_discharged: bool) -> tuple[Vis
         return by_event
     if is_discharged:
         return "ended", Evidence.VISIT_EVENT if is_adt else Evidence.PATIENT_CLASS
-    is_ahead = notice.patient_class == _PREADMITTED or notice.admitted_s > now_s + _ZONES_S
     if by_event:
         return _STATES["A05"] if is_ahead and by_event[0] == "open" else by_event
     if is_ahead:

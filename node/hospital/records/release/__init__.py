@@ -1,6 +1,7 @@
 """Decides whether a record may leave this member, and hands it over.
 
 * Policy: ``release_policy``, together with ``chart_holds``, ``guardian_limits`` and ``delayed_release``.
+* ``raw_messages`` keeps HL7 v2 messages here. ``past_reads`` and ``older_holders`` find where older releases are laxer.
 * Reads: the reader's ``fetcher`` sends ``read_messages`` to the custodian's ``key_release``.
 * Copies: ``copies`` replicates a record to another member. ``copy_consents`` finds those that are no longer permitted.
 """

@@ -153,9 +153,10 @@ class RecordReleasePolicy:
             return self._in_related_charts(state, partial(self._hides_from_delegate, state, permit, time_ms // 1000))
         about = (permit.requester, permit.purpose, time_ms // 1000, permit.study)
         is_excluded = partial(self._excludes_reader, state, *about, _ground_of(permit))
-        return self._in_related_charts(state, is_excluded) or self._for_staff_of(state, permit.member)
+        return self._in_related_charts(state, is_excluded) or self.for_staff_of(state, permit.member)
 
-    def _for_staff_of(self, state: StateReader, member: str) -> str:
+    def for_staff_of(self, state: StateReader, member: str) -> str:
+        """Decide only whether the record may leave for a member's staff at all."""
         is_other = self.closed_to_others and not are_same_member(member, self.entry.custodian, state)
         return self.closed_to_others if is_other else ""
 
@@ -166,7 +167,7 @@ class RecordReleasePolicy:
         """
         code = self._by_rights(state, reader, treatment, time_s)
         if not code and self.closed_to_others == RAW_MESSAGE and (person := PEOPLE.get(state, reader)):
-            return self._for_staff_of(state, person.member)
+            return self.for_staff_of(state, person.member)
         return code
 
     def _by_rights(self, state: StateReader, reader: bytes, treatment: PractitionerChartRights, time_s: int) -> str:

@@ -2,6 +2,7 @@
 
 import time
 from random import Random
+from unittest.mock import patch
 
 import msgspec
 import pytest
@@ -13,7 +14,9 @@ from node.formats.hl7v2.events import parse_hl7_event
 from node.hospital.ehr.stays.rules import DAY_S, Situation, TreatmentLimits, derive_treatment
 from node.hospital.ehr.stays.statements import read_visit_statement
 from node.hospital.ehr.stays.visits import apply_statement
+from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.people.mrn_index import ChangeAttribution
+from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.ehr_network import FOR_SOUTH, ehr_town
 from tests.support.fhir_gateways import PIA
 from tests.support.small_ledger import service
@@ -86,6 +89,12 @@ def test_only_a_current_visit_opens_a_chart(case):
     assert treatment_after(messages, days_later) == expected
 
 
+def test_a_time_without_an_offset_is_in_the_hospitals_zone():
+    notice = parse_hl7_event(message("A08", discharged=NOW_S).replace(b"+0000", b""))
+
+    assert read_visit_statement(notice, NOW_S * 1000, "Europe/Berlin").ended_s == NOW_S - 3600
+
+
 COURSES = {
     "I": ["A05 A08 A01 A02 A08 A03 A13 A03", "A05 A08 A38 A05", "A01 A11 A01 A03", "A02 A08 A03", "A04 A06 A03"],
     "O": ["A04 A08 A03", "A04 A11", "A05 A04", "A08"],
@@ -126,6 +135,10 @@ async def send(site, event, **visit):
     assert b"MSA|AA" in await site.node.source.admissions.handle_message(message(event, pid=site.pid("901"), **visit))
 
 
+async def past_causes(site):
+    return [each["cause"] for each in (await site.desk("/v1/treatments/past-reads"))["reads"]]
+
+
 async def treated(north, south, days_later=0):
     """Whether south has a treatment on north's chart, and on its own."""
     treatments = south.node.source.treatments
@@ -156,6 +169,7 @@ async def test_a_restriction_during_a_stay_closes_the_matched_chart_until_it_end
     await restrict(is_on=True)
     assert await treated(north, south) == [False, cause == "freeze"]
     assert "Penicillin" not in str(await south.see("901"))
+    assert await past_causes(south) == ["restricted"]
 
     await restrict(is_on=False)
     assert await south.see("901") == ["Penicillin"]
@@ -175,6 +189,28 @@ async def test_an_excepted_topic_stays_closed_in_a_stay_after_its_consent_is_rev
     assert chain.do("consent.revoke", Revoke(consent), [ada]).code == "ok"
 
     assert await south.see("901", DIAGNOSIS) == ["Fracture"]
+    assert await past_causes(north) == []
+    with patch("node.ledger.contracts.access_decisions.decide_by_standing_denials", return_value=None):  # As in 0.8.0.
+        south.start(discovery_partners=("north",))
+        north.start()
+        assert await south.see("901", DIAGNOSIS) == ["Fracture", "Infection"]
+    assert await past_causes(north) == ["excepted"]
+
+
+@slow
+@in_region
+async def test_a_member_whose_release_ignores_exceptions_is_named(south):
+    async def as_older_release(member, *_):
+        raise PeerUnreachableError(NO_SUCH_SERVICE if member == "north" else "not connected")
+
+    finder = south.node.older_holders
+    with patch.object(south.node.peers, "request", as_older_release):
+        await finder.step()
+    assert finder.warning().endswith("records of: north")
+
+    finder.enqueue("north")
+    await finder.step()
+    assert finder.warning() == ""
 
 
 @slow

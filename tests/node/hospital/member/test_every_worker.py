@@ -69,6 +69,7 @@ OWN_TESTS = {
     # These need an EHR.
     "discovery": "test_a_private_topic_covers_the_other_hospitals_chart_also_while_hers_is_offline",
     "pre_admissions": "test_a_pre_admission_opens_shortly_before_its_date_until_it_is_cancelled",
+    "older_holders": "test_a_member_whose_release_ignores_exceptions_is_named",
     "treatments": "test_a_silent_stay_is_prolonged_and_then_needs_the_desk",
     "consenting_patients": "test_a_consenting_namesake_is_a_gap_and_one_task_for_the_desk",
     "lost_mrns": "test_a_restore_opens_no_private_topic_of_a_patient_whose_mrn_it_has_lost",

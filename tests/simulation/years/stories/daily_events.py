@@ -1,12 +1,14 @@
 """What happens in a hospital every day. These are the most frequent events, and none of them needs the desk."""
 
+import time
 from collections.abc import Callable
 from dataclasses import replace
 
+from node.hospital.ehr.stays.worker import TreatmentWorker
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS, resource_of
 from tests.simulation.years.stories.model import WARDS, Fact, Person, with_corrected_day
 from tests.simulation.years.stories.patient_events import name_options
-from tests.simulation.years.stories.scene import Scene, event
+from tests.simulation.years.stories.scene import RARE_MOMENT, Scene, event
 from tests.simulation.years.stories.town import RefusedError
 from tests.simulation.years.stories.ways_out import file_at
 
@@ -68,6 +70,57 @@ async def transfer(s: Scene) -> None:
     steps = [(discharge, replace(s, at=sender)), (admit, s)]
     for happen, scene in reversed(steps) if s.maybe("the discharge is reported late") else steps:
         await happen(scene)
+
+
+@event(when=lambda s: s.at not in s.person.treated_at, weight=6, alive=True)
+async def pre_admit(s: Scene) -> None:
+    """{s.at} plans an admission of {s.person} for next month, and then moves it to tomorrow"""
+    number = s.world.new_number()
+
+    def visit(kind: str, days: int) -> str:
+        return (
+            f"PV1|1|{kind}{'|' * 17}{number}{'|' * 25}{time.strftime('%Y%m%d', time.gmtime(s.now_s + days * 86_400))}"
+        )
+
+    await _report(s, "A05", s.ehr.pid(s.person), visit("P", 30))
+    await s.everybody_asks()
+    await _report(s, "A08", s.ehr.pid(s.person), visit("P", 1))
+    s.person.begin_stay(s.at)
+    await s.everybody_asks(RARE_MOMENT)
+    if s.maybe("it is cancelled"):
+        await _report(s, "A38", s.ehr.pid(s.person), visit("P", 1))
+        s.person.treated_at.remove(s.at)
+    else:
+        s.person.stays[s.at] = visit("I", 0)
+        await _report(s, "A01", s.ehr.pid(s.person), s.person.stays[s.at])
+
+
+def _may_weeks_pass(s: Scene) -> bool:
+    """The model does not know when the treatment of a dead or long silent patient ends."""
+    world = s.world
+    return _is_in_bed(s) and not (world.have_weeks_passed or world.broken_nodes or any(e.died_at for e in world.people))
+
+
+@event(when=_may_weeks_pass, weight=6)
+async def stay_for_weeks(s: Scene) -> None:
+    """Sixteen days pass without a message, and {s.person} is still at {s.at}"""
+    for _ in range(2):
+        await s.let_hours_pass(8 * 24)
+        s.town.calendar.clock.jump(TreatmentWorker.rescan_s)
+        await s.town.let_pass(minutes=0, working_s=5)
+    s.world.have_weeks_passed = True
+    s.world.ehr_faults = {(at, kind) for at, ehr in s.town.ehrs.items() for kind in ehr.withheld | ehr.failing}
+    s.concerned = s.world.people
+
+
+@event(when=_is_in_bed, weight=4, alive=True)
+async def protect_during_stay(s: Scene) -> None:
+    """{s.at} protects {s.person} during her stay while everybody asks, and then ends the protection"""
+    await _report(s, "A08", s.ehr.pid(s.person), f"PD1{'|' * 12}Y", s.person.stays[s.at])
+    s.person.protected_at = s.at
+    await s.everybody_asks(RARE_MOMENT)
+    await _report(s, "A08", s.ehr.pid(s.person), f"PD1{'|' * 12}N", s.person.stays[s.at])
+    s.person.protected_at = ""
 
 
 @event(when=_is_in_bed, weight=3, alive=True)

@@ -128,6 +128,7 @@ class Person:
     is_in_emergency: bool = False
     treated_at: set[str] = field(default_factory=set)
     frozen_at: str = ""
+    protected_at: str = ""
     stays: dict[str, str] = field(default_factory=dict)
     """The PV1 segment of the last admission."""
     reviews: set[str] = field(default_factory=set)
@@ -194,6 +195,8 @@ class Person:
             return ""
         if not self.has_ground(asker) and asker not in self.undecided:
             return "nothing permits that"
+        if asker in (Asker.WARD, Asker.CLINIC) and WARDS.get(self.protected_at) is asker:
+            return f"{self.protected_at} protects {self}"
         if fact.hospital in self.objections:
             return f"{self} has objected at {fact.hospital}"
         if asker is Asker.RELATIVE or not self.exclusions_reach(fact.hospital):
@@ -231,8 +234,8 @@ class Person:
             Asker.RELATIVE: self.has_relative,
             Asker.PHYSICIAN: bool(self.consent) or "east" in self.treated_at,
             Asker.RESCUER: self.is_in_emergency,
-            Asker.WARD: "north" in self.treated_at,
-            Asker.CLINIC: "south" in self.treated_at,
+            Asker.WARD: "north" in self.treated_at - self.objections,
+            Asker.CLINIC: "south" in self.treated_at - self.objections,
             Asker.STUDY: self.is_in_study,
         }.get(asker, False)
 
@@ -260,6 +263,7 @@ class World:
     def __init__(self, chance: Random, feed_at: str = "") -> None:
         """The hospital ``feed_at`` gets its results by MLLP, and not from its EHR."""
         self.feed_at = feed_at
+        self.have_weeks_passed = False
         self.people = chance.choice(_casts())
         self.facts: list[Fact] = []
         self.backed_up_s: dict[str, float] = {}

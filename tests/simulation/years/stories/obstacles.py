@@ -15,6 +15,8 @@ def obstacles_to_chart(world: World, person: Person, hospital: str, kind: str) -
         yield "the node is down or damaged"
     if hospital == person.frozen_at:
         yield "the chart is frozen"
+    if hospital == person.protected_at:
+        yield "the EHR protects the person"
     if (hospital, kind) in world.ehr_faults:
         yield "the EHR fails, or has withheld entries at the last search"
     if hospital in person.reviews:
@@ -27,6 +29,8 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
     """Yield what keeps a hospital from giving a fact to somebody who has a right to it."""
     person = fact.now.owner
     yield from obstacles_to_chart(world, person, fact.hospital, "" if fact.is_imported else fact.kind)
+    if asker is Asker.WARD and person.frozen_at == "north":
+        yield "a frozen chart passes its treatment on to no other"
     if asker is Asker.CLINIC:
         yield from obstacles_to_chart(world, person, "south", "")
     if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):

@@ -71,6 +71,23 @@ def short_story(events: str, *bugs: str, is_real: bool = False, seed: int = ALWA
         return live(seed, [Step(event, person or "annie", "north", 1) for event, _, person in named], is_real=is_real)
 
 
+@pytest.mark.slow
+def test_a_stay_follows_its_plan_a_protection_and_the_weeks() -> None:
+    events = (
+        "admit:south",
+        "discharge:south",
+        "pre_admit:south",
+        "admit:north",
+        "protect_during_stay:north",
+        "stay_for_weeks:north",
+    )
+    steps = [Step(event, "annie", at, 1) for event, at in (each.split(":") for each in events)]
+
+    report = live(ALWAYS_ASKING, steps)
+
+    assert (report.breaches, len(report.steps), report.refusals) == ({}, len(steps), {}), str(report)
+
+
 def last_answer(report: Report, command: str) -> dict:
     return json.loads([each for each in report.trace if f"$ caretrace {command}" in each][-1].splitlines()[-1])
 

@@ -1,0 +1,49 @@
+"""Each look-up of a person is in the search log with who asked, and under the limits of searches."""
+
+import pytest
+
+from caretrace.keys.did import encode_did
+from node.hospital.people import patient_search
+from tests.support.two_ehrs import in_region
+
+pytestmark = pytest.mark.slow
+
+
+def logged(site):
+    search = site.node.patient_search
+    return [*search.search_log.read(search.today, search.today)][::-1]
+
+
+@in_region
+async def test_identifiers_are_logged_once_and_limited_except_for_a_clinicians_patients(north, monkeypatch):
+    monkeypatch.setattr(patient_search, "NUMBERS_PER_HOUR", 2)
+    await north.register_with_key("101", "Ada Berg")
+    await north.admit("104", "Bruno Klee")
+    gateway = await north.gateway()
+    await north.see("104")
+    await north.admit("105", "Cleo Dunn")
+    before = len(logged(north))
+
+    async def look_up(mrn):
+        query = {"sourceIdentifier": f"{north.system}|{mrn}"}
+        return (await gateway.send("ito", "GET", "/Patient/$ihe-pix", params=query)).status_code
+
+    assert [await look_up(each) for each in ("101", "101", "102", "103", "105")] == [200, 200, 404, 429, 200]
+    entries = logged(north)[before:]
+    assert [(each.number[-3:], len(each.found)) for each in entries] == [("101", 1), ("102", 0), ("105", 1)]
+    assert all(each.who.startswith("did:") for each in entries)
+
+
+@in_region
+async def test_both_hospitals_log_who_has_asked_at_the_desk(north, south):
+    await north.admit("101", "Ada Berg", national="X123")
+    await south.admit("901", "Ada Berg", national="X123")
+
+    await south.desk(
+        "/v1/patient-files/discoveries", patient=encode_did(south.chart("901")), member="north", by="Carla"
+    )
+
+    assert [(each.who, each.member) for each in (*logged(south), *logged(north))] == [
+        ("Carla", "south"),
+        ("desk: Carla", "south"),
+    ]
