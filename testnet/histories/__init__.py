@@ -1,4 +1,4 @@
-"""Invented medical histories with a known true chart, written as hospitals send them. Nothing here does I/O.
+"""Invented medical histories with a known true chart, written as hospitals send them.
 
 ``model``      what a history is, and its true chart
 ``codes``      the medicines, tests and diagnoses that histories use

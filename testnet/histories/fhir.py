@@ -41,6 +41,7 @@ def patient_resource(person: Person, hospital: Hospital) -> Resource:
             {"system": NATIONAL_SYSTEM, "value": person.national_id},
         ],
         "name": [{"use": "official", "family": person.family, "given": [person.given]}],
+        "telecom": [{"system": "phone", "value": person.phone}],
         "gender": person.sex,
         "birthDate": person.born.isoformat(),
     }

@@ -85,8 +85,14 @@ def generate_person(seed: int) -> Person:
         sex="female" if given in _WOMEN else "male",
         national_id=_nhs_number(seed),
         mrns={NORTH: f"N{10_000 + seed}", SOUTH: f"S{20_000 + seed}"},
-        next_of_kin=Relative(chance.choice(_WOMEN + _MEN), family, f"020 7946 0{chance.randrange(1000):03}"),
+        phone=_phone_number(chance),
+        next_of_kin=Relative(chance.choice(_WOMEN + _MEN), family, _phone_number(chance)),
     )
+
+
+def _phone_number(chance: Random) -> str:
+    """Return a London number of the range that is kept for fiction."""
+    return f"020 7946 0{chance.randrange(1000):03}"
 
 
 def _nhs_number(seed: int) -> str:
@@ -97,9 +103,9 @@ def _nhs_number(seed: int) -> str:
     return next(f"{stem}{check}" for stem, check in checks.items() if check < 10)
 
 
-def generate_history(seed: int, today: date) -> History:
-    """Return two to four visits, of which at least one is a stay at North, and then today's admission at South."""
-    return History(generate_person(seed), tuple(_HistoryGenerator(seed, today).visits()))
+def generate_history(seed: int, today: date, hospitals: tuple[Hospital, ...] = (NORTH, SOUTH)) -> History:
+    """Return two to four visits to ``hospitals``, among them a stay at North, and then today's admission at South."""
+    return History(generate_person(seed), tuple(_HistoryGenerator(seed, today).visits(hospitals)))
 
 
 class _HistoryGenerator:
@@ -118,10 +124,10 @@ class _HistoryGenerator:
         for diagnosis in self._chance.sample(list(_THERAPIES), 3):
             self._diagnose(diagnosis, today - self._chance.randrange(500, 3000) * _DAY)
 
-    def visits(self) -> Iterator[Visit]:
+    def visits(self, hospitals: tuple[Hospital, ...]) -> Iterator[Visit]:
         chance = self._chance
         kinds = [(NORTH, True)]
-        kinds += [(chance.choice((NORTH, SOUTH)), self._happens(0.4)) for _ in range(chance.randint(1, 3))]
+        kinds += [(chance.choice(hospitals), self._happens(0.4)) for _ in range(chance.randint(1, 3))]
         chance.shuffle(kinds)
         days_ago = sorted(chance.sample(range(10, 400, 15), len(kinds)), reverse=True)
         for days, (hospital, is_inpatient) in zip(days_ago, kinds, strict=True):

@@ -1,5 +1,6 @@
 """Writes a visit as HL7 v2.5.1 messages. The texts of histories contain none of its separators."""
 
+import re
 from datetime import datetime
 from hashlib import sha256
 
@@ -62,6 +63,11 @@ def result_message(person: Person, visit: Visit, *reports: Report) -> str:
         segments += _report_segments(report, position)
     application = "RIS" if isinstance(reports[0], ImagingReport) else "LAB"
     return _message(visit, application, "ORU^R01^ORU_R01", sent, segments)
+
+
+def without_offsets(message: str) -> str:
+    """Return one of these messages as most hospitals send it: with local times that do not name their zone."""
+    return re.sub(r"(?<=\|\d{14})[+-]\d{4}", "", message)
 
 
 def _report_segments(report: Report, position: int) -> list[str]:
@@ -145,7 +151,15 @@ def _message(visit: Visit, application: str, kind: str, sent: datetime, segments
 def _pid(person: Person, visit: Visit) -> str:
     mrn = f"{person.mrns[visit.hospital]}^^^{visit.hospital.authority}^MR"
     national_id = f"{person.national_id}^^^{NATIONAL_AUTHORITY}^NH"
-    return f"PID|1||{mrn}~{national_id}||{person.family}^{person.given}||{person.born:%Y%m%d}|{person.sex[0].upper()}"
+    fields = {
+        1: "1",
+        3: f"{mrn}~{national_id}",
+        5: f"{person.family}^{person.given}",
+        7: f"{person.born:%Y%m%d}",
+        8: person.sex[0].upper(),
+        13: person.phone,
+    }
+    return _segment("PID", fields)
 
 
 def _pv1(visit: Visit, sent: datetime) -> str:

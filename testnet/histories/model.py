@@ -1,13 +1,18 @@
 """A person's visits to hospitals, and the chart that is true after them."""
 
-from datetime import UTC, date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from typing import Literal, NamedTuple
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from msgspec import Struct
 
 NATIONAL_SYSTEM = "https://fhir.nhs.uk/Id/nhs-number"
 NATIONAL_AUTHORITY = "NHS"
-ZONE = UTC
+ZONE: tzinfo
+try:
+    ZONE = ZoneInfo("Europe/London")
+except ZoneInfoNotFoundError:  # A minimal system has no table of time zones.
+    ZONE = UTC
 
 ReportStatus = Literal["preliminary", "final", "corrected"]
 
@@ -71,6 +76,7 @@ class Person(Struct, frozen=True, kw_only=True):
     sex: Literal["female", "male"]
     national_id: str
     mrns: dict[Hospital, str]
+    phone: str
     next_of_kin: Relative | None = None
 
 

@@ -35,6 +35,7 @@ ROSA = Person(
     sex="female",
     national_id="9990000018",
     mrns={NORTH: "N5001", SOUTH: "S8001"},
+    phone="020 7946 0142",
     next_of_kin=Relative("Maja", "Lindqvist", "020 7946 0177"),
 )
 _LETTER = (

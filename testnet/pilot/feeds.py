@@ -5,13 +5,14 @@ import time
 from base64 import b64encode
 from contextlib import closing
 from urllib.parse import urlencode
+from zoneinfo import ZoneInfo
 
 from caretrace.client.http import Json
 from testnet.cluster import READY_TIMEOUT_S, Cluster, ClusterError
 from testnet.fhir_client import FhirClient, service_client
 from testnet.histories.ccda import summary_document
 from testnet.histories.fhir import transaction_bundle, visit_updates
-from testnet.histories.hl7 import adt_messages, visit_messages
+from testnet.histories.hl7 import adt_messages, visit_messages, without_offsets
 from testnet.histories.model import NORTH, History, Person, Visit
 
 _START_BLOCK = b"\x0b"
@@ -89,7 +90,7 @@ def send_history(cluster: Cluster, history: History) -> None:
 
 def _send_from_north(cluster: Cluster, feed: MllpSender, person: Person, visit: Visit) -> None:
     for message in visit_messages(person, visit):
-        feed.send(message)
+        feed.send(without_offsets(message) if isinstance(visit.start.tzinfo, ZoneInfo) else message)
     with closing(service_client(cluster, cluster.place(NORTH.name))) as gateway:
         patient_id = await_chart(gateway, f"{NORTH.mrn_system}|{person.mrns[NORTH]}")["id"]
         if visit.summary:

@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import date, datetime
 from functools import partial
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
 import msgspec
 
@@ -48,8 +49,11 @@ def pilot_settings(cluster: Cluster, hospital: Hospital) -> dict[SettingPath, ob
         ("source", "mllp_ack"): "received",
         ("source", "mllp_national_authority"): NATIONAL_AUTHORITY,
     }
+    if isinstance(ZONE, ZoneInfo):
+        settings["source", "time_zone"] = ZONE.key
     if hospital == NORTH:
         settings["source", "mllp_store"] = list(CONVERTED_MESSAGES)
+        settings["source", "sender_categories"] = {"LAB": "laboratory", "RIS": "imaging"}
     else:
         settings["source", "fhir"] = cluster.ehr_url
     return settings

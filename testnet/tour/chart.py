@@ -37,9 +37,9 @@ IVES = Person(
     sex="female",
     national_id="9990000026",
     mrns={NORTH: PATIENT_MRN, SOUTH: PATIENT_MRN},
+    phone="020 7946 0123",
     next_of_kin=Relative("Tom", "Dummett", "020 7946 0456"),
 )
-_PHONE = "020 7946 0123"
 _LETTER = (
     "Mrs Dummett came with fever and a cough. The X-ray showed pneumonia of the right lower lobe. "
     "She is allergic to penicillin, so she got doxycycline, and the fever ended on the third day. "
@@ -142,10 +142,7 @@ def _panel(service: Concept, collected: datetime, *results: Measurement) -> Pane
 
 
 def _bundle(mrn_system: str, resources: list[Resource]) -> Resource:
-    patient = patient_resource(IVES, NORTH) | {
-        "identifier": [{"system": mrn_system, "value": PATIENT_MRN}],
-        "telecom": [{"system": "phone", "value": _PHONE}],
-    }
+    patient = patient_resource(IVES, NORTH) | {"identifier": [{"system": mrn_system, "value": PATIENT_MRN}]}
     return {
         "resourceType": "Bundle",
         "type": "collection",

@@ -13,6 +13,7 @@ from caretrace.protocol.versions import RELEASED
 from tests.support.browser import Browser, browsing
 from tests.support.desk_page import add_person
 from tests.support.patience import until
+from tests.support.pilot_pages import ENTER, open_chart_at_south
 from tests.support.running_network import running_network
 from tests.support.source_tree import ROOT
 from tests.support.tour_visitor import TourClient, link_of, open_tour, press_step
@@ -20,16 +21,15 @@ from tests.support.tour_visitor import TourClient, link_of, open_tour, press_ste
 FOLDER = ROOT / "docs" / "pictures"
 PHONE = (390, 844)
 FONT = "Inter"
-ENTER = "\ue007"
 
 
 def main() -> None:
-    """Let the test people live their week, and picture the pages of each role."""
+    """Let the test people live their week on the reference pilot, and picture the pages of each role."""
     if not subprocess.run(["fc-list", FONT], capture_output=True, check=True).stdout:
         sys.exit(f"The font {FONT} is missing.")
     with (
         TemporaryDirectory(prefix="ct-") as folder,
-        running_network(Path(folder) / "net", "--protocol", str(RELEASED), has_people=True) as network,
+        running_network(Path(folder) / "net", "--pilot", "--protocol", str(RELEASED), has_people=True) as network,
         browsing() as browser,
     ):
         browser.command("Emulation.setScrollbarsHidden", hidden=True)
@@ -47,6 +47,8 @@ def main() -> None:
         as_patient(browser, doors["patient"])
         as_physician(browser, doors["physician"])
         as_staff(browser, doors, TourClient(tour).state()["packs"])
+        open_chart_at_south(browser, network.cluster, "S8001")
+        take(browser, "chart", 1400, 820)
 
 
 def as_patient(browser: Browser, door: str) -> None:
@@ -75,7 +77,6 @@ def as_physician(browser: Browser, door: str) -> None:
     browser.open(door)
     browser.press("#open-summary")
     browser.see("[data-section=results]", "Potassium")
-    take(browser, "chart", 1400, 700)
     browser.press("main a", "without consent")
     browser.write("main textarea", "Found unconscious at home. I need her allergies and medicines.")
     take(browser, "emergency", 1100, 880)

@@ -7,8 +7,11 @@ import pytest
 from caretrace.protocol.versions import RELEASED
 from testnet.fhir_client import FhirClient
 from testnet.histories import codes
+from tests.support.browser import browsing
 from tests.support.patience import until
+from tests.support.pilot_pages import open_chart_at_south
 from tests.support.running_network import running_network
+from tests.support.tour_visitor import TourClient
 
 pytestmark = pytest.mark.cluster
 
@@ -38,3 +41,24 @@ def test_a_physician_at_south_finds_what_north_has_sent_by_mllp_and_ccda_beside_
     until(lambda: creatinine_of_rosa(pilot) == {0.9, 2.6, 2.1, 1.6})
     for name in ("north", "south"):
         assert pilot.ask("source", "problems", "--node", name)["problems"] == []
+
+
+def test_her_chart_in_the_browser_has_the_stay_the_allergy_and_the_new_anticoagulant(pilot):
+    with browsing() as browser:
+        open_chart_at_south(browser, pilot.cluster, "S8001")
+
+        browser.see("#last-stay", "Urosepsis")
+        browser.see("#last-stay", "apixaban")
+        browser.see("[data-section=allergies]", "ceftriaxone")
+        browser.see("[data-section=alerts]", "Difficult airway")
+
+
+@pytest.mark.long
+def test_the_tour_works_on_the_pilot_and_the_ehr_outlasts_a_restart(pilot):
+    pilot.ask("testnet", "down")
+    tour = TourClient(pilot.ask("testnet", "up")["tour"])
+
+    assert [each["failure"] for each in tour.finish("week")["chapters"].values() if each["failure"]] == []
+    assert tour.step("read")[-1] == "opened"
+    with closing(FhirClient(pilot.cluster.ehr_url, "none")) as ehr:
+        assert ehr.ask("/Flag?patient=S8001")["total"] == 1
