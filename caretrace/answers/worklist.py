@@ -21,7 +21,7 @@ class WorklistTask(Struct, kw_only=True):
     """Whether ``first`` and ``second`` are one person.
 
     The ``kind`` is ``match``, ``duplicate``, ``merge``, ``move``, ``not_moved``, ``overlay``, ``link``, ``unmerge``,
-    ``account`` or ``lost_mrn``. One chart's list also has the decided ones: ``matched`` and ``separated``.
+    ``message``, ``account`` or ``lost_mrn``. One chart's list also has the decided ones: ``matched`` and ``separated``.
     ``agrees`` and ``differs`` name traits. ``records`` were withdrawn, and must be sent again. ``decisions`` are the
     possible ones, of ``same``, ``different`` and ``done``.
 

@@ -238,7 +238,7 @@ tests:
       - {series: 'caretrace_inbox_delay_seconds{instance="north"}', values: "0+60x20"}
     alert_rule_test:
       - {eval_time: 10m, alertname: CareTraceInboxBehind, exp_alerts: []}
-      - eval_time: 17m
+      - eval_time: 19m
         alertname: CareTraceInboxBehind
         exp_alerts:
           - exp_labels: {severity: page, instance: north}

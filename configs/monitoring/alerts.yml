@@ -218,6 +218,7 @@ groups:
           action: "caretrace source problems lists them. Searches say that these files are incomplete."
       - alert: CareTraceInboxBehind
         expr: caretrace_inbox_delay_seconds > 900
+        for: 2m
         labels: {severity: page}
         annotations:
           summary: "An HL7 v2 message has waited at {{ $labels.instance }} for more than 15 minutes."

@@ -8,12 +8,14 @@ PATIENCE_S = 240.0
 """How long a test waits for something that must come. It only ends a test that hangs."""
 
 
-def until(is_so: Callable[[], object], within_s: float = PATIENCE_S, tell: Callable[[], str] = str) -> None:
+def until(
+    is_so: Callable[[], object], within_s: float = PATIENCE_S, tell: Callable[[], str] = str, every_s: float = 0.02
+) -> None:
     """Wait for something that threads or processes bring about; ``tell`` what there is to see if it does not come."""
     deadline = time.monotonic() + within_s
     while not is_so():
         assert time.monotonic() < deadline, f"not within {within_s:g} s\n{tell()}"
-        time.sleep(0.02)
+        time.sleep(every_s)
 
 
 def pause(seconds: float) -> None:

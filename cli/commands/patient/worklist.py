@@ -17,6 +17,7 @@ from node.formats.fhir.mrn import Mrn
 
 _QUESTIONS = {
     "overlay": "The EHR reports another person under this MRN. If they differ, repair the EHR first.",
+    "message": "Messages, such as results, name the second person under this MRN. If they differ, they are discarded.",
     "match": "Another hospital may know this patient. Check a photo ID, and ask the patient.",
     "merge": "The EHR has merged two patients with charts. If both have keys, use: caretrace patient move-number",
     "duplicate": "This hospital may have registered one person twice. If so, have both merged in the EHR too.",

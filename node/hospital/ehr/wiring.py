@@ -23,6 +23,7 @@ from node.hospital.ehr.gaps import ChartGapExchange
 from node.hospital.ehr.hl7.adt import AdtCleanupWorker, AdtHandler
 from node.hospital.ehr.hl7.inbox import Hl7Inbox
 from node.hospital.ehr.hl7.message_store import Hl7MessageStore
+from node.hospital.ehr.hl7.mismatches import MessageMismatchReview
 from node.hospital.ehr.hl7.mllp import MllpListener
 from node.hospital.ehr.hl7.parked import ParkedMessageWorker
 from node.hospital.ehr.hl7.receiver import Hl7Receiver
@@ -153,7 +154,10 @@ class EhrConnector:
         index.separate_records = self.merges.separate
         directory = EhrPatientDirectory(context, self.ehr, index) if self.settings.fhir else None
         self.lost_mrns = ChartsMissingMrnScanner(context, registrar.lost_mrns)
-        self.worklist = IdentityReviewWorklist(context, index, self.merges, self.moves, self.progress, self.lost_mrns)
+        mismatches = MessageMismatchReview(context, self.inbox, index.store, self.progress)
+        self.worklist = IdentityReviewWorklist(
+            context, index, self.merges, self.moves, self.progress, self.lost_mrns, mismatches
+        )
         self.matches = MatchedChartFinder(context, index, self.pulls.triggers)
         self.answering = (
             self.matches,

@@ -13,6 +13,7 @@ from caretrace.keys.did import encode_did
 from caretrace.operations.worklist import Decision
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
+from node.hospital.ehr.hl7.mismatches import MessageMismatchReview, MismatchedMessages
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest
 from node.hospital.ehr.identity.mrn_moves import MrnMoveService
@@ -34,6 +35,7 @@ from node.ledger.contracts.signers import is_unclaimed_patient
 TASKS_SHOWN = 100
 _URGENCY = (
     "overlay",
+    "message",
     "match",
     "duplicate",
     "merge",
@@ -91,6 +93,7 @@ class IdentityReviewWorklist:
         moves: MrnMoveService,
         progress: SyncStateStore,
         lost: ChartsMissingMrnScanner,
+        messages: MessageMismatchReview,
     ) -> None:
         """Use a node's components."""
         self._context = context
@@ -101,6 +104,7 @@ class IdentityReviewWorklist:
         self._progress = progress
         self._lost = lost
         self._visits = VisitConfirmations(context, index.treatments)
+        self._messages = messages
 
     async def show_tasks(self, chart: bytes | None = None) -> Worklist:
         """Return the open tasks; or all links of a ``chart``, whose decided ones can be undone.
@@ -152,11 +156,13 @@ class IdentityReviewWorklist:
         charts = (await self._progress.load()).items()
         unmerged = [(did, each.entry) for did, sync in charts for each in sync.problems if each.code == UNMERGED]
         await self._scan_lost_mrns()
+        mismatches = await self._messages.find()
 
         def find() -> dict[str, _Task]:
             tasks = [*self._mrn_tasks(by), *self._link_tasks(by), *(self._unmerge_task(*each) for each in unmerged)]
             tasks += map(self._lost_mrn_task, self._store.registrar.lost_mrns.patients())
             tasks += map(self._silent_stay_task, self._index.treatments.silent_stays.copy())
+            tasks += (self._message_task(each) for each in mismatches if not self._store.is_held(each.chart))
             tasks.sort(key=lambda each: (_URGENCY.index(each.kind), each.first.mrn))
             return {self._task_id(each): each for each in tasks}
 
@@ -171,7 +177,7 @@ class IdentityReviewWorklist:
         for entry in self._store.entries_with_tasks():
             if hold := entry.state.hold:
                 same = partial(index.confirm_person, entry.mrn, hold.person)
-                repaired = partial(index.apply, mpi.IdentityConfirmedAtDesk(entry.mrn, None))
+                repaired = partial(self._end_overlay, entry.mrn)
                 reported = mpi.MpiEntry(mrn=entry.mrn, person=hold.person)
                 yield _Task(kind="overlay", first=entry, second=reported, actions={"same": same, "different": repaired})
             for review in entry.state.reviews:
@@ -185,6 +191,21 @@ class IdentityReviewWorklist:
                     records=review.records,
                     actions={"same": merge, "different": close} if review.kind == "link" else {"done": close},
                 )
+
+    async def _end_overlay(self, mrn: str) -> None:
+        await self._messages.discard_stays(mrn)
+        await self._index.apply(mpi.IdentityConfirmedAtDesk(mrn, None))
+
+    def _message_task(self, messages: MismatchedMessages) -> _Task:
+        return _Task(
+            kind="message",
+            first=self._store.load(messages.mrn),
+            second=mpi.MpiEntry(mrn=messages.mrn, person=messages.person),
+            actions={
+                "same": partial(self._messages.confirm, messages),
+                "different": partial(self._messages.reject, messages),
+            },
+        )
 
     async def _merge_linked(self, entry: mpi.MpiEntry, other: mpi.MpiEntry, review: mpi.MrnReview, by: str) -> None:
         await self._index.apply(mpi.MrnRelationReported(entry.mrn, other.mrn, "merge"))

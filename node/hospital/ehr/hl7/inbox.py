@@ -123,7 +123,7 @@ class Hl7Inbox(SingleJobWorker):
                 self._wake_up()
 
     async def discard(self, name: str, *, leaves_gap: bool) -> bool:
-        """Destroy a message. Return False if it is running, or is not here any more."""
+        """Remove a message. Return False if it is running, or is not here any more."""
         queue = await self.load()
         async with self._changing:
             if (entry := queue.entries.get(name)) is None or name in queue.running:
@@ -132,7 +132,7 @@ class Hl7Inbox(SingleJobWorker):
             queue.running.add(name)  # Nothing retries it meanwhile.
             try:
                 await in_thread(self.discarded.add, entry.mrns if leaves_gap else (), entry.content, entry.types)
-                await in_thread(self.store.erase, entry)
+                await in_thread(self.store.remove, entry)
             except BaseException:
                 queue.put(entry)
                 raise

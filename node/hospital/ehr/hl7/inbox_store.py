@@ -146,7 +146,7 @@ class InboxStore:
         self._entries.put(entry.id.encode(), entry)
 
     def remove(self, entry: InboxEntry) -> None:
-        """Remove a message that is done. This needs no sync: carrying it out again changes nothing."""
+        """Have a message destroyed within a minute. This needs no sync: carrying it out again changes nothing."""
         with deferred_fsync(), self._entries.transaction():
             self._entries.remove(entry.id.encode())
             self._messages.remove(entry.id.encode())

@@ -102,5 +102,5 @@ class ParkedMessageWorker(Worker[str]):
     async def _drop(self, entry: InboxEntry) -> None:
         if await self._inbox.discard(entry.id, leaves_gap=True):
             detail = "it has expired, because it belongs to no chart. If its patient gets one, send it again"
-            problem = make_sync_problem(f"Message/{entry.control_id}", DISCARDED, detail, self._context.wall_ms())
+            problem = make_sync_problem(f"Discarded/{entry.control_id}", DISCARDED, detail, self._context.wall_ms())
             await report_feed_problem(self._progress, problem)

@@ -139,7 +139,8 @@ function traitName(trait) {
  * @param {Entry[]} entries
  */
 function sideBySide({ names }, { kind }, entries) {
-  const heads = kind === 'overlay' ? [words('worklist.before'), words('worklist.reported')] : entries.map(({ member }) => names.hospital(member));
+  const heads = ['overlay', 'message'].includes(kind) ? [words('worklist.before'), words('worklist.reported')]
+    : entries.map(({ member }) => names.hospital(member));
   /** @type {(label: string, valueOf: (entry: Entry) => string | null | undefined) => unknown} */
   const row = (label, valueOf) => (entries.some(valueOf)
     ? html`<tr><th scope="row">${words(label)}</th>${entries.map((entry) => html`<td>${valueOf(entry) || '–'}</td>`)}</tr>` : omitted);

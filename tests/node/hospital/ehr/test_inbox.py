@@ -17,6 +17,7 @@ from tests.support.clinical_files import hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.mock_ehr import SYSTEM
 from tests.support.small_ledger import Actor
+from tests.support.two_ehrs import two_ehrs
 
 FEED = {"mllp": "127.0.0.1:2575", "mllp_store": (*CONVERTED_MESSAGES,), "mllp_ack": "received"}
 POTASSIUM = ("K", 6.8, "F")
@@ -93,6 +94,33 @@ async def test_later_messages_pass_a_parked_one_which_the_operator_can_discard(t
     assert await town.north.source.inbox.discard(stored(town)[0].id, leaves_gap=leaves_gap)
 
     assert (await town.search("Observation"), stored(town)) == (["K 6.8", *["gap"] * leaves_gap], [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("decision", "found", "problems"), [("same", ["K 6.8"], 0), ("different", [], 1)])
+async def test_the_desk_decides_about_a_result_with_another_name(town, decision, found, problems):
+    await send(town, hl7_message("ADT^A08"), oru(POTASSIUM, person="4711||Sommer^Olympia||19510209"))
+    source = town.north.source
+    (task,) = (await source.worklist.show_tasks()).tasks
+    assert (task.kind, task.first.name, task.second.name) == ("message", "Pia Sommer", "Olympia Sommer")
+
+    await source.worklist.decide_task(task.task, decision, "Eva")
+    await work(town)
+
+    assert (await town.search("Observation"), len(await source.problems())) == (found, problems)
+    assert source.index.store.load(f"{SYSTEM}|4711").person.name == "Pia Sommer"
+
+
+@pytest.mark.slow
+async def test_the_stay_of_another_person_leaves_neither_a_gap_nor_a_second_task(town):
+    await send(town, hl7_message("ADT^A08"))
+    await send(town, hl7_message("ADT^A01", f"PV1|1|I{'|' * 17}V1", person="4711||Holm^Ida||19800101"))
+    (task,) = (await town.north.source.worklist.show_tasks()).tasks
+
+    await town.north.source.worklist.decide_task(task.task, "different", "Eva")
+    await work(town)
+
+    assert (await town.resources("Encounter"), stored(town)) == (([], []), [])
 
 
 @pytest.mark.slow
@@ -201,6 +229,21 @@ async def test_a_test_system_takes_messages_for_training(town):
     await town.start(mllp_test_messages=True, **FEED)
 
     assert await receive(town, training) == "AA"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("former", "national_id", "tasks"), [("900301", "900310", 0), ("777", "900301", 1)])
+async def test_an_a47_corrects_the_national_identifier_that_it_names(tmp_path, former, national_id, tasks):
+    async with two_ehrs(tmp_path) as region:
+        north = region.north
+        await north.admit("301", "Katherine Rau", national="900301")
+        north.put_patient("301", "Katherine Rau", national="900310")
+
+        assert await north.send("A47", north.pid("301"), f"MRG|{former}^^^&2.999.9&ISO^NI") == "AA"
+
+        source = north.node.source
+        assert source.index.store.load(f"{north.system}|301").person.national_id == national_id
+        assert (await source.worklist.show_tasks()).total == tasks
 
 
 # --- The order --------------------------------------------------------------------------------------------------------
