@@ -22,6 +22,7 @@ from node.hospital.ehr.hl7.errors import (
 from node.hospital.ehr.hl7.inbox_queue import InboxQueue
 from node.hospital.ehr.hl7.inbox_store import DiscardedMessages, InboxEntry, InboxStore, MessageFailure
 from node.hospital.member.context import MemberContext
+from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
@@ -208,7 +209,9 @@ class Hl7Inbox(SingleJobWorker):
     async def _run(self, entry: InboxEntry) -> None:
         """Make one attempt at an entry that the caller has started in the queue."""
         try:
-            if failure := await self._attempt(entry):
+            with at_priority(Priority.FEED):
+                failure = await self._attempt(entry)
+            if failure:
                 await self._record_failure(self._queue.entries[entry.id], failure)
             else:
                 self._queue.remove(entry)

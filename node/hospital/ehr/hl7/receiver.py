@@ -14,6 +14,7 @@ from node.hospital.ehr.hl7.message_store import message_name
 from node.hospital.ehr.hl7.mllp import DisconnectError
 from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
 from node.hospital.member.context import MemberContext
+from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
@@ -83,8 +84,10 @@ class Hl7Receiver:
     async def _take(self, message: bytes, fault: str) -> Hl7Rejection | None:
         if fault:
             raise Hl7MessageError(INVALID, fault)
-        entry = await in_thread(self._describe, message)
-        await self._inbox.add(entry, message)
+        # This is little work, and the whole feed waits for it. So it goes before the messages in the inbox.
+        with at_priority(Priority.READER):
+            entry = await in_thread(self._describe, message)
+            await self._inbox.add(entry, message)
         is_waiting = self._settings.mllp_ack == "committed"
         failure = await self._inbox.carry_out_now(entry.id) if is_waiting else entry.failure
         if failure is None or failure.kind == "stay":
