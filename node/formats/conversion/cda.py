@@ -106,7 +106,8 @@ class _DocumentMapper:
         kind = sections.SECTION_BY_CODE.get(code)
         passages = [each for text in section.findall("text") for each in split_narrative(self._values, text)]
         text = "\n".join(each.text for each in passages)
-        if not statements and (section.get("nullFlavor") or is_placeholder(text)):
+        is_empty = all(is_placeholder(" ".join(each.cells)) for each in passages if not each.is_heading)
+        if not statements and (section.get("nullFlavor") or is_empty):
             return
         matching = PassageMatching(passages, {each.element: _names_of(each) for each in statements})
         topics = find_element_topics([*section.findall("text"), *section.findall("entry")]) if kind else frozenset()

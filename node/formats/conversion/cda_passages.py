@@ -67,10 +67,15 @@ class Passage:
         return self.element.tag == "tr"
 
     @property
+    def is_heading(self) -> bool:
+        """Whether it is a caption or a row of headings."""
+        return self.element.tag == "caption" or _is_heading_row(self.element)
+
+    @property
     def is_listed(self) -> bool:
         """Whether it is an item or a complete row. A paragraph or a joined cell may only comment on one."""
         is_whole = all(each.get("rowspan", "1") == each.get("colspan", "1") == "1" for each in self.element)
-        return self.element.tag in ("tr", "item") and is_whole
+        return self.element.tag in ("tr", "item") and is_whole and not self.is_heading
 
     @property
     def name(self) -> str:
@@ -91,7 +96,7 @@ def split_narrative(values: CdaValueReader, element: Element, above: frozenset[s
     for each in _split_blocks(element):
         if each.tag in _CONTAINERS or each.find(".//table") is not None:
             yield from split_narrative(values, each, above)
-        elif render_text(each) and not (_is_heading_row(each) and len(each) > 1):
+        elif render_text(each) and not (_is_heading_row(each) and values.names_columns(each)):
             yield Passage(each, values.render_passage(each), values.headings_of(each), above)
 
 
@@ -161,5 +166,5 @@ class PassageMatching:
 
     @cached_property
     def _unclaimed_topics(self) -> frozenset[str]:
-        unclaimed = (each for each in self._passages if each not in self._claims and each.element.tag != "caption")
+        unclaimed = (each for each in self._passages if each not in self._claims and not each.is_heading)
         return frozenset[str]().union(*(each.topics for each in unclaimed))

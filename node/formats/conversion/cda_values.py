@@ -88,12 +88,16 @@ class CdaValueReader:
         for each in document.findall(".//content[@revised='delete']"):
             each.text = ""
             each[:] = []
+        for each in document.findall(".//*[@displayName='null']"):
+            del each.attrib["displayName"]
         self._targets: dict[str, Element | None] = {}
         for each in [each for each in document.iter() if each.get("ID")]:
             self._targets[each.attrib["ID"]] = None if each.attrib["ID"] in self._targets else each
         self._headings = {
             row: names for table in document.iter("table") for row, names in find_rows_with_headings(table)
         }
+        fitting = (names for row, names in self._headings.items() if len(names) == len(row))
+        self._column_names = {tuple(each) for each in fitting}
         self._rendered: dict[str, str] = {}
         self._characters_left = COPIED_CHARACTERS_MAX
 
@@ -122,6 +126,10 @@ class CdaValueReader:
         """Return the heading of each cell of a row; none if they do not fit."""
         headings = self._headings.get(row, [])
         return headings if len(headings) == len(row) else []
+
+    def names_columns(self, row: Element) -> bool:
+        """Tell whether a row has only the headings that ``render_passage`` repeats in other rows."""
+        return row.find("td") is None and tuple(map(render_text, row)) in self._column_names
 
     def render_passage(self, target: Element) -> str:
         """Return a part of the narrative as one line."""

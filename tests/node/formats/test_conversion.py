@@ -649,3 +649,13 @@ def test_an_oversized_message_is_refused_before_it_is_parsed(monkeypatch, body):
     monkeypatch.delattr("hl7.parse")
 
     assert "it has more than" in convert_cda_or_hl7v2(hl7_message("ORU^R01", body))[0].gaps[0].why
+
+
+def test_a_narrative_has_each_passage_on_a_line_and_loses_no_heading():
+    other = '<table><tr><th>Stopped</th><th>Why</th></tr><tr><td colspan="2">B</td></tr></table>Ask<br/>again</text>'
+    text = table_of(("A", "daily")).replace("</text>", other)
+
+    narrative = convert_cda_or_hl7v2(ccd((MEDICINES, text, cda_medicine("A"))))[0].facts[-1].resource
+
+    lines = b64decode(narrative["content"][0]["attachment"]["data"]).decode().splitlines()
+    assert lines == ["Name: A; Details: daily", "Stopped | Why", "B", "Ask", "again"]

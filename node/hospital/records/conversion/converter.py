@@ -19,10 +19,10 @@ from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, LaneWorker, run_jobs_concurrently
+from node.hospital.records.conversion.cache import ConversionCache
 from node.hospital.records.conversion.fact_labels import has_context_topics
 from node.hospital.records.conversion.planner import (
     UNREADABLE,
-    ConversionCache,
     ConversionPlan,
     ConversionPlanner,
     without_added_elements,

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
-from node.formats.analysis.classification import labels_with_attachments
 from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.analysis.identity_keys import (
     NOT_STRICT,
@@ -34,18 +33,16 @@ from node.formats.conversion.facts import (
 )
 from node.formats.conversion.originals import (
     OPT_IN_CATEGORIES,
-    ParsedOriginal,
     assign_fact_ids,
-    categories_of_facts,
     convert_cda_or_hl7v2,
     encode_resource,
     is_convertible,
 )
-from node.formats.conversion.settings import ConversionSettings
 from node.formats.conversion.stays import complete_period, encode_period
 from node.formats.fhir.elements import URI_SYSTEM, FhirError
 from node.formats.fhir.extensions import SENDER_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
+from node.hospital.records.conversion.cache import ConversionCache
 from node.hospital.records.conversion.fact_labels import OriginalTopics, has_context_topics
 from node.hospital.records.conversion.list_status import (
     LIST_HISTORY,
@@ -125,26 +122,6 @@ class ConversionPlan:
     others: set[bytes] = field(default_factory=set)
 
 
-class ConversionCache:
-    """Saves work that ingest has done, or an earlier plan whose facts have given the original a category or a label."""
-
-    def __init__(self, parsed: ParsedOriginal | None, settings: ConversionSettings) -> None:
-        """Use it for one original only."""
-        self._conversions = {parsed.content: parsed.conversions} if parsed and parsed.settings is settings else {}
-        self.resources = {parsed.content: parsed.resource} if parsed else {}
-        self.settings = settings
-        self.guessed_topics = dict[bytes, set[str]]()
-        self.keys_by_content = dict[bytes, DeduplicationKeys]()
-        self.senders_labels = set[str]()
-        self.are_facts_classified = False
-
-    def convert(self, content: bytes) -> list[Conversion]:
-        """Convert a content, unless that is done."""
-        if content not in self._conversions:
-            self._conversions[content] = convert_cda_or_hl7v2(content, self.settings)
-        return self._conversions[content]
-
-
 def without_added_elements(delivery: IngestItem) -> Json:
     """Return what the sender has said of a fact. The ids and references that the node has added have no topic."""
     return {name: each for name, each in (delivery.resource or {}).items() if name not in _ADDED_ELEMENTS}
@@ -212,6 +189,8 @@ class ConversionPlanner:
         content, system = self._read_original(self._newest)
         if not (content or row.version):
             return None
+        if content:
+            self._find_stated_topics(content)
         if row.version != self._newest:
             row.independent = set()
             row.beside_genetics = set()
@@ -221,8 +200,6 @@ class ConversionPlanner:
         row.is_done = False
         row.gaps = []
         row.copied_gaps = set()
-        if content:
-            self._find_stated_topics(content)
         with self._components.fact_store.data_keys.store.cached_reads():
             for name in sorted(row.facts):
                 self._open_history(name, "")
@@ -286,25 +263,16 @@ class ConversionPlanner:
         """
         topics = self._topics
         roles = {self._table.role_of(RECORDS.get(self._state, each)) for each in self._versions}
-        unexplained = self._find_unexplained(content, topics.labels | topics.categories)
+        unexplained = self._cache.find_unexplained(content, topics.labels | topics.categories, self._classify)
+        row = self._plan.converted
+        before = RECORDS.get(self._state, row.version) if row.frees_allergies else None
+        now = RECORDS.get(self._state, self._newest)
+        if before and now and {*now.tags} <= {*before.tags}:
+            # A guess stays a guess, even if today's words and settings would not repeat it.
+            unexplained -= topics.labels - self._cache.senders_labels
         is_guessed = roles == {ConversionRoleFlags.ORIGINAL} and unexplained.isdisjoint(topics.labels)
-        self._plan.converted.frees_allergies = is_guessed
+        row.frees_allergies = is_guessed
         topics.stated = unexplained if is_guessed else unexplained | topics.labels
-
-    def _find_unexplained(self, content: bytes, topics: frozenset[str]) -> frozenset[str]:
-        """Return those of an original's topics that neither its text nor its facts suggest."""
-        conversions = self._cache.convert(content)
-        if not topics or not (topics := topics - categories_of_facts(conversions)):
-            return topics
-        facts = [fact for each in conversions for fact in each.facts if fact.has_content]
-        if content not in (guessed := self._cache.guessed_topics):
-            resource = self._cache.resources.get(content) or read_file_as_resource(content) or {}
-            contexts = [each.topics for each in conversions] + [each.topics for each in facts]
-            guessed[content] = set[str]().union(*self._classify(resource), *contexts)
-            self._cache.senders_labels = {*labels_with_attachments(resource)}
-        while facts and not topics <= guessed[content] | self._cache.senders_labels:
-            guessed[content].update(*self._classify(parse_resource(encode_resource(facts.pop().resource))))
-        return topics - (guessed[content] - self._cache.senders_labels)
 
     # --- What an original takes over from its facts -------------------------------------------------------------------
 

@@ -119,6 +119,17 @@ async def test_withdrawing_a_list_undoes_its_omissions_but_erasing_it_does_not(t
 
 
 @slow
+async def test_erasing_the_last_list_that_had_a_medicine_does_not_make_it_current(town):
+    lists = [
+        await town.ingest(each) for each in (summary(1, "Warfarin"), summary(2, "Warfarin"), summary(3, "Apixaban"))
+    ]
+
+    await town.erase(lists[1])
+
+    assert await medicines(town) == [("Apixaban", "active"), ("Warfarin", "unknown: Not on the list of 2026-03-01.")]
+
+
+@slow
 async def test_a_new_list_converts_only_the_previous_one_again_and_amends_no_repeated_medicine(town):
     for month in range(1, 5):
         await town.ingest(summary(month, "Ramipril", f"Drug{month}"))

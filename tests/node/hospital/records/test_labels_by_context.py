@@ -141,3 +141,13 @@ async def test_another_hospital_gets_the_unconverted_clinical_segments_of_a_mess
 
     assert texts == "Not converted: messages of this type are not converted.\nOBX|1|NM|K||6.9\nHaemolysed"
     assert await town.search("Observation") == ["gap"]
+
+
+async def test_a_label_that_the_node_would_no_longer_guess_does_not_spread_to_an_allergy(town):
+    town.north.held.conversion_settings = ConversionSettings(EhrSettings(sensitive_tests={"LAB473": "HIV"}))
+    original = await town.ingest(oru(("LAB473", 1, "F")) + b"AL1|1||^Heparin\r")
+    town.north.held.conversion_settings = ConversionSettings(EhrSettings())
+
+    await RecordConverter(town.north.filing).convert(original, again=True)
+
+    assert (await town.search("AllergyIntolerance"), await town.search("Observation")) == (["Heparin"], [])

@@ -1,0 +1,61 @@
+"""Keeps what is known about one original's content while it is converted."""
+
+from collections.abc import Callable
+
+from node.formats.analysis.classification import labels_with_attachments
+from node.formats.analysis.identity_keys import (
+    DeduplicationKeys,
+)
+from node.formats.conversion.facts import (
+    Conversion,
+    Json,
+)
+from node.formats.conversion.originals import (
+    ParsedOriginal,
+    categories_of_facts,
+    convert_cda_or_hl7v2,
+    encode_resource,
+)
+from node.formats.conversion.settings import ConversionSettings
+from node.formats.fhir.file_formats import parse_resource, read_file_as_resource
+
+
+class ConversionCache:
+    """Saves work that ingest has done, or an earlier plan whose facts have given the original a category or a label."""
+
+    def __init__(self, parsed: ParsedOriginal | None, settings: ConversionSettings) -> None:
+        """Use it for one original only."""
+        self._conversions = {parsed.content: parsed.conversions} if parsed and parsed.settings is settings else {}
+        self._resources = {parsed.content: parsed.resource} if parsed else {}
+        self._guessed_topics = dict[bytes, set[str]]()
+        self.senders_labels = set[str]()
+        self.settings = settings
+        self.keys_by_content = dict[bytes, DeduplicationKeys]()
+        self.are_facts_classified = False
+
+    def convert(self, content: bytes) -> list[Conversion]:
+        """Convert a content, unless that is done."""
+        if content not in self._conversions:
+            self._conversions[content] = convert_cda_or_hl7v2(content, self.settings)
+        return self._conversions[content]
+
+    def find_unexplained(
+        self, content: bytes, topics: frozenset[str], classify: Callable[[Json], tuple[set[str], set[str]]]
+    ) -> frozenset[str]:
+        """Return those of an original's topics that its sender states, or that neither its text nor its facts suggest.
+
+        ``classify`` returns the categories and the guessed labels of a resource.
+        """
+        conversions = self.convert(content)
+        if not topics or not (topics := topics - categories_of_facts(conversions)):
+            return topics
+        facts = [fact for each in conversions for fact in each.facts if fact.has_content]
+        if content not in self._guessed_topics:
+            resource = self._resources.get(content) or read_file_as_resource(content) or {}
+            contexts = [each.topics for each in conversions] + [each.topics for each in facts]
+            self._guessed_topics[content] = set[str]().union(*classify(resource), *contexts)
+            self.senders_labels.update(labels_with_attachments(resource))
+        guessed = self._guessed_topics[content]
+        while facts and not topics <= guessed | self.senders_labels:
+            guessed.update(*classify(parse_resource(encode_resource(facts.pop().resource))))
+        return topics - (guessed - self.senders_labels)
