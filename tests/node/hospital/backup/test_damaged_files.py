@@ -206,3 +206,24 @@ def test_a_home_is_restored_onto_new_disks_that_are_mounted_in_it(north: Hospita
     restored = north.restore(north.back_up().name, Home(tmp_path / "new"))
 
     assert (restored.blobs, restored.missing) == (2, {})
+
+
+def test_verification_names_a_file_that_only_the_newest_backup_lacks(north: Hospital) -> None:
+    create_database(north.home.path / "key_boxes.db")
+    north.back_up()
+    cut(north.home.path / "key_boxes.db")
+
+    north.back_up(1)
+
+    assert "the newest backup lacks it" in north.bad()["key_boxes.db"]
+
+
+def test_verification_names_each_damaged_backup_also_if_none_is_left(north: Hospital) -> None:
+    older, newer = (north.back_up(day).name for day in (0, 1))
+    cut(north.backups.folder / "sets" / f"{older}.json")
+    cut(north.backups.archive_file(newer))
+    assert {*north.bad()} == {older, newer}
+
+    cut(north.backups.folder / "sets" / f"{newer}.json")
+
+    assert {*north.bad()} == {older, newer}

@@ -8,13 +8,14 @@ import trio
 
 from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import RequestErasure, RetainRecord
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.store.erasure import RecordErasureWorker, has_member_confirmed_destruction
 from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner
 from node.hospital.vault.errors import DiskMissingError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders
 from tests.support.full_disk import refusing_writes
-from tests.support.hospitals import PIA, Hospitals, erasures_of
+from tests.support.hospitals import PIA, Hospitals, content_of, erasures_of
 from tests.support.live_node import MemberNode, all_is_done
 from tests.support.small_ledger import Actor, service
 from tests.support.snapshot_imports import drop_old_blocks
@@ -247,3 +248,31 @@ async def test_a_record_counts_as_destroyed_only_at_a_member_that_held_it(hospit
     assert not has_member_confirmed_destruction(state, "north", bytes(32)), (
         "a record whose registration is still pending"
     )
+
+
+@pytest.mark.parametrize(
+    ("retain_years", "until_s"),
+    [pytest.param(0, None, id="no law"), pytest.param(10, 2_145_916_799, id="until the end of 2037")],
+)
+async def test_an_undated_record_of_this_year_is_retained_only_by_a_law_and_from_its_registration(
+    hospitals: Hospitals, retain_years: int, until_s: int | None
+) -> None:
+    about = RecordMetadata(patient=PIA.key, categories=("note",))
+    hospitals.record = (await hospitals.north.deposits.upload(content_of(b"undated"), about)).record
+    await settle_deposits(hospitals)
+
+    ask(hospitals)
+    await settled(erasures(hospitals, hospitals.north, retain_years))
+
+    assert holder(hospitals).until_s == until_s
+    assert hospitals.north.data_keys.has(hospitals.record) == bool(retain_years)
+
+
+async def test_a_retained_record_outlasts_a_restart_without_the_setting(hospitals: Hospitals) -> None:
+    ask(hospitals)
+    await settled(erasures(hospitals, hospitals.north, retain_years=10))
+
+    await settled(erasures(hospitals, hospitals.north))
+
+    assert hospitals.north.data_keys.has(hospitals.record)
+    assert holder(hospitals).destroyed_ms is None

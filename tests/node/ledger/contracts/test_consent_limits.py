@@ -5,6 +5,7 @@ import pytest
 from caretrace.protocol.consent import Grant, Revoke
 from caretrace.protocol.transaction import derived_id
 from tests.support.provisions import provision
+from tests.support.record_lifecycle import RecordStory
 from tests.support.research_ledger import Cohorts, rule
 from tests.support.story import Story
 
@@ -89,3 +90,22 @@ def test_a_grant_to_a_study_is_counted_like_any_other() -> None:
     assert [permit.code for permit in permits] == ["ok", "consent.denied"]
     assert world.serve_read(permits[0]) == "ok"
     assert derived_id(permits[0].id) != derived_id(permits[1].id)
+
+
+def test_a_correction_counts_as_the_record_that_it_corrects() -> None:
+    story = RecordStory()
+    story.do("consent.grant", Grant(provision(**TREAT), None, None, 1), [story.pia])
+    records = [story.corrected(story.record), story.record, story.add_record("note")]
+
+    assert [story.request(each).code for each in records] == ["ok", "ok", "consent.denied"]
+
+
+def test_limited_grants_are_spent_one_after_the_other() -> None:
+    story = Story()
+    grants = [story.do("consent.grant", Grant(provision(**TREAT), 2, None, None), [story.pia]) for _ in range(2)]
+    first, second = (derived_id(each.id) for each in grants)
+
+    used = [story.request().events[0].consent for _ in range(4)]
+
+    assert used == [first, first, second, second]
+    assert story.request().code == "consent.denied"
