@@ -110,12 +110,13 @@ class _Medicine:
         has_begun = all(StatedDate.read(each, "start").first_ms <= self._now_ms for each in self._periods)
         periods = self.end.text if has_begun and len(self._periods) <= 1 else comparable(self._periods)
         names = {each.lower() for each in self.entry.texts("medicationCodeableConcept.coding.display")}
-        others = [resource.get(name) for name in ("status", "note", "modifierExtension")]
+        others = [resource.get(name) for name in ("status", "modifierExtension")]
+        notes = sorted(each for each in self.entry.texts("note.text") if not each.endswith("gave no time zone."))
         product = self.entry.objects("contained.form", "contained.ingredient")
         return (
             frozenset({self.entry.title.lower(), *names}),
             self.regimen,
-            comparable([periods, self.is_inpatient, self.is_forbidden, others, product]),
+            comparable([periods, self.is_inpatient, self.is_forbidden, others, notes, product]),
         )
 
 

@@ -65,8 +65,9 @@ test('an omitted medicine stands under its list, and a ward order under its stay
 
 test('a dose is said once, and only a small number without a unit counts tablets', async () => {
   const dosed = (name, doseQuantity, text) => north(listed(name, BEFORE, { dosageInstruction: [{ text, doseAndRate: [{ doseQuantity }] }] }));
-  const { entries } = await seen([dosed('A Tablet', { value: 1 }), dosed('B Tablet', { value: 500 }), dosed('C', { value: 70, unit: 'mg' }, '70 mg; every 24 hours')]);
-  assert.deepEqual(entries.map(({ amount }) => amount), ['1 tablet', '500 (no unit stated)', '70 mg; every 24 hours']);
+  const { entries } = await seen([dosed('A Tablet', { value: 1 }), dosed('B Tablet', { value: 500 }), dosed('B2 0.5 MG Tablet', { value: 0.5 }),
+    dosed('C', { value: 70, unit: 'mg' }, '70 mg; every 24 hours')]);
+  assert.deepEqual(entries.map(({ amount }) => amount), ['1 tablet', '500 (no unit stated)', '0.5 (no unit stated)', '70 mg; every 24 hours']);
 });
 
 test('the newest narrative is one click away, and in sight beside a contradicted or nameless entry', async () => {
@@ -107,4 +108,10 @@ test('each organism has its own table, whether a message or FHIR relates them', 
 test('only the allergies repeat a gap of the whole chart, and no section says that there is none', async () => {
   const { text } = await seen([north(medicine('Warfarin'))], { incomplete: [{ member: 'South', cause: 'possible_match', types: [] }] });
   assert.deepEqual(text.match(/\w+ incomplete|South|in shared records/g), ['Allergies incomplete']);
+});
+
+test('a bare code of a vital sign gets its name, and a time without a zone is no warning', async () => {
+  const note = [{ text: 'At 14:55; the sender gave no time zone.' }];
+  const { entries } = await seen([north(result('', '8867-4', { valueQuantity: { value: 80 }, note }))]);
+  assert.deepEqual(entries.map(({ text }) => text), ['Heart rate 80 none given 17 Dec 2026, 14:55 North']);
 });

@@ -11,11 +11,14 @@ import { sparkline } from './plots.js';
 /** @type {Record<string, string[]>} */
 export const COLUMNS = { medicines: ['medicine', 'dose', 'date', 'hospital'], results: ['test', 'value', 'range', 'trend', 'date', 'hospital'] };
 
+// A longer dosage gets the whole width below the name.
+const DOSE_LETTERS_MAX = 80;
+
 /**
- * Each step of a dosage begins a line.
+ * Each step of a dosage begins a line. The cells of a narrative's row ("Route: oral") do not.
  * @param {string} text
  */
-const clausesOf = (text) => text.split(/(?<=;) /).map((step, place) => html`${place ? html` <br>` : omitted}${
+const clausesOf = (text) => text.split(/(?<=;) (?![A-Z][A-Za-z ]{0,30}: )/).map((step, place) => html`${place ? html` <br>` : omitted}${
   step.split(/((?<=,) (?!\d{4}\b)|(?<=\d{4}) )/).map(unbroken)}`);
 
 /** @type {(tested: Line[]) => unknown} */
@@ -33,14 +36,17 @@ function rowOf(contents, line, section) {
   const { mark, value, flag, range, series, stressed, folded, hospitals, isProse } = line;
   const notes = ownNotes(line);
   const isResult = section === 'results';
+  const isLong = !isResult && value.length > DOSE_LETTERS_MAX;
+  const amount = html`<td class=${isProse ? 'amount prose' : 'amount'} colspan=${isProse ? 3 : 1}>${isResult ? unbroken(value) : clausesOf(value)}${
+    flag ? html` <span class="flag">${flag}</span>` : omitted}</td>`;
   return html`<tbody class="entry" data-mark=${mark || omitted}><tr>
-    <th scope="rowgroup">${markOf(mark, contents.isPlain)}${titleOf(contents, line)}</th>
-    <td class=${isProse ? 'amount prose' : 'amount'} colspan=${isProse ? 3 : 1}>${isResult ? unbroken(value) : clausesOf(value)}${
-      flag ? html` <span class="flag">${flag}</span>` : omitted}</td>
+    <th scope="rowgroup" colspan=${isLong ? 2 : 1}>${markOf(mark, contents.isPlain)}${titleOf(contents, line)}</th>
+    ${isLong ? omitted : amount}
     ${isResult && !isProse ? html`<td class="range" data-title=${words('chart.column.range')}>${range ? range.split(/( )/).map(unbroken) : html`<span class="note">${words('chart.noRange')}</span>`}</td><td class="plotted">${
       series ? sparkline(series, () => openLine(contents, line)) : omitted}</td>` : omitted}
     <td class="date">${clausesOf(dateOf(line))}</td>
     <td class="source">${hospitals.join(', ')}</td></tr>
+    ${isLong ? html`<tr class="remarks"><td class="amount" colspan=${COLUMNS.medicines.length}>${clausesOf(value)}</td></tr>` : omitted}
     ${notes.length ? html`<tr class=${notes.every((note) => folded.includes(note)) ? 'remarks folded' : 'remarks'}><td colspan=${COLUMNS[section].length}>${notes.map((note) =>
       html`<span class=${stressed.includes(note) ? 'stressed' : folded.includes(note) ? 'note folded' : 'note'}>${note}</span> `)}</td></tr>` : omitted}${
       line.antibiogram ? antibiogramOf(line.antibiogram) : omitted}</tbody>`;

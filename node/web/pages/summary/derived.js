@@ -1,10 +1,19 @@
 // Reads what a custodian writes into the records that it derives from C-CDA and HL7 v2 (docs/spec/conversion.md).
 import { dated } from './dates.js';
-import { codings, list, string } from './entries.js';
+import { codings, list, notesOf, string } from './entries.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {import('./elements.js').Fhir} Fhir */
 /** @typedef {import('./dates.js').Dated & { kind: string, isComplete: boolean, isRelisted: boolean, sender: string, hospital: string }} ListMark */
+
+// FHIR has no time without a zone, so the custodian puts it into a note.
+const LOCAL_TIME = /^At (\d\d:\d\d)[:\d]*; the sender gave no time zone\.$/;
+
+/** @type {(resource: Fhir) => string | undefined} */
+export const localTimeOf = (resource) => notesOf(resource).map((note) => note.match(LOCAL_TIME)?.[1]).find(Boolean);
+
+/** @type {(resource: Fhir) => string[]} */
+export const clinicalNotesOf = (resource) => notesOf(resource).filter((note) => !LOCAL_TIME.test(note));
 
 /** @type {(holder: Fhir | undefined, name: string) => Fhir[]} */
 export const extensionsOf = (holder, name) => list(holder?.extension).filter((each) => each?.url === `urn:caretrace:${name}`);

@@ -2,7 +2,7 @@
 import { words } from '../../words/words.js';
 import { isDerived } from './derived.js';
 import { Elements, numberWords, quantityWords, rangeWords, ratioWords, unknownNames } from './elements.js';
-import { list, named, numeric, string, unique } from './entries.js';
+import { list, named, numeric, string, unique, wordsIn } from './entries.js';
 import { momentWords, phaseOf, timingWords } from './timing.js';
 
 /** @typedef {import('./elements.js').Fhir} Fhir */
@@ -54,8 +54,9 @@ function neededWords(dosage) {
  */
 function instructionWords(dosage) {
   const text = dosage.one('text', string);
-  const clauses = text.toLowerCase().split(/[;,] /);
-  const isInText = (/** @type {string} */ part) => clauses.includes(part.toLowerCase().replace(/^1 × (?=every)/, ''));
+  const clauses = text.toLowerCase().split(/[;,] |(?:^| )= |\b(?:route|instructions): /);
+  const isInText = (/** @type {string} */ part) => clauses.includes(part.toLowerCase().replace(/^1 × (?=every)/, ''))
+    || (BY_MOUTH.test(part) && clauses.some((/** @type {string} */ each) => BY_MOUTH.test(each)));
   const parts = unique([
     doseWords(dosage), amountWords(dosage), dosage.inner('timing', timingWords), ...neededWords(dosage),
     dosage.inner('maxDosePerAdministration', quantityWords, 'dose.mostEach'), dosage.inner('maxDosePerPeriod', ratioWords, 'dose.atMost'),
@@ -67,7 +68,7 @@ function instructionWords(dosage) {
 }
 
 /**
- * In C-CDA, a dose without a unit counts the product. A large number is more likely a strength that has lost its unit.
+ * In C-CDA, a dose without a unit counts the product. A large number, or one from its name, is more likely a strength that has lost its unit.
  * @param {any} dosage
  * @param {Fhir} resource
  */
@@ -75,7 +76,9 @@ function withCountedForm(dosage, resource) {
   const [dose, ...others] = list(dosage?.doseAndRate);
   const { value, unit, code } = dose?.doseQuantity ?? {};
   if (unit || code || !(value <= COUNT_MAX) || !isDerived(resource)) return dosage;
-  const form = named(resource.medicationCodeableConcept).toLowerCase().match(/\b(tablet|capsule)\b/)?.[0];
+  const name = wordsIn(named(resource.medicationCodeableConcept));
+  if (value !== 1 && name.map(Number).includes(value)) return dosage;
+  const form = ['tablet', 'capsule'].find((each) => name.includes(each));
   return form ? { ...dosage, doseAndRate: [{ ...dose, doseQuantity: { ...dose.doseQuantity, unit: words(`dose.unit.${form}`, { count: value }) } }, ...others] } : dosage;
 }
 

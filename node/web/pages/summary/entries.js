@@ -28,7 +28,9 @@ const isSpecific = ({ system, code }) => Boolean(string(code)) && !GENERAL.test(
 /** The name that somebody wrote or chose. "Drug allergy" or "unknown" never hides a coding that says more. */
 export const writtenName = (concept) => string(concept?.text)
   || [...codings(concept).filter(isSpecific), ...codings(concept)].map(({ display }) => string(display)).find(Boolean) || '';
-export const rawName = (concept) => writtenName(concept) || codes(concept)[0] || '';
+/** Some systems send vital signs and routes as bare codes. */
+const knownName = (concept) => codes(concept).map((code) => `chart.codeName.${code}`).filter((key) => hasWords(key)).map((key) => words(key))[0];
+export const rawName = (concept) => writtenName(concept) || knownName(concept) || codes(concept)[0] || '';
 // SNOMED CT writes the kind of a concept behind its name: "Migraine (disorder)".
 const TAGS = ['disorder', 'finding', 'situation', 'person', 'procedure', 'regime/therapy', 'event', 'substance', 'organism', 'product',
   'physical object', 'qualifier value', 'medicinal product', 'clinical drug', 'occupation', 'social concept'];

@@ -3,11 +3,11 @@ import { PLANNED_STATUSES as PLANNED, PROPOSED_INTENTS as PROPOSED, SECTIONS, ST
 import { words } from '../../words/words.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
-import { contradictsNarrative } from './derived.js';
+import { clinicalNotesOf, contradictsNarrative } from './derived.js';
 import { dosageOf, dosagesIn, regimenOf, withoutPastStart } from './dosage.js';
 import { Elements, ratioWords } from './elements.js';
 import {
-  aboutOther, alike, byWhom, codedAs, codings, dayWords, inOrderOfAge, isWithdrawn, line, list, named, narrativeOf, notesOf, relating, Section, specificCodes, statusWords, string,
+  aboutOther, alike, byWhom, codedAs, codings, dayWords, inOrderOfAge, isWithdrawn, line, list, named, narrativeOf, relating, Section, specificCodes, statusWords, string,
   unique, wordsIn, writtenName,
 } from './entries.js';
 import { isOnList, listName, listsWithout, periodsOf, withContext } from './medicine_lists.js';
@@ -130,7 +130,7 @@ export function readMedicines(entries, lists, stays, find) {
       spelled: spelling([name, ...ingredients, ...codings(concept).map(({ display }) => string(display))]),
       contents: ingredients.length > 0 && name !== ingredients.join(' / ') ? words('chart.contains', { ingredients: ingredients.join(' / ') })
         : name ? codedAs(concept) : narrativeOf(entry.resource),
-      dosage: dosageOf(undated, now).text, regimen: regimenOf(undated, now), said: notesOf(entry.resource), isDenial: state === 'current' && isDenial(concept),
+      dosage: dosageOf(undated, now).text, regimen: regimenOf(undated, now), said: clinicalNotesOf(entry.resource), isDenial: state === 'current' && isDenial(concept),
     }, lists, stays, find);
   });
   const sameProduct = relating(all.filter((entry) => entry.firstList && !isWithdrawn(entry)), ({ products }) => products);
@@ -223,7 +223,8 @@ function medicineLine(same, related, find, now) {
     date: isStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
     notes: [entry.form, entry.contents, status, state === 'current' && entry.isInpatient && words('chart.wardOrder'), isReported(resource) && words('chart.reported'),
       ...same.map((each) => each.facts.reason), ...said, ...doubts, ...otherWordings, age, since, prescriber],
-    stressed: [!['given', 'ward'].includes(state) && facts.state, ...isStop || isContradicted ? said : [], ...doubts],
+    stressed: [!['given', 'ward'].includes(state) && !(entry.lastList && resource.status === 'unknown') && facts.state,
+      ...(isStop && state !== 'lapsed') || isContradicted ? said : [], ...doubts],
     folded: [prescriber, yearsOld(start, now) > RECENT_YEARS && since],
   });
 }

@@ -30,9 +30,9 @@ export function narrativesOf(id, entries, quoted) {
   const newest = bySender.flatMap((same) => same.filter((each) => !isBefore(each, same[0])));
   const doubted = new Set(entries.filter((each) => types.includes(each.type) && !omissionOf(each) && (contradictsNarrative(each) || isNameless(each))).map(senderOf));
   const hasGap = (/** @type {Entry} */ { resource }) => extensionsOf(resource, 'unconverted').some(({ valueCode }) => types.includes(valueCode));
-  const inSight = excerpts.filter((each) => hasGap(each) || (doubted.has(senderOf(each)) && newest.includes(each)));
+  const inSight = excerpts.filter((each) => (hasGap(each) && !quoted.includes(originalOf(each))) || (doubted.has(senderOf(each)) && newest.includes(each)));
   return {
-    inSight: linesOf(inSight.filter((each) => !quoted.includes(originalOf(each))), (passage) => ({ passage, mark: 'check', notes: [words('chart.passage')] })),
+    inSight: linesOf(inSight, (passage) => ({ passage, mark: 'check', notes: [words('chart.passage')] })),
     folded: linesOf(newest.filter((each) => !inSight.includes(each)), () => ({})),
   };
 }

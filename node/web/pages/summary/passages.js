@@ -5,8 +5,8 @@ import { flatten, readBlocks } from '../../js/markup.js';
 import { SECTIONS } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { newestFirst } from './dates.js';
-import { isMessage } from './derived.js';
-import { alike, hasCode, line, list, string, unique } from './entries.js';
+import { excerptOf, extensionsOf, isMessage, originalOf } from './derived.js';
+import { alike, codes as codesOf, hasCode, line, list, string, unique } from './entries.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {import('./elements.js').Fhir} Fhir */
@@ -29,8 +29,8 @@ export const sectionBlocks = ({ title, text }) => [string(title), ...readBlocks(
 const typeOf = ({ code, title }) => DOCUMENT_SECTIONS.find(({ codes }) => hasCode(code, ...codes))
   ?? DOCUMENT_SECTIONS.find((each) => each.title && new RegExp(each.title, 'i').test(string(title)));
 
-/** @type {(entry: Entry, types: typeof DOCUMENT_SECTIONS) => Passage[]} */
-const inDocument = ({ resource }, types) => sectionsOf(resource).filter((section) => types.some((each) => each === typeOf(section))).map((section) => ({
+/** @type {(entry: Entry, types: typeof DOCUMENT_SECTIONS, converted: string[]) => Passage[]} */
+const inDocument = ({ resource }, types, converted) => sectionsOf(resource).filter((section) => types.some((each) => each === typeOf(section)) && !hasCode(section.code, ...converted)).map((section) => ({
   title: unique([string(section.title), string(resource.title)]).join(', ') || words('chart.note'),
   blocks: [...readBlocks(string(section.text?.div)), ...sectionsOf(section).flatMap(sectionBlocks)],
 }));
@@ -49,19 +49,33 @@ function inMessage(entry, names) {
 }
 
 /**
+ * Return the codes of a document's lists that are converted, if its excerpts say that its gap is in another section.
+ * @param {Entry[]} excerpts
+ * @param {string[]} resourceTypes
+ */
+function convertedLists(excerpts, resourceTypes) {
+  const codesIn = (/** @type {Entry[]} */ some) => some.flatMap(({ resource }) => codesOf(resource.type));
+  const withGap = codesIn(excerpts.filter(({ resource }) => extensionsOf(resource, 'unconverted').some(({ valueCode }) => resourceTypes.includes(valueCode))));
+  return withGap.length && !excerpts.some(({ isPartial }) => isPartial) ? codesIn(excerpts).filter((code) => !withGap.includes(code)) : [];
+}
+
+/**
  * Return a line for each passage about the subject of a section.
  * @param {string} id
- * @param {Entry[]} documents
+ * @param {Entry[]} entries All that are not withdrawn.
  */
-export function passages(id, documents) {
+export function passages(id, entries) {
   const segments = SEGMENTS[id];
   if (!segments) return [];
   const { categories, types: resourceTypes } = SECTIONS[id];
   const types = DOCUMENT_SECTIONS.filter((each) => categories.includes(each.category) && !each.types.includes('FamilyMemberHistory'));
   /** @type {(entry: Entry) => string[]} Outside a vaccination message, RXA is a dose of a medicine. */
   const segmentsOf = ({ unconverted }) => (id === 'medicines' && unconverted?.includes('MedicationAdministration') ? [...segments, 'RXA'] : segments);
+  const documents = entries.filter(({ type }) => ['Composition', ''].includes(type));
+  const excerpts = entries.filter(excerptOf);
+  const convertedIn = (/** @type {Entry} */ { record }) => convertedLists(excerpts.filter((each) => originalOf(each) === record), resourceTypes);
   const found = documents.filter(({ unconverted }) => resourceTypes.some((type) => unconverted?.includes(type) ?? true))
-    .flatMap((entry) => [...inDocument(entry, types), ...inMessage(entry, segmentsOf(entry))].map((each) => ({ ...entry, ...each, passage: flatten(each.blocks) })));
+    .flatMap((entry) => [...inDocument(entry, types, convertedIn(entry)), ...inMessage(entry, segmentsOf(entry))].map((each) => ({ ...entry, ...each, passage: flatten(each.blocks) })));
   return alike(found, (/** @type {typeof found[0]} */ { title, passage, hospital }) => [title, passage, hospital])
     .sort(([a], [b]) => newestFirst(a, b) || a.record.localeCompare(b.record)).map((same) => {
       const [{ title, passage, blocks, isOutdated }] = same;

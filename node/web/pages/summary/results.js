@@ -2,6 +2,7 @@
 import { words } from '../../words/words.js';
 import { isolateFinder, susceptibilityOf, withAntibiograms } from './cultures.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
+import { clinicalNotesOf, localTimeOf } from './derived.js';
 import {
   alike, codes, day, dayWords, grouped, inOrderOfAge, isWithdrawn, line, list, momentOf, named, notesOf, Section, specificCodes, statusWords, string, unique,
 } from './entries.js';
@@ -87,7 +88,7 @@ const isLasting = ({ codes: known, title }) => known.some((code) => LASTING.incl
 // The next culture does not undo a germ.
 const seriesKey = (item) => [item.value.unit, item.value.number === undefined && item.title.toLowerCase(), item.isOwnSeries && item.value.text].join('|');
 const statusNote = ({ status }) => status && status !== 'final' && statusWords(string(status));
-const remarksOf = (item) => unique([item, ...item.repeats].flatMap((each) => each.parts ?? [each]).flatMap(({ resource, sampleNotes }) => [statusNote(resource), ...notesOf(resource), ...sampleNotes]));
+const remarksOf = (item) => unique([item, ...item.repeats].flatMap((each) => each.parts ?? [each]).flatMap(({ resource, sampleNotes }) => [statusNote(resource), ...clinicalNotesOf(resource), ...sampleNotes]));
 
 /** When and where another result was taken, as seen from an item. */
 const sourceWords = (item, other) =>
@@ -134,6 +135,7 @@ function resultLine(same, ofTest) {
   const group = isQuiet && isJudged ? 'usual' : isQuiet && item.isHistory ? 'history' : '';
   return line([...sources, ...earlier.flatMap((each) => [each, ...each.repeats])].flatMap((each) => each.parts ?? [each]), {
     title, value: amountOf(item), flag: flag || item.susceptibility, range, mark, group, hospitals: unique(sources.map(({ hospital }) => hospital)).sort(), moment: item.when,
+    date: localTimeOf(item.resource) && `${dayWords(item.when)}, ${localTimeOf(item.resource)}`,
     isolate: item.isolate, order: string(list(item.resource.identifier)[0]?.value), ownRecords: sources.map(({ record }) => record),
     isProse: !range && (item.value.text.includes('\n') || item.value.text.length > VALUE_LETTERS_MAX),
     rank: RANKS[group || (isCritical && !newer ? 'critical' : mark && Number.isNaN(item.at) ? 'undated' : 'other')],
@@ -160,7 +162,8 @@ function withoutRepeats(items) {
     const keyOf = (moment) => JSON.stringify([amountOf(item), item.value.number, item.unknown, moment]);
     const first = byMoment.get(keyOf(hasTime ? item.at : item.when));
     const agrees = first && (!item.isJudged || item.flag === first.flag) && item.wholeFlag === first.wholeFlag && !(mayBeCritical(item) && !mayBeCritical(first));
-    if (agrees && !Number.isNaN(item.at)) {
+    const localTimes = unique([item, first ?? item].map(({ resource }) => localTimeOf(resource)));
+    if (agrees && localTimes.length < 2 && !Number.isNaN(item.at)) {
       first.repeats.push(item);
       continue;
     }
@@ -173,7 +176,7 @@ function withoutRepeats(items) {
 function linesOfTest(items) {
   const ofTest = withoutRepeats(items);
   const shown = [...grouped(ofTest, seriesKey).values()].flatMap((series) => series.filter((item) => needsOwnLine(item, series[0])));
-  const wordsOf = (item) => [amountOf(item), item.flag, item.wholeFlag, item.isCritical, item.isJudged, item.range, item.when, item.hospital, remarksOf(item)];
+  const wordsOf = (item) => [amountOf(item), item.flag, item.wholeFlag, item.isCritical, item.isJudged, item.range, item.when, localTimeOf(item.resource), item.hospital, remarksOf(item)];
   return alike(shown, wordsOf).map((same) => resultLine(same, ofTest));
 }
 
@@ -204,7 +207,8 @@ export function results(observations, reports, find) {
   const isolateOf = isolateFinder(standing, find);
   const items = withPressures(section.without('chart.left.index', standing, isIndex, nameOf).flatMap((entry) => itemsOf(entry, find, isolateOf(entry))))
     .sort((a, b) => newestFirst(a, b) || a.record.localeCompare(b.record));
-  const tests = grouped(items, (item) => item.test || JSON.stringify([item.title, item.isolate, isLasting(item) || [amountOf(item), item.when]]));
+  const isUnanswered = (item) => item.isHistory && !item.hasValue && !item.flag && !clinicalNotesOf(item.resource).length;
+  const tests = grouped(section.without('chart.left.unanswered', items, isUnanswered, ({ title }) => title), (item) => item.test || JSON.stringify([item.title, item.isolate, isLasting(item) || [amountOf(item), item.when]]));
   section.lines.push(...toldApart(withAntibiograms([...tests.values()].flatMap(linesOfTest))));
   for (const entry of reports) {
     const { conclusion, conclusionCode, presentedForm, status, result, contained } = entry.resource;

@@ -58,7 +58,7 @@ export function summarise(records, now) {
   const shown = new Set(records.map(({ record }) => record));
   const quoted = new Set();
   for (const section of sections) {
-    const ofOriginals = passages(section.id, valid.filter(({ type }) => ['Composition', ''].includes(type)));
+    const ofOriginals = passages(section.id, valid);
     const { inSight, folded } = narrativesOf(section.id, valid, ofOriginals.flatMap((each) => each.records));
     section.lines.push(...ofOriginals, ...inSight);
     section.narratives = folded;

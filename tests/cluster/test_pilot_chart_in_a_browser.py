@@ -1,0 +1,84 @@
+"""A physician at South follows the EHR's link to Rosa, whose stay at North came as HL7 v2 and C-CDA."""
+
+from contextlib import closing
+
+import pytest
+
+from caretrace.protocol.versions import RELEASED
+from cli.settings_file import with_settings
+from testnet.fhir_client import FhirClient
+from tests.support.browser import browsing
+from tests.support.patience import until
+from tests.support.running_network import running_network
+
+pytestmark = pytest.mark.cluster
+LAPTOP = (1366, 768)
+LOADED = "#chart[aria-busy=false] #basis"
+BOTTOM = "return document.querySelector(arguments[0]).getBoundingClientRect().bottom"
+
+
+@pytest.fixture(scope="module")
+def sites(tmp_path_factory):
+    """South's addresses. Any web page can stand for the EHR's, so North's pages for patients do."""
+    folder = tmp_path_factory.mktemp("pilot") / "net"
+    with running_network(folder, "--pilot", "--protocol", str(RELEASED), has_people=True) as network:
+        north, south, *_ = network.ask("testnet", "status")["nodes"]
+        config = folder / "south" / "config.toml"
+        config.write_text(with_settings(config.read_text(), {("gateway", "launch_origins"): [north["pages"]]}))
+        network.restart("south")
+        until(network.is_level)
+        yield south | {"ehr_page": north["pages"], "other_page": south["pages"]}
+
+
+@pytest.fixture
+def pc():
+    with browsing() as browser:
+        browser.resize(*LAPTOP)
+        yield browser
+
+
+def follow_link(pc, page, address):
+    pc.open(page)
+    link = {"href": address, "referrerPolicy": "origin"}
+    pc.run("Object.assign(document.createElement('a'), arguments[0]).click()", link)
+    pc.press("a", "Dr Kenji Ito")
+
+
+def test_her_first_screen_has_the_stay_the_allergy_and_the_change_of_anticoagulant(sites, pc):
+    follow_link(pc, sites["ehr_page"], f"{sites['staff_pages']}#patient/S8001")
+
+    pc.see(LOADED)
+    pc.see("#banner [data-mark=danger]", "ceftriaxone")
+    pc.see("#last-stay h2", "North Hospital")
+    pc.see("[data-change=new]", "apixaban")
+    pc.see("[data-change=unlisted]", "warfarin")
+    assert pc.run(BOTTOM, "#last-stay") < LAPTOP[1]
+    pc.press("#last-stay header > button")
+    pc.see("dialog", "apixaban")
+    pc.press("dialog button", "Close")
+    pc.press("nav a", "Patients")
+    assert pc.see("#patients").count("Rosa") == 1
+
+
+def test_a_link_from_another_origin_reads_nothing_and_an_unknown_mrn_is_named(sites, pc):
+    follow_link(pc, sites["other_page"], f"{sites['staff_pages']}#patient/S8001")
+
+    pc.see("#identity", "Rosa")
+    pc.see("#open-summary")
+    assert "ceftriaxone" not in pc.see("main")
+    pc.run("location.hash = 'patient/S800'")
+    pc.see("#unknown-mrn", "S800")
+
+
+def test_her_summary_has_ward_orders_only_in_its_narrative_beside_the_text_of_the_list(sites):
+    with closing(FhirClient(sites["fhir"], sites["token"])) as physician:
+        profile = "http://hl7.org/fhir/uv/ips/StructureDefinition/Composition-uv-ips"
+        bundle = physician.ask(f"/Patient/$summary?identifier=urn:oid:2.999.2%7CS8001&profile={profile}")
+
+    composition, *resources = (each["resource"] for each in bundle["entry"])
+    texts = {each["title"]: each["text"]["div"] for each in composition["section"]}
+    current, history = texts["Medication summary"].split("Not current")
+    assert "Not on the discharge list" in current
+    assert "enoxaparin" in history
+    assert "Original text" in history
+    assert "enoxaparin" not in str(resources)
