@@ -8,7 +8,7 @@ const web = new URL('../../../node/web/', import.meta.url);
 const load = (name) => import(new URL(name, web));
 const { loadWords, loadWordsOf, time } = await load('words/words.js');
 const { bundleOf } = await load('js/bundle.js');
-const { arrivingRecords, gapLines } = await load('pages/gaps.js');
+const { arrivingRecords, gapLines, overviewOf } = await load('pages/gaps.js');
 const { Names } = await load('pages/names.js');
 await loadWords('en', true);
 await loadWordsOf('chart');
@@ -90,4 +90,12 @@ test('Keep private does not say that nothing was found while the hospital copies
 
   assert.match(page.wording, /1 diagnosis/);
   assert.doesNotMatch(page.wording, /is still copying/);
+});
+
+test('a possible match has one notice, which names the hospital of the other chart', async () => {
+  const incomplete = [gap('possible_match'), gap('possible_match')];
+  globalThis.fetch = async (address) => Response.json(String(address).includes('/matches') ? { linked: [], unanswered: [], possible_at: ['east'] } : { ...EMPTY, incomplete });
+  const overview = await overviewOf({ me: { ...me, kind: 'practitioner', isByLogin: true, headers: {} } }, PIA);
+
+  assert.match(drawn(gapLines(here, overview.incomplete)).wording, /^A chart at East[^.]*\. Ask your registration desk to check it\. Allergies may be missing\.$/);
 });

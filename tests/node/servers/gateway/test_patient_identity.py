@@ -5,7 +5,9 @@ import pytest
 from caretrace.keys.did import encode_did
 from node.formats.fhir.elements import URI_SYSTEM
 from tests.node.hospital.ehr.test_transfers import BOTH, transfer
+from tests.support.ehr_network import FOR_SOUTH
 from tests.support.sso_hospital import FHIR, LABORATORY
+from tests.support.staff_browsers import Ward
 from tests.support.two_ehrs import ALLERGY, NATIONAL, in_region
 
 pytestmark = pytest.mark.slow
@@ -102,3 +104,17 @@ async def test_a_breach_list_has_one_named_row_for_each_person_who_was_read_or_f
         ("Ida Alt", False),
         ("Ada Berg", True),
     ]
+
+
+@in_region
+async def test_a_clinician_learns_which_hospital_has_a_possible_match(north, south):
+    north.region.chain.grant(await north.register_with_key("101", "Ada Berg", allergy="Penicillin"), FOR_SOUTH)
+    await south.admit("901", "Ada Berg", allergy="Contrast")
+    await south.region.settle()
+    ward = Ward(south.node, south.region.chain, south.region.provider)
+
+    async with ward.running():
+        query = {"patient": encode_did(south.chart("901"))}
+        response = await (await ward.pc("ito")).send("GET", "/v1/patient-files/matches", params=query)
+
+    assert response.json() == {"linked": [], "unanswered": [], "possible_at": ["north"]}
