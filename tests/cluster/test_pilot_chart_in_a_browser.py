@@ -80,5 +80,7 @@ def test_her_summary_has_ward_orders_only_in_its_narrative_beside_the_text_of_th
     current, history = texts["Medication summary"].split("Not current")
     assert "Not on the discharge list" in current
     assert "enoxaparin" in history
-    assert "Original text" in history
+    assert "apixaban" in history.partition("Original text")[2]
     assert "enoxaparin" not in str(resources)
+    results = {each["reference"] for report in resources for each in report.get("result", ())}
+    assert results == {f"Observation/{each['id']}" for each in resources if each["resourceType"] == "Observation"}

@@ -51,6 +51,11 @@ class SummaryEntry(NamedTuple):
         return str(self.resource["resourceType"])
 
     @property
+    def reference(self) -> str:
+        """Its relative address."""
+        return f"{self.kind}/{self.resource['id']}"
+
+    @property
     def date(self) -> StatedDate:
         """When it happened, or else when it was written."""
         if self.excerpt:
@@ -90,7 +95,7 @@ class SummaryEntry(NamedTuple):
 
     def names_stay(self, stay: "SummaryEntry") -> bool:
         """Tell whether it names an Encounter, by reference or by visit number."""
-        names = stay.texts("identifier.value") | {f"Encounter/{stay.resource['id']}"}
+        names = stay.texts("identifier.value") | {stay.reference}
         paths = (f"{name}.{part}" for name in ("encounter", "context") for part in ("reference", "identifier.value"))
         return self.hospital == stay.hospital and not names.isdisjoint(self.texts(*paths))
 

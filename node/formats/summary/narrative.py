@@ -13,7 +13,7 @@ _COLUMNS = ("Entry", "Details", "Status", "Date", "Hospital")
 _DETAILS = (
     *("valueQuantity", "valueCodeableConcept", "valueString", "valueInteger", "valueBoolean", "valueDateTime"),
     *("valueRange", "valueRatio", "dataAbsentReason", "interpretation", "conclusion", "reaction.manifestation"),
-    *("note.text", "statusReason", "reasonCode", "class.code"),
+    *("note.text", "statusReason", "reasonCode"),
 )
 _DOSAGE_GROUPS = ("doseAndRate", "timing", "repeat")
 _TYPE_SUFFIX = re.compile("(?<!Per)(Quantity|Range|Ratio|Period|Duration|Boolean|CodeableConcept)$")

@@ -1,7 +1,7 @@
 """Finds the entries that state one fact, such as a result that came by message, in a letter, and from the EHR."""
 
 import re
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import Any
 
 from node.formats.fhir.elements import values_at
@@ -15,7 +15,7 @@ _PROVENANCE = re.compile(
     "|primarySource|(effective|onset|performed|occurrence)(DateTime|Instant|Period)"
 )
 _LASTING_TYPES = ("AllergyIntolerance", "Condition", "Flag")
-_EVENT_TYPES = ("Observation", "Procedure", "Immunization")
+_EVENT_TYPES = ("Observation", "DiagnosticReport", "Procedure", "Immunization")
 _COUNTED_UNIT = re.compile(r"\{?(tab(lets?|letten?)?|tbl|cap(sules?)?)\}?|", re.IGNORECASE)
 _BY_MOUTH = re.compile(r"oral( route( of administration)?)?|by mouth|po|c38288", re.IGNORECASE)
 _DEPTH_MAX = 12
@@ -38,9 +38,23 @@ def merge_repeats(entries: Iterable[SummaryEntry]) -> list[SummaryRow]:
     return sorted(rows, key=lambda row: -row.entries[0].date.first_ms)
 
 
+def redirect_reports(entries: Sequence[SummaryEntry]) -> Iterator[SummaryEntry]:
+    """Yield the entries. A report or a panel with a repeated result refers to the one that the summary has instead."""
+    rows = merge_repeats(each for each in entries if each.kind == "Observation")
+    kept = {each.reference: {"reference": row.entries[0].reference} for row in rows for each in row.entries[1:]}
+    for entry in entries:
+        redirected = {
+            name: [kept.get(str(each.get("reference")), each) for each in members]
+            for name in ("result", "hasMember")
+            if (members := entry.objects(name))
+        }
+        yield entry._replace(resource=entry.resource | redirected)
+
+
 def _detail(entry: SummaryEntry) -> tuple[bool, ...]:
     has = entry.resource.__contains__
-    return has("interpretation"), "T" in entry.date.text, has("note"), has("referenceRange")
+    is_corrected = entry.resource.get("status") in ("corrected", "amended")
+    return has("interpretation"), "T" in entry.date.text, has("note"), is_corrected, has("referenceRange")
 
 
 def _adds_nothing(entry: SummaryEntry, first: SummaryEntry) -> bool:
@@ -55,6 +69,7 @@ def _content_of(entry: SummaryEntry) -> Hashable:
     content["status"] = sorted(entry.texts("status") - {"final", "corrected", "amended"})
     content["clinicalStatus"] = sorted(entry.texts("clinicalStatus.coding.code") - {"active"})
     content["verificationStatus"] = sorted(entry.texts("verificationStatus.coding.code") - {"confirmed"})
+    content["result"] = frozenset(entry.texts("result.reference"))
     content["type"] = sorted(entry.texts("type") - {"allergy"})
     loinc = [each.get("code") for each in entry.objects("code.coding") if each.get("system") == LOINC]
     is_susceptibility = entry.extension(ISOLATE) or entry.texts("interpretation.coding.code") & {"S", "I", "R"}

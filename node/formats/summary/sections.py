@@ -14,6 +14,7 @@ from node.summary_definition import LIST_SECTIONS, TYPES
 SUMMARY_TYPES = tuple(each.name for each in TYPES if each.is_in_ips)
 _EMPTY_REASONS = "http://terminology.hl7.org/CodeSystem/list-empty-reason"
 _NOTHING = "Nothing current was found in the records that you may read. This does not mean that there is nothing."
+_STAY_TITLES = {"IMP": "Inpatient stay", "EMER": "Emergency care"}
 _PREGNANCY_CODES = frozenset({"82810-3", "11778-8", "11779-6", "11780-4"})
 
 
@@ -97,7 +98,7 @@ def build_sections(
         remarks = list(dict.fromkeys(notices[kind] for kind in kinds if kind in notices))
         head = {"title": section.title, "code": make_codeable_concept(LOINC, section.code)}
         if current := [row.entries[0] for row in rows if row.is_current]:
-            references = [{"reference": f"{each.kind}/{each.resource['id']}"} for each in current]
+            references = [{"reference": each.reference} for each in current]
             yield head | {"text": build_narrative(remarks, markup), "entry": references}
         elif is_list or remarks or rows:
             reason = make_codeable_concept(_EMPTY_REASONS, "unavailable")
@@ -111,6 +112,7 @@ def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry]) -> l
         first = row.entries[0]
         row.is_current = _holds(first)
         if first.is_stay:
+            row.entries[0] = first._replace(title=_STAY_TITLES.get(first.title, first.title))
             row.remarks = [*dict.fromkeys(each.title for each in diagnoses if each.names_stay(first))]
     return rows
 

@@ -21,6 +21,7 @@ from starlette.responses import Response
 from caretrace.keys.encryption import BlobError, decrypt_stream
 from node.formats.analysis.unsearchable import ALL_KINDS, possible_embedded_types
 from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.extensions import EXCERPT_SYSTEM
 from node.formats.fhir.file_formats import is_markup, read_file_as_resource
 from node.formats.fhir.r4_conversion import PARTLY_CONVERTED, express_in_r4
 from node.formats.fhir.search import DOCUMENT
@@ -373,7 +374,8 @@ async def _resource_in(request: FhirRequest, content: RecordContent) -> Resource
     """Return the resource in a record; empty if it has none. A letter's document is replaced by a link to it."""
     found = await in_thread_if_large(content.data, _stored_resource_in_r4, content.data)
     if attachment := _only_attachment(found):
-        del attachment["data"]
+        if content.large or EXCERPT_SYSTEM not in values_at(found, "category.coding.system"):  # $summary quotes these.
+            del attachment["data"]
         attachment["url"] = f"{request.base}/Binary/{content.record.permit.record}"
     if content.large:
         content.large.close_unless_in(write_json(found))

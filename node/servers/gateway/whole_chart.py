@@ -18,7 +18,7 @@ from node.formats.fhir.extensions import EXCERPT_SYSTEM, SENDER_SYSTEM
 from node.formats.fhir.search import ADDED, DOCUMENT, LETTERS, PAGE
 from node.formats.summary.entries import SummaryEntry
 from node.formats.summary.narrative import build_narrative
-from node.formats.summary.repeats import LOINC
+from node.formats.summary.repeats import LOINC, redirect_reports
 from node.formats.summary.sections import SUMMARY_TYPES, build_sections
 from node.hospital.member.batching import run_concurrently
 from node.hospital.sso.schemas import Candidate
@@ -243,6 +243,7 @@ def _build_summary(
         for kind, page in pages
         for each in page.matches
     }
+    found = {each.reference: each for each in redirect_reports([*found.values()])}
     unread = {kind for kind, page in pages if page.gaps.refusal}
     sections = list(build_sections([*found.values(), *narratives], _format_notices(pages), request.now_ms, unread))
     listed = dict.fromkeys(values_at({"section": sections}, "section.entry.reference"))

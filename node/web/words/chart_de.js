@@ -206,6 +206,7 @@ export default {
   'chart.group.admission': 'Bei Aufnahme eingenommen',
   'chart.duringStay': 'Während des Aufenthalts: {hospital}, {dates}',
   'chart.wardOrder': 'stationäre Verordnung',
+  'chart.ofStay': 'Diagnose eines Aufenthalts, {dates}',
   'chart.list': 'Liste vom {day} ({hospital})',
   'chart.dischargeList': 'Entlassliste vom {day} ({hospital})',
   'chart.notOnList': 'Nicht auf der {list}',

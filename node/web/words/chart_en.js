@@ -206,6 +206,7 @@ export default {
   'chart.group.admission': 'Taken on admission',
   'chart.duringStay': 'During the stay at {hospital}, {dates}',
   'chart.wardOrder': 'ward order',
+  'chart.ofStay': 'diagnosis of a stay, {dates}',
   'chart.list': 'list of {day} ({hospital})',
   'chart.dischargeList': 'discharge list of {day} ({hospital})',
   'chart.notOnList': 'Not on the {list}',

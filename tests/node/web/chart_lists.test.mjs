@@ -66,8 +66,8 @@ test('an omitted medicine stands under its list, and a ward order under its stay
 test('a dose is said once, and only a small number without a unit counts tablets', async () => {
   const dosed = (name, doseQuantity, text) => north(listed(name, BEFORE, { dosageInstruction: [{ text, doseAndRate: [{ doseQuantity }] }] }));
   const { entries } = await seen([dosed('A Tablet', { value: 1 }), dosed('B Tablet', { value: 500 }), dosed('B2 0.5 MG Tablet', { value: 0.5 }),
-    dosed('C', { value: 70, unit: 'mg' }, '70 mg; every 24 hours')]);
-  assert.deepEqual(entries.map(({ amount }) => amount), ['1 tablet', '500 (no unit stated)', '0.5 (no unit stated)', '70 mg; every 24 hours']);
+    dosed('C', { value: 1000, unit: 'mg' }, '1000 mg; every 24 hours')]);
+  assert.deepEqual(entries.map(({ amount }) => amount), ['1 tablet', '500 (no unit stated)', '0.5 (no unit stated)', '1000 mg; every 24 hours']);
 });
 
 test('the newest narrative is one click away, and in sight beside a contradicted or nameless entry', async () => {

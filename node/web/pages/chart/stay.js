@@ -11,7 +11,7 @@ const KINDS = ['new', 'changed', 'stopped', 'unlisted'];
 const COURSE_LETTERS_MAX = 400;
 
 /** @type {(contents: Contents, change: Change) => unknown} */
-const changeOf = (contents, { title, value, before, records }) => html`<dd><strong>${recordOpener(contents, title, records)}</strong> ${value}${
+const changeOf = (contents, { title, value, before, records }) => html`<dd><strong>${recordOpener(contents, title, records)}</strong> <span class="dose">${value}</span>${
   before ? html` <span class="note">${words('chart.before', { others: before })}</span>` : omitted}</dd>`;
 
 /** @param {string} text */

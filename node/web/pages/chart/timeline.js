@@ -68,7 +68,7 @@ export function timeline(contents, years, choose) {
     ${lanesOf(contents, shown)}
     ${shown.events.length ? html`<table>
       <thead><tr>${['records.what', 'records.when', 'timeline.hospital'].map((key) => html`<th scope="col">${words(key)}</th>`)}</tr></thead>
-      <tbody>${shown.events.map((event) => html`<tr><th scope="row">${recordOpener(contents, event.title, [event.record])}<span class="note"> · ${
-        [words(`timeline.kind.${event.kind}`), ...event.notes].join(' · ')}</span></th><td>${datesOf(event)}</td><td>${event.hospital}</td></tr>`)}</tbody>
+      <tbody>${shown.events.map((event) => html`<tr><th scope="row">${recordOpener(contents, event.title, [event.record])}<span class="note">${
+        [words(`timeline.kind.${event.kind}`), ...event.notes].filter((each) => each !== event.title).map((each) => ` · ${each}`)}</span></th><td>${datesOf(event)}</td><td>${event.hospital}</td></tr>`)}</tbody>
     </table>` : html`<p>${words('timeline.none')}</p>`}</section>`;
 }

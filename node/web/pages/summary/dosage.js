@@ -54,7 +54,7 @@ function neededWords(dosage) {
  */
 function instructionWords(dosage) {
   const text = dosage.one('text', string);
-  const clauses = text.toLowerCase().split(/[;,] |(?:^| )= |\b(?:route|instructions): /);
+  const clauses = text.toLowerCase().replace(/(?<![\d.,])[1-9]\d{3,}(?![\d.,])/g, numberWords).split(/[;,] |(?:^| )= |\b(?:route|instructions): /);
   const isInText = (/** @type {string} */ part) => clauses.includes(part.toLowerCase().replace(/^1 × (?=every)/, ''))
     || (BY_MOUTH.test(part) && clauses.some((/** @type {string} */ each) => BY_MOUTH.test(each)));
   const parts = unique([

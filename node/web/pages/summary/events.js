@@ -2,7 +2,9 @@
 import { readable } from '../../js/fhir.js';
 import { words } from '../../words/words.js';
 import { excerptOf, isMessage } from './derived.js';
-import { grouped, instant, isWithdrawn, list, named, statusWords, string, unique, unknownWords } from './entries.js';
+import { finder, grouped, instant, isWithdrawn, list, named, statusWords, string, unique, unknownWords } from './entries.js';
+import { reasonsOf } from './last_stay.js';
+import { withoutEnvelopes } from './notes.js';
 import { isOperation, isRoutine } from './procedures.js';
 import { stayClass } from './stays.js';
 
@@ -44,7 +46,10 @@ function kindOf(entry, title) {
  * @returns {CareEvent[]}
  */
 export function eventsOf(entries) {
-  return entries.filter((entry) => !isWithdrawn(entry) && !NEVER_HAPPENED.includes(entry.resource.status)).flatMap((entry) => {
+  const find = finder(entries);
+  /** @type {Entry[]} */
+  const distinct = withoutEnvelopes(entries);
+  return distinct.filter((entry) => !isWithdrawn(entry) && !NEVER_HAPPENED.includes(entry.resource.status)).flatMap((entry) => {
     const { resource, type, when, hospital, record } = entry;
     const title = named({ text: readable(resource).title });
     const kind = kindOf(entry, title);
@@ -54,7 +59,7 @@ export function eventsOf(entries) {
     return [{
       kind, hospital, record, title: title && title !== type ? title : words(`timeline.kind.${kind}`),
       start: instant(when) ? when : '', end: instant(end) > instant(when) ? end : '', goesOn: resource.status === 'in-progress' && !end,
-      notes: unique([...list(resource.reasonCode).map(named), status, unknownWords([entry])]),
+      notes: unique([...kind === 'stay' ? reasonsOf(entry, entries, find) : list(resource.reasonCode).map(named), status, unknownWords([entry])]),
     }];
   }).sort((a, b) => Number(!a.start) - Number(!b.start) || instant(b.start) - instant(a.start));
 }

@@ -77,28 +77,33 @@ function medicineChanges(stay, medicines) {
 /** @type {(diagnosis: Entry) => string} */
 const diagnosisName = (diagnosis) => named(diagnosis.resource.code) + (isSuspected(diagnosis) ? ` (${words('chart.suspected')})` : '');
 
+/** @type {(stay: Entry, entries: Entry[], find: import('./stays.js').Find) => string[]} Why the patient was there. */
+export function reasonsOf(stay, entries, find) {
+  const { reasonCode, reasonReference, diagnosis } = stay.resource;
+  const references = [...list(reasonReference), ...list(diagnosis).map((each) => each?.condition)];
+  const referred = references.map((each) => find(stay, each));
+  const diagnoses = entries.filter((each) => each.type === 'Condition' && (referred.includes(each.resource) || namesStay(each, stay, find)));
+  return unique([
+    ...list(reasonCode).map(named),
+    ...references.filter((each) => !find(stay, each)).map((each) => string(each?.display)),
+    ...diagnoses.filter((each) => !isWithdrawn(each) && !isRefuted(each)).sort(inOrderOfAge).map(diagnosisName),
+  ]);
+}
+
 /**
  * Return the line of a stay, with its `letters`, the text of its `course`, and the `changes` of medicines.
  * @param {Stay} stay
  * @param {{ entries: Entry[], medicines: Medicine[], notes: Line[], find: import('./stays.js').Find }} chart
  */
 export function describeStay(stay, { entries, medicines, notes, find }) {
-  const { reasonCode, reasonReference, diagnosis } = stay.resource;
-  const references = [...list(reasonReference), ...list(diagnosis).map((each) => each?.condition)];
-  const referred = references.map((each) => find(stay, each));
-  const own = entries.filter((entry) => !isWithdrawn(entry) && (referred.includes(entry.resource) || namesStay(entry, stay, find))).sort(inOrderOfAge);
-  const reasons = unique([
-    ...list(reasonCode).map(named),
-    ...references.filter((each) => !find(stay, each)).map((each) => string(each?.display)),
-    ...own.filter((each) => each.type === 'Condition' && !isRefuted(each)).map(diagnosisName),
-  ]);
+  const own = entries.filter((entry) => !isWithdrawn(entry) && namesStay(entry, stay, find)).sort(inOrderOfAge);
   const ownRecords = new Set([stay, ...own].flatMap((each) => [each.record, originalOf(each)]));
   const isOwn = (/** @type {Line} */ { records }) => records.some((/** @type {string} */ each) => ownRecords.has(each));
   const dischargeLetters = notes.filter((note) => DISCHARGE_LETTER.test(note.title) && note.hospitals.includes(stay.hospital)
     && (isOwn(note) || isAround({ ...stay, at: note.at, until: note.at }, stay)));
   const course = own.find((each) => excerptOf(each) === 'hospital-course');
   return line([stay], {
-    title: stayTitle(stay), date: stayDates(stay), value: reasons.join('; '),
+    title: stayTitle(stay), date: stayDates(stay), value: reasonsOf(stay, entries, find).join('; '),
     letters: dischargeLetters.length ? dischargeLetters : notes.filter(isOwn).slice(0, 1),
     course: course ? written(course).text : '',
     changes: medicineChanges(stay, medicines),

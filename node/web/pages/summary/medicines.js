@@ -209,7 +209,8 @@ function medicineLine(same, related, find, now) {
   const since = start.when && ![entry.dosage, facts.state, dayWords(entry.when)].some((each) => each.includes(startDay)) && words('dose.from', { start: startDay });
   const otherWordings = same.flatMap((other) => dosagesIn(other.resource).map((each) => string(each?.text))
     .filter((text) => !entry.dosage.toLowerCase().includes(text.toLowerCase())).map((text) => `${other.hospital}: ${text}`));
-  const status = !facts.isPlain && !['omitted', 'admission'].includes(state) && facts.state;
+  const isSaidByHeading = state === 'completed' && !resource.effectivePeriod && yearsOld(entry.end, now) > 0;
+  const status = !facts.isPlain && !isSaidByHeading && !['omitted', 'admission'].includes(state) && facts.state;
   return line(same, {
     title,
     value: entry.dosage || (state === 'forbidden' ? '' : words('chart.noDose')),

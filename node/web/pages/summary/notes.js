@@ -24,16 +24,18 @@ export function written(entry) {
   return { ...entry, blocks, text: flatten(blocks), fileType: string(files[0]?.contentType), title: title || words(isMessage(entry) ? 'chart.message' : 'chart.note') };
 }
 
+/** A DocumentReference that holds only a C-CDA is no letter of its own. */
+export function withoutEnvelopes(entries) {
+  const withLetter = new Set(entries.filter(({ type }) => type === 'Composition').map(({ record }) => record));
+  const isEnvelope = ({ content, docStatus }) => list(content).length === 1 && /xml|json|cda/i.test(list(content)[0]?.attachment?.contentType) && docStatus !== 'preliminary';
+  return entries.filter(({ record, resource }) => !(withLetter.has(record) && isEnvelope(resource)));
+}
+
 export function notes(entries, find) {
   const section = new Section('notes');
   const standing = section.without('chart.left.replaced', section.valid(entries), ({ resource }) => resource.status === 'superseded');
-  const all = standing.map(written);
-  // A DocumentReference around a C-CDA is only its envelope.
-  const withLetter = new Set(all.filter(({ type }) => type === 'Composition').map(({ record }) => record));
-  const isEnvelope = ({ record, resource, text, fileType }) => withLetter.has(record) && !text && /xml|json|cda/i.test(fileType)
-    && list(resource.content).length === 1 && resource.docStatus !== 'preliminary';
   // The same text may be in a document and in a report.
-  section.lines.push(...alike(all.filter((each) => !isEnvelope(each)), ({ text, record, hospital }) => [text || record, hospital]).map((same) => {
+  section.lines.push(...alike(withoutEnvelopes(standing).map(written), ({ text, record, hospital }) => [text || record, hospital]).map((same) => {
     const [newest] = same;
     const { resource, title, text, fileType } = newest;
     return line(same, {

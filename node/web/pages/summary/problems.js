@@ -7,6 +7,7 @@ import {
   aboutOther, alike, codedAs, codes, codings, day, dayAndHospital, dayWords, endAmong, hasCode, isRefuted, line, list, named, narrativeOf, notesOf, qualifiersOf,
   rawName, relating, Section, specificCodes, string, TAG, unique,
 } from './entries.js';
+import { namesStay, stayDates } from './stays.js';
 
 // These two come first, because they change what is done in the next minute.
 export const forbidsResuscitation = (concept) => codes(concept).some((code) => /^(304253006|Z66)/.test(code))
@@ -41,9 +42,11 @@ const remarksOf = (entry) => unique([
   string(entry.resource.abatementString) && words('chart.endInWords', { text: string(entry.resource.abatementString) }),
 ]);
 
-export function problems(entries, now) {
+export function problems(entries, stays, find, now) {
   const section = new Section('problems');
-  const all = section.valid(entries).map((entry) => ({ ...entry, title: named(entry.resource.code) || words('chart.unnamedProblem') }));
+  const all = section.valid(entries).map((entry) => ({
+    ...entry, title: named(entry.resource.code) || words('chart.unnamedProblem'), stay: stays.find((stay) => namesStay(entry, stay, find)),
+  }));
   const related = relating(all, ({ resource }) => [...specificCodes(resource.code), named(resource.code).toLowerCase()]);
   const titleOf = ({ title }) => title;
   // An anaphylaxis ends, and its allergy stays.
@@ -75,11 +78,12 @@ function problemLine(same, related, now) {
     ...related.map((other) => conflictWords(newest, other)), isStale && words('chart.neverClosed'),
     contradiction && words('chart.activeYetEnded', { day: dayWords(abated(contradiction)) }),
   ]);
+  const undated = newest.stay ? words('chart.ofStay', { dates: stayDates(newest.stay) }) : words('chart.undated');
   return line(same, {
     rank: isOrder ? -1 : isPregnancy && !isStale ? 0 : (same.every(({ resource }) => isFinding(resource.code)) ? 2 : 1) + (endOf(newest) || isStale ? 2 : 0),
     title: newest.title,
     // The day of an entry is not the day on which an illness began.
-    value: since || recorded ? words(since ? 'chart.since' : 'chart.recorded', { day: dayWords(since || recorded) }) : words('chart.undated'),
+    value: since || recorded ? words(since ? 'chart.since' : 'chart.recorded', { day: dayWords(since || recorded) }) : undated,
     stressed: [words('chart.suspected'), words('chart.resolved'), words('chart.inactive'), ...qualifiersOf(newest.resource.code), ...doubts],
     isWarning: isOrder || (isPregnancy && !isStale) || namesAllergy(newest.resource.code),
     isAllergy: namesAllergy(newest.resource.code),

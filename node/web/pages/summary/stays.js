@@ -30,7 +30,7 @@ export function staysOf(encounters) {
   });
 }
 
-/** @type {(entry: Entry, stay: Stay, find: Find) => boolean} Whether an entry names a stay, by reference or by visit number. */
+/** @type {(entry: Entry, stay: Entry, find: Find) => boolean} Whether an entry names a stay, by reference or by visit number. */
 export function namesStay(entry, stay, find) {
   const { encounter, context } = entry.resource;
   const numbers = unique(list(stay.resource.identifier).map((each) => string(each?.value)));

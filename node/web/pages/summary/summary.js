@@ -51,7 +51,7 @@ export function summarise(records, now) {
   const allMedicines = readMedicines(inSection('medicines'), lists, stays, find);
   const sections = [
     alerts(inSection('alerts')), allergies(inSection('allergies')), medicines(allMedicines, find, now),
-    problems(inSection('problems'), now), results(of('Observation'), reports.filter((entry) => !isWithdrawn(entry)), find),
+    problems(inSection('problems'), stays, find, now), results(of('Observation'), reports.filter((entry) => !isWithdrawn(entry)), find),
     devices(inSection('devices'), inSection('procedures'), find), procedures(inSection('procedures')), immunisations(inSection('immunisations')),
   ];
   // The excerpt of an open document, or one that a section shows, would only be repeated by a note.
