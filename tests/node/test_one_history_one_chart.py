@@ -70,10 +70,13 @@ async def check(folder, history, route):
     differences = []
     for reader, reading in readings.items():
         for subject, facts in reading.items():
-            got = Counter(each for each in facts if each not in optional.get(subject, ()))
-            extra = got - Counter(expected[subject])
-            may_lack = is_cut and reader == "$summary" and subject in RESULTS
-            missing = {} if may_lack else Counter(expected[subject]) - got
+            ignored = optional.get(subject, ())
+            got = Counter(each for each in facts if each not in ignored)
+            wanted = Counter(each for each in expected[subject] if each not in ignored)
+            extra = got - wanted
+            missing = wanted - got
+            if is_cut and reader == "$summary" and subject in RESULTS:
+                missing.clear()
             if extra or missing:
                 differences.append(f"{reader}, {subject}: too many {sorted(extra)}, missing {sorted(missing)}")
     assert not differences, "\n".join(differences)
@@ -90,6 +93,7 @@ def stated_chart(history, route):
     # HL7 v2 and C-CDA state no alerts.
     unstated = {alert for each in history.visits if (each.hospital, route) == (NORTH, "hl7") for alert in each.alerts}
     newest = {each.analyte.test.code: each.value for panel in panels for each in panel.results}
+    texts = [" ".join(each.lines) for each in chart.reports if isinstance(each, ImagingReport)]
     return {
         "gaps": [],
         "alerts": chart.alerts - unstated,
@@ -107,7 +111,8 @@ def stated_chart(history, route):
         "organisms": [each.organism.name for each in cultures],
         "susceptibilities": [(each.test.code, each.flag) for culture in cultures for each in culture.susceptibilities],
         "antibiograms": [(each.organism.name, len(each.susceptibilities)) for each in cultures],
-        "texts": [" ".join(each.lines) for each in chart.reports if isinstance(each, ImagingReport)],
+        "texts": texts,
+        "different texts": set(texts),
     }
 
 
@@ -117,8 +122,19 @@ def optional_facts(history):
         # DG1 states the diagnosis of a visit, and no end of it.
         "problems": names(each.reason for each in history.visits) - names(chart.problems),
         # South's FHIR has no list that could omit one of north's medicines.
-        "undoubted medicines": last_list(history, NORTH) - names(chart.medicines),
+        "undoubted medicines": (last_list(history, NORTH) - names(chart.medicines)) | disputed_medicines(history),
     }
+
+
+def disputed_medicines(history):
+    """True medicines that only one hospital lists, while the other has another strength, or has stopped one."""
+    disputed = set()
+    for hospital in (NORTH, SOUTH):
+        summaries = [each.summary for each in history.visits if each.hospital == hospital and each.summary]
+        known = {each.drug.name.split()[0] for summary in summaries for each in summary.medicines + summary.stopped}
+        unlisted = names(history.true_chart().medicines) - last_list(history, hospital)
+        disputed |= {each for each in unlisted if each.split()[0] in known}
+    return disputed
 
 
 def last_list(history, hospital):
@@ -206,7 +222,10 @@ def read_pages(records):
         "reason of the last stay": [sections.get("lastStay", {}).get("value", "")],
         "newest measurements": [(line["codes"][0].split("|")[-1], float(line["value"].split()[0])) for line in newest],
         "antibiograms": [(line["value"], len(line["antibiogram"])) for line in cultures],
-        "texts": [" ".join(line["value"].split()) for line in sections["results"] if line not in cultures + numeric],
+        # The pages may fold a report under a newer one of the same examination.
+        "different texts": {
+            " ".join(line["value"].split()) for line in sections["results"] if line not in cultures + numeric
+        },
     }
 
 

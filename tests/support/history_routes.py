@@ -54,7 +54,12 @@ class RoutedHistory:
             await self.region.settle()
 
     async def _send_to_gateway(self, site, visit):
-        await self._send_messages(site, adt_messages(self.history.person, visit))
+        person = self.history.person
+        named = {"name": [{"given": [person.given], "family": person.family}], "birthDate": person.born.isoformat()}
+        # An admission of long ago registers nobody.
+        chart = await site.desk("/v1/patient-files", numbers=[f"{site.system}|{person.mrns[NORTH]}"], people=[named])
+        assert isinstance(chart, dict), chart
+        await self._send_messages(site, adt_messages(person, visit))
         gateway = await site.gateway()
         updates = list(visit_updates(self.history, visit))
         patient = updates[0].pop(0)
