@@ -6,7 +6,7 @@ import pytest
 
 from tests.cluster.test_pages_in_a_browser import SAID, break_the_glass, check, read, sign_in
 from tests.cluster.test_staff_pages import staff_pages
-from tests.support.browser import Browser, browsing
+from tests.support.browser import browsing
 from tests.support.running_network import RunningNetwork, running_network
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -36,10 +36,33 @@ def test_the_physician_is_told_whom_to_call_and_the_patient_who_agreed(tmp_path:
 
         sign_in(browser, pages["north"], "patient")
         browser.see(".emergency .agreed", "East Hospital")
-        object_to_a_treatment(network, browser)
 
 
-def object_to_a_treatment(network: RunningNetwork, browser: Browser) -> None:
+def test_the_patient_sees_what_a_stay_opens_and_changes_it(tmp_path: Path) -> None:
+    with running_network(tmp_path / "net", has_people=True, is_one_story=True) as network, browsing() as browser:
+        declare_a_stay_after_a_consent_except_hiv(network)
+        sign_in(browser, network.ask("testnet", "status")["nodes"][0]["pages"], "patient")
+        browser.run("location.hash = 'let-in'")
+        browser.see("#in-stays", "may also read images and genetic results")
+        browser.press("#in-stays a")
+        browser.see("[data-treatment]", "South Hospital says that it treats you")
+        browser.see("[data-exception]", "HIV")
+        check(browser)
+
+        browser.press("#lift-0")
+        browser.press("#lift-0-sure")
+        browser.see("#said", "The exception is lifted")
+        assert not browser.run("return document.querySelector('[data-exception], [data-consent]')")
+        browser.press("#close-images")
+        browser.press("#close-images-sure")
+        browser.see("[data-treatment]", "You have closed your images")
+        browser.press("[data-treatment] .object")
+        check(browser)
+        browser.press("[data-treatment] .sure")
+        browser.see("[data-treatment]", "You have excluded it")
+
+
+def declare_a_stay_after_a_consent_except_hiv(network: RunningNetwork) -> None:
     north, *others = (
         ("--key", str(network.folder / "cold" / f"{name}-organisation.key"), "--node", "north")
         for name in ("north", "south", "east")
@@ -47,21 +70,13 @@ def object_to_a_treatment(network: RunningNetwork, browser: Browser) -> None:
     proposal = network.ask("members", "propose", "treatment-ground", *north)["proposal"]
     for key in others:
         network.ask("members", "vote", proposal, *key)
-    patient = network.ask("access", "list", "--practitioner", "dora", "--node", "east")["accesses"][0]["patient"]
-    network.ask(
-        "treatment", "declare", "--patient", patient, "--reason", "inpatient", "--until", "7d", "--node", "south"
-    )
+    wallet = ("--wallet", str(network.folder / "people"))
+    grant = ("consent", "grant", "--patient", "patient", "--to", "south/physician", "--purpose", "TREAT")
+    consent = network.ask(*grant, "--except", "HIV", *wallet, "--node", "north")["consent"]
+    network.ask("consent", "revoke", consent, "--as", "patient", *wallet, "--node", "north")
+    stay = ("--patient", "patient", "--reason", "inpatient", "--until", "7d")
+    network.ask("treatment", "declare", *stay, *wallet, "--node", "south")
     network.settle()
-    browser.run("location.hash = 'allowed'")
-    browser.see("[data-treatment]", "includes images, genetic results")
-    browser.press("#close-images")
-    browser.press("#close-images-sure")
-    browser.see("[data-treatment]", "You have closed your images")
-    browser.see("[data-treatment]", "South Hospital says that it treats you")
-    browser.press("[data-treatment] .object")
-    check(browser, r"/v1/records\?patient=.* 403")
-    browser.press("[data-treatment] .sure")
-    browser.see("[data-treatment]", "You have excluded it")
 
 
 def judge_it_unjustified(network: RunningNetwork) -> None:

@@ -268,7 +268,8 @@ class TreatmentWorker(PersistentPatientWorker):
         row = replace(row, matches=self.situations.person_of(chart).same)
         entry = self._on_ledger(chart)
         terms = _terms_of(entry)
-        if entry is None and TREATMENTS.get(context.state, chart, context.member):
+        names = member_and_predecessors(context.member, context.state)
+        if entry is None and any(TREATMENTS.get(context.state, chart, each) for each in names):
             # It has run out, or a vote has ended it. A vote ends a declaration for good.
             is_voted_off = any(each and each[0] > now_s for each in row.expected)
             row = replace(row, declared=None if is_voted_off else row.declared)

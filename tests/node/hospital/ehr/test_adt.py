@@ -1,6 +1,7 @@
 """Messages of HL7 version 2 by MLLP register patients, declare treatments, join numbers and start copies."""
 
 import socket
+import time
 from contextlib import asynccontextmanager
 
 import hl7
@@ -84,6 +85,7 @@ def visit(event, number="", kind="I", at="", also=""):
     return message(f"ADT^{event}", f"EVN|{event}|{at}||{also}", pia, f"PV1|1|{kind}{'|' * 17}{number}")
 
 
+TODAY = time.strftime("%Y%m%d", time.gmtime())
 IN = visit("A01", "V1")
 OUT = visit("A03", "V1")
 STORIES = {
@@ -103,9 +105,9 @@ STORIES = {
     "a later admission has the same number": (
         [
             IN,
-            visit("A03", "V1", at="202612011000+0100"),
-            visit("A01", "V1", at="202612010930+0000"),
-            visit("A03", "V1", at="20261130"),
+            visit("A03", "V1", at=f"{TODAY}1000+0100"),
+            visit("A01", "V1", at=f"{TODAY}0930+0000"),
+            visit("A03", "V1", at=TODAY),
         ],
         "inpatient",
     ),

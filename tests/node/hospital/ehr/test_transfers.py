@@ -64,7 +64,8 @@ async def test_a_consenting_namesake_is_a_gap_and_one_task_for_the_desk(north, s
 async def test_a_national_identifier_matches_two_charts_without_a_key_until_the_discharge(north, south):
     await transfer(north, south)
     assert (await south.see("901"), await north.see("101"), await south.tasks()) == (BOTH, BOTH, [])
-    assert len([*north.node.patient_search.search_log.read(*[north.node.patient_search.today] * 2)]) == 1
+    logged = north.node.patient_search.search_log.read(*[north.node.patient_search.today] * 2)
+    assert [each.who for each in logged if each.member == "south"] == ["admission"]
 
     await south.report("A03", "901")
     assert (await south.see("901"), await north.see("101")) == (403, BOTH)

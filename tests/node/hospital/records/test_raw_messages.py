@@ -1,11 +1,16 @@
 """Other hospitals get the facts of an HL7 v2 message, and never the message with its addresses and numbers."""
 
+from unittest.mock import patch
+
 import pytest
 
+from caretrace.operations.consent import CHECK_READ
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import derived_id
+from node.hospital.records.release.raw_messages import RawMessageDetector
 from node.ledger.contracts.entries import ACCESSES
+from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA, code_of
@@ -60,3 +65,20 @@ async def test_the_patient_and_the_custodians_staff_get_the_message_and_nobody_a
         permit = ACCESSES.get(chain.kept.state, derived_id(asked.id))
         assert policy.for_permit(chain.kept.state, permit, chain.time_ms) == ""
     assert policy.for_copy(chain.kept.state, "south", chain.time_s) == "record.raw_message"
+
+
+async def test_the_operator_finds_who_got_a_message_before_and_a_check_now_denies_that(town, tmp_path):
+    original = await town.ingest(MESSAGE)
+    with patch.object(RawMessageDetector, "refusal_for_others", return_value=""):  # As in 0.8.0.
+        assert await town.can_read(original)
+
+    async with operating(services_of(town.north, town.chain), tmp_path / "node.sock") as client:
+        (read,) = (await client.get("/v1/treatments/past-reads")).json()["reads"]
+        asked = {"requester": read["reader"], "record": read["record"], "purpose": "TREAT"}
+        checked = (await client.post(CHECK_READ.path(), json=asked)).json()
+
+    assert (read["cause"], read["record"], checked["code"]) == (
+        "raw_message",
+        IdKind.RECORD.id(original),
+        "record.raw_message",
+    )
