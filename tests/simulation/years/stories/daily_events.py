@@ -4,7 +4,6 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from node.hospital.ehr.stays.worker import TreatmentWorker
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS, resource_of
 from tests.simulation.years.stories.model import WARDS, Fact, Person, with_corrected_day
 from tests.simulation.years.stories.patient_events import name_options
@@ -95,19 +94,11 @@ async def pre_admit(s: Scene) -> None:
         await _report(s, "A01", s.ehr.pid(s.person), s.person.stays[s.at])
 
 
-def _may_weeks_pass(s: Scene) -> bool:
-    """The model does not know when the treatment of a dead or long silent patient ends."""
-    world = s.world
-    return _is_in_bed(s) and not (world.have_weeks_passed or world.broken_nodes or any(e.died_at for e in world.people))
-
-
-@event(when=_may_weeks_pass, weight=6)
+@event(when=lambda s: _is_in_bed(s) and not (s.world.have_weeks_passed or s.world.broken_nodes), weight=6, alive=True)
 async def stay_for_weeks(s: Scene) -> None:
     """Sixteen days pass without a message, and {s.person} is still at {s.at}"""
     for _ in range(2):
         await s.let_hours_pass(8 * 24)
-        s.town.calendar.clock.jump(TreatmentWorker.rescan_s)
-        await s.town.let_pass(minutes=0, working_s=5)
     s.world.have_weeks_passed = True
     s.world.ehr_faults = {(at, kind) for at, ehr in s.town.ehrs.items() for kind in ehr.withheld | ehr.failing}
     s.concerned = s.world.people

@@ -10,6 +10,7 @@ from random import Random
 from typing import NamedTuple
 
 from caretrace.client.http import Json
+from node.hospital.ehr.stays.worker import TreatmentWorker
 from tests.simulation.years.stories.ehr import Ehr, resource_of
 from tests.simulation.years.stories.laws import Answer, Judge
 from tests.simulation.years.stories.model import Asker, Fact, Key, Person, World
@@ -114,6 +115,22 @@ class Scene:
         await self.town.network.skip(hours / 24)
         for person in self.world.people:
             person.is_in_emergency = False
+        if hours >= 7 * 24:
+            await self._follow_long_stays()
+
+    async def _follow_long_stays(self) -> None:
+        """Let the nodes notice a skipped week, and the desks confirm who is still in bed."""
+        self.town.calendar.clock.jump(TreatmentWorker.rescan_s)
+        await self.town.let_pass(minutes=0, working_s=5)
+        for at in self.town.ehrs:
+            _, listed = await self.town.run("patient worklist", at)
+            for task in listed.get("tasks", ()):
+                if task["kind"] == "silent_stay":
+                    await self.town.run(f"patient worklist --staying {task['task']}", at)
+        for person in self.world.people:
+            # A treatment runs out after a death.
+            if person.died_at:
+                person.doubt_treatments()
 
     async def back_up(self) -> None:
         self.judge.check_report(self.at, "backup create", is_good=await self.town.back_up(self.at))
@@ -158,6 +175,8 @@ class Scene:
         _, listed = await self.town.run("patient worklist", self.at)
         concerned = [each for each in self.world.people if self.at in each.reviews]
         for task in listed.get("tasks", ()):
+            if task["kind"] == "silent_stay" and self.world.have_weeks_passed:
+                continue
             self.judge.require(concerned, 6, "the worklist", f"the desk of {self.at} gets a needless task: {task}")
             entries = (task["first"], task["second"] or {})
             # The given name and the year of birth tell a story's people apart, and never change.
