@@ -29,7 +29,7 @@ const { privateKey: signing } = await crypto.subtle.generateKey('Ed25519', false
 async function page(name, answers, more = {}) {
   globalThis.fetch = async (path) => {
     const [place, query] = path.split('?');
-    const found = { '/v1/patient-names/show': { patients: [], unanswered: [] }, '/v1/members': { members: [] }, '/v1/cases': { cases: [] }, ...answers }[place];
+    const found = { '/v1/patient-names/show': { patients: [], unanswered: [] }, '/v1/members': { members: [] }, '/v1/cases': { cases: [] }, '/v1/treatments': { treatments: [] }, '/v1/patient-files/own': { charts: [] }, ...answers }[place];
     const answer = typeof found === 'function' ? found(new URLSearchParams(query)) : found;
     return answer instanceof Response ? answer : new Response(JSON.stringify(answer));
   };
@@ -346,7 +346,7 @@ test('a patient cannot let somebody in by a code that opens nothing', async () =
   const answers = {
     '/v1/status': status, '/v1/accesses': { accesses: [{ ...LINE, actor_role: null }] }, '/v1/care-teams': { care_teams: [] },
   };
-  const drawing = await page('let_in', Object.assign(answers, { '/v1/treatments': {} }));
+  const drawing = await page('let_in', answers);
   assert.doesNotMatch(drawing.textContent, /Person …/);
   const [, button] = drawing.all('.take');
   const did = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDooWp';
@@ -368,7 +368,7 @@ test('a patient cannot let somebody in by a code that opens nothing', async () =
 test('a patient who lets somebody in sees who has read before, and who only wanted to', async () => {
   const hint = async (...states) => {
     const accesses = states.map((state) => ({ ...LINE, state }));
-    const drawing = await page('let_in', { '/v1/treatments': {}, '/v1/status': status, '/v1/accesses': { accesses }, '/v1/care-teams': { care_teams: [] } });
+    const drawing = await page('let_in', { '/v1/status': status, '/v1/accesses': { accesses }, '/v1/care-teams': { care_teams: [] } });
     return drawing.all('small')[0].textContent;
   };
   assert.match(await hint('served', 'denied'), /^Has read/);
