@@ -1,5 +1,6 @@
 """Decides which medicines are current, by their lists and stays. Absence from a list never invents a stop."""
 
+import re
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from typing import NamedTuple
@@ -17,6 +18,8 @@ from node.summary_definition import (
 )
 
 _DAY_MS = 86_400_000
+_FROM_STRENGTH = re.compile(r"\s\d.*")
+_UNLISTED = "Not on the"
 _PLANNED = "Only planned or proposed"
 
 
@@ -156,9 +159,31 @@ def build_medicine_rows(
             row.remarks = [newest.why_not_current]
         elif not newest.is_forbidden:
             related = [each for product in sorted(newest.products) for each in by_product[product]]
+            related = [each for each in related if not _is_restarted(each, same)]
             row.remarks = [*dict.fromkeys(_doubts(newest, related, [] if is_partial else [*lists.values()]))]
         rows.append(row)
+    _mark_other_strengths(rows)
     return sorted(rows, key=lambda row: (bool(row.remarks), row.entries[0].title.lower()))
+
+
+def _is_restarted(stop: _Medicine, current: Sequence[_Medicine]) -> bool:
+    """Tell whether a hospital has a later current entry than its own stop, for which it gave no reason."""
+    later = {each.entry.hospital for each in current if stop.date.is_before(each.date)}
+    return stop.is_stopped and stop.entry.hospital in later and not stop.entry.texts("statusReason", "note")
+
+
+def _mark_other_strengths(rows: Sequence[SummaryRow]) -> None:
+    """Let current medicines name each other if their names agree up to the strength."""
+    by_substance = defaultdict[str, list[SummaryRow]](list)
+    for row in rows:
+        entry = row.entries[0]
+        is_unlisted = any(each.startswith(_UNLISTED) for each in row.remarks)
+        if row.is_current and not is_unlisted and not entry.resource.get("doNotPerform"):
+            by_substance[_FROM_STRENGTH.sub("", entry.title.lower())].append(row)
+    for same in by_substance.values():
+        titles = sorted({row.entries[0].title.lower() for row in same})
+        for row in same:
+            row.remarks += [f"Also current: {each}" for each in titles if each != row.entries[0].title.lower()]
 
 
 def _doubts(medicine: _Medicine, same_product: Sequence[_Medicine], lists: Sequence[_List]) -> Iterator[str]:
@@ -168,7 +193,7 @@ def _doubts(medicine: _Medicine, same_product: Sequence[_Medicine], lists: Seque
     elif medicine.products:
         listing = {each.entry.sender for each in same_product if each.is_listed}
         newer = (each for each in lists if medicine.date.is_before(each.date))
-        yield from (f"Not on the {each.name}" for each in newer if each.sender not in listing)
+        yield from (f"{_UNLISTED} {each.name}" for each in newer if each.sender not in listing)
     for other in same_product:
         hospital = other.entry.hospital
         is_elsewhere = hospital != medicine.entry.hospital

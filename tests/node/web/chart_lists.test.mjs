@@ -115,3 +115,9 @@ test('a bare code of a vital sign gets its name, and a time without a zone is no
   const { entries } = await seen([north(result('', '8867-4', { valueQuantity: { value: 80 }, note }))]);
   assert.deepEqual(entries.map(({ text }) => text), ['Heart rate 80 none given 17 Dec 2026, 14:55 North']);
 });
+
+test('a newer imaging report does not fold an older one with the same code', async () => {
+  const impression = (valueString, effectiveDateTime) => north(result('Impression', '19005-8', { category: [coded('imaging')], valueString, effectiveDateTime }));
+  const { entries } = await seen([impression('Lung nodule', BEFORE), impression('Normal wrist', DISCHARGE)]);
+  assert.deepEqual(entries.map(({ amount }) => amount), ['Normal wrist', 'Lung nodule']);
+});

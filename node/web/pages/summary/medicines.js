@@ -199,7 +199,9 @@ function medicineLine(same, related, find, now) {
   // The heading says what the custodian's note says.
   const said = entry.said.filter((note) => state !== 'omitted' || !note.startsWith('Not on the '));
   const years = Math.floor(yearsOld(resource.dateAsserted && !entry.lastList ? dated(string(resource.dateAsserted), now) : entry, now));
-  const doubts = state !== 'current' ? [] : unique([...missingFrom.map((each) => omissionWords(each, related)), ...related.map((other) => conflictWords(entry, other))]);
+  // A hospital that shares the line may have started the medicine again after its stop.
+  const answering = (other) => (isHalt(other) && same.find((each) => each.hospital === other.hospital && isBefore(other, each))) || entry;
+  const doubts = state !== 'current' ? [] : unique([...missingFrom.map((each) => omissionWords(each, related)), ...related.map((other) => conflictWords(answering(other), other))]);
   // Most long-term prescriptions are old, so their age gets no colour.
   const age = state === 'current' && years > 0 && words(entry.lastList ? 'chart.lastListed' : 'chart.stillTaken', { count: years });
   const isStop = GROUPS[state] === 'stopped';

@@ -47,8 +47,9 @@ function itemsOf(entry, find, isolate) {
     const title = unique([name, parent, !name && !parent && words('records.result'), ...place]).join(', ');
     const own = judge(source, value);
     const susceptibility = susceptibilityOf(source);
-    // The next susceptibility may be another organism's.
-    const canReplace = measured(source) && specificCodes(source.code).length > 0 && !entry.unknown.length && !isolate && !susceptibility;
+    const isImagingReport = value.number === undefined && list(resource.category).flatMap(codes).includes('imaging');
+    // The next susceptibility may be another organism's, and the next impression another study's.
+    const canReplace = measured(source) && specificCodes(source.code).length > 0 && !entry.unknown.length && !isolate && !susceptibility && !isImagingReport;
     const loinc = loincCodes(source.code);
     // LOINC's codes mean the same everywhere, and name a specimen. Other codes may not, so two specimens of unknown kinds stay apart.
     const identity = loinc.length ? [loinc, sampleKey(title, resource, find(entry, resource.specimen))]
