@@ -114,7 +114,7 @@ class HomeIntegrityWatch:
         start = self._keys_checked
         with suppress(VaultError):  # Readiness names a store that cannot be used.
             start = start or store.get_metadata(_KEYS_CURSOR) or 0
-        damaged, has_more = self._parts.trade.stock_store.check_keys(start, KEYS_PER_TURN)
+        damaged, has_more = self._parts.trade.stock_store.keys.check_keys(start, KEYS_PER_TURN)
         self._suspect_keys |= {*damaged}
         self._keys_checked = start + KEYS_PER_TURN if has_more else 0
         if self._keys_checked != start:
@@ -225,7 +225,7 @@ class HomeIntegrityWatch:
     def _in_keys_of_goods(self) -> list[DataLoss]:
         keys = sorted(self._suspect_keys)
         with suppress(sqlite3.Error):  # Then none is known to be mended.
-            keys = self._parts.trade.stock_store.damaged_keys(keys)
+            keys = self._parts.trade.stock_store.keys.damaged_keys(keys)
         what = f"a key of goods in {_STOCK} is damaged, so these goods cannot be shipped or dispensed"
         return [DataLoss(f"key of goods {key.hex()}", what, restore_advice(_STOCK)) for key in keys]
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from node.hospital.supply_chain.stock import StockStore
+from node.hospital.supply_chain.stock_store.store import StockStore
 from testnet.cluster import stop_node
 from tests.support.past_release import VERSION_5, past_release
 from tests.support.running_network import installed_program, running_network, until
@@ -27,7 +27,7 @@ def test_goods_that_the_old_release_adopts_after_a_downgrade_are_in_stock(tmp_pa
     subprocess.run([past_release(VERSION_5).python, "-I", "-c", ADOPT], cwd=tmp_path, check=True)
 
     with closing(StockStore(tmp_path / "book.db", None)) as store:
-        assert store.current_holdings(lambda _: False) == [b"adopted"]
+        assert store.holdings.current_holdings(lambda _: False) == [b"adopted"]
 
 
 def test_freezes_pass_between_the_releases_and_outlast_a_downgrade(tmp_path):

@@ -96,7 +96,7 @@ class Traders:
         shipped = await self.settled(self.houses[sender].shipping.ship(packs, containers, receiver, agreed))
         assert shipped.holding is not None
         shipment = shipped.holding
-        await until(lambda: self.houses[receiver].stock_store.terms_of(shipment) is not None)
+        await until(lambda: self.houses[receiver].stock_store.shipments.terms_of(shipment) is not None)
         return shipment
 
     async def deliver(self, sender: str, receiver: str, packs: list[Pack], containers: list[str]) -> Submission:

@@ -14,7 +14,9 @@
 | ``sending`` | submits transactions to the ledger through another member, so that they do not reveal the holder |
 | ``deliveries`` | sends messages to other members: about shipments, and reports about recalls |
 | ``recalls`` | writes those reports, and handles each recall once |
-| ``stock`` | stores keys, labels and terms, and finds the goods that this member holds |
+| ``stock`` | finds the goods that this member holds |
+| ``stock_store`` | stores keys, labels, terms and recipients |
+| ``shipment_terms`` | the terms of a shipment, and their commitment |
 | ``serials`` | stores and fetches the lists of serial numbers |
 | ``lost_goods`` | recovers commissioned packs that a restored backup lacks |
 | ``epcis`` | reads and stores the events of trading partners |

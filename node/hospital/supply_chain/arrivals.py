@@ -6,7 +6,8 @@ from collections.abc import Iterable
 from caretrace.answers import product as answers
 from caretrace.protocol.product_state import HoldingEntry, LotEntry, Runs, unit_count
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
-from node.hospital.supply_chain.stock import StockLocator, StockStore
+from node.hospital.supply_chain.stock import StockLocator
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s
 from storage.ledger import Ledger
 
@@ -29,8 +30,8 @@ class IncomingGoodsQueries:
         found = []
         for shipment, entry in self._stock.current_holdings():
             transfer = entry.on_its_way(time_ms)
-            is_own = transfer and self._stock_store.is_own(entry.holder if leaving else transfer.receiver)
-            if is_own and self._stock_store.terms_of(shipment):
+            is_own = transfer and self._stock_store.keys.is_own(entry.holder if leaving else transfer.receiver)
+            if is_own and self._stock_store.shipments.terms_of(shipment):
                 found.append((shipment, entry))
         return sorted(found, key=lambda each: each[1].since_ms)
 
@@ -46,7 +47,7 @@ class IncomingGoodsQueries:
         return answers.Arrivals(shipments=shipments, containers=sorted(containers, key=lambda each: each.sscc or ""))
 
     def _shipment(self, shipment: bytes, entry: HoldingEntry) -> answers.ArrivingShipment:
-        terms = self._stock_store.terms_of(shipment)
+        terms = self._stock_store.shipments.terms_of(shipment)
         assert terms is not None, "the book lists the shipments whose terms it has"
         assert entry.transfer is not None, "it is on its way"
         return answers.ArrivingShipment(
@@ -61,7 +62,7 @@ class IncomingGoodsQueries:
 
     def _container(self, holding: bytes) -> answers.ClosedContainer:
         lines = self._lines((entry for _, entry in self._stock.inside([holding])), 0)
-        return answers.ClosedContainer(sscc=self._stock_store.label_of(holding), lines=lines)
+        return answers.ClosedContainer(sscc=self._stock_store.holdings.label_of(holding), lines=lines)
 
     def _lines(self, entries: Iterable[HoldingEntry], serials_max: int) -> list[answers.GoodsLine]:
         by_lot = defaultdict[LotEntry, list[tuple[bytes, Runs]]](list)
@@ -81,7 +82,7 @@ class IncomingGoodsQueries:
         has_serials = any(self._stock.has_serials(series) for series, _ in parts)
         return answers.GoodsLine(
             gtin=lot.gtin,
-            product=self._stock_store.product(lot.gtin),
+            product=self._stock_store.catalog.product(lot.gtin),
             lot=lot.lot,
             expires=format_time_s(lot.expiry_s),
             packs=count,

@@ -28,14 +28,10 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import RAW, PeerRpcMethod, collect_peer_handlers
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.supply_chain.serials import SerialListSyncWorker
-from node.hospital.supply_chain.stock import (
-    DELIVERY,
-    EarlierShipment,
-    OutboxMessage,
-    ShipmentNotice,
-    StockLocator,
-    StockStore,
-)
+from node.hospital.supply_chain.shipment_terms import DELIVERY, EarlierShipment, ShipmentNotice
+from node.hospital.supply_chain.stock import StockLocator
+from node.hospital.supply_chain.stock_store.outbox import OutboxMessage
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.entries import is_member_or_successor, latest_successor_or_self
 
 LEDGER_LAG_S = 10.0
@@ -85,7 +81,7 @@ class PartnerMessageWorker(Worker[bytes]):
     async def on_key_request(self, peer: str, _payload: bytes) -> bytes:
         """Send a new key to a member that wants to ship goods to this one. The key will hold the goods."""
         log.info("%s asks for a key to ship to", peer)
-        return await trio.to_thread.run_sync(self._stock_store.new_key)
+        return await trio.to_thread.run_sync(self._stock_store.keys.new_key)
 
     @DELIVERY_SERVICE.handler
     async def on_delivery(self, peer: str, delivery: ShipmentNotice) -> bytes:
@@ -100,7 +96,7 @@ class PartnerMessageWorker(Worker[bytes]):
                 is_member_or_successor(peer, parties.sender, state)
                 and is_member_or_successor(self._context.member, parties.receiver, state)
             )
-            or not self._stock_store.is_own(entry.transfer.receiver if entry.transfer else entry.holder)
+            or not self._stock_store.keys.is_own(entry.transfer.receiver if entry.transfer else entry.holder)
         ):
             log.warning("%s announced a shipment that does not match the ledger", peer)
             return b""
@@ -123,7 +119,7 @@ class PartnerMessageWorker(Worker[bytes]):
         labels = {label.holding: label.sscc for label in delivery.labels}
         for holding, entry in inside:
             series = [stock.series for stock in entry.stock]
-            self._stock_store.record_holding(holding, series, lineage, labels.get(holding))
+            self._stock_store.holdings.record_holding(holding, series, lineage, labels.get(holding))
         # Record the terms last: from then on the shipment can be received, and receiving needs the holdings.
         state = self._context.state
         earlier = [
@@ -131,7 +127,7 @@ class PartnerMessageWorker(Worker[bytes]):
             for each in delivery.lineage
             if not is_member_or_successor(self._context.member, each.terms.parties.receiver, state)
         ]
-        self._stock_store.record_terms([EarlierShipment(delivery.shipment, delivery.terms), *earlier])
+        self._stock_store.shipments.record_terms([EarlierShipment(delivery.shipment, delivery.terms), *earlier])
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[bytes]:
@@ -141,17 +137,17 @@ class PartnerMessageWorker(Worker[bytes]):
     @override
     async def pending_jobs(self) -> list[bytes]:
         """Return the subjects of all stored messages."""
-        return [each.subject for each in self._stock_store.outgoing()]
+        return [each.subject for each in self._stock_store.outbox.outgoing()]
 
     @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Send the stored messages about these subjects."""
         subjects = set(keys)
         unfinished = []
-        for each in self._stock_store.outgoing():
+        for each in self._stock_store.outbox.outgoing():
             if each.subject in subjects:
                 if await self._is_finished(each):
-                    self._stock_store.remove_from_outbox(each.number)
+                    self._stock_store.outbox.remove_from_outbox(each.number)
                 else:
                     unfinished.append(each.subject)
         return unfinished
@@ -161,7 +157,7 @@ class PartnerMessageWorker(Worker[bytes]):
         is_late = self._context.ledger.head.header.time_ms > each.not_after_s * 1000
         if each.service == REPORT_SERVICE.name:
             # An old message that is sent late must not replace a newer one.
-            payload = self._stock_store.own_report(each.subject) or each.payload
+            payload = self._stock_store.recalls.own_report(each.subject) or each.payload
             answer = await self._send(REPORT_SERVICE, each.member, payload)
         elif HOLDINGS.get(self._context.state, each.subject) is not None:
             answer = await self._send(DELIVERY_SERVICE, each.member, each.payload)
@@ -185,5 +181,5 @@ class PartnerMessageWorker(Worker[bytes]):
             or self._context.member in REGULATORS.get(state)
         ):
             return b""
-        await trio.to_thread.run_sync(self._stock_store.record_report, report.lot, peer, encode(report))
+        await trio.to_thread.run_sync(self._stock_store.recalls.record_report, report.lot, peer, encode(report))
         return DONE

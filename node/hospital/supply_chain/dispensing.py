@@ -38,18 +38,17 @@ from node.hospital.member.workers import Worker
 from node.hospital.supply_chain.operations import PackOperationUndoService
 from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
 from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
+from node.hospital.supply_chain.shipment_terms import SALT_BYTES
 from node.hospital.supply_chain.stock import (
-    SALT_BYTES,
     Pack,
-    PackRecipient,
-    PharmacistDispensingAction,
     StockLocator,
-    StockStore,
     SupplyChainError,
     consecutive_runs,
     split_runs_per_transaction,
     unit_ranges_by_series,
 )
+from node.hospital.supply_chain.stock_store.dispensings import PackRecipient, PharmacistDispensingAction
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.views.product import show_unit_verdict
@@ -107,12 +106,12 @@ class DispensingService:
         commitment = patient_commitment(patient, salt)
 
         async def note(_tx_id: bytes) -> None:
-            if self._stock_store.recipient_of(commitment) is None:
+            if self._stock_store.dispensings.recipient_of(commitment) is None:
                 given = PackRecipient(patient, salt, *unit)
-                self._stock_store.record_recipient(commitment, given)
+                self._stock_store.dispensings.record_recipient(commitment, given)
                 if implanted_by is not None:
-                    self._stock_store.record_implants(implanted_by, [(commitment, given)])
-                    self._stock_store.mark_scanned([] if is_placeholder_serial(pack.serial) else [commitment])
+                    self._stock_store.implants.record_implants(implanted_by, [(commitment, given)])
+                    self._stock_store.implants.mark_scanned([] if is_placeholder_serial(pack.serial) else [commitment])
 
         call = Dispense(held.holding, unit.series, unit.number, commitment)
         if given_s is not None and version_in_force(self._ledger.state) >= 3:
@@ -132,7 +131,7 @@ class DispensingService:
         """
         for pack in packs:
             self.check_usable(pack)
-        recipient = self._stock_store.ward(ward)
+        recipient = self._stock_store.dispensings.ward(ward)
         limit = trio.CapacityLimiter(TOGETHER_MAX)
         done = list[Submission]()
         refused = list[SupplyChainError]()
@@ -158,7 +157,7 @@ class DispensingService:
             SupplyChainError: this member does not hold the pack, or it may not be dispensed.
         """
         self.check_usable(pack)
-        self._stock_store.record_partial_dispensing(*self._stock.unit(pack), patient)
+        self._stock_store.dispensings.record_partial_dispensing(*self._stock.unit(pack), patient)
 
     def check_usable(self, pack: Pack) -> None:
         """Check a pack as the ledger does before it is dispensed.
@@ -184,7 +183,7 @@ class DispensingService:
         holder = self.dispensed_by(pack)
 
         async def note(tx_id: bytes) -> None:
-            self._stock_store.record_holding(derived_id(tx_id), [unit.series])
+            self._stock_store.holdings.record_holding(derived_id(tx_id), [unit.series])
 
         tx_id = await self._submitter.submit_as_holder("product.take_back", TakeBack(*unit), [holder], note)
         return Submission(tx_id, derived_id(tx_id), derived_id(tx_id, 1))
@@ -196,7 +195,7 @@ class DispensingService:
             SupplyChainError: this member has not dispensed it.
         """
         dispensed = UNITS.get(self._ledger.state, unit_id(*self._stock.unit(pack))).dispensed
-        if dispensed is None or not self._stock_store.is_own(dispensed.holder):
+        if dispensed is None or not self._stock_store.keys.is_own(dispensed.holder):
             raise SupplyChainError("product.not_dispensed", f"this member has not dispensed {pack}", "serial")
         return dispensed.holder
 
@@ -214,7 +213,7 @@ class DispensingService:
         for part, key in parts:
 
             async def note(tx_id: bytes, part: Part = part) -> None:
-                self._stock_store.record_decommissioning(derived_id(tx_id), part.series, part.runs)
+                self._stock_store.dispensings.record_decommissioning(derived_id(tx_id), part.series, part.runs)
 
             tx_id = await self._submitter.submit_as_holder(
                 "product.decommission", Decommission(part, ending), [key], note
@@ -232,7 +231,7 @@ class DispensingService:
         """
         unit = self._stock.unit(pack)
         series = SERIES.get(self._ledger.state, unit.series)
-        if series is not None and holds(series.ended, unit.number) and self._stock_store.endings(unit):
+        if series is not None and holds(series.ended, unit.number) and self._stock_store.dispensings.endings(unit):
             detail = f"this member itself decommissioned pack {pack.serial} of {pack.gtin}"
             raise SupplyChainError("product.ended_here", detail, "serial")
         if self._stock.find(unit, leaving=True) and not self._stock.find(unit):
@@ -376,7 +375,7 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
             SupplyChainError: this member does not hold the pack, or the ledger refused it or did not answer in time.
         """
         unit = self._stock.unit(pack)
-        recipient = patient or self._stock_store.ward(WARD)
+        recipient = patient or self._stock_store.dispensings.ward(WARD)
         noted = PharmacistDispensingAction(
             gtin=pack.gtin,
             serial=pack.serial,
@@ -388,11 +387,11 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
             recipient=recipient,
         )
         if later:
-            self._stock_store.record_handover(noted)
+            self._stock_store.dispensings.record_handover(noted)
             self.enqueue(unit)
             return
         done = await self._dispensing.dispense(pack, recipient)
-        self._stock_store.record_handover(replace(noted, tx_id=done.transaction))
+        self._stock_store.dispensings.record_handover(replace(noted, tx_id=done.transaction))
         await self._commit_waiter.wait_for(done.transaction)
 
     async def undo(self, pack: Pack, pharmacist: bytes, now_s: int) -> None:
@@ -414,30 +413,36 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
             tx_id=b"",
         )
         async with self._reporting:
-            if self._stock_store.unreported(unit):
+            if self._stock_store.dispensings.unreported(unit):
                 dispensing = self._own_dispensing(unit)
-                self._stock_store.close_handover(unit, dispensing or b"")
+                self._stock_store.dispensings.close_handover(unit, dispensing or b"")
                 if dispensing is None:
-                    self._stock_store.record_handover(noted)
+                    self._stock_store.dispensings.record_handover(noted)
                     return
         for done in await self._mistakes.undo([pack]):
-            self._stock_store.record_handover(replace(noted, tx_id=done.transaction))
+            self._stock_store.dispensings.record_handover(replace(noted, tx_id=done.transaction))
             await self._commit_waiter.wait_for(done.transaction)
 
     def current(self, unit: LedgerUnitId) -> PharmacistDispensingAction | None:
         """Return how a pack was dispensed; None if it is in stock, or was not dispensed at this counter."""
         dispensing = self._own_dispensing(unit)
-        return next((each for each in self._stock_store.handovers(unit) if each.tx_id in (None, dispensing)), None)
+        return next(
+            (each for each in self._stock_store.dispensings.handovers(unit) if each.tx_id in (None, dispensing)), None
+        )
 
     def _own_dispensing(self, unit: LedgerUnitId) -> bytes | None:
         dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
-        return dispensed.transaction if dispensed is not None and self._stock_store.is_own(dispensed.holder) else None
+        return (
+            dispensed.transaction if dispensed is not None and self._stock_store.keys.is_own(dispensed.holder) else None
+        )
 
     @override
     async def pending_jobs(self) -> list[LedgerUnitId]:
         """Return the packs that were dispensed while offline, and that the ledger has neither accepted nor refused."""
         return [
-            LedgerUnitId(each.series, each.number) for each in self._stock_store.unreported() if each.refusal is None
+            LedgerUnitId(each.series, each.number)
+            for each in self._stock_store.dispensings.unreported()
+            if each.refusal is None
         ]
 
     @override
@@ -445,7 +450,7 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
         """Report the packs. A refused pack stays in the stock store, with the reason."""
         for unit in keys:
             async with self._reporting:
-                for each in self._stock_store.unreported(unit):  # It may have been undone meanwhile.
+                for each in self._stock_store.dispensings.unreported(unit):  # It may have been undone meanwhile.
                     if each.refusal is None and self.is_connected():
                         await self._report(each, unit)
         return {*await self.pending_jobs()}
@@ -462,14 +467,14 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
                 "%s of %s was dispensed offline, and could not be reported to the ledger: %s", pack, pack.gtin, error
             )
             if error.code.startswith("product.") and self._own_dispensing(unit) is None:
-                self._stock_store.close_handover(unit, None, error.code)
-                self._stock_store.record_partial_dispensing(
+                self._stock_store.dispensings.close_handover(unit, None, error.code)
+                self._stock_store.dispensings.record_partial_dispensing(
                     *unit, handover.recipient
                 )  # A recall must still find the patient.
         if dispensing := self._own_dispensing(unit):
             booked = UNITS.get(self._context.state, unit_id(*unit)).dispensed
-            given = booked and self._stock_store.recipient_of(booked.patient)
+            given = booked and self._stock_store.dispensings.recipient_of(booked.patient)
             if not given or given.patient != handover.recipient:
                 # Somebody else has booked the pack out meanwhile. A recall must still find who really got it.
-                self._stock_store.record_partial_dispensing(*unit, handover.recipient)
-            self._stock_store.close_handover(unit, dispensing)
+                self._stock_store.dispensings.record_partial_dispensing(*unit, handover.recipient)
+            self._stock_store.dispensings.close_handover(unit, dispensing)

@@ -31,14 +31,10 @@ from node.hospital.supply_chain.dispensing import DispensingService, patient_com
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
-from node.hospital.supply_chain.stock import (
-    Pack,
-    PackRecipient,
-    StockStore,
-    StoredLotOnlyImplant,
-    SupplyChainError,
-    check_expiry_matches_lot,
-)
+from node.hospital.supply_chain.stock import Pack, SupplyChainError, check_expiry_matches_lot
+from node.hospital.supply_chain.stock_store.dispensings import PackRecipient
+from node.hospital.supply_chain.stock_store.implants import StoredLotOnlyImplant
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import MEMBERS, is_member_or_successor
 from node.ledger.contracts.policy import PolicyRequest, evaluate_consents
@@ -149,16 +145,18 @@ class ImplantRegistry:
             check_expiry_matches_lot(entry, expiry)
         # Each entry needs a time of its own: a patient may get two devices of one lot.
         time_ms = max(
-            [self._context.wall_ms(), *(each.time_ms + 1 for each in self._stock_store.lot_implants(patient))]
+            [self._context.wall_ms(), *(each.time_ms + 1 for each in self._stock_store.implants.lot_implants(patient))]
         )
-        self._stock_store.change_lot_implants(
+        self._stock_store.implants.change_lot_implants(
             add=[StoredLotOnlyImplant(patient, gtin, lot, self._context.member, time_ms)]
         )
 
     def remove_by_lot(self, gtin: str, lot: str, patient: bytes) -> bool:
         """Remove the newest entry that a patient has a device of a lot. Return whether there was one."""
-        noted = [each for each in self._stock_store.lot_implants(patient) if (each.gtin, each.lot) == (gtin, lot)]
-        self._stock_store.change_lot_implants(remove=noted[-1:])
+        noted = [
+            each for each in self._stock_store.implants.lot_implants(patient) if (each.gtin, each.lot) == (gtin, lot)
+        ]
+        self._stock_store.implants.change_lot_implants(remove=noted[-1:])
         return bool(noted)
 
     def _check_consent(self, patient: bytes) -> None:
@@ -195,13 +193,13 @@ class ImplantRegistry:
             raise SupplyChainError(
                 "product.not_told", f"{hospital} reported implants that do not match the ledger", "from"
             )
-        self._stock_store.record_implants(hospital, found.items())
+        self._stock_store.implants.record_implants(hospital, found.items())
         notes = await NOTES_SERVICE.try_request(self._context.peers, hospital, patient)
         if notes is None:
             return False
-        self._stock_store.mark_scanned(found.keys() & set(notes.scanned))
-        self._stock_store.change_lot_implants(
-            remove=[each for each in self._stock_store.lot_implants(patient) if each.hospital == hospital],
+        self._stock_store.implants.mark_scanned(found.keys() & set(notes.scanned))
+        self._stock_store.implants.change_lot_implants(
+            remove=[each for each in self._stock_store.implants.lot_implants(patient) if each.hospital == hospital],
             add=[StoredLotOnlyImplant(patient, each.gtin, each.lot, hospital, each.time_ms) for each in notes.by_lot],
         )
         return True
@@ -225,10 +223,10 @@ class ImplantRegistry:
         """Tell another hospital which serial numbers were scanned, and which devices are known only by lot."""
         if not await self._may_tell(peer, patient):
             return None
-        scanned = tuple(filter(self._stock_store.is_scanned, self._own(patient)))
+        scanned = tuple(filter(self._stock_store.implants.is_scanned, self._own(patient)))
         by_lot = tuple(
             LotOnlyImplant(each.gtin, each.lot, each.time_ms)
-            for each in self._stock_store.lot_implants(patient)
+            for each in self._stock_store.implants.lot_implants(patient)
             if self._is_own(each.hospital)
         )
         return OffLedgerImplantDetails(scanned[:IMPLANTS_MAX], by_lot[:IMPLANTS_MAX])
@@ -236,8 +234,8 @@ class ImplantRegistry:
     def _own(self, patient: bytes) -> dict[bytes, PackRecipient]:
         return {
             commitment: given
-            for series in self._stock_store.implanted_series(patient)
-            for commitment, given, hospital in self._stock_store.implants(series, patient)
+            for series in self._stock_store.implants.implanted_series(patient)
+            for commitment, given, hospital in self._stock_store.implants.of_series(series, patient)
             if self._is_own(hospital) and self._dispensing(commitment, given)
         }
 
@@ -317,12 +315,12 @@ class ImplantRegistry:
         is_wanted: Callable[[str, str], bool],
     ) -> Iterator[Implant]:
         state = self._context.state
-        for series in self._stock_store.implanted_series(patient, among):
+        for series in self._stock_store.implants.implanted_series(patient, among):
             entry = SERIES.get(state, series)
             lot = None if entry is None else LOTS.get(state, entry.lot)
             if entry is None or lot is None or not (entry.recalled or is_wanted(lot.gtin, lot.lot)):
                 continue
-            for commitment, given, hospital in self._stock_store.implants(series, patient):
+            for commitment, given, hospital in self._stock_store.implants.of_series(series, patient):
                 if dispensed := self._dispensing(commitment, given):
                     yield Implant(
                         patient=given.patient,
@@ -331,17 +329,23 @@ class ImplantRegistry:
                         hospital=hospital,
                         time_ms=dispensed.time_ms,
                         serial=self._serials.printed(LedgerUnitId(series, given.number)),
-                        is_scanned=self._stock_store.is_scanned(commitment),
+                        is_scanned=self._stock_store.implants.is_scanned(commitment),
                         is_named_by_recall=holds(entry.recalled, given.number),
                     )
-        yield from (Implant(**each._asdict()) for each in self._stock_store.lot_implants(patient, lots))
+        yield from (Implant(**each._asdict()) for each in self._stock_store.implants.lot_implants(patient, lots))
 
     def is_unconfirmed(self, unit: LedgerUnitId) -> bool:
         """Tell whether a unit is in a patient by a serial number that may have been chosen instead of scanned."""
         dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
-        if dispensed is None or self._stock_store.is_scanned(dispensed.patient) or self._serials.printed(unit) is None:
+        if (
+            dispensed is None
+            or self._stock_store.implants.is_scanned(dispensed.patient)
+            or self._serials.printed(unit) is None
+        ):
             return False
-        return any(commitment == dispensed.patient for commitment, *_ in self._stock_store.implants(unit.series))
+        return any(
+            commitment == dispensed.patient for commitment, *_ in self._stock_store.implants.of_series(unit.series)
+        )
 
     def has_tracking_consent(self, patient: bytes) -> bool:
         """Tell whether a patient permits this member to know which devices they have."""

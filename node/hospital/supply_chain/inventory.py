@@ -24,7 +24,9 @@ from node.hospital.supply_chain.deliveries import REPORT
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.recalls import RecallReportWorker
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
-from node.hospital.supply_chain.stock import ShipmentPrice, ShipmentTerms, StockLocator, StockStore
+from node.hospital.supply_chain.shipment_terms import ShipmentPrice, ShipmentTerms
+from node.hospital.supply_chain.stock import StockLocator
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.product import show_quarantine, show_recall_reasons
@@ -88,7 +90,7 @@ class InventoryQueries:
                 lots[series.lot] += unit_count(stock.runs)
                 recalled[series.lot] += unit_count(self._stock.recalled(stock.series, stock.runs))
             if entry.is_closed:
-                sscc = self._stock_store.label_of(holding)
+                sscc = self._stock_store.holdings.label_of(holding)
                 units = sum(unit_count(stock.runs) for stock in entry.stock)
                 containers.append(answers.ContainerInStock(sscc=sscc, packs=units, containers=len(entry.holdings)))
         listed = [self._lot(lot, count, recalled[lot]) for lot, count in lots.items()]
@@ -112,8 +114,8 @@ class InventoryQueries:
             time_ms = self._ledger.head.header.time_ms
             listed = [holding for holding, entry in self._stock.current_holdings() if entry.on_its_way(time_ms)]
         else:
-            listed = self._stock_store.shipments()
-        found = [(shipment, self._stock_store.terms_of(shipment)) for shipment in listed]
+            listed = self._stock_store.shipments.all()
+        found = [(shipment, self._stock_store.shipments.terms_of(shipment)) for shipment in listed]
         shown = (self._shipment(shipment, terms) for shipment, terms in found if terms is not None)
         return sorted(filter(None, shown), key=lambda each: each.time, reverse=True)
 
@@ -124,7 +126,7 @@ class InventoryQueries:
         parties = terms.parties
         transfer = entry.on_its_way(self._ledger.head.header.time_ms)
         # Afterwards, a key of the receiver holds the shipment if it was accepted, else a key of the sender.
-        is_taken = self._stock_store.is_own(entry.holder) == is_member_or_successor(
+        is_taken = self._stock_store.keys.is_own(entry.holder) == is_member_or_successor(
             self._member, parties.receiver, self._ledger.state
         )
         answer = "received" if is_taken else "refused"
@@ -135,7 +137,7 @@ class InventoryQueries:
         else:
             status = answer
         until = None if transfer is None else format_time_ms(transfer.until_ms)
-        inside = [self._stock_store.label_of(holding) for holding in entry.holdings]
+        inside = [self._stock_store.holdings.label_of(holding) for holding in entry.holdings]
         arriving = self._stock.inside([shipment]) if transfer else ()
         stocks = (stock for _, each in arriving for stock in each.stock)
         return answers.Shipment(
@@ -158,7 +160,7 @@ class InventoryQueries:
         the patients whose implant may be one of them; they are in ``patients`` too.
         """
         holders = []
-        for member, report in self._stock_store.reports(lot):
+        for member, report in self._stock_store.recalls.reports(lot):
             shares = REPORT.decode(report).shares
             held = sum(share.held for share in shares)
             dispensed = sum(share.dispensed for share in shares)
@@ -187,7 +189,9 @@ class InventoryQueries:
         if any(entry.recalled and self._stock.has_serials(series) for series, entry in of_lot.items()):
             given = [each for each in given if self._stock.recalled(each[0], (Run(each[1], 1),))]
         recipients = {who for *_, who in given}
-        wards = {each: name for each in recipients if (name := self._stock_store.ward_name(each)) is not None}
+        wards = {
+            each: name for each in recipients if (name := self._stock_store.dispensings.ward_name(each)) is not None
+        }
         stock = {series: self._reports.held(series) for series in of_lot}
         recalled = (
             LedgerUnitId(series, number)
@@ -261,8 +265,8 @@ class InventoryQueries:
 
         Patients with an implant are included only if they permit it.
         """
-        yield from self._stock_store.parts_of(series)
-        implanted = {given.number for _, given, _ in self._stock_store.implants(series)}
+        yield from self._stock_store.dispensings.parts_of(series)
+        implanted = {given.number for _, given, _ in self._stock_store.implants.of_series(series)}
         for number, patient in self._reports.patients(self._ledger.state, series).items():
             if number not in implanted or self._implants.has_tracking_consent(patient):
                 yield number, patient

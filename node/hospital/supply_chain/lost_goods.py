@@ -8,7 +8,7 @@ from collections.abc import Container
 from caretrace.protocol.product_state import HOLDINGS, SERIES
 from caretrace.protocol.transaction import derived_id
 from node.hospital.supply_chain.serials import SerialListStore
-from node.hospital.supply_chain.stock import StockStore
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.hospital.vault.inventory import ACCEPTED, MISSING, DataLoss
 from node.ledger.contracts.product import lot_of
 from node.ledger.views.index import LedgerIndex
@@ -47,14 +47,14 @@ class LostStockRecovery:
             lot = lot_of(entry, state)
             holding = derived_id(entry.transaction)
             line = f"series {series.hex()}"
-            if lot.member != self._member or self._stock_store.knows(holding):
+            if lot.member != self._member or self._stock_store.holdings.knows(holding):
                 self._settled.add(series)
                 continue
             held = HOLDINGS.get(state, holding)
             advice = _ADVICE
-            if held and self._stock_store.regain_key(series, held.holder):
+            if held and self._stock_store.keys.regain_key(series, held.holder):
                 if held.transaction == entry.transaction or line in accepted:
-                    self._stock_store.record_holding(holding, [series])
+                    self._stock_store.holdings.record_holding(holding, [series])
                     continue
                 advice = _ADVICE_FOR_REST
             what = f"trade/book.db lacks {entry.count} packs of {lot.gtin}, lot {lot.lot}, that were commissioned here"
@@ -66,7 +66,7 @@ class LostStockRecovery:
         height = ledger.head.height
         if (new := LedgerIndex(ledger).find_commissions(self._member, self._listed_height + 1)) is None:
             return sorted({*self._serials.series()} - self._settled)
-        known = self._stock_store.known_holdings([*new.values()])
+        known = self._stock_store.holdings.known_holdings([*new.values()])
         lacking = {series for series, holding in new.items() if holding not in known}
         self._unchecked = (self._unchecked | lacking) - self._settled
         self._listed_height = height

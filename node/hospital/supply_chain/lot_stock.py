@@ -26,7 +26,8 @@ from caretrace.protocol.product_state import (
 )
 from node.hospital.member.context import MemberContext
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore, is_placeholder_serial
-from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, SupplyChainError, consecutive_runs
+from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainError, consecutive_runs
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.product import UNDO_DAYS
 from node.ledger.views.index import LedgerIndex
 
@@ -172,7 +173,7 @@ class LotStockLocator:
         state = self._context.state
         gone = self._unreported()
         for series in of:
-            for holding in self._stock_store.holdings_with(series) if inside is None else (inside,):
+            for holding in self._stock_store.holdings.holdings_with(series) if inside is None else (inside,):
                 entry = HOLDINGS.get(state, holding)
                 if entry is None:
                     continue
@@ -182,7 +183,7 @@ class LotStockLocator:
     def _unreported(self) -> defaultdict[bytes, Runs]:
         """Return, by series, the units that were dispensed while offline. The ledger still has them in stock."""
         numbers = defaultdict[bytes, list[int]](list)
-        for each in self._stock_store.unreported():
+        for each in self._stock_store.dispensings.unreported():
             if each.refusal is None:
                 numbers[each.series].append(each.number)
         return defaultdict(tuple, {series: consecutive_runs(found) for series, found in numbers.items()})
@@ -196,11 +197,11 @@ class LotStockLocator:
         state = self._context.state
         ways = dict[frozenset[bytes], LedgerUnitId]()
         for series in self._unnumbered(gtin, lot):
-            for holding in self._stock_store.holdings_with(series):
+            for holding in self._stock_store.holdings.holdings_with(series):
                 entry = HOLDINGS.get(state, holding)
                 if entry and (runs := entry.runs_of(series)) and self._stock.key_of(state, entry, arriving=True):
                     ways.setdefault(
-                        frozenset(self._stock_store.lineage_of(holding)), LedgerUnitId(series, runs[0].first)
+                        frozenset(self._stock_store.holdings.lineage_of(holding)), LedgerUnitId(series, runs[0].first)
                     )
         return [self._pack(gtin, lot, unit) for unit in ways.values()]
 
@@ -211,7 +212,7 @@ class LotStockLocator:
         gone = self._unreported()
         for series, of_series in self.series(gtin, lot).items():
             unusable = joined(of_series.quarantined, gone[series])
-            for holding in self._stock_store.holdings_with(series):
+            for holding in self._stock_store.holdings.holdings_with(series):
                 entry = HOLDINGS.get(state, holding)
                 if entry is None or not without(entry.runs_of(series), unusable):
                     continue
@@ -232,7 +233,7 @@ class LotStockLocator:
         """
         found: list[tuple[int, LedgerUnitId]] = []
         for series in self._unnumbered(gtin, lot):
-            for commitment, given in self._stock_store.recipients_of_series(series):
+            for commitment, given in self._stock_store.dispensings.recipients_of_series(series):
                 if given.patient == recipient:
                     dispensed = UNITS.get(self._context.state, unit_id(series, given.number)).dispensed
                     if dispensed is not None and dispensed.patient == commitment:
@@ -253,7 +254,7 @@ class LotStockLocator:
         noted = (
             ENDINGS.get(state, each)
             for series in self._unnumbered(gtin, lot)
-            for each in self._stock_store.endings_of(series)
+            for each in self._stock_store.dispensings.endings_of(series)
         )
         endings = sorted((each for each in noted if each and each.time_ms >= since_ms), key=lambda each: -each.time_ms)
         units = list(

@@ -69,25 +69,27 @@ from node.hospital.supply_chain.serials import (
     is_placeholder_serial,
     serials_merkle_root,
 )
-from node.hospital.supply_chain.stock import (
+from node.hospital.supply_chain.shipment_terms import (
     DELIVERY_BYTES_MAX,
     LINEAGE_MAX,
     EarlierShipment,
+    ShipmentNotice,
+    ShipmentPrice,
+    new_shipment_terms,
+)
+from node.hospital.supply_chain.stock import (
     OwnHolding,
     Pack,
     SelectedGoods,
-    ShipmentNotice,
-    ShipmentPrice,
     StockLocator,
-    StockStore,
     SupplyChainError,
     build_transaction_goods,
     check_signer_count,
     consecutive_runs,
-    new_shipment_terms,
     split_runs_per_transaction,
     unit_ranges_by_series,
 )
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.entries import MEMBER_NAMES, is_member_or_successor, latest_successor_or_self
 from node.ledger.contracts.product import require_series, unusable_lots
 from node.ledger.contracts.protocol import version_in_force
@@ -143,10 +145,10 @@ class ShippingService:
         """
         listed, root = await self._read(gtin, lot, serials)
         series = series_id(gtin, root)
-        key = await trio.to_thread.run_sync(self._stock_store.key_for, series)
+        key = await trio.to_thread.run_sync(self._stock_store.keys.key_for, series)
 
         async def note(tx_id: bytes) -> None:
-            await trio.to_thread.run_sync(self._stock_store.record_holding, derived_id(tx_id), [series])
+            await trio.to_thread.run_sync(self._stock_store.holdings.record_holding, derived_id(tx_id), [series])
             await trio.to_thread.run_sync(self._serials.keep, series, gtin, listed)
 
         tx_id = await self._submitter.submit_as_member(
@@ -229,12 +231,12 @@ class ShippingService:
     async def _note_made(self, selection: SelectedGoods, sscc: str | None, tx_id: bytes) -> None:
         lineage = self._lineage_of(selection)
         series = {part.series for part in selection.goods.parts}
-        note = partial(self._stock_store.record_holding, derived_id(tx_id), series, lineage, sscc)
+        note = partial(self._stock_store.holdings.record_holding, derived_id(tx_id), series, lineage, sscc)
         await trio.to_thread.run_sync(note)
 
     def _lineage_of(self, selection: SelectedGoods) -> set[bytes]:
         sources = {*(part.holding for part in selection.goods.parts), *selection.goods.holdings}
-        return {shipment for source in sources for shipment in self._stock_store.lineage_of(source)}
+        return {shipment for source in sources for shipment in self._stock_store.holdings.lineage_of(source)}
 
     async def unpack(self, sscc: str) -> Submission:
         """Open a container.
@@ -299,15 +301,17 @@ class ShippingService:
         async def note(tx_id: bytes) -> None:
             await self._note_made(selection, None, tx_id)
             shipment = derived_id(tx_id)
-            self._stock_store.record_terms([EarlierShipment(shipment, terms)])
+            self._stock_store.shipments.record_terms([EarlierShipment(shipment, terms)])
             inside = [holding for holding, _ in self._stock.inside(selection.goods.holdings)]
             delivery = ShipmentNotice(
-                shipment, terms, self._stock_store.labels(inside), self._earlier(self._lineage_of(selection))
+                shipment, terms, self._stock_store.holdings.labels(inside), self._earlier(self._lineage_of(selection))
             )
             payload = encode(delivery)
             if len(payload) > DELIVERY_BYTES_MAX:
                 raise SupplyChainError("product.too_large", "send it as several shipments")
-            self._stock_store.send_later(to, DELIVERY_SERVICE.name, shipment, payload, self._submitter.not_after_s)
+            self._stock_store.outbox.send_later(
+                to, DELIVERY_SERVICE.name, shipment, payload, self._submitter.not_after_s
+            )
 
         method, payer = ("product.send_back", to) if back else ("product.ship", None)
         tx_id = await self._submitter.submit_as_holder(method, call, selection.keys, note, paid_by=payer)
@@ -320,7 +324,7 @@ class ShippingService:
             SupplyChainError: the network has no such member, or its node does not answer.
         """
         if member == self._context.member:
-            return self._stock_store.new_key()
+            return self._stock_store.keys.new_key()
         if member not in MEMBER_NAMES.get(self._context.state):
             raise SupplyChainError("member.unknown", f"the network has no member {member}", "to")
         try:
@@ -332,7 +336,7 @@ class ShippingService:
         return key
 
     def _earlier(self, shipments: Iterable[bytes]) -> tuple[EarlierShipment, ...]:
-        known = ((shipment, self._stock_store.terms_of(shipment)) for shipment in sorted(shipments))
+        known = ((shipment, self._stock_store.shipments.terms_of(shipment)) for shipment in sorted(shipments))
         found = (EarlierShipment(shipment, terms.without_price()) for shipment, terms in known if terms is not None)
         return tuple(found)[:LINEAGE_MAX]
 
@@ -343,7 +347,7 @@ class ShippingService:
             SupplyChainError: no such shipment is in transit to this member.
         """
         entry = HOLDINGS.get(self._context.state, shipment)
-        if entry is None or entry.transfer is None or not self._stock_store.is_own(entry.transfer.receiver):
+        if entry is None or entry.transfer is None or not self._stock_store.keys.is_own(entry.transfer.receiver):
             raise SupplyChainError("product.not_receiver", "no such shipment is on its way to this member", "shipment")
         key = entry.transfer.receiver
         return Submission(
@@ -392,7 +396,7 @@ class PartialShipmentService:
             SupplyChainError: a container is not in the shipment, or a pack was never commissioned.
         """
         entry = self._entry(shipment)
-        labels = {self._stock_store.label_of(holding): holding for holding in entry.holdings}
+        labels = {self._stock_store.holdings.label_of(holding): holding for holding in entry.holdings}
         missing = [label for label in containers if label not in labels]
         if missing:
             detail = f"the shipment does not contain the container {missing[0]}"
@@ -421,7 +425,7 @@ class PartialShipmentService:
                 found[shipment].holdings.append(inner)
         for inner, count in named.items():
             if count != sum(unit_count(each.runs) for _, entry in self._stock.inside([inner]) for each in entry.stock):
-                label = self._stock_store.label_of(inner)
+                label = self._stock_store.holdings.label_of(inner)
                 detail = f"not all packs of the container {label} are named: receive it, then take out what is missing"
                 raise SupplyChainError("product.in_container", detail, "packs")
         for sscc in containers:
@@ -451,11 +455,15 @@ class PartialShipmentService:
         entry = self._entry(shipment)
         goods, rest = _divided(shipment, entry, things)
         transfer = entry.on_its_way(self._context.ledger.head.header.time_ms)
-        if not (rest.parts or rest.holdings) or transfer is None or not self._stock_store.is_own(transfer.receiver):
+        if (
+            not (rest.parts or rest.holdings)
+            or transfer is None
+            or not self._stock_store.keys.is_own(transfer.receiver)
+        ):
             return [await self._shipping.receive(shipment, accept=True)]
         if version_in_force(self._context.state) > 0:
             return [await self._split(shipment, goods, transfer.receiver)]
-        terms = self._stock_store.terms_of(shipment)
+        terms = self._stock_store.shipments.terms_of(shipment)
         if terms is None:
             raise SupplyChainError(
                 "product.not_receiver", "the sender's node has not announced this shipment", "shipment"
@@ -478,7 +486,7 @@ class PartialShipmentService:
             SupplyChainError: this member has no such shipment in transit, or the receiver's node does not send it back.
         """
         entry = self._entry(shipment)
-        if entry.on_its_way(self._context.ledger.head.header.time_ms) is None or not self._stock_store.is_own(
+        if entry.on_its_way(self._context.ledger.head.header.time_ms) is None or not self._stock_store.keys.is_own(
             entry.holder
         ):
             raise SupplyChainError("product.not_holder", "no such shipment is on its way from this member", "shipment")
@@ -521,7 +529,7 @@ class PartialShipmentService:
 
     async def _ship_again(self, shipment: bytes, entry: HoldingEntry, rest: SelectedGoods) -> list[Submission]:
         """Ask the receiver to send a shipment back, and ship the rest of it again on the same terms."""
-        terms = self._stock_store.terms_of(shipment)
+        terms = self._stock_store.shipments.terms_of(shipment)
         assert terms is not None, "the sender has noted the terms"
         assert entry.transfer is not None, "the shipment is in transit"
         receiver = terms.parties.receiver
@@ -552,7 +560,7 @@ class PartialShipmentService:
 
         Answers with the id of the transaction, or with nothing if the shipment is not from this sender.
         """
-        terms = self._stock_store.terms_of(payload)
+        terms = self._stock_store.shipments.terms_of(payload)
         if terms is None or (terms.parties.sender, terms.parties.receiver) != (peer, self._context.member):
             log.warning("%s wants to cancel a shipment that it did not send here", peer)
             return b""
@@ -567,7 +575,9 @@ class PartialShipmentService:
     async def _split(self, shipment: bytes, goods: Goods, key: bytes) -> Submission:
         async def note(tx_id: bytes) -> None:
             series = {part.series for part in goods.parts}
-            self._stock_store.record_holding(derived_id(tx_id), series, self._stock_store.lineage_of(shipment))
+            self._stock_store.holdings.record_holding(
+                derived_id(tx_id), series, self._stock_store.holdings.lineage_of(shipment)
+            )
 
         tx_id = await self._submitter.submit_as_holder("product.split", Split(shipment, goods), [key], note)
         return Submission(tx_id, shipment)
@@ -631,7 +641,7 @@ class RepackingService:
     def _with(self, held: OwnHolding, packs: Sequence[Pack], containers: Sequence[str]) -> SelectedGoods:
         """Return the contents of a container together with more goods."""
         new = [pack for pack in packs if not _lies_in(held, self._stock.unit(pack))]
-        inside_now = {self._stock_store.label_of(holding) for holding in held.entry.holdings}
+        inside_now = {self._stock_store.holdings.label_of(holding) for holding in held.entry.holdings}
         added = self._stock.select(new, [label for label in containers if label not in inside_now])
         self._stock.require_open(added.goods)
         runs = {stock.series: stock.runs for stock in held.entry.stock}
@@ -659,7 +669,7 @@ class RepackingService:
                     "product.not_holder", f"some of these packs are not in the container {sscc}", "packs"
                 )
             left[series] = without(left[series], runs)
-        inside = {self._stock_store.label_of(holding): holding for holding in held.entry.holdings}
+        inside = {self._stock_store.holdings.label_of(holding): holding for holding in held.entry.holdings}
         for label in containers:
             if label not in inside:
                 detail = f"the container {label} is not in the container {sscc}"
@@ -726,7 +736,7 @@ class ContainerDispositionService:
         Raises:
             SupplyChainError: it has some, so the user must name the packs that are meant.
         """
-        entries = (HOLDINGS.get(self._ledger.state, holding) for holding in self._stock_store.labelled(sscc))
+        entries = (HOLDINGS.get(self._ledger.state, holding) for holding in self._stock_store.holdings.labelled(sscc))
         full = (entry for entry in entries if entry is not None and (entry.stock or entry.holdings))
         if any(self._stock.key_of(self._ledger.state, entry) for entry in full):
             detail = f"container {sscc} was opened, and goods from it are still here: name them individually"
@@ -734,7 +744,10 @@ class ContainerDispositionService:
 
     def _closed(self, sscc: str) -> list[tuple[int, bytes]]:
         """Return the closed containers with a label, each with the time at which its holder got it."""
-        known = ((holding, HOLDINGS.get(self._ledger.state, holding)) for holding in self._stock_store.labelled(sscc))
+        known = (
+            (holding, HOLDINGS.get(self._ledger.state, holding))
+            for holding in self._stock_store.holdings.labelled(sscc)
+        )
         return [(entry.since_ms, holding) for holding, entry in known if entry is not None and entry.is_closed]
 
     def closed(self, sscc: str) -> list[tuple[bytes, HoldingEntry]]:
@@ -816,7 +829,7 @@ class ContainerDispositionService:
             raise SupplyChainError("product.not_holder", f"this member does not hold the container {sscc} now", "sscc")
         around = self._stock.closed_around(entry)
         if around is not None:
-            label = self._stock_store.label_of(around) or "around it"
+            label = self._stock_store.holdings.label_of(around) or "around it"
             raise SupplyChainError("product.in_container", f"unpack the container {label} first", "sscc")
         return key
 
@@ -939,7 +952,7 @@ class PackOperationUndoService:
         for (series, holder, ending), numbers in calls.items():
 
             async def note(tx_id: bytes, series: bytes = series) -> None:
-                self._stock_store.record_holding(derived_id(tx_id), [series])
+                self._stock_store.holdings.record_holding(derived_id(tx_id), [series])
 
             call = Undo(series, consecutive_runs(numbers), ending)
             tx_id = await self._submitter.submit_as_holder("product.undo", call, [holder], note)
@@ -950,13 +963,13 @@ class PackOperationUndoService:
         """Return the key that held a unit, and the id of its decommissioning. The id is None if it was dispensed."""
         state = self._ledger.state
         dispensed = UNITS.get(state, unit_id(*unit)).dispensed
-        if dispensed is not None and self._stock_store.is_own(dispensed.holder):
+        if dispensed is not None and self._stock_store.keys.is_own(dispensed.holder):
             return dispensed.holder, None
-        for ending in self._stock_store.endings(unit):
+        for ending in self._stock_store.dispensings.endings(unit):
             entry = ENDINGS.get(state, ending)
             if entry is not None and holds(entry.part.runs, unit.number):
                 return entry.holder, ending
-        if self._stock_store.endings(unit) and version_in_force(state) == 0:
+        if self._stock_store.dispensings.endings(unit) and version_in_force(state) == 0:
             self._require_version("ask the maker for another pack")
         raise SupplyChainError(
             "product.not_dispensed", "this member neither dispensed nor decommissioned it", "serials"
@@ -977,7 +990,9 @@ class PackOperationUndoService:
         if SERIES.get(state, series) is None:
             raise SupplyChainError("product.no_series", "no such pack was commissioned", "serial")
         self._require_version("take the packs out of use instead: caretrace product decommission")
-        places = ((holding, HOLDINGS.get(state, holding)) for holding in self._stock_store.holdings_with(series))
+        places = (
+            (holding, HOLDINGS.get(state, holding)) for holding in self._stock_store.holdings.holdings_with(series)
+        )
         runs = [(holding, entry.runs_of(series)) for holding, entry in places if entry is not None]
         parts = tuple(Part(holding, series, each) for holding, each in runs if each)
         if not parts:

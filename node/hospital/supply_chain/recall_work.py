@@ -12,7 +12,9 @@ from caretrace.protocol.product_state import SERIES, unit_count
 from node.hospital.supply_chain.inventory import InventoryQueries, RecalledLot
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
-from node.hospital.supply_chain.stock import PharmacistDispensingAction, StockLocator, StockStore
+from node.hospital.supply_chain.stock import StockLocator
+from node.hospital.supply_chain.stock_store.dispensings import PharmacistDispensingAction
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.views.rendering import format_time_s
 from storage.ledger import Ledger
 
@@ -53,20 +55,20 @@ class RecallTaskList:
         store = self._stock_store
         with_lists = self._lots.series(lot.entry.gtin, lot.entry.lot)
         trails = [list(self._ledger.trail(series)) for series in lot.series]
-        product = store.product(lot.entry.gtin)
-        inputs = (lot, with_lists, trails, product, store.revision(lot.series | with_lists))
+        product = store.catalog.product(lot.entry.gtin)
+        inputs = (lot, with_lists, trails, product, store.recalls.revision(lot.series | with_lists))
         earlier_inputs, recall = self._finished.get(name, (None, None))
         if inputs == earlier_inputs:
             return recall
         self._finished.pop(name, None)
         if recall := self._inventory.recall_notice(lot):
-            for handover in store.unreported():
+            for handover in store.dispensings.unreported():
                 self._move(handover, recall)
             recall.product = product
             recall.tasks = self._tasks(recall)
         is_finished = recall is None or all(task.done for task in recall.tasks)
         # A patient with an implant is named only during a consent, which may begin or end at any time.
-        if is_finished and not any(map(store.implants, lot.series)):
+        if is_finished and not any(map(store.implants.of_series, lot.series)):
             self._finished[name] = inputs, recall
         return recall
 
@@ -79,7 +81,7 @@ class RecallTaskList:
         if self._stock.find(LedgerUnitId(handover.series, handover.number)):
             recall.shelf = [serial for serial in recall.shelf if serial != handover.serial]
             recall.recalled_packs -= 1
-        if ward := self._stock_store.ward_name(handover.recipient):
+        if ward := self._stock_store.dispensings.ward_name(handover.recipient):
             recall.wards = sorted({*recall.wards, ward})
         else:
             recall.patients = sorted({*recall.patients, encode_did(handover.recipient)})
@@ -88,14 +90,16 @@ class RecallTaskList:
         """Return the recalled packs that left the counter, by the patient's DID or the ward's name."""
         found = defaultdict[str, list[DispensedPack]](list)
         for series in self._lots.series(recall.gtin, recall.lot):
-            for each in self._stock_store.last_handovers(series):
+            for each in self._stock_store.dispensings.last_handovers(series):
                 if each.act == "give" and self._stock.recalled(series, (Run(each.number, 1),)):
                     pack = DispensedPack(
                         serial=None if is_placeholder_serial(each.serial) else each.serial,
                         given=format_time_s(each.time_s),
                         given_by=encode_did(each.pharmacist) if each.pharmacist else None,
                     )
-                    found[self._stock_store.ward_name(each.recipient) or encode_did(each.recipient)].append(pack)
+                    found[self._stock_store.dispensings.ward_name(each.recipient) or encode_did(each.recipient)].append(
+                        pack
+                    )
         return found
 
     def _tasks(self, recall: RecallNotice) -> list[RecallTask]:
@@ -105,7 +109,7 @@ class RecallTaskList:
         def task(kind: str, who: str | None, packs: int = 0) -> RecallTask:
             about = (recall.gtin, recall.lot, recall.level, extent, kind, who, packs)
             name = tagged_digest(b"CARETRACE/recall-task/1", encode(about))
-            pharmacist, time_s = self._stock_store.task_done(name) or (b"", None)
+            pharmacist, time_s = self._stock_store.recalls.task_done(name) or (b"", None)
             return RecallTask(
                 task=name.hex(),
                 kind=kind,

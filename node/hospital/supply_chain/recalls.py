@@ -42,7 +42,9 @@ from node.hospital.supply_chain.deliveries import (
     RecalledUnitCounts,
     RecallStockReport,
 )
-from node.hospital.supply_chain.stock import StockLocator, StockStore, UnhandledRecallPeriod, consecutive_runs
+from node.hospital.supply_chain.stock import StockLocator, consecutive_runs
+from node.hospital.supply_chain.stock_store.recalls import UnhandledRecallPeriod
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.entries import latest_successor_or_self
 from node.ledger.views.index import LedgerIndex
 from storage.ledger import Ledger
@@ -113,7 +115,7 @@ class RecallReportWorker(Worker[bytes | Event]):
                 log.warning(words, event.lot, event.gtin, event.reason)
 
     def _series_by_lot(self) -> dict[bytes, list[bytes]]:
-        by_lot = {lot: list[bytes]() for lot in self._stock_store.reported_lots()}
+        by_lot = {lot: list[bytes]() for lot in self._stock_store.recalls.reported_lots()}
         for series, entry in _recall_candidates(self._stock_store, self._context.ledger):
             by_lot.setdefault(entry.lot, []).append(series)
         return by_lot
@@ -140,7 +142,7 @@ class RecallReportWorker(Worker[bytes | Event]):
             places = [event.holding]
             if isinstance(event, ShipmentSplit | UnitsRestored):
                 places += event.sources
-            if not any(map(self._stock_store.knows, places)):
+            if not any(map(self._stock_store.holdings.knows, places)):
                 continue  # Other members' goods.
             is_own = True
             series.update(stock.series for _, entry in self._stock.inside(places) for stock in entry.stock)
@@ -149,12 +151,12 @@ class RecallReportWorker(Worker[bytes | Event]):
         if is_own:
             lots = {entry.lot for each in series if (entry := SERIES.get(state, each)) is not None}
             # Packs that left may have moved on already, so that their shipment does not show them any more.
-            for lot in lots.union(filter(self._has_stock_changed, self._stock_store.reported_lots())):
+            for lot in lots.union(filter(self._has_stock_changed, self._stock_store.recalls.reported_lots())):
                 yield from self._report(lot, series)
 
     def _has_stock_changed(self, lot: bytes) -> bool:
         """Compare the held packs with the last report. Dispensed packs change only by events that name their series."""
-        last = self._stock_store.own_report(lot)
+        last = self._stock_store.recalls.own_report(lot)
         return last is not None and any(
             share.held
             != (unit_count(self._stock.recalled(share.series, runs)) if (runs := self.held(share.series)) else 0)
@@ -168,7 +170,7 @@ class RecallReportWorker(Worker[bytes | Event]):
         ``series`` are those that may have changed since the last report. With ``again``, repeat an unchanged report.
         """
         entry = LOTS.get(self._context.state, lot)
-        last = self._stock_store.own_report(lot)
+        last = self._stock_store.recalls.own_report(lot)
         before = () if last is None else REPORT.decode(last).shares
         shares = self._shares(lot, {*series, *(share.series for share in before)})
         if entry is None or (shares == before and not (again and shares)):
@@ -183,7 +185,7 @@ class RecallReportWorker(Worker[bytes | Event]):
         is_overseen = entry.recaller is not None and latest_successor_or_self(entry.recaller, state) in regulators
         members = sorted(regulators if is_overseen else {latest_successor_or_self(entry.member, state), *regulators})
         not_after_s = self._context.ledger.head.header.time_ms // 1000 + REPORT_LIFETIME_S
-        self._stock_store.renew_report(
+        self._stock_store.recalls.renew_report(
             lot, encode(RecallStockReport(lot, shares)), members, REPORT_SERVICE.name, not_after_s
         )
         yield lot
@@ -207,7 +209,7 @@ class RecallReportWorker(Worker[bytes | Event]):
         """Return the units that this member holds, or has shipped and the receiver has not accepted yet."""
         state = self._context.state
         held: Runs = ()
-        for holding in self._stock_store.holdings_with(series):
+        for holding in self._stock_store.holdings.holdings_with(series):
             entry = HOLDINGS.get(state, holding)
             if entry is not None and self._stock.key_of(state, entry, leaving=True):
                 held = joined(held, entry.runs_of(series))
@@ -217,7 +219,7 @@ class RecallReportWorker(Worker[bytes | Event]):
         """Return who got units of a series from this member and has not returned them, by number."""
         return {
             given.number: given.patient
-            for commitment, given in self._stock_store.recipients_of_series(series)
+            for commitment, given in self._stock_store.dispensings.recipients_of_series(series)
             if (dispensed := UNITS.get(state, unit_id(series, given.number)).dispensed) is not None
             and dispensed.patient == commitment
         }
@@ -253,7 +255,7 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
         super().__init__(context)
         self.listeners = list(listeners)
         self._stock_store = stock_store
-        self._answered_before_ms = stock_store.answered_ms or 0
+        self._answered_before_ms = stock_store.recalls.answered_ms or 0
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[CommittedRecall]:
@@ -265,7 +267,9 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
     @override
     async def pending_jobs(self) -> list[UnhandledRecallPeriod]:
         """Return the periods that this node or a predecessor has missed."""
-        return await trio.to_thread.run_sync(self._stock_store.missed_periods, self._context.ledger.head.header.time_ms)
+        return await trio.to_thread.run_sync(
+            self._stock_store.recalls.missed_periods, self._context.ledger.head.header.time_ms
+        )
 
     @override
     async def work(self, keys: Sequence[CommittedRecall | UnhandledRecallPeriod]) -> list[UnhandledRecallPeriod]:
@@ -274,7 +278,9 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
         recalls = [key for key in keys if isinstance(key, CommittedRecall)]
         await self._answer(recalls)
         if recalls:
-            await trio.to_thread.run_sync(self._stock_store.mark_recalls_handled, max(each.time_ms for each in recalls))
+            await trio.to_thread.run_sync(
+                self._stock_store.recalls.mark_recalls_handled, max(each.time_ms for each in recalls)
+            )
         return unfinished
 
     async def _answer(self, recalls: Iterable[CommittedRecall]) -> None:
@@ -298,7 +304,7 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
             else:
                 rest = UnhandledRecallPeriod(period.after_ms, min(period.until_ms, stored_from_ms - 1), only_packs=True)
                 self.enqueue(rest)
-        await trio.to_thread.run_sync(self._stock_store.replace_period, period, rest)
+        await trio.to_thread.run_sync(self._stock_store.recalls.replace_period, period, rest)
         return True
 
     def _own_recalls(self, only_packs: bool) -> tuple[list[CommittedRecall], bool]:

@@ -38,7 +38,8 @@ from node.hospital.member.custodian import (
 )
 from node.hospital.member.peer_service import RAW, PeerRpcMethod
 from node.hospital.member.transaction_outbox import TransactionOutbox
-from node.hospital.supply_chain.stock import StockStore, SupplyChainError
+from node.hospital.supply_chain.stock import SupplyChainError
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS
 from storage.ledger import Ledger
 
@@ -148,7 +149,7 @@ class TransactionSubmitter:
         signers = (*keys, member.service_key)
         nonce = random(NONCE_BYTES)
         body = encode_body(self._context.custodian.chain_id, nonce, self.not_after_s, payer, signers, method, arguments)
-        return PayerSignatureRequest(body, tuple(sign_body(body, self._stock_store.seed_of(key)) for key in keys))
+        return PayerSignatureRequest(body, tuple(sign_body(body, self._stock_store.keys.seed_of(key)) for key in keys))
 
     async def _paid_by(self, payer: str, unpaid: PayerSignatureRequest) -> bytes | None:
         """Return the payer's signature; None if it does not answer or refuses."""
@@ -200,7 +201,7 @@ class TransactionSubmitter:
         body = transaction.body
         custodian = self._context.custodian
         call = transaction.arguments
-        if isinstance(call, SendBack) and not self._stock_store.is_own(call.receiver):
+        if isinstance(call, SendBack) and not self._stock_store.keys.is_own(call.receiver):
             return False
         return (
             transaction.method.paid_by_other

@@ -44,7 +44,8 @@ from caretrace.protocol.transaction import decode_transaction
 from node.hospital.supply_chain.inventory import QuarantineQueries
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore, SerialListSyncWorker
-from node.hospital.supply_chain.stock import Pack, StockLocator, StockStore, SupplyChainError
+from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainError
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.product import UNDO_DAYS
 from node.ledger.views.product import UnitVerdict, show_unit_verdict
 from node.ledger.views.rendering import format_id, format_time_ms
@@ -234,8 +235,8 @@ class PackVerifier:
             standing = "illegitimate"
         given = UNITS.get(state, unit_id(*unit)).dispensed
         expiry_s = self._expiry_s(unit)
-        given_s = given.time_ms // 1000 if given is not None and self._stock_store.is_own(given.holder) else None
-        if unreported := self._stock_store.unreported(unit):
+        given_s = given.time_ms // 1000 if given is not None and self._stock_store.keys.is_own(given.holder) else None
+        if unreported := self._stock_store.dispensings.unreported(unit):
             given_s = unreported[0].time_s
             standing = "dispensed" if standing == "in-use" else standing
         return replace(
@@ -472,7 +473,7 @@ class PackTracer:
         if held is not None:
             return held.holding, _END
         dispensed = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed
-        if dispensed is None or not self._stock_store.is_own(dispensed.holder):
+        if dispensed is None or not self._stock_store.keys.is_own(dispensed.holder):
             raise SupplyChainError(
                 "product.not_holder", "only the member that has the unit knows its history", "serial"
             )
@@ -532,11 +533,11 @@ class PackTracer:
         if isinstance(step.event, ShipmentSplit):
             shown.action = "received" if step.event.accepted else "cancelled"
         holding = getattr(step.event, "holding", None)
-        if holding is not None and (sscc := self._stock_store.label_of(holding)) is not None:
+        if holding is not None and (sscc := self._stock_store.holdings.label_of(holding)) is not None:
             shown.sscc = sscc
         if isinstance(step.event, GoodsShipped):
             shown.came_back = self._came_back(step.event, answers.get(step.event.holding))
-            if (terms := self._stock_store.terms_of(step.event.holding)) is not None:
+            if (terms := self._stock_store.shipments.terms_of(step.event.holding)) is not None:
                 parties = terms.parties
                 shown.from_ = parties.sender
                 shown.to = parties.receiver

@@ -24,7 +24,8 @@ from node.hospital.supply_chain.recall_work import RecallTaskList
 from node.hospital.supply_chain.recalls import RecallDispatcher, RecallReportWorker
 from node.hospital.supply_chain.sending import CommitWaiter, TransactionSubmitter
 from node.hospital.supply_chain.serials import SerialListStore, SerialListSyncWorker
-from node.hospital.supply_chain.stock import StockLocator, StockStore
+from node.hospital.supply_chain.stock import StockLocator
+from node.hospital.supply_chain.stock_store.store import StockStore
 from node.hospital.supply_chain.verification import PackTracer, PackVerifier
 
 

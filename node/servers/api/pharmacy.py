@@ -28,7 +28,8 @@ from node.hospital.access_log.notices import PatientNoticeLogger
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
-from node.hospital.supply_chain.stock import Pack, PharmacistDispensingAction, SupplyChainError
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
+from node.hospital.supply_chain.stock_store.dispensings import PharmacistDispensingAction
 from node.hospital.supply_chain.verification import (
     PackVerificationFacts,
     Reading,
@@ -137,7 +138,7 @@ class DispensingRoutes:
         shown.serial = named.serial or UNSET
         shown.lot = named.lot
         shown.expiry = named.expiry
-        shown.product = self._trade.stock_store.product(named.gtin)
+        shown.product = self._trade.stock_store.catalog.product(named.gtin)
         if not (facts.is_known and facts.is_lot):
             return shown
         shown.expires = format_time_s(facts.expiry_s)
@@ -146,7 +147,7 @@ class DispensingRoutes:
             given = self._trade.handovers.current(unit)
             shown.given = format_time_s(facts.given_here_s)
             shown.given_by = encode_did(given.pharmacist) if given and given.pharmacist else None
-            shown.reported = not self._trade.stock_store.unreported(unit)
+            shown.reported = not self._trade.stock_store.dispensings.unreported(unit)
             shown.may_undo = facts.is_undoable
             if given is not None and named.serial is None:
                 shown.handover = _name_of(given)
@@ -243,7 +244,7 @@ class DispensingRoutes:
                 raise SupplyChainError(
                     "product.not_dispensed", "this member has not dispensed this pack in the last 10 days"
                 )
-            if not facts.is_fresh and not self._trade.stock_store.unreported(self._trade.stock.unit(pack)):
+            if not facts.is_fresh and not self._trade.stock_store.dispensings.unreported(self._trade.stock.unit(pack)):
                 code = "product.cannot_say"
                 raise ProblemError(409, code, message_for_code(code), hint=hint_for_code(code))
             await self._trade.handovers.undo(pack, pharmacist, facts.latest_s)
@@ -356,7 +357,11 @@ class PharmacyNoticeRoutes:
     async def notices(self, request: Request) -> CounterNotices:
         """Recalls that concern this member's stock or patients, and packs that were dispensed but are not reported."""
         since_s = self._services.wall_ms() // 1000 - UNDO_DAYS * 86_400
-        gone = (each for each in self._trade.stock_store.unreported() if each.refusal is None or each.time_s >= since_s)
+        gone = (
+            each
+            for each in self._trade.stock_store.dispensings.unreported()
+            if each.refusal is None or each.time_s >= since_s
+        )
         unreported = list(map(self._unreported, gone))
         recalls = await trio.to_thread.run_sync(self._recalls_with_contacts, _pharmacist(request))
         return CounterNotices(connected=self._services.is_connected(), recalls=recalls, unreported=unreported)
@@ -402,9 +407,9 @@ class PharmacyNoticeRoutes:
         if not any(task.task == body.task for recall in recalls for task in recall.tasks):
             raise ProblemError(409, "request.invalid", "no recall has this task; it may have changed", field="task")
         if body.done:
-            self._trade.stock_store.mark_task_done(
+            self._trade.stock_store.recalls.mark_task_done(
                 bytes.fromhex(body.task), _pharmacist(request), self._services.wall_ms() // 1000
             )
         else:
-            self._trade.stock_store.reopen_task(bytes.fromhex(body.task))
+            self._trade.stock_store.recalls.reopen_task(bytes.fromhex(body.task))
         return await self.notices(request)

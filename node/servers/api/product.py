@@ -272,7 +272,7 @@ class ProductRoutes:
     @route(operations.CATALOG.name, reveals=DisclosureLevel.GOODS)
     async def catalog(self) -> Catalog:
         """The names and strengths that this member has given to products."""
-        return Catalog(products=await trio.to_thread.run_sync(self._trade.stock_store.products))
+        return Catalog(products=await trio.to_thread.run_sync(self._trade.stock_store.catalog.products))
 
     @route(
         operations.NAME_PRODUCTS.name,
@@ -286,12 +286,12 @@ class ProductRoutes:
 
         def store() -> CatalogChanges:
             named = [Product(gtin=gs1.gtin(row.gtin), name=row.name, strength=row.strength) for row in body.products]
-            old, new = ({each.gtin: each for each in products} for products in (book.products(), named))
+            old, new = ({each.gtin: each for each in products} for products in (book.catalog.products(), named))
             changed = [each for each in new.values() if old.get(each.gtin) != each]
             added = len(new.keys() - old.keys())
             removed = old.keys() - new.keys() if body.replace else set()
             if not body.dry_run:
-                book.change_products(put=changed, remove=removed)
+                book.catalog.change_products(put=changed, remove=removed)
             return CatalogChanges(
                 added=added, corrected=len(changed) - added, unchanged=len(new) - len(changed), removed=len(removed)
             )

@@ -146,7 +146,7 @@ async def _undo(operation: goods.Undo, trade: SupplyChainComponents) -> list[Sub
         if operation.quantity == 1 and trade.implants.remove_by_lot(*lot, recipient):
             return []
     elif operation.ward is not None:
-        recipient = trade.stock_store.ward(operation.ward)
+        recipient = trade.stock_store.dispensings.ward(operation.ward)
     else:
         return await trade.undo_service.undo(trade.lot_stock.ended_last(*lot, operation.quantity))
     return await trade.undo_service.undo(trade.lot_stock.given_to(*lot, recipient, operation.quantity))

@@ -28,7 +28,7 @@ from node.hospital.ehr.fhir import smart
 from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, QueuedNotification, Subscriber
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
-from node.hospital.supply_chain import stock
+from node.hospital.supply_chain.stock_store import keys as holder_keys
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.inventory import ACCEPTED, KINDS, MISSING, FileInventory, kind_of_file
 from node.hospital.vault.tombstones import TombstoneFile
@@ -101,7 +101,7 @@ def use(folder: Path, number: int) -> None:
     patient = bytes([number]) * 32
     with parts_of(folder) as parts:
         parts.data_keys.put_value(patient, b"a name")
-        parts.trade.stock_store.new_key()
+        parts.trade.stock_store.keys.new_key()
         WrappedKeyBackupStore(home.key_boxes_file, parts.store).keep(patient, "", b"boxes", [patient], b"")
         mailbox = NotificationAddress(
             id="1", address="a@example.org", language="en", names=False, key=b"", code="1", asked_ms=0
@@ -257,8 +257,8 @@ async def test_an_old_copy_stays_named_when_it_has_grown_again_until_its_loss_is
 ) -> None:
     set_back(home / "trade" / "book.db", homes / "older" / "trade" / "book.db")
     async with watched(home) as (parts, _):
-        parts.trade.stock_store.new_key()
-        parts.trade.stock_store.new_key()
+        parts.trade.stock_store.keys.new_key()
+        parts.trade.stock_store.keys.new_key()
 
     grown = await complaints(home)
     shutil.copyfile(home / MISSING, home / ACCEPTED)
@@ -295,18 +295,18 @@ async def test_a_changed_key_of_goods_is_named(home: Path) -> None:
 async def test_keys_of_goods_are_checked_at_a_fixed_pace_across_restarts(home: Path, count: int) -> None:
     with parts_of(home) as parts, patch.object(home_watch, "KEYS_PER_TURN", 4):
         goods = parts.trade.stock_store
-        keys = [goods.new_key() for _ in range(count)]
-        intact = goods._rows("SELECT * FROM keys")
-        goods._write("UPDATE keys SET sealed = x'00' WHERE public = ?", [(key,) for key in keys])
+        keys = [goods.keys.new_key() for _ in range(count)]
+        intact = goods._file.rows("SELECT * FROM keys")
+        goods._file.write("UPDATE keys SET sealed = x'00' WHERE public = ?", [(key,) for key in keys])
         for left in range(len(intact), 0, -4):
             watch = HomeIntegrityWatch(parts, Home(home))
-            with patch.object(stock, "open_at_rest", wraps=stock.open_at_rest) as decrypt:
+            with patch.object(holder_keys, "open_at_rest", wraps=holder_keys.open_at_rest) as decrypt:
                 assert watch.check_next_keys() == (left >= 4)
             assert decrypt.call_count == min(left, 4)
             await watch.quick_check()
         assert {each.line for each in watch.losses} == {f"key of goods {key.hex()}" for key in keys}
 
-        goods._write("REPLACE INTO keys VALUES (?, ?)", intact)
+        goods._file.write("REPLACE INTO keys VALUES (?, ?)", intact)
         await watch.quick_check()
         assert watch.losses == []
 

@@ -330,7 +330,9 @@ async def the_makers_successor_recalls_a_lot_and_finds_a_pack_given_out_offline(
         assert (await at.counter("west", "give", pack))["code"] == "product.not_usable"
         assert (await at.counter("west", "give", pack | {"unchecked": True}))["reported"] is False
         await at.do("hill", f"product recall --gtin {GTIN} --lot A-17 --class 1")
-    await at.network.until("west reports the pack", lambda: not at.sites["west"].node.trade.stock_store.unreported())
+    await at.network.until(
+        "west reports the pack", lambda: not at.sites["west"].node.trade.stock_store.dispensings.unreported()
+    )
 
     (recall,) = (await at.counter("west", "notices"))["recalls"]
     assert (recall["shelf"], recall["patients"]) == ([], [at.pia])

@@ -62,7 +62,8 @@ from node.hospital.supply_chain.epcis.parsing import (
     quantities_of,
 )
 from node.hospital.supply_chain.epcis.store import EventStore
-from node.hospital.supply_chain.stock import Pack, ShipmentTerms, SupplyChainError, unit_ranges_by_series
+from node.hospital.supply_chain.shipment_terms import ShipmentTerms
+from node.hospital.supply_chain.stock import Pack, SupplyChainError, unit_ranges_by_series
 from node.hospital.supply_chain.verification import LEARN_TIMEOUT_S
 from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.ledger.contracts.entries import is_member_or_successor, latest_successor_or_self
@@ -256,7 +257,7 @@ class TrackedGoodsFilter:
             inside = [each for child in contents[name] for each in self._followed(child, contents, seen)]
         if "00" in elements:
             is_expected = bool(inside) if name in contents else self._origin.member_of(uri) is not None
-            return [uri] if is_expected or self._supply_chain.stock_store.labelled(elements["00"]) else []
+            return [uri] if is_expected or self._supply_chain.stock_store.holdings.labelled(elements["00"]) else []
         if "01" not in elements or "21" not in elements:
             return []
         return [uri, *inside] if self._is_product(elements["01"]) else inside
@@ -379,7 +380,7 @@ class EventActorResolver:
 
     def is_packed(self, event: AggregationEvent, sscc: str, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether a container already has these contents, or was packed by the partner that it came from."""
-        is_partners = bool(self._supply_chain.stock_store.labelled(sscc)) and self.is_elsewhere(event)
+        is_partners = bool(self._supply_chain.stock_store.holdings.labelled(sscc)) and self.is_elsewhere(event)
         return is_partners or self.has_inside(sscc, packs, containers)
 
     def is_partners_packing(self, event: AggregationEvent, packs: list[Pack], containers: list[str]) -> bool:
@@ -392,9 +393,9 @@ class EventActorResolver:
         stock_store = self._supply_chain.stock_store
         stock = self._supply_chain.stock
         for entry in filter(
-            None, (HOLDINGS.get(self._ledger.state, holding) for holding in stock_store.labelled(sscc))
+            None, (HOLDINGS.get(self._ledger.state, holding) for holding in stock_store.holdings.labelled(sscc))
         ):
-            inside = {sscc for sscc in containers if set(stock_store.labelled(sscc)) & set(entry.holdings)}
+            inside = {sscc for sscc in containers if set(stock_store.holdings.labelled(sscc)) & set(entry.holdings)}
             units = map(stock.unit, packs)
             is_full = all(holds(entry.runs_of(unit.series), unit.number) for unit in units)
             if entry.is_closed and is_full and len(inside) == len(containers):
@@ -423,18 +424,21 @@ class EventActorResolver:
         if not arrivals:
             return None
         shipped_s, shipment = max(arrivals)
-        arrived_ms = self._supply_chain.stock_store.arrived_ms(shipment)
+        arrived_ms = self._supply_chain.stock_store.shipments.arrived_ms(shipment)
         return (shipped_s + 1) * 1000 if arrived_ms is None and is_shipment_enough else arrived_ms
 
     def record_arrival(self, event: AnyEvent, packs: list[Pack], containers: list[str]) -> None:
         """Store when goods arrived, from this member's own receiving event."""
         if arrivals := self._arrivals(packs, containers):
-            self._supply_chain.stock_store.record_arrival(max(arrivals)[1], parse_timestamp_ms(event.event_time))
+            self._supply_chain.stock_store.shipments.record_arrival(
+                max(arrivals)[1], parse_timestamp_ms(event.event_time)
+            )
 
     def _arrivals(self, packs: list[Pack], containers: list[str]) -> list[tuple[int, bytes]]:
         """Return the shipments that brought goods to this member, each with the time (seconds) at which it was sent."""
         known = (
-            (shipment, self._supply_chain.stock_store.terms_of(shipment)) for shipment in self._way(packs, containers)
+            (shipment, self._supply_chain.stock_store.shipments.terms_of(shipment))
+            for shipment in self._way(packs, containers)
         )
         return [
             (terms.parties.time_s, shipment)
@@ -446,7 +450,10 @@ class EventActorResolver:
     def had_sender(self, sscc: str) -> bool:
         """Tell whether another member has shipped a container to this one."""
         stock_store = self._supply_chain.stock_store
-        outermost = (stock_store.terms_of(self.outermost_holding(holding)) for holding in stock_store.labelled(sscc))
+        outermost = (
+            stock_store.shipments.terms_of(self.outermost_holding(holding))
+            for holding in stock_store.holdings.labelled(sscc)
+        )
         return any(terms and self.parties(terms)[0] != self._supply_chain.member for terms in outermost)
 
     def had_others(self, packs: list[Pack], containers: list[str]) -> bool:
@@ -455,7 +462,7 @@ class EventActorResolver:
 
     def is_unpacked(self, event: AggregationEvent, sscc: str) -> bool:
         """Tell whether a container is already open, or was opened by the partner that it came from."""
-        is_known = bool(self._supply_chain.stock_store.labelled(sscc))
+        is_known = bool(self._supply_chain.stock_store.holdings.labelled(sscc))
         is_partners = self.is_elsewhere(event) and bool(self._way([], [sscc]))
         return is_known and (is_partners or not self._supply_chain.containers.is_closed(sscc))
 
@@ -464,14 +471,14 @@ class EventActorResolver:
         stock_store = self._supply_chain.stock_store
         stock = self._supply_chain.stock
         state = self._ledger.state
-        known = [(holding, HOLDINGS.get(state, holding)) for holding in stock_store.labelled(sscc)]
+        known = [(holding, HOLDINGS.get(state, holding)) for holding in stock_store.holdings.labelled(sscc)]
         opened = {holding: entry for holding, entry in known if entry is not None and not entry.is_closed}
         held = [stock.find(stock.unit(pack)) for pack in packs]
         inside = {holding for entry in opened.values() for holding in entry.holdings}
         return (
             bool(held or containers)
             and all(each is not None and each.holding in opened for each in held)
-            and all(set(stock_store.labelled(label)) & inside for label in containers)
+            and all(set(stock_store.holdings.labelled(label)) & inside for label in containers)
         )
 
     def is_partners_shipping(self, event: AnyEvent, packs: list[Pack], containers: list[str]) -> bool:
@@ -490,7 +497,7 @@ class EventActorResolver:
             return True
         documents = {each.biz_transaction[:128] for each in event.biz_transaction_list}
         for shipment in way:
-            terms = self._supply_chain.stock_store.terms_of(shipment)
+            terms = self._supply_chain.stock_store.shipments.terms_of(shipment)
             if terms is None:
                 continue
             sender, receiver = self.parties(terms)
@@ -506,7 +513,8 @@ class EventActorResolver:
         time_ms = self._ledger.head.header.time_ms
         transfers = (entry.on_its_way(time_ms) for entry in entries if entry is not None)
         is_arriving = any(
-            transfer is not None and self._supply_chain.stock_store.is_own(transfer.receiver) for transfer in transfers
+            transfer is not None and self._supply_chain.stock_store.keys.is_own(transfer.receiver)
+            for transfer in transfers
         )
         return not is_arriving and bool(self._arrivals(packs, containers))
 
@@ -527,14 +535,16 @@ class EventActorResolver:
         stock_store = self._supply_chain.stock_store
         for _ in range(ANNOUNCEMENT_TRIES):
             places = (stock.find(stock.unit(pack), arriving=True) for pack in packs[:1])
-            if all(places) and all(map(stock_store.labelled, containers)):
+            if all(places) and all(map(stock_store.holdings.labelled, containers)):
                 break
             await trio.sleep(ANNOUNCEMENT_PAUSE_S)
 
     def _way(self, packs: list[Pack], containers: list[str]) -> set[bytes]:
         """Return the shipments that brought goods here; none if this member made them."""
         stock_store = self._supply_chain.stock_store
-        return {shipment for place in self._places(packs, containers) for shipment in stock_store.lineage_of(place)}
+        return {
+            shipment for place in self._places(packs, containers) for shipment in stock_store.holdings.lineage_of(place)
+        }
 
     def _places(self, packs: list[Pack], containers: list[str]) -> Iterable[bytes]:
         """Yield the known holdings of the first pack and of the containers."""
@@ -544,13 +554,13 @@ class EventActorResolver:
                 if held is not None:
                     yield held.holding
         for sscc in containers:
-            yield from self._supply_chain.stock_store.labelled(sscc)
+            yield from self._supply_chain.stock_store.holdings.labelled(sscc)
 
     def is_shipped(self, receiver: str | None, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether this member has shipped these goods, to ``receiver`` if given, and has not got them back."""
         outermost = self.shipments_of(packs, containers)
         for shipment in outermost:
-            terms = self._supply_chain.stock_store.terms_of(shipment)
+            terms = self._supply_chain.stock_store.shipments.terms_of(shipment)
             entry = HOLDINGS.get(self._ledger.state, shipment)
             if terms is None or entry is None or self._supply_chain.stock.key_of(self._ledger.state, entry):
                 return False

@@ -400,7 +400,7 @@ class EventExecutor:
         if found.packs and not packs and not found.containers:
             return None
         for sscc in found.containers:
-            if self._supply_chain.stock_store.labelled(sscc) and not containers.is_closed(sscc):
+            if self._supply_chain.stock_store.holdings.labelled(sscc) and not containers.is_closed(sscc):
                 if is_destroyed:
                     containers.require_empty(sscc)
                 continue

@@ -112,12 +112,12 @@ class QuantityEventExecutor:
         holdings = (
             holding
             for series in self._supply_chain.lot_stock.series(*lot)
-            for holding in stock_store.holdings_with(series)
+            for holding in stock_store.holdings.holdings_with(series)
         )
-        for shipment in {shipment for holding in holdings for shipment in stock_store.lineage_of(holding)}:
-            terms = stock_store.terms_of(shipment)
+        for shipment in {shipment for holding in holdings for shipment in stock_store.holdings.lineage_of(holding)}:
+            terms = stock_store.shipments.terms_of(shipment)
             if terms is not None and is_member_or_successor(self._supply_chain.member, terms.parties.receiver, state):
-                arrived_ms = stock_store.arrived_ms(shipment)
+                arrived_ms = stock_store.shipments.arrived_ms(shipment)
                 if arrived_ms is None and not is_shipment_enough:
                     return None
                 times.append(terms.parties.time_s * 1000 if arrived_ms is None else arrived_ms)
@@ -173,7 +173,7 @@ class QuantityEventExecutor:
             things = answers.inside(shipment, self.choose(share, "usable first", shipment), [])
             done += await (answers.receive if is_arriving else answers.cancel)(shipment, things)
             if is_arriving:
-                self._supply_chain.stock_store.record_arrival(shipment, parse_timestamp_ms(event.event_time))
+                self._supply_chain.stock_store.shipments.record_arrival(shipment, parse_timestamp_ms(event.event_time))
         return done
 
     def _shares(
@@ -195,7 +195,7 @@ class QuantityEventExecutor:
 
         def is_cited(shipment: bytes) -> bool | None:
             """Return None for a shipment between other parties."""
-            terms = stock_store.terms_of(shipment)
+            terms = stock_store.shipments.terms_of(shipment)
             assert terms is not None, "the book lists the shipments whose terms it has"
             sender, receiver = self._origin.parties(terms)
             own, other = (receiver, sender) if is_arriving else (sender, receiver)
@@ -204,7 +204,7 @@ class QuantityEventExecutor:
 
         in_transit = dict(self._supply_chain.arrivals.shipments_in_transit(leaving=not is_arriving))
         is_named = bool(documents and in_transit) and (
-            any(map(is_cited, in_transit)) or any(map(is_cited, stock_store.shipments_mentioning(documents)))
+            any(map(is_cited, in_transit)) or any(map(is_cited, stock_store.shipments.mentioning(documents)))
         )
         shares = dict[bytes, PackCounts]()
         missing = counts.copy()

@@ -297,7 +297,7 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     merger.old.logins_folder.mkdir(exist_ok=True)
     for name, content in (("a" * 64, b"a kept key"), ("journal-2027-01.jsonl", b"one\ntwo\n")):
         (merger.old.logins_folder / name).write_bytes(content)
-    goods = north.trade.stock_store.new_key()
+    goods = north.trade.stock_store.keys.new_key()
     await trio.to_thread.run_sync(merger.back_up)
     merger.vote()
 
@@ -325,7 +325,7 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     assert (merger.home.logins_folder / ("a" * 64)).read_bytes() == b"a kept key"
     decrypt_journals(merger.home.logins_folder, east.custodian.encryption_secrets)
     assert (merger.home.logins_folder / "journal-2027-01.jsonl").read_bytes().split() == [b"one", b"two"]
-    assert east.trade.stock_store.seed_of(goods) == north.trade.stock_store.seed_of(goods)
+    assert east.trade.stock_store.keys.seed_of(goods) == north.trade.stock_store.keys.seed_of(goods)
 
 
 async def test_the_successor_reports_the_recalled_packs_that_it_adopts(merger: Merger) -> None:
@@ -342,7 +342,7 @@ async def test_the_successor_reports_the_recalled_packs_that_it_adopts(merger: M
     async with trio.open_nursery() as nursery:
         for follower in east.followers:
             nursery.start_soon(follower.run)
-        await until(lambda: east.stock_store.answered_ms is not None)
+        await until(lambda: east.stock_store.recalls.answered_ms is not None)
         assert await merger.take_in() == []
         await until(
             lambda: {"member": "east", "held": 2, "dispensed": 0} in as_json(east.inventory.of_lot(lot))["holders"]

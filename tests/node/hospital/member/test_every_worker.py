@@ -371,7 +371,7 @@ async def deliveries(world, trial):
     await trial.begin(world.nodes["north"], lambda node: [node.trade.deliveries])
     agreed = ShippingAgreement((), "", world.chain.time_s + 3600)
     shipment = (await trial.node.trade.shipping.ship([Pack(GTIN, "1")], [], "west", agreed)).holding
-    return lambda: world.houses["west"].stock_store.terms_of(shipment) is not None
+    return lambda: world.houses["west"].stock_store.shipments.terms_of(shipment) is not None
 
 
 @case(traders)

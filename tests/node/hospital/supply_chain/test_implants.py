@@ -101,7 +101,7 @@ def test_a_hospital_that_missed_a_recall_logs_its_recalled_implants(
         await hospitals.supplied()
         await hospitals.settled(hospitals.houses["south"].implants.implant(device(0), PIA.key))
         await hospitals.houses["east"].implants.import_from_hospital(PIA.key, "south")
-        await until(lambda: hospitals.houses[member].stock_store.answered_ms is not None)
+        await until(lambda: hospitals.houses[member].stock_store.recalls.answered_ms is not None)
 
     hospitals.run(implant)
     hospitals.leave("south")
@@ -233,7 +233,7 @@ def test_each_recall_in_its_lot_lists_an_implant_whose_number_an_earlier_release
     async def story() -> None:
         await hospitals.supplied()
         with monkeypatch.context() as earlier:
-            earlier.setattr(west.stock_store, "mark_scanned", lambda _: None)
+            earlier.setattr(west.stock_store.implants, "mark_scanned", lambda _: None)
             await hospitals.settled(west.implants.implant(device(10), PIA.key))
         await hospitals.settled(west.implants.implant(device(11), QUINN.key))
         await north.dispensing.recall(GTIN, LOT, [device(13)], 1)

@@ -91,7 +91,7 @@ def count_work(traders: Traders, new_lots: range) -> dict[str, tuple[int, int]]:
     ledger = traders.chain.kept
     steps = []
     work = {}
-    south.stock_store._file.set_progress_handler(lambda: steps.append(1), 1)
+    south.stock_store._file._connection.set_progress_handler(lambda: steps.append(1), 1)
     at_start = {
         "reports": lambda house: trio.run(house.reports.pending_jobs),
         "missed recalls": lambda house: house.recalls._own_recalls(only_packs=False),
@@ -178,7 +178,7 @@ def test_a_container_that_was_gone_is_in_stock_when_it_comes_back(traders: Trade
         north.stock_store.adopt(traders.folder / "west/trade/book.db")
     else:
         traders.run(lambda: traders.deliver("west", "north", [], [SSCC]))
-        north.stock_store.current_holdings(lambda each: each == box)  # As with a ledger that is behind.
+        north.stock_store.holdings.current_holdings(lambda each: each == box)  # As with a ledger that is behind.
 
     assert [each.sscc for each in north.inventory.held().containers] == [SSCC]
 
@@ -199,8 +199,8 @@ def test_a_delivery_does_not_count_the_patients_of_earlier_recalls_again(traders
     traders.run(lambda: traders.commission(["6"], "NEW"))
     traders.run(lambda: traders.deliver("north", "south", packs(["6"]), []))
     (arrival,) = traders.chain.kept.outcome(traders.chain.kept.head.height, 0).events
-    assert south.stock_store.knows(arrival.holding)
-    assert lot_id(GTIN, LOT) in south.stock_store.reported_lots()
+    assert south.stock_store.holdings.knows(arrival.holding)
+    assert lot_id(GTIN, LOT) in south.stock_store.recalls.reported_lots()
 
     with patch.object(south.reports, "patients", wraps=south.reports.patients) as patients:
         trio.run(south.reports.work, [arrival])
@@ -230,7 +230,7 @@ def finish_recall(traders: Traders, lot: str, dispensed: int) -> None:
 
     traders.run(story)
     for task in (task for recall in south.recall_work.listed() for task in recall.tasks):
-        south.stock_store.mark_task_done(bytes.fromhex(task.task), b"", 1)
+        south.stock_store.recalls.mark_task_done(bytes.fromhex(task.task), b"", 1)
 
 
 def test_a_finished_recall_costs_no_more_with_ten_times_the_packs(traders: Traders) -> None:
@@ -243,7 +243,7 @@ def test_a_finished_recall_costs_no_more_with_ten_times_the_packs(traders: Trade
         list(LedgerIndex(traders.chain.kept).update())
         with (
             state_reads(traders.chain.kept) as keys,
-            patch.object(south.stock_store, "_rows", wraps=south.stock_store._rows) as queries,
+            patch.object(south.stock_store._file, "rows", wraps=south.stock_store._file.rows) as queries,
         ):
             assert south.recall_work.listed() == shown
         return len(keys) + queries.call_count
@@ -264,13 +264,15 @@ def test_a_finished_recall_shows_each_change(traders: Traders, change: str) -> N
     store = south.stock_store
     before = south.recall_work.listed()
     unit = south.stock.unit(held)
-    (handover,) = store.handovers(south.stock.unit(given))
+    (handover,) = store.dispensings.handovers(south.stock.unit(given))
     offline = replace(handover, serial="A0", number=unit.number, recipient=QUINN.key, tx_id=None)
     in_store: dict[str, Callable[[], None]] = {
-        "part": lambda: store.record_partial_dispensing(*unit, QUINN.key),
-        "offline": lambda: store.record_handover(offline),
-        "reopened": lambda: store.reopen_task(bytes.fromhex(before[-1].tasks[0].task)),
-        "name": lambda: store.change_products(put=[Product(gtin=GTIN, name="Aspirin", strength=None)], remove=[]),
+        "part": lambda: store.dispensings.record_partial_dispensing(*unit, QUINN.key),
+        "offline": lambda: store.dispensings.record_handover(offline),
+        "reopened": lambda: store.recalls.reopen_task(bytes.fromhex(before[-1].tasks[0].task)),
+        "name": lambda: store.catalog.change_products(
+            put=[Product(gtin=GTIN, name="Aspirin", strength=None)], remove=[]
+        ),
     }
     on_ledger: dict[str, Callable[[], Awaitable[object]]] = {
         "class": lambda: traders.houses["north"].dispensing.recall(GTIN, "A", [], 1),

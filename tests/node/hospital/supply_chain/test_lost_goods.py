@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from node.hospital.supply_chain.lost_goods import LostStockRecovery
-from node.hospital.supply_chain.stock import StockStore
+from node.hospital.supply_chain.stock_store.keys import HolderKeyStore
 from node.hospital.vault.inventory import DataLoss
 from tests.support.product_ledger import GTIN, LOT
 from tests.support.trading_members import Traders, packs
@@ -53,7 +53,7 @@ def test_a_commission_that_packs_have_left_is_named_and_returns_once_that_is_acc
 def test_packs_with_the_random_key_of_an_earlier_release_are_named_at_their_maker_only(
     traders: Traders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(StockStore, "key_for", lambda book, _: book.new_key())
+    monkeypatch.setattr(HolderKeyStore, "key_for", lambda book, _: book.new_key())
     traders.run(lambda: traders.commission(["0001", "0002"]))
     lose_book(traders)
 

@@ -38,7 +38,12 @@ async def shipped(traders: Traders) -> bytes:
     done = await traders.settled(north.shipping.ship(packs(SERIALS[10:15]), [SSCC], "south", agreed))
     assert done.holding is not None
     shipment = done.holding
-    await until(lambda: south.stock_store.terms_of(shipment) is not None and bool(south.stock_store.labelled(SSCC)))
+    await until(
+        lambda: (
+            south.stock_store.shipments.terms_of(shipment) is not None
+            and bool(south.stock_store.holdings.labelled(SSCC))
+        )
+    )
     return shipment
 
 
@@ -88,7 +93,7 @@ def test_a_part_is_received_and_the_rest_stays_on_its_way_or_goes_back(traders: 
             accepted(traders, [await south.shipping.receive(shipment, accept=True)])
             assert (stock(north), stock(south)) == (5, 15)
         else:
-            await until(lambda: north.stock_store.terms_of(last) is not None)
+            await until(lambda: north.stock_store.shipments.terms_of(last) is not None)
             accepted(traders, [await north.shipping.receive(last, accept=True)])
             assert (stock(north), stock(south)) == (7, 13)
         house = south if is_newer(traders) else north
@@ -116,7 +121,7 @@ def test_a_sender_cancels_what_never_left(traders: Traders) -> None:
         assert (stock(north), stock(south)) == (7, 0)
         rest = done[-1].holding
         assert rest is not None
-        await until(lambda: south.stock_store.terms_of(rest) is not None)
+        await until(lambda: south.stock_store.shipments.terms_of(rest) is not None)
         everything = north.partial_shipments.inside(rest, [], [])
         accepted(traders, await north.partial_shipments.cancel(rest, everything))
         assert (stock(north), stock(south)) == (20, 0)

@@ -33,7 +33,7 @@ def test_the_successor_receives_it(traders: Traders, was_announced: bool) -> Non
         shipped = await north.shipping.ship(
             packs(["A1"]), [], "south", ShippingAgreement(("PO-1",), "", chain.time_s + DAY_S)
         )
-        await until(lambda: bool(south.trade.stock_store.terms_of(shipped.holding)) == was_announced)
+        await until(lambda: bool(south.trade.stock_store.shipments.terms_of(shipped.holding)) == was_announced)
         return shipped.holding
 
     shipment = traders.run(ship)
@@ -52,7 +52,7 @@ def test_the_successor_receives_it(traders: Traders, was_announced: bool) -> Non
     )  # So its shipping event is known.
 
     async def receive() -> None:
-        await until(lambda: west.stock_store.terms_of(shipment) is not None)
+        await until(lambda: west.stock_store.shipments.terms_of(shipment) is not None)
         await traders.settled(west.shipping.receive(shipment, accept=True))
 
     traders.run(receive)

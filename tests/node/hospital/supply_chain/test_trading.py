@@ -115,7 +115,7 @@ def test_what_was_sent_back_has_not_changed_hands(traders: Traders) -> None:
         agreed = ShippingAgreement((), "", traders.chain.time_s + 3 * DAY_S)
         shipped = await traders.settled(north.shipping.ship([unit], [], "south", agreed))
         assert shipped.holding is not None
-        await until(lambda: south.stock_store.terms_of(shipped.holding) is not None)
+        await until(lambda: south.stock_store.shipments.terms_of(shipped.holding) is not None)
         await until(lambda: south.stock.find(south.stock.unit(unit), arriving=True))
         with pytest.raises(SupplyChainError, match="receive it first"):
             south.stock.holding_of(south.stock.unit(unit))

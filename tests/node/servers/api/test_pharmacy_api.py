@@ -340,8 +340,8 @@ def test_a_serial_number_that_an_older_release_may_have_chosen_for_an_implant_is
         await trade.implants.implant(*packs(["0002"]), PIA.key)
         await trade.dispensing.dispense(*packs(["0001"]), PIA.key)
         series = trade.stock.unit(*packs(["0001"])).series
-        trade.stock_store.record_implants(
-            "west", trade.stock_store.recipients_of_series(series)
+        trade.stock_store.implants.record_implants(
+            "west", trade.stock_store.dispensings.recipients_of_series(series)
         )  # 0.5.0 noted no scan.
 
         seen = [await pharmacy.scan(serial) for serial in ("0001", "0002")]

@@ -418,7 +418,7 @@ async def recall_pack(partners: Partners, number: int) -> None:
 
 async def has_answered(partners: Partners, time_ms: int = 0, member: str = "south") -> None:
     book = partners.houses[member].stock_store
-    await until(lambda: book.answered_ms is not None and book.answered_ms >= time_ms)
+    await until(lambda: book.recalls.answered_ms is not None and book.recalls.answered_ms >= time_ms)
 
 
 async def has_cases(partners: Partners, count: int) -> None:
@@ -488,7 +488,7 @@ def test_a_recall_during_a_capture_puts_the_packs_aside_that_the_document_makes(
 
     async def recall() -> None:
         await recall_pack(partners, 5)
-        await until(lambda: south.stock_store.answered_ms == partners.chain.kept.head.header.time_ms)
+        await until(lambda: south.stock_store.recalls.answered_ms == partners.chain.kept.head.header.time_ms)
 
     def add_after_recall(*arguments: Any) -> None:
         trio.from_thread.run(recall)
@@ -546,7 +546,9 @@ def test_a_node_that_executes_old_blocks_again_leaves_cleared_packs_in_use(partn
     ledger = partners.chain.kept
     partners.run(lambda: relabelled(partners))
     height = partners.run(lambda: recall_and_clear(partners))
-    partners.houses["south"].stock_store.mark_recalls_handled(0)  # As a node does that starts with a new ledger.
+    partners.houses["south"].stock_store.recalls.mark_recalls_handled(
+        0
+    )  # As a node does that starts with a new ledger.
     partners.leave("south")
     partners.come_back("south")
     transactions = [decode_transaction(each) for each in ledger.block(height).envelopes]

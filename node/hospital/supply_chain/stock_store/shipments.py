@@ -1,0 +1,49 @@
+"""The terms of shipments, and when they arrived."""
+
+from collections.abc import Iterable, Iterator
+
+from node.hospital.supply_chain.stock_store.file import StockFile
+
+from caretrace.protocol.codec import encode
+from node.hospital.supply_chain.shipment_terms import TERMS, EarlierShipment, ShipmentTerms
+
+
+class ShipmentStore:
+    """Reads and writes them in ``book.db``."""
+
+    def __init__(self, file: StockFile) -> None:
+        """Use ``StockStore.shipments``."""
+        self._file = file
+
+    def record_terms(self, shipments: Iterable[EarlierShipment]) -> None:
+        """Record the terms of shipments. Terms that are already stored stay, because they may include the price."""
+        rows = [(each.shipment, encode(each.terms)) for each in shipments]
+        self._file.write("INSERT OR IGNORE INTO shipments VALUES (?, ?)", rows)
+
+    def terms_of(self, shipment: bytes) -> ShipmentTerms | None:
+        """Return the terms of a shipment, if this member knows them."""
+        rows = self._file.rows("SELECT terms FROM shipments WHERE shipment = ?", shipment)
+        return TERMS.decode(rows[0][0]) if rows else None
+
+    def record_arrival(self, shipment: bytes, time_ms: int) -> None:
+        """Record when a shipment, or the first part of it, arrived here."""
+        statement = (
+            "INSERT INTO arrivals VALUES (?, ?) ON CONFLICT DO UPDATE SET time_ms = min(time_ms, excluded.time_ms)"
+        )
+        self._file.write(statement, [(shipment, time_ms)])
+
+    def arrived_ms(self, shipment: bytes) -> int | None:
+        """Return when a shipment arrived here, if that is known."""
+        rows = self._file.rows("SELECT time_ms FROM arrivals WHERE shipment = ?", shipment)
+        return rows[0][0] if rows else None
+
+    def all(self) -> list[bytes]:
+        """Return all shipments that were recorded."""
+        return [row[0] for row in self._file.rows("SELECT shipment FROM shipments")]
+
+    def mentioning(self, texts: Iterable[str]) -> Iterator[bytes]:
+        """Yield the shipments whose terms contain one of these strings in any field, without decoding the others."""
+        for text in texts:
+            yield from (
+                row[0] for row in self._file.rows("SELECT shipment FROM shipments WHERE instr(terms, ?)", encode(text))
+            )
