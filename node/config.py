@@ -289,6 +289,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     patient_number_system: Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{0,255}\Z")] = ""
     patient_identifier_systems: tuple[Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{1,255}\Z")], ...] = ()
     register_without_key: bool = False
+    implants_without_key: bool = False
     national_identifier_system: Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{0,128}\Z")] = ""
     discovery_partners: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     private_from_age: Annotated[int, msgspec.Meta(ge=0, le=18)] = 14

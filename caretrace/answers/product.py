@@ -222,7 +222,11 @@ class UnusablePack(Struct, kw_only=True):
 
 
 class LotStatus(Struct, kw_only=True):
-    """A lot. If it is recalled, ``level`` is the class of the recall."""
+    """A lot. If it is recalled, ``level`` is the class of the recall.
+
+    If it is not on the ledger, ``maker`` and ``expiry`` are empty. This member has dispensed ``unverified_packs`` of
+    it, and has entered the ``local_recalls``: each id with its notice's reference.
+    """
 
     gtin: str
     lot: str
@@ -236,6 +240,8 @@ class LotStatus(Struct, kw_only=True):
     holders: Omittable[list[RecallReport]] = UNSET
     here: Omittable[LotHere] = UNSET
     given_unusable: Omittable[list[UnusablePack]] = UNSET
+    unverified_packs: Omittable[int] = UNSET
+    local_recalls: Omittable[dict[str, str]] = UNSET
 
 
 class QuarantinedPacks(Struct, kw_only=True):
@@ -269,7 +275,7 @@ class CounterVerdict(Struct, kw_only=True):
     A pack that this member has ``given`` out also says by whom, and whether that is ``reported`` to the ledger.
     If it has no serial number, ``handover`` names that act. ``expiry`` is from the barcode, and ``expires`` from the
     ledger. ``unconfirmed`` says that the serial number belongs to an implant, for which a release up to 0.5.0 may have
-    chosen it.
+    chosen it. Only a pack whose manufacturer is no member has ``may_give_unverified``; it ``expires`` as printed.
     """
 
     answer: str
@@ -289,6 +295,7 @@ class CounterVerdict(Struct, kw_only=True):
     expires: Omittable[Time] = UNSET
     handover: Omittable[str] = UNSET
     unconfirmed: Omittable[bool] = UNSET
+    may_give_unverified: Omittable[bool] = UNSET
 
 
 class CustodyStep(Struct, kw_only=True):
@@ -320,6 +327,7 @@ class GoodsLine(Struct, kw_only=True):
     packs: int
     recalled_packs: int
     serials: list[str] | None
+    quarantined_packs: Omittable[int] = UNSET
 
 
 class ClosedContainer(Struct, kw_only=True):
@@ -385,6 +393,44 @@ class RecallNotice(Struct, kw_only=True):
     reasons: Omittable[list[str]] = UNSET
 
 
+class LotMatch(Struct, kw_only=True):
+    """How many dispensed packs of a lot a published recall names."""
+
+    lot: str
+    packs: int
+
+
+class RecallMatches(Struct, kw_only=True):
+    """Whom a published recall concerns here. It leaves out the ``other_products`` in its list, or with its lots."""
+
+    recall: str
+    gtin: str
+    product: Product | None
+    lots: list[LotMatch]
+    packs: int
+    patients: int
+    wards: int
+    other_products: list[str] = []
+
+
+class EnteredRecall(Struct, kw_only=True):
+    """A published recall that was entered here. Unverified packs are in no stock, so its task is to check the shelf.
+
+    Each lot that patients or wards have got is also a ``RecallNotice``.
+    """
+
+    recall: str
+    gtin: str
+    product: Product | None
+    lots: list[str]
+    level: int
+    reasons: list[str]
+    reference: str
+    entered: Time
+    entered_by: Did | None
+    tasks: list[RecallTask]
+
+
 class UnreportedPack(Struct, kw_only=True):
     """A pack that was dispensed, and that the ledger does not know of yet or has refused."""
 
@@ -396,17 +442,19 @@ class UnreportedPack(Struct, kw_only=True):
 
 
 class CounterNotices(Struct, kw_only=True):
-    """What the pharmacy must attend to."""
+    """What the pharmacy must attend to. If it is ``incomplete``, damage hides recalls of unverified packs."""
 
     connected: bool
     recalls: list[RecallNotice]
     unreported: list[UnreportedPack]
+    entered: Omittable[list[EnteredRecall]] = UNSET
+    incomplete: Omittable[bool] = UNSET
 
 
 class ImplantedDevice(Struct, kw_only=True):
     """An implanted device. Without a ``scanned`` serial number, it is ``possibly`` one of the recalled ones.
 
-    It names the patient only while they permit that.
+    It names the patient only while they permit that. The manufacturer of an ``unverified`` one was no member.
     """
 
     patient: Did | None
@@ -419,6 +467,7 @@ class ImplantedDevice(Struct, kw_only=True):
     level: int | None
     hospital: str
     implanted: Time
+    unverified: Omittable[bool] = UNSET
 
 
 class ImplantList(Struct, kw_only=True):

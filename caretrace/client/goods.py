@@ -16,7 +16,7 @@ from caretrace.operations.goods import ACT, FORMS, Form
 class GoodsAct:
     """The receipts of a supply chain operation. ``holding`` is the id of its series, container or shipment.
 
-    An implant whose serial number is unknown is recorded only at the node, and has no receipt.
+    An unverified pack, or an implant whose serial number is unknown, is recorded only at the node, and has no receipt.
     """
 
     receipts: tuple[Receipt, ...] = ()

@@ -99,15 +99,21 @@ class Single(Form, frozen=True, kw_only=True):
 
 
 class Dispense(Single, frozen=True, kw_only=True):
-    """A pack to dispense, and the patient's DID."""
+    """A pack to dispense, and the patient's DID.
+
+    With ``unverified``, a pack whose manufacturer is no member is recorded at the node, off the ledger.
+    """
 
     patient: _Text
+    unverified: bool = False
 
 
 class Issue(Packs, frozen=True, kw_only=True):
-    """Packs for a ward."""
+    """Packs for a ward. ``unverified`` is as for ``Dispense``, and ``expiry`` as for a single pack."""
 
     ward: Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
+    expiry: _Text | None = None
+    unverified: bool = False
 
 
 class Implant(Single, frozen=True, kw_only=True):
@@ -115,6 +121,7 @@ class Implant(Single, frozen=True, kw_only=True):
 
     patient: _Text
     serial_unknown: bool = False
+    unverified: bool = False
 
 
 class TakeBack(Single, frozen=True, kw_only=True):

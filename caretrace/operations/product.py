@@ -5,7 +5,9 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from caretrace.answers import product as answers
+from caretrace.operations.goods import PACKS_MAX
 from caretrace.operations.operation import Endpoint, NoQuestion, Operation
+from caretrace.protocol.product import Level, RecallReason
 
 
 class OnePack(Struct, frozen=True):
@@ -79,6 +81,37 @@ class ProductTable(Struct, forbid_unknown_fields=True, frozen=True):
     dry_run: bool = False
 
 
+RECALLED_LOTS_MAX = 2000
+LOT_FILE_BYTES_MAX = 1 << 20
+
+
+class PublishedRecall(Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
+    """The recall of a manufacturer that is no member. With ``dry_run``, its packs and patients are only counted.
+
+    Its lots are those in ``lots``, in the text ``pasted``, and in ``file``, which is CSV or xlsx. With ``serials``, it
+    concerns only these packs of them. ``reference`` names the notice. The product gets ``name`` if it has none.
+    """
+
+    gtin: str
+    level: Level
+    reference: Annotated[str, Meta(pattern=r"\S", max_length=answers.NAME_CHARS_MAX)]
+    reason: RecallReason | None = None
+    name: Annotated[str, Meta(max_length=answers.NAME_CHARS_MAX)] = ""
+    lots: Annotated[list[str], Meta(max_length=RECALLED_LOTS_MAX)] = []
+    pasted: Annotated[str, Meta(max_length=LOT_FILE_BYTES_MAX)] = ""
+    file: Annotated[bytes, Meta(max_length=LOT_FILE_BYTES_MAX)] = b""
+    serials: Annotated[list[str], Meta(max_length=PACKS_MAX)] = []
+    dry_run: bool = False
+
+
+class OneRecall(Struct, forbid_unknown_fields=True, frozen=True):
+    """The id of a recall that was entered at this hospital."""
+
+    recall: str
+
+
+ENTER_RECALL = Operation("POST /v1/counter/recalls", PublishedRecall, answers.RecallMatches)
+UNDO_RECALL = Operation("POST /v1/counter/recalls/undo", OneRecall, answers.RecallMatches)
 TRACE = Operation("GET /v1/products/trace", OnePack, answers.PackHistory)
 STOCK = Operation("GET /v1/products/stock", NoQuestion, answers.StockList)
 SHIPMENTS = Operation("GET /v1/products/shipments", ShipmentsQuestion, answers.Shipments)

@@ -302,6 +302,21 @@ PRODUCTS_AT_THE_NODE: dict[str, Refusal] = {
     ),
     "product.too_large": Refusal("the shipment is too large", "split it into several shipments"),
     "product.cannot_say": Refusal("this node may have missed a recall", "try again later, or ask another node"),
+    "product.no_recall": Refusal(
+        "no recall with this id was entered here", "caretrace product lot shows the id", "not_found"
+    ),
+    "lots.count": Refusal("the recall has no lots of this product, or too many", "check the GTIN and the list"),
+    "lots.damaged": Refusal(
+        "a spreadsheet has changed a number, or it is mistyped", "format the column as text, and enter it again"
+    ),
+    "lots.no_column": Refusal("it is not clear which column has the lots", "name that column Lot, or keep only it"),
+    "lots.not_a_lot": Refusal(
+        "this is not a lot number", "name each lot, without blanks in it, and leave out all other text"
+    ),
+    "lots.on_ledger": Refusal(
+        "a member has made this lot", "ask that member or a regulator to recall it, so that every hospital learns of it"
+    ),
+    "lots.unreadable": Refusal("the file of lots cannot be read", "save it as CSV, or as xlsx without hidden sheets"),
     "product.not_usable": Refusal("this pack may not be dispensed", "scan it again to see why"),
     "product.lists_missing": Refusal(
         "this node does not have all serial numbers yet",

@@ -14,7 +14,6 @@ from typing import Any
 import trio
 from typing_extensions import override
 
-from caretrace.answers.product import RecallNotice
 from caretrace.keys.keyfile import public_key
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.epochs import ReopenedLink
@@ -85,6 +84,7 @@ from node.hospital.research.study_records import StudyRecordReader
 from node.hospital.research.wiring import ResearchComponents
 from node.hospital.services import CommitNotifier
 from node.hospital.supply_chain.epcis.capture import CaptureService
+from node.hospital.supply_chain.recall_work import RecallNews
 from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.folder import PrivateFolder
@@ -224,7 +224,7 @@ class NodeComponents(ReplicaComponents):
 
     def list_components(self) -> Components:
         """Return the components that may own a table."""
-        return Components(*vars(self).values(), *self.workers, self.messages.store)
+        return Components(*vars(self).values(), *self.workers, self.messages.store, self.trade.unverified_packs)
 
     def _open_stores(self, home: Home, encryption_key: bytes, encryption_secrets: Sequence[bytes]) -> None:
         self._mounts = mount_guards(home, self.config)
@@ -490,8 +490,8 @@ class NodeComponents(ReplicaComponents):
         self.metrics.implants_recalled.set(await trio.to_thread.run_sync(self.trade.implants.count_recalled))
         return self.metrics.render()
 
-    def _recalls(self) -> Sequence[RecallNotice]:
-        return self.trade.recall_work.listed()
+    def _recalls(self) -> RecallNews:
+        return self.trade.recall_news()
 
     def _make_trade(self, home: Home) -> None:
         mount = self._mounts["trade"]
@@ -504,7 +504,9 @@ class NodeComponents(ReplicaComponents):
         if self.trade_problem:
             # The components need files to start. They stay unused, and these files are not kept.
             folder = stand_in
-        self.trade = SupplyChainComponents(self.context, folder)
+        self.trade = SupplyChainComponents(self.context, folder, self.data_keys)
+        self.trade.implants.tracks_without_key = self.config.implants_without_key
+        self.trade.on_recalls_changed = self.messages.recall_notices.rescan
         self.capture = CaptureService(folder / "events.db", self.trade, ledger, wall_ms)
         for service, handler in self.trade.services.items():
             self.network.on_request(

@@ -373,7 +373,7 @@ class MemberNode:
             self.data_keys,
             *limits,
             mail,
-            lambda: self.trade.recall_work.listed(),  # noqa: PLW0108
+            lambda: self.trade.recall_news(),  # noqa: PLW0108
             records=self.catalogue,
         )
 
@@ -419,7 +419,8 @@ class MemberNode:
     @cached_property
     def trade(self) -> SupplyChainComponents:
         """The member's trade, begun by whoever asks for it first."""
-        house = SupplyChainComponents(self.context, self.folder / "trade")
+        house = SupplyChainComponents(self.context, self.folder / "trade", self.data_keys)
+        house.on_recalls_changed = lambda: self.messages.recall_notices.rescan()  # noqa: PLW0108
         self._chain.followers += house.followers
         self._chain.closing.callback(house.close)
         return house

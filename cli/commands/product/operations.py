@@ -16,7 +16,7 @@ from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
 from caretrace.operations import product as operations
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.product import Ending, Finding, Reason, RecallReason
+from caretrace.protocol.product import Ending, Finding, Reason
 from cli.command import CliCommand, CommandResult, render_result
 from cli.commands.product.packs import (
     PackIdentifier,
@@ -25,7 +25,6 @@ from cli.commands.product.packs import (
     gtin,
     lot,
     parse_sscc,
-    serial_list_options,
     serials_or_quantity_options,
     single_device_options,
     single_pack_options,
@@ -34,10 +33,13 @@ from cli.commands.product.queries import fetch_pack_verdict
 from cli.layout import format_table, is_terminal
 from cli.options import normalise_id_or_member_name, with_read_only_session, with_transaction_session
 from cli.summary import StatusMark, format_count
-from cli.times import END, EXPIRY
+from cli.times import END, EXPIRY, PRINTED_EXPIRY
 from cli.writing import await_commit_result, with_summary_sentence
 
 _sscc = click.option("--sscc", type=parse_sscc, metavar="SSCC", required=True, help="The container's label: 18 digits.")
+_unverified = click.option(
+    "--unverified", is_flag=True, help="If the manufacturer is no member: record it at this node, for recalls."
+)
 
 
 @click.command(
@@ -59,7 +61,7 @@ def commission_packs(
     see members propose prefix.
     """
     request = build_pack_selection(gtin, lot, numbers, quantity) | {"expiry_s": expiry_s}
-    return _run_operation(session, "commission", request, packs=quantity or len(numbers))
+    return run_operation(session, "commission", request, packs=quantity or len(numbers))
 
 
 @click.command(
@@ -76,7 +78,7 @@ def pack_container(session: Session, sscc: str, goods: dict[str, Any]) -> Comman
 
     If this member has a closed container with this label, they are added to it.
     """
-    return _run_operation(session, "pack", goods | {"sscc": sscc})
+    return run_operation(session, "pack", goods | {"sscc": sscc})
 
 
 @click.command(
@@ -93,7 +95,7 @@ def unpack_container(session: Session, sscc: str, goods: dict[str, Any]) -> Comm
 
     If you name packs or containers, the rest stays in the closed container under the same label.
     """
-    return _run_operation(session, "unpack", _if_any(goods) | {"sscc": sscc})
+    return run_operation(session, "unpack", _if_any(goods) | {"sscc": sscc})
 
 
 @click.command(
@@ -124,7 +126,7 @@ def ship_goods(
     Recalled, expired and quarantined packs can only go to their manufacturer or to a regulator.
     """
     request = goods | {"to": to, "until_s": until_s, "documents": list(documents), "price": price}
-    return _run_operation(session, "ship", request, "shipment")
+    return run_operation(session, "ship", request, "shipment")
 
 
 @click.command("receive", cls=CliCommand, example="caretrace product receive h-mfrgg --node wholesaler")
@@ -142,7 +144,7 @@ def receive_shipment(session: Session, shipment: str, refuse: bool, goods: dict[
     part = _if_any(goods)
     if refuse and part:
         raise usage_error("--refuse sends back everything that is still on its way", "--refuse without packs")
-    return _run_operation(session, "receive", part | {"shipment": found, "accept": not refuse}, "shipment")
+    return run_operation(session, "receive", part | {"shipment": found, "accept": not refuse}, "shipment")
 
 
 @click.command(
@@ -156,7 +158,7 @@ def cancel_shipment(session: Session, shipment: str, goods: dict[str, Any]) -> C
 
     This works until the receiver has accepted the goods.
     """
-    return _run_operation(
+    return run_operation(
         session,
         "cancel",
         _if_any(goods) | {"shipment": resolve_id_prefix(session, IdKind.HOLDING, shipment)},
@@ -173,7 +175,7 @@ def report_shipment_lost(session: Session, shipment: str) -> CommandResult:
     All its packs that are still on their way go into quarantine. For single packs, use product quarantine --reason
     missing.
     """
-    return _run_operation(
+    return run_operation(
         session, "lost", {"shipment": resolve_id_prefix(session, IdKind.HOLDING, shipment)}, "shipment"
     )
 
@@ -192,14 +194,17 @@ def _if_any(goods: dict[str, Any]) -> dict[str, Any]:
 @click.option(
     "--patient", "who", metavar="PATIENT", required=True, help="The patient's name or DID. It stays on this node."
 )
+@_unverified
 @with_transaction_session
-def dispense_to_patient(session: Session, pack: PackIdentifier, who: str) -> CommandResult:
+def dispense_to_patient(session: Session, pack: PackIdentifier, who: str, unverified: bool) -> CommandResult:
     """Dispense a pack to a patient.
 
     It is refused if the pack is recalled, expired, in quarantine, or was dispensed before. For goods without serial
     numbers, name the lot.
     """
-    return _run_operation(session, "dispense", pack._asdict() | {"patient": find_did(session, who)})
+    return run_operation(
+        session, "dispense", pack._asdict() | {"patient": find_did(session, who), "unverified": unverified or None}
+    )
 
 
 @click.command(
@@ -211,16 +216,30 @@ def dispense_to_patient(session: Session, pack: PackIdentifier, who: str) -> Com
 @gtin
 @lot
 @serials_or_quantity_options
+@click.option("--expiry", type=PRINTED_EXPIRY, help="The expiry date on the packs.")
+@_unverified
 @with_transaction_session
 def issue_to_ward(
-    session: Session, ward: str, gtin: str, lot: str | None, numbers: list[str], quantity: int | None
+    session: Session,
+    *,
+    ward: str,
+    gtin: str,
+    lot: str | None,
+    numbers: list[str],
+    quantity: int | None,
+    expiry: str | None,
+    unverified: bool,
 ) -> CommandResult:
     """Dispense up to 500 packs to a ward of this hospital.
 
     If one of them may not be dispensed, none is.
     """
-    request = build_pack_selection(gtin, lot, numbers, quantity) | {"ward": ward}
-    return _run_operation(session, "issue", request, packs=quantity or len(numbers))
+    request = build_pack_selection(gtin, lot, numbers, quantity) | {
+        "ward": ward,
+        "expiry": expiry,
+        "unverified": unverified or None,
+    }
+    return run_operation(session, "issue", request, packs=quantity or len(numbers))
 
 
 @click.command(
@@ -236,7 +255,7 @@ def accept_returned_pack(session: Session, pack: PackIdentifier, who: str | None
     """
     if (pack.serial is None) == (who is None):
         raise usage_error("name the pack", "--gtin GTIN with either --serial SERIAL, or --lot LOT --patient PATIENT")
-    return _run_operation(session, "take-back", pack._asdict() | {"patient": who and find_did(session, who)})
+    return run_operation(session, "take-back", pack._asdict() | {"patient": who and find_did(session, who)})
 
 
 @click.command(
@@ -271,7 +290,7 @@ def undo_dispense_or_decommission(
         "patient": who and find_did(session, who),
         "ward": ward,
     }
-    return _run_operation(session, "undo", request)
+    return run_operation(session, "undo", request)
 
 
 @click.command(
@@ -287,7 +306,7 @@ def undo_commission(session: Session, pack: PackIdentifier) -> CommandResult:
     It is refused if any of them was shipped or used, or is in a closed container. The serial numbers can then be
     commissioned again. For goods without serial numbers, name the lot: that means its newest commission.
     """
-    return _run_operation(session, "uncommission", pack._asdict())
+    return run_operation(session, "uncommission", pack._asdict())
 
 
 @click.command(
@@ -305,7 +324,7 @@ def correct_lot(session: Session, pack: PackIdentifier, new_lot: str, new_expiry
     This works wherever the packs are. Recalled packs stay recalled. For goods without serial numbers, name the lot:
     that means its newest commission.
     """
-    return _run_operation(session, "correct-lot", pack._asdict() | {"new_lot": new_lot, "new_expiry_s": new_expiry_s})
+    return run_operation(session, "correct-lot", pack._asdict() | {"new_lot": new_lot, "new_expiry_s": new_expiry_s})
 
 
 @click.command(
@@ -331,7 +350,7 @@ def declare_source_lots(session: Session, gtin: str, lot: str, sources: tuple[tu
     All members can read this, and it cannot be undone.
     """
     named = [{"gtin": product, "lot": number} for product, number in sources]
-    return _run_operation(session, "derive", {"gtin": gtin, "lot": lot, "sources": named})
+    return run_operation(session, "derive", {"gtin": gtin, "lot": lot, "sources": named})
 
 
 @click.command(
@@ -346,7 +365,7 @@ def record_pack_scan(session: Session, pack: PackIdentifier) -> CommandResult:
     does not hold the pack, the ledger shows its name. The output and the exit codes are those of product verify, which
     reports nothing.
     """
-    scanned = _run_operation(session, "scan", pack._asdict())
+    scanned = run_operation(session, "scan", pack._asdict())
     if not session.waits:
         return scanned
     seen, _ = fetch_pack_verdict(session, pack)
@@ -375,7 +394,7 @@ def decommission_packs(
     session: Session, gtin: str, lot: str | None, numbers: list[str], quantity: int | None, ending: str
 ) -> CommandResult:
     """Take packs out of use permanently."""
-    return _run_operation(
+    return run_operation(
         session, "decommission", build_pack_selection(gtin, lot, numbers, quantity) | {"ending": ending}
     )
 
@@ -403,9 +422,7 @@ def quarantine_packs(
 
     Their manufacturer or a regulator has 24 hours to decide about them with product resolve.
     """
-    return _run_operation(
-        session, "quarantine", build_pack_selection(gtin, lot, numbers, quantity) | {"reason": reason}
-    )
+    return run_operation(session, "quarantine", build_pack_selection(gtin, lot, numbers, quantity) | {"reason": reason})
 
 
 @click.command("resolve", cls=CliCommand, example="caretrace product resolve q-mfrgg --finding cleared --node maker")
@@ -414,38 +431,10 @@ def quarantine_packs(
 @with_transaction_session
 def resolve_quarantine(session: Session, quarantine_id: str, finding: str) -> CommandResult:
     """Decide about packs in quarantine, as their manufacturer or a regulator."""
-    return _run_operation(
+    return run_operation(
         session,
         "resolve",
         {"quarantine": resolve_id_prefix(session, IdKind.QUARANTINE, quarantine_id), "finding": finding},
-    )
-
-
-@click.command(
-    "recall", cls=CliCommand, example="caretrace product recall --gtin 00614141123452 --lot A-17 --class 1 --node maker"
-)
-@gtin
-@click.option("--lot", metavar="LOT", required=True, help="The lot number.")
-@serial_list_options
-@click.option(
-    "--class", "level", type=click.IntRange(1, 3), default=2, show_default=True, help="1 is the most serious."
-)
-@click.option(
-    "--reason",
-    type=click.Choice(get_args(RecallReason), case_sensitive=False),
-    metavar="REASON",
-    help=f"Pharmacies and patients see it: {', '.join(get_args(RecallReason))}. Requires protocol version 6.",
-)
-@with_transaction_session
-def recall_lot_or_packs(
-    session: Session, gtin: str, lot: str, numbers: list[str], level: int, reason: str | None
-) -> CommandResult:
-    """Recall a lot, or only the packs that you name, as its manufacturer or a regulator.
-
-    From then on nobody can dispense them. Members that have some report it: see product lot.
-    """
-    return _run_operation(
-        session, "recall", {"gtin": gtin, "lot": lot, "serials": numbers, "level": level, "reason": reason}
     )
 
 
@@ -459,18 +448,31 @@ def recall_lot_or_packs(
     "--patient", "who", metavar="PATIENT", required=True, help="The patient's name or DID. It stays on this node."
 )
 @click.option("--serial-unknown", is_flag=True, help="The device has a serial number, but nobody knows it.")
+@_unverified
 @with_transaction_session
-def record_implant(session: Session, pack: PackIdentifier, who: str, serial_unknown: bool) -> CommandResult:
+def record_implant(
+    session: Session, pack: PackIdentifier, who: str, serial_unknown: bool, unverified: bool
+) -> CommandResult:
     """Record which patient has a device, so that a recall finds the patient.
 
     The patient has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY.
     If the devices of a lot have no serial numbers, the lot is enough. With --serial-unknown, this node records only the
     lot, and each recall in it lists the patient. When the device is taken out, use product return.
+
+    An --unverified device is recorded even if it is recalled or expired. If it has no lot, its serial number counts as
+    its lot. For patients without a key, see the setting implants_without_key.
     """
     if serial_unknown and pack.serial is not None:
         raise usage_error("--serial-unknown conflicts with the given serial number", "leave --serial-unknown out")
-    request = pack._asdict() | {"patient": find_did(session, who), "serial_unknown": serial_unknown or None}
-    return _run_operation(session, "implant", request)
+    patient = find_did(session, who)
+    options = {"serial_unknown": serial_unknown or None, "unverified": unverified or None}
+    recorded = run_operation(session, "implant", pack._asdict() | {"patient": patient} | options)
+    if not unverified:
+        return recorded
+    found, _ = call_operation(session, operations.IMPLANTS, operations.ImplantsQuestion(patient=patient, recalled=True))
+    lots = ", ".join(sorted({each.lot for each in found.implants}))
+    note = f"this patient has a recalled implant, of lot {lots}: caretrace product implants --recalled" if lots else ""
+    return replace(recorded, fields=recorded.fields | {"has_recalled_implant": bool(lots)}, note=note)
 
 
 @click.command("implants", cls=CliCommand, example="caretrace product implants --recalled --node hospital")
@@ -542,7 +544,7 @@ _NO_NOTES = (
 )
 
 
-def _run_operation(
+def run_operation(
     session: Session, name: str, request: Mapping[str, Any], holding: str = "holding", **told: object
 ) -> CommandResult:
     """Ask the node to run a supply chain operation, wait until the ledger has decided, and return the result.
@@ -557,6 +559,9 @@ def _run_operation(
     started = time.monotonic()
     given = {key: value for key, value in request.items() if value is not None}
     calls = submit_goods_operation(session, name, given)
+    if not calls and given.get("unverified"):
+        message = "recorded at this member only, for recalls; nothing shows that it is genuine"
+        return CommandResult({"noted": True, "unverified": True}, message)
     if not calls:
         return CommandResult(
             {"noted": True}, "recorded at this member only; the ledger and its count of packs are unchanged"

@@ -1,17 +1,13 @@
 """How users name packs and containers: by options, by a barcode, or by a list from a spreadsheet."""
 
-# ruff: noqa: RUF001 - letters of other alphabets look like Latin ones.
-
 import csv
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
-from functools import lru_cache, update_wrapper
+from functools import update_wrapper
 from io import BytesIO
 from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
-from unicodedata import combining, normalize
 from urllib.parse import quote
 
 import click
@@ -28,6 +24,16 @@ from cli.command import CommandResult, read_text
 from cli.layout import format_fields, printable
 from cli.options import Function, NodeResolvedArgument, with_options
 from cli.times import PRINTED_EXPIRY
+from node.formats.pack_tables import (
+    DATED,
+    DELIMITERS,
+    HEADER_LINES_MAX,
+    NOTHING,
+    ROUNDED,
+    RULE,
+    clean_cell,
+    column_meaning,
+)
 
 # --- Options ----------------------------------------------------------------------------------------------------------
 
@@ -190,7 +196,8 @@ def serial_list_options(function: Function) -> Function:
         **values: Any,
     ) -> Any:
         listed = PackList([], []) if file is None else read_pack_list(file, values, hidden_rows)
-        if dry_run:
+        # The node shows what a local recall would do.
+        if dry_run and not values.get("local"):
             return preview_packs([*serials, *listed.serials], listed.warnings, values)
         for warning in listed.warnings:
             click.echo(printable(warning), err=True)
@@ -236,28 +243,13 @@ def goods_options(function: Function) -> Function:
 
 
 _LIST_BYTES_MAX = 16 << 20
-_DELIMITERS = ";\t,|"
-_HEADER_LINES_MAX = 30
 _EXACT_DIGITS = 15
 """A spreadsheet keeps this many digits of a number, and replaces the others by zeros."""
 _SHOWN_MAX = 40
 _SEPARATORS = "set the scanner to send the group separator (GS, FNC1, ASCII 29)"
 
 _LINE_END = re.compile(r"\r\n|\r|\n")
-_INVISIBLE = "\ufeff\u200b\u200e\u200f\u2060"
-_QUOTED = re.compile(r'="([^"]*)"|"([^"]+)"|\'([0-9].*)')
-"""Matches what protects a number from a spreadsheet: ``="0042"``, ``"0042"`` and ``'0042``."""
-_ROUNDED = re.compile(r"[0-9](?:[.,][0-9]+)?[eE]\+[0-9]+")
 _FORMATTED = re.compile(r"[0-9]+[.,]0{1,2}|[0-9]{1,3}(?:[.,' \xa0\u202f][0-9]{3})+")
-_MONTH = "(?:Jan|Feb|Mar|Apr|May|Jun|Jul|Aug|Sep|Oct|Nov|Dec)"
-_DATED = re.compile(
-    rf"[0-9]{{1,2}}-{_MONTH}(?:-[0-9]{{2,4}})?|{_MONTH}-[0-9]{{2}}|[0-9]{{1,2}}([./])[0-9]{{1,2}}\1[0-9]{{4}}"
-    r"|(?:19|20)[0-9]{2}-(?:0[1-9]|1[0-2])-(?:0[1-9]|[12][0-9]|3[01])(?: [0-9:.]+)?"
-)
-"""What a spreadsheet turns serial numbers such as ``MAR1`` and ``1-3`` into."""
-_RULE = re.compile(r"[-=+:]{3,}")
-"""Matches a cell of the line that some programs draw below the column names."""
-_NOTHING = ("", "-", "--", "?", "n/a", "na", "nan", "nil", "none", "null")
 _AS_TEXT = "format the column as text, enter the numbers again, and save the list"
 
 
@@ -337,7 +329,7 @@ def _lines_of(file: Path, hidden_rows: str | None, notes: list[str]) -> list[str
 
 def _has_packs(file: Path, lines: Sequence[str]) -> bool:
     """Tell whether a sheet names a column of serial numbers, or could be a list of them without a name."""
-    filled = [line for line in map(_clean, lines) if line]
+    filled = [line for line in map(clean_cell, lines) if line]
     numbers = [line for line in filled if _is_serial(line) and any(map(str.isdigit, line))]
     return _table(file, lines) is not None or 2 * len(numbers) >= len(filled)
 
@@ -392,10 +384,10 @@ def preview_packs(serials: Sequence[str], warnings: Sequence[str], named: Mappin
 def _table(file: Path, lines: Sequence[str]) -> list[PackListRow] | None:
     """Return the rows of a table from its header on; None if no line names a column of serial numbers."""
     found: list[tuple[int, int, list[PackListRow]]] = []
-    for delimiter in _DELIMITERS:
+    for delimiter in DELIMITERS:
         rows = _rows(lines, delimiter)
-        for row in islice(rows, _HEADER_LINES_MAX):
-            meanings = [_column_meaning(cell) for cell in row.cells]
+        for row in islice(rows, HEADER_LINES_MAX):
+            meanings = [column_meaning(cell) for cell in row.cells]
             if "serial" in meanings or "barcode" in meanings:
                 known = sum(column not in (None, "total") for column in meanings)
                 found.append((known, len(row.cells), [row, *rows]))
@@ -415,22 +407,15 @@ def _rows(lines: Sequence[str], delimiter: str) -> Iterator[PackListRow]:
     reader = csv.reader((f"{line}\n" for line in lines), delimiter=delimiter)
     before = 0
     for cells in reader:
-        if any(map(_clean, cells)):
-            yield PackListRow(before + 1, [_clean(cell) for cell in cells])
+        if any(map(clean_cell, cells)):
+            yield PackListRow(before + 1, [clean_cell(cell) for cell in cells])
         before = reader.line_num
-
-
-def _clean(cell: str) -> str:
-    """Return a cell without invisible characters, and without the quotes that protect it from a spreadsheet."""
-    text = cell.strip().strip(_INVISIBLE).strip()
-    quoted = _QUOTED.fullmatch(text)
-    return text if quoted is None else (quoted[1] or quoted[2] or quoted[3] or "").strip()
 
 
 def _plain_rows(file: Path, lines: Sequence[str]) -> list[PackListRow]:
     """Return the lines of a list without a header, which has one column."""
-    rows = [PackListRow(number, [text]) for number, line in enumerate(lines, start=1) if (text := _clean(line))]
-    for delimiter in _DELIMITERS:
+    rows = [PackListRow(number, [text]) for number, line in enumerate(lines, start=1) if (text := clean_cell(line))]
+    for delimiter in DELIMITERS:
         if rows and all(delimiter in text for _, (text,) in rows):
             detail = "this is a table whose first line does not name its columns"
             raise _bad_line(file, rows[0].line, detail, f"write a first line such as serial{delimiter}lot")
@@ -455,22 +440,22 @@ def _checked_rows(file: Path, table: Sequence[PackListRow], named: Mapping[str, 
     """Yield the serial numbers of a table whose other columns agree with the command line."""
     header = table[0]
     columns = [
-        (place, column) for place, cell in enumerate(header.cells) if (column := _column_meaning(cell)) is not None
+        (place, column) for place, cell in enumerate(header.cells) if (column := column_meaning(cell)) is not None
     ]
     serials = [place for place, column in columns if column == "serial"]
     serials = serials or [place for place, column in columns if column == "barcode"]
     if len(serials) > 1:
         raise _bad_line(file, header.line, "two columns are named as serial numbers", "rename or delete one of them")
     for line, cells in table[1:]:
-        if cells == header.cells or all(map(_RULE.fullmatch, filter(None, cells))):
+        if cells == header.cells or all(map(RULE.fullmatch, filter(None, cells))):
             continue  # Printed and pasted tables repeat the column names on every page, and contain drawn lines.
         if any(cells[len(header.cells) :]):
             detail = "it has more columns than the table"
             raise _bad_line(file, line, detail, "put quotes around a value that contains the separator")
         serial = cells[serials[0]] if serials[0] < len(cells) else ""
-        if _column_meaning(serial) is not None or "total" in map(_column_meaning, cells):
+        if column_meaning(serial) is not None or "total" in map(column_meaning, cells):
             raise _bad_line(file, line, "this is a heading or a total, not a pack", "delete the line")
-        if serial.lower() in _NOTHING:
+        if serial.lower() in NOTHING:
             raise _bad_line(file, line, "the serial number is missing", "add it, or delete the line")
         for place, column in columns:
             if column not in ("serial", "barcode") and place < len(cells) and cells[place]:
@@ -501,7 +486,7 @@ def _serial_in(file: Path, line: int, text: str, named: Mapping[str, Any]) -> st
 
 
 def _compare(file: Path, line: int, column: str, text: str, named: Mapping[str, Any]) -> None:
-    if _ROUNDED.fullmatch(text):
+    if ROUNDED.fullmatch(text):
         raise _bad_line(file, line, f"the spreadsheet has rounded {text}", _AS_TEXT)
     if column == "expiry" and named.get("expiry_s") is not None:
         if gs1.expiry_day(named["expiry_s"]) not in days_meant(text):
@@ -517,9 +502,9 @@ def _compare(file: Path, line: int, column: str, text: str, named: Mapping[str, 
 def _refuse_numbers(file: Path, rows: Sequence[PackListRow]) -> None:
     """Refuse serial numbers that a spreadsheet treated as quantities, and so rounded or formatted."""
     for line, (text,) in rows:
-        if _ROUNDED.fullmatch(text):
+        if ROUNDED.fullmatch(text):
             raise _bad_line(file, line, f"the spreadsheet has rounded {text}, and the serial number is lost", _AS_TEXT)
-        if _DATED.fullmatch(text):
+        if DATED.fullmatch(text):
             raise _bad_line(file, line, f"the spreadsheet has made a date of the serial number: {text}", _AS_TEXT)
     formatted = [(line, text) for line, (text,) in rows if _FORMATTED.fullmatch(text)]
     if formatted and len(formatted) + sum(text.isdigit() for _, (text,) in rows) == len(rows):
@@ -568,87 +553,3 @@ def _is_serial(text: str) -> bool:
 
 def _bad_line(file: Path, line: int, detail: str, hint: str | None = None) -> CareTraceError:
     return CareTraceError("list.bad_line", detail, field=f"{file.name}, line {line}", hint=hint)
-
-
-# --- Names of columns -------------------------------------------------------------------------------------------------
-
-
-_COLUMN_NAMES = {
-    "serial": """
-        AI 21, S/N, SN, SNR, Serial, Serials, Serial No, Serial Nr, Serial Num, Serial Number, Serial Numbers,
-        Serial Code, Unit Serial Number, Pack Serial Number, Seriennummer, Seriennummern, Serien-Nr, Seriennr,
-        Serial-Nummer, Numéro de série, Numéros de série, N° de série, Nº de série, No de série, N° série, No série,
-        Num série, N° serie, Número de serie, Números de serie, Nro de serie, Núm de serie, N.º de serie, Número serial,
-        Número de série, Números de série, Numero di serie, Numeri di serie, N. di serie, Numero seriale, Seriale,
-        Matricola, Serienummer, Serienummers, Serienr, Serienumre, Sarjanumero, Numer seryjny, Numery seryjne,
-        Nr seryjny, Sériové číslo, Výrobní číslo, Sorozatszám, Număr de serie, Număr serial, Serijski broj,
-        Serijska številka, Seri No, Seri numarası, Серийный номер, Серийные номера, Серийный №, Серийний номер,
-        Серійний номер, Сериен номер, Серијски број, Σειριακός αριθμός, Αριθμός σειράς, 序列号, 序列號, シリアル番号,
-        製造番号, 일련번호, الرقم التسلسلي, מספר סידורי""",
-    "barcode": """
-        UDI, UDI-PI, Barcode, Bar Code, Barcodes, DataMatrix, Data Matrix, 2D Code, Scan, Scans, EPC, SGTIN,
-        EPC URI, Digital Link, Strichcode, Code-barres, Code à barres, Código de barras, Codice a barre, Streepjescode,
-        Streckkod, Kod kreskowy, Čárový kód, Vonalkód, Cod de bare, Barkod, Штрихкод, Штрих-код""",
-    "lot": """
-        AI 10, Lot, Lots, Lot No, Lot Nr, Lot Number, Batch, Batch No, Batch Nr, Batch Number, Batch/Lot, Lot/Batch,
-        Batch ID, Lot ID, Charge, Ch.-B., Chargennummer, Chargen-Nr, Charge Nr, Chargenbezeichnung, Numéro de lot,
-        N° de lot, Nº de lot, No de lot, N° lot, Lote, Número de lote, Nº de lote, N.º de lote, Nro de lote, Lotto,
-        Numero di lotto, N. lotto, Numero lotto, Partij, Partijnummer, Lotnummer, Batchnummer, Batchnr, Eränumero, Erä,
-        Seria, Numer serii, Nr serii, Numer partii, Šarže, Číslo šarže, Gyártási szám, Tételszám, Număr lot, Nr lot,
-        Serija, Broj serije, Parti No, Lot numarası, Серия, Номер серии, Партия, Номер партии, Серія, Номер серії,
-        Παρτίδα, Αριθμός παρτίδας, 批号, 批號, ロット番号, ロット, 제조번호, 로트번호""",
-    "gtin": """
-        AI 01, GTIN, GTIN-8, GTIN-12, GTIN-13, GTIN-14, GTIN/EAN, EAN, EAN-13, EAN Code, EAN/GTIN, UPC, NTIN,
-        Global Trade Item Number""",
-    "expiry": """
-        AI 17, Expiry, Expiry Date, Expiration, Expiration Date, Exp, Exp Date, Expires, Use By, Use By Date,
-        Verfall, Verfalldatum, Verfallsdatum, Verwendbar bis, Verw. bis, Haltbar bis, Ablaufdatum, Péremption,
-        Date de péremption, Date d'expiration, Caducidad, Fecha de caducidad, Vencimiento, Fecha de vencimiento,
-        Validade, Data de validade, Scadenza, Data di scadenza, Vervaldatum, Houdbaar tot, Udløbsdato, Utgångsdatum,
-        Utløpsdato, Viimeinen käyttöpäivä, Termin ważności, Data ważności, Datum expirace, Použitelné do, Lejárat,
-        Data expirării, Rok trajanja, Son kullanma tarihi, Срок годности, Годен до, Термін придатності,
-        Ημερομηνία λήξης, 有效期, 使用期限, 유효기간""",
-    "total": """
-        Total, Totals, Grand Total, Subtotal, Sum, Summe, Gesamt, Gesamtsumme, Somme, Suma, Soma, Totale, Somma, Totaal,
-        Sammanlagt, Yhteensä, Razem, Celkem, Összesen, Ukupno, Toplam, Итого, Всего, Разом, Σύνολο""",
-}
-_CODE_PAGES = ("cp1252", "cp1250", "cp1251", "cp1253", "cp1254", "cp1255", "cp1256", "cp850", "mac_roman")
-
-
-def _plain_name(name: str) -> str:
-    letters = normalize("NFKD", name.casefold().replace("№", "n").replace("ı", "i"))
-    return "".join(letter for letter in letters if letter.isalnum() and not combining(letter))
-
-
-_MEANINGS = {
-    _plain_name(name): column for column, names in _COLUMN_NAMES.items() for name in names.replace("\n", " ").split(",")
-}
-
-
-@lru_cache(maxsize=1024)  # Lots and products are the same in ten thousand rows.
-def _known_column(name: str) -> str | None:
-    for written in (name, *_in_code_pages(name)):
-        found = _MEANINGS.get(_plain_name(written)) or _MEANINGS.get(_plain_name(written.partition("(")[0]))
-        if found is not None:
-            return found
-    return None
-
-
-def _column_meaning(name: str) -> str | None:
-    """Return the meaning of a column name: ``serial``, ``barcode``, ``lot``, ``gtin``, ``expiry`` or ``total``.
-
-    Return None for other names.
-
-    Punctuation, accents and capitals are ignored. Text in brackets may be missing. If an old program saved the name in
-    its own code page, pass it as Latin-1, which keeps every byte.
-    """
-    # "GTIN-14" has two digits. Most serial numbers have more, so this skips them quickly.
-    return None if sum(map(str.isdigit, name)) > 2 else _known_column(name)
-
-
-def _in_code_pages(name: str) -> Iterator[str]:
-    if name.isascii():
-        return
-    for code_page in _CODE_PAGES:
-        with suppress(UnicodeError):
-            yield name.encode("latin-1").decode(code_page)

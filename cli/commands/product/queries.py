@@ -175,7 +175,7 @@ def _format_step(step: answers.PackStep) -> str:
     return f"{words}; it came back" if step.came_back else words
 
 
-def _lot_here(session: Session, here: answers.LotHere) -> str:
+def _lot_here(session: Session, here: answers.LotHere, *, is_counted: bool) -> str:
     about = {
         "recalled of these": here.recalled_packs,
         "their serials": here.recalled,
@@ -183,7 +183,12 @@ def _lot_here(session: Session, here: answers.LotHere) -> str:
         "possibly recalled in": list(map(session.wallet.shown, here.possibly)),
         "issued to": here.wards,
     }
-    return format_fields([("packs here", here.held), *((name, value or None) for name, value in about.items())])
+    return format_fields(
+        [
+            ("packs here", here.held if is_counted else "not counted"),
+            *((name, value or None) for name, value in about.items()),
+        ]
+    )
 
 
 def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
@@ -195,7 +200,7 @@ def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
         else ""
     )
     parts = [
-        _lot_here(session, lot.here) if lot.here else "",
+        _lot_here(session, lot.here, is_counted=bool(lot.maker)) if lot.here else "",
         format_table(
             ["MEMBER", "HOLDS", "DISPENSED"],
             ([each.member, each.held, each.dispensed] for each in lot.holders or ()),
@@ -208,7 +213,10 @@ def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
         ),
     ]
     sentence = recall or f"{name} is {'recalled' if lot.recalled else 'not recalled as a whole'}."
-    details = [f"made by {lot.maker}", f"expiry {lot.expiry[:10]}"]
+    details = [f"made by {lot.maker}", f"expiry {lot.expiry[:10]}"] if lot.maker else ["its manufacturer is no member"]
+    if lot.unverified_packs:
+        details.append(f"{format_count(lot.unverified_packs, 'pack')} dispensed unverified")
+    details += [f"local recall {recall} ({reference})" for recall, reference in (lot.local_recalls or {}).items()]
     if lot.reasons:
         details.append(f"reason: {', '.join(lot.reasons)}")
     return Summary(

@@ -1,11 +1,12 @@
 """Writes the notices that need no officer. Each has an id that follows from its subject, so none is written twice."""
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import msgspec
 from typing_extensions import override
 
-from caretrace.answers.product import RecallNotice
 from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.emergency import EmergencyReviewed
@@ -14,12 +15,15 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, SingleJobWorker, Worker
 from node.hospital.messages.store import MessageStore, PrivateMessageDetails, StoredMessage
+from node.hospital.supply_chain.recall_work import RecallNews
+from node.hospital.supply_chain.unverified_store import normalise_lot
 from node.ledger.contracts.emergency import CASE_COUNTS, CASE_PLACES, CASES
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
 
-ListRecalls = Callable[[], Sequence[RecallNotice]]
+ListRecalls = Callable[[], RecallNews]
+_RECALL_UNDONE = "recall-undone"
 # An older verdict is no news. The patient still sees it on the emergency's card.
 _VERDICT_NEWS_MS = 30 * 86_400_000
 
@@ -114,8 +118,10 @@ class RecallNoticeWorker(SingleJobWorker):
 
     @override
     async def do(self) -> bool:
-        """Write the missing notices."""
-        for recall in await in_thread(self._list_recalls, reads_only=True):
+        """Write the missing notices, and retract those of recalls that were entered by mistake."""
+        news = await in_thread(self._list_recalls, reads_only=True)
+        in_force = defaultdict[tuple[bytes, str], set[bytes]](set)
+        for recall in news.recalls:
             product = recall.product
             name = " ".join(filter(None, (product.name, product.strength))) if product else f"GTIN {recall.gtin}"
             for did in dict.fromkeys((*recall.patients, *recall.possibly)):
@@ -127,7 +133,34 @@ class RecallNoticeWorker(SingleJobWorker):
                     reasons=tuple(recall.reasons or ()),
                 )
                 subject = (recall.gtin, recall.lot, recall.level, details.is_uncertain, *details.reasons)
-                await self._store.add(
-                    parse_did(did), build_notice("recall", details, self._context.wall_ms(), *subject)
-                )
+                notice = build_notice("recall", details, self._context.wall_ms(), *subject)
+                in_force[parse_did(did), normalise_lot(recall.lot)].add(notice.id)
+                await self._store.change(parse_did(did), partial(_with_recall, notice))
+        for patient, lot in news.undone:
+            await self._store.change(patient, partial(self._retract, lot, in_force[patient, lot]))
         return True
+
+    def _retract(self, lot: str, in_force: set[bytes], messages: list[StoredMessage]) -> list[StoredMessage]:
+        """Remove the notices about a lot, except some. If none stays, tell the patient of the mistake."""
+        wrong = [each for each in messages if _is_about(each, "recall", lot) and each.id not in in_force]
+        kept = [each for each in messages if each not in wrong]
+        if in_force or not wrong:
+            return kept
+        product = wrong[-1].details.about
+        batch = wrong[-1].details.reference
+        # The pages of release 0.8.0 do not know this kind, and show only these words.
+        words = f"The notice that {product}, batch {batch}, is recalled was a mistake."
+        details = PrivateMessageDetails(about=product, reference=batch, words=words)
+        return [*kept, build_notice(_RECALL_UNDONE, details, self._context.wall_ms(), wrong[-1].id)]
+
+
+def _with_recall(notice: StoredMessage, messages: list[StoredMessage]) -> list[StoredMessage]:
+    """Add a recall's notice once, in place of one that has called the lot's recall a mistake."""
+    if any(each.id == notice.id for each in messages):
+        return messages
+    lot = normalise_lot(notice.details.reference)
+    return [*(each for each in messages if not _is_about(each, _RECALL_UNDONE, lot)), notice]
+
+
+def _is_about(message: StoredMessage, kind: str, lot: str) -> bool:
+    return message.kind == kind and normalise_lot(message.details.reference) == lot

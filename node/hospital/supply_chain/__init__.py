@@ -6,6 +6,9 @@
 | ``operations`` | commissions, packs, ships and receives goods, and corrects mistakes |
 | ``dispensing`` | acts on single packs: dispenses them, takes them back, quarantines and recalls them |
 | ``implants`` | tracks implanted devices, so that recalls reach their patients |
+| ``unverified``, ``unverified_store`` | dispenses and stores the packs of manufacturers that are no members |
+| ``recall_entry``, ``local_recalls`` | enters their published recalls, and finds the packs that a recall names |
+| ``unverified_recalls`` | adds the recipients of these packs to recalls and lots |
 | ``lot_stock`` | chooses packs for goods that have only a lot |
 | ``verification`` | verifies a pack, and traces its chain of custody |
 | ``inventory`` | lists stock, shipments, recalls and quarantines |

@@ -16,6 +16,7 @@ from typing import Annotated
 import msgspec
 import trio
 from msgspec.structs import replace
+from nacl.utils import random
 
 from caretrace.answers import product as answers
 from caretrace.keys.did import encode_did
@@ -26,8 +27,10 @@ from caretrace.protocol.product_state import LOTS, SERIES, UNITS, Dispensing, ho
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import RAW, PeerRpcMethod, optional_codec
+from node.hospital.member.threads import in_thread
 from node.hospital.records.search.listing_log import ChartListingLogger, wait_until_listing_logged
 from node.hospital.supply_chain.dispensing import DispensingService, patient_commitment
+from node.hospital.supply_chain.local_recalls import UnverifiedRecallFinder
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
@@ -35,10 +38,14 @@ from node.hospital.supply_chain.stock import Pack, SupplyChainError, check_expir
 from node.hospital.supply_chain.stock_store.dispensings import PackRecipient
 from node.hospital.supply_chain.stock_store.implants import StoredLotOnlyImplant
 from node.hospital.supply_chain.stock_store.store import StockStore
+from node.hospital.supply_chain.unverified_store import UnverifiedPack
+from node.hospital.vault.errors import RowDamagedError
 from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import MEMBERS, is_member_or_successor
-from node.ledger.contracts.policy import PolicyRequest, evaluate_consents
+from node.ledger.contracts.people import was_registered_without_key
+from node.ledger.contracts.policy import PolicyDecision, PolicyRequest, evaluate_consents
 from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
 
@@ -81,10 +88,10 @@ IMPLANTS_SERVICE = PeerRpcMethod("trade.implants", RAW, optional_codec(OPENINGS)
 NOTES_SERVICE = PeerRpcMethod("trade.implant_notes", RAW, optional_codec(NOTES), IMPLANTS_TIMEOUT_S, logger=log.name)
 
 
-def _may_follow(state: StateReader, patient: bytes, member: str, time_s: int) -> bool:
-    """Tell whether a patient's consents let a member keep a list of their devices: ``share`` for patient safety."""
+def _tracking_decision(state: StateReader, patient: bytes, member: str, time_s: int) -> PolicyDecision:
+    """Decide whether a patient's consents let a member keep a list of their devices: ``share`` for patient safety."""
     wish = replace(PolicyRequest.of_member(member, action="share", purpose="PATSFTY", time_s=time_s), category="device")
-    return evaluate_consents(applicable_consents(state, patient, wish), wish).is_permitted
+    return evaluate_consents(applicable_consents(state, patient, wish), wish)
 
 
 class Implant(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,7 +112,13 @@ class Implant(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ImplantRegistry:
-    """The implants that a member tracks."""
+    """The implants that a member tracks.
+
+    Attributes:
+        tracks_without_key: the setting ``implants_without_key``.
+    """
+
+    tracks_without_key = False
 
     def __init__(
         self,
@@ -115,6 +128,7 @@ class ImplantRegistry:
         lots: LotStockLocator,
         dispensing: DispensingService,
         listings: ChartListingLogger,
+        unverified: UnverifiedRecallFinder,
     ) -> None:
         """Track implants for the member."""
         self._context = context
@@ -123,6 +137,7 @@ class ImplantRegistry:
         self._lots = lots
         self._counter = dispensing
         self._listings = listings
+        self._unverified = unverified
 
     async def implant(self, pack: Pack, patient: bytes) -> Submission:
         """Dispense a device to the patient who gets it, and track it.
@@ -130,7 +145,7 @@ class ImplantRegistry:
         Raises:
             SupplyChainError: the patient does not permit it, or this member does not hold the device.
         """
-        self._check_consent(patient)
+        self.require_permission_to_record(patient)
         return await self._counter.dispense(pack, patient, implanted_by=self._context.member)
 
     def record_by_lot(self, gtin: str, lot: str, expiry: str | None, patient: bytes) -> None:
@@ -139,7 +154,7 @@ class ImplantRegistry:
         Raises:
             SupplyChainError: the patient does not permit it, or the ledger has no such lot or another expiry.
         """
-        self._check_consent(patient)
+        self.require_permission_to_record(patient)
         entry = self._lots.entry(gtin, lot)
         if expiry is not None:
             check_expiry_matches_lot(entry, expiry)
@@ -159,12 +174,27 @@ class ImplantRegistry:
         self._stock_store.implants.change_lot_implants(remove=noted[-1:])
         return bool(noted)
 
+    def require_permission_to_record(self, patient: bytes) -> None:
+        """Raise ``SupplyChainError`` unless this member may record a device that it has implanted in a patient."""
+        if not is_unclaimed_patient(self._context.state, patient):
+            self._check_consent(patient)
+        elif not self.may_name(patient):
+            hint = (
+                "a patient without a key cannot consent. If the law lets you keep this list, set implants_without_key"
+            )
+            raise SupplyChainError("product.no_consent", NO_CONSENT.format(self._context.member), "patient", hint)
+
     def _check_consent(self, patient: bytes) -> None:
-        if not self.has_tracking_consent(patient):
+        if not self._may_know(patient, self._context.member):
             raise SupplyChainError("product.no_consent", NO_CONSENT.format(self._context.member), "patient")
 
     def _may_know(self, patient: bytes, member: str) -> bool:
-        return _may_follow(self._context.state, patient, member, self._context.ledger.head.header.time_ms // 1000)
+        return self._decide(patient, member).is_permitted
+
+    def _decide(self, patient: bytes, member: str) -> PolicyDecision:
+        return _tracking_decision(
+            self._context.state, patient, member, self._context.ledger.head.header.time_ms // 1000
+        )
 
     async def import_from_hospital(self, patient: bytes, hospital: str) -> bool:
         """Ask another hospital which devices it has implanted in a patient, and track them.
@@ -198,11 +228,32 @@ class ImplantRegistry:
         if notes is None:
             return False
         self._stock_store.implants.mark_scanned(found.keys() & set(notes.scanned))
+        verified = [each for each in notes.by_lot if LOTS.get(self._context.state, lot_id(each.gtin, each.lot))]
+        await in_thread(
+            self._follow_unverified, patient, hospital, [each for each in notes.by_lot if each not in verified]
+        )
         self._stock_store.implants.change_lot_implants(
             remove=[each for each in self._stock_store.implants.lot_implants(patient) if each.hospital == hospital],
-            add=[StoredLotOnlyImplant(patient, each.gtin, each.lot, hospital, each.time_ms) for each in notes.by_lot],
+            add=[StoredLotOnlyImplant(patient, each.gtin, each.lot, hospital, each.time_ms) for each in verified],
         )
         return True
+
+    def _follow_unverified(self, patient: bytes, hospital: str, implants: list[LotOnlyImplant]) -> None:
+        store = self._unverified.packs
+        new = [
+            UnverifiedPack(
+                id=random(16),
+                gtin=each.gtin,
+                lot=each.lot,
+                time_ms=each.time_ms,
+                patient=patient,
+                is_implant=True,
+                followed_from=hospital,
+            )
+            for each in implants
+        ]
+        with store.changing:
+            store.add(new, replacing=[each for each in store.implants(patient) if each.followed_from == hospital])
 
     def _dispensing(self, commitment: bytes, given: PackRecipient) -> Dispensing | None:
         """Return how a device was dispensed to a patient; None if this patient does not have it (any more)."""
@@ -228,6 +279,10 @@ class ImplantRegistry:
             LotOnlyImplant(each.gtin, each.lot, each.time_ms)
             for each in self._stock_store.implants.lot_implants(patient)
             if self._is_own(each.hospital)
+        )
+        unverified = await in_thread(self._unverified.packs.implants, patient, reads_only=True)
+        by_lot += tuple(
+            LotOnlyImplant(each.gtin, each.lot, each.time_ms) for each in unverified if not each.followed_from
         )
         return OffLedgerImplantDetails(scanned[:IMPLANTS_MAX], by_lot[:IMPLANTS_MAX])
 
@@ -265,7 +320,11 @@ class ImplantRegistry:
         return is_noted and self._may_know(patient, peer)
 
     def listed(self, patient: bytes | None = None, *, recalled: bool = False) -> list[answers.ImplantedDevice]:
-        """Return the implants that this member tracks: all of them, those of one patient, or only recalled ones.
+        """Return the implants that this member tracks: all of them, those of one patient, or only recalled ones."""
+        return [*self.list_verified(patient, recalled=recalled), *self.list_unverified(patient, recalled=recalled)]
+
+    def list_verified(self, patient: bytes | None = None, *, recalled: bool = False) -> list[answers.ImplantedDevice]:
+        """Return the implants whose lots were on the ledger when they were recorded.
 
         If single devices of a lot are recalled, each implant of it without a scanned serial number is ``possibly``
         among them, and counts as recalled. An entry names the patient only while they permit it.
@@ -282,22 +341,54 @@ class ImplantRegistry:
             is_certain = level is not None or (each.is_scanned and each.is_named_by_recall)
             is_possible = not is_certain and not each.is_scanned and (each.is_named_by_recall or has_recalled_packs)
             if is_certain or is_possible or not recalled:
-                named = encode_did(each.patient) if self.has_tracking_consent(each.patient) else None
-                lines.append(
-                    answers.ImplantedDevice(
-                        patient=named,
-                        gtin=each.gtin,
-                        lot=each.lot,
-                        serial=each.serial,
-                        scanned=each.is_scanned,
-                        recalled=is_certain or is_possible,
-                        possibly=is_possible,
-                        level=level,
-                        hospital=each.hospital,
-                        implanted=format_time_ms(each.time_ms),
-                    )
-                )
+                lines.append(self._show(each, level, is_certain=is_certain, is_possible=is_possible))
         return lines
+
+    def list_unverified(self, patient: bytes | None, *, recalled: bool) -> Iterator[answers.ImplantedDevice]:
+        """Yield the implants that are not on the ledger: this member's, and those that it follows by their lots."""
+        if recalled and patient is None:
+            lots, is_complete = self._unverified.recalled_packs()
+            if not is_complete:
+                raise RowDamagedError("damage hides recalls of unverified packs; run caretrace vault verify --backup")
+            packs = [pack for lot in lots for pack in lot.packs if pack.is_implant]
+        else:
+            packs = self._unverified.packs.implants(patient)
+        recall_of = cache(self._unverified.recall_of)
+        for each in map(self._as_implant, packs):
+            recall = recall_of(each.gtin, each.lot)
+            named = recall.names(each.serial) if recall else ""
+            level = recall.level if recall and named else None
+            line = self._show(each, level, is_certain=named == "recalled", is_possible=named == "possibly")
+            if named or not recalled:
+                yield replace(line, unverified=True)
+
+    def _as_implant(self, pack: UnverifiedPack) -> Implant:
+        return Implant(
+            patient=pack.patient,
+            gtin=pack.gtin,
+            lot=pack.lot,
+            hospital=pack.followed_from or self._context.member,
+            time_ms=pack.time_ms,
+            serial=pack.serial,
+            is_scanned=bool(pack.serial),
+        )
+
+    def _show(
+        self, implant: Implant, level: int | None, *, is_certain: bool, is_possible: bool
+    ) -> answers.ImplantedDevice:
+        is_named = self.may_name(implant.patient, is_own_implant=self._is_own(implant.hospital))
+        return answers.ImplantedDevice(
+            patient=encode_did(implant.patient) if is_named else None,
+            gtin=implant.gtin,
+            lot=implant.lot,
+            serial=implant.serial,
+            scanned=implant.is_scanned,
+            recalled=is_certain or is_possible,
+            possibly=is_possible,
+            level=level,
+            hospital=implant.hospital,
+            implanted=format_time_ms(implant.time_ms),
+        )
 
     def _recall_of(
         self, by_product: Callable[[str], set[bytes]] | None, gtin: str, lot: str
@@ -347,17 +438,23 @@ class ImplantRegistry:
             commitment == dispensed.patient for commitment, *_ in self._stock_store.implants.of_series(unit.series)
         )
 
-    def has_tracking_consent(self, patient: bytes) -> bool:
-        """Tell whether a patient permits this member to know which devices they have."""
-        return self._may_know(patient, self._context.member)
+    def may_name(self, patient: bytes, *, is_own_implant: bool = True) -> bool:
+        """Tell whether this member may know that a patient has a device.
+
+        Claiming a chart must not hide its implants from recalls. So only an exclusion ends ``tracks_without_key``.
+        """
+        decision = self._decide(patient, self._context.member)
+        is_covered = self.tracks_without_key and is_own_implant and decision.reason != "excluded"
+        return decision.is_permitted or (is_covered and was_registered_without_key(self._context.state, patient))
 
     def count_recalled(self) -> int:
         """Return how many of the implants that this member tracks are recalled, or possibly recalled."""
-        return len(self.listed(recalled=True))
+        lots, _ = self._unverified.recalled_packs()
+        return len(self.list_verified(recalled=True)) + sum(pack.is_implant for lot in lots for pack in lot.packs)
 
     async def on_recall(self, event: LotRecalled) -> None:
         """Log that patients of this member have a recalled device."""
-        lines = await trio.to_thread.run_sync(lambda: self.listed(recalled=True))
+        lines = await trio.to_thread.run_sync(lambda: self.list_verified(recalled=True))
         count = sum((line.gtin, line.lot) == (event.gtin, event.lot) for line in lines)
         if count:
             log.warning("%d recalled implants of lot %s: caretrace product implants --recalled", count, event.lot)

@@ -179,7 +179,7 @@ class InventoryQueries:
 
     def _recalled_implants_by_lot(self) -> defaultdict[bytes, list[answers.ImplantedDevice]]:
         found = defaultdict[bytes, list[answers.ImplantedDevice]](list)
-        for each in self._implants.listed(recalled=True):
+        for each in self._implants.list_verified(recalled=True):
             found[lot_id(each.gtin, each.lot)].append(each)
         return found
 
@@ -268,7 +268,7 @@ class InventoryQueries:
         yield from self._stock_store.dispensings.parts_of(series)
         implanted = {given.number for _, given, _ in self._stock_store.implants.of_series(series)}
         for number, patient in self._reports.patients(self._ledger.state, series).items():
-            if number not in implanted or self._implants.has_tracking_consent(patient):
+            if number not in implanted or self._implants.may_name(patient):
                 yield number, patient
 
 

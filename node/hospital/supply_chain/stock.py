@@ -34,13 +34,15 @@ class SupplyChainError(Exception):
     Attributes:
         code: stable, one of ``caretrace.protocol.refusals``.
         field: the field of the request that is at fault; empty if none is.
+        hint: what to do, if the usual advice for the code would mislead.
     """
 
-    def __init__(self, code: str, detail: str, field: str = "") -> None:
+    def __init__(self, code: str, detail: str, field: str = "", hint: str = "") -> None:
         """Give the code, the message, and the field."""
         super().__init__(detail)
         self.code = code
         self.field = field
+        self.hint = hint
 
 
 KEYS_MAX = 3

@@ -1,5 +1,6 @@
 """Creates and connects the components of the supply chain."""
 
+from collections.abc import Callable
 from pathlib import Path
 
 from node.hospital.member.context import MemberContext
@@ -11,6 +12,7 @@ from node.hospital.supply_chain.deliveries import PartnerMessageWorker
 from node.hospital.supply_chain.dispensing import DispensingService, PharmacistActionRecorder
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.inventory import InventoryQueries, QuarantineQueries
+from node.hospital.supply_chain.local_recalls import LocalRecallStore, UnverifiedRecallFinder
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.operations import (
     ContainerDispositionService,
@@ -20,19 +22,28 @@ from node.hospital.supply_chain.operations import (
     RepackingService,
     ShippingService,
 )
-from node.hospital.supply_chain.recall_work import RecallTaskList
+from node.hospital.supply_chain.recall_entry import LocalRecallService
+from node.hospital.supply_chain.recall_work import RecallNews, RecallTaskList
 from node.hospital.supply_chain.recalls import RecallDispatcher, RecallReportWorker
 from node.hospital.supply_chain.sending import CommitWaiter, TransactionSubmitter
 from node.hospital.supply_chain.serials import SerialListStore, SerialListSyncWorker
 from node.hospital.supply_chain.stock import StockLocator
 from node.hospital.supply_chain.stock_store.store import StockStore
+from node.hospital.supply_chain.unverified import UnverifiedDispensingService
+from node.hospital.supply_chain.unverified_recalls import UnverifiedRecipients
+from node.hospital.supply_chain.unverified_store import UnverifiedPackStore
 from node.hospital.supply_chain.verification import PackTracer, PackVerifier
+from node.hospital.vault.data_keys import DataKeyStore
 
 
 class SupplyChainComponents:
-    """All supply chain components of a member. HTTP routes and EPCIS use them through this class."""
+    """All supply chain components of a member. HTTP routes and EPCIS use them through this class.
 
-    def __init__(self, context: MemberContext, folder: Path) -> None:
+    Attributes:
+        on_recalls_changed: call it when a recall may concern other patients, although no block says so.
+    """
+
+    def __init__(self, context: MemberContext, folder: Path, data_keys: DataKeyStore) -> None:
         """Open the stock store and the lists of serial numbers in ``folder``."""
         custodian = context.custodian
         ledger = context.ledger
@@ -41,6 +52,13 @@ class SupplyChainComponents:
         self.stock_store = StockStore(folder / "book.db", custodian)
         self.stock = StockLocator(ledger, self.stock_store, self.serials)
         self.lot_stock = LotStockLocator(context, self.stock_store, self.serials, self.stock)
+        self.unverified_packs = UnverifiedPackStore(data_keys)
+        finder = UnverifiedRecallFinder(
+            ledger, self.unverified_packs, LocalRecallStore(data_keys), self.stock, self.lot_stock
+        )
+        self.unverified = UnverifiedDispensingService(context, self.stock, finder)
+        self.local_recalls = LocalRecallService(context, self.stock_store, self.lot_stock, finder)
+        self.on_recalls_changed: Callable[[], None] = lambda: None
         self.lists = SerialListSyncWorker(context, self.serials)
         self.outbox = TransactionOutbox(context, folder / "owed", lambda _: custodian.service_seed)
         submitter = TransactionSubmitter(context, self.stock_store, self.outbox)
@@ -63,7 +81,7 @@ class SupplyChainComponents:
         self.reports = RecallReportWorker(context, self.stock_store, self.stock, self.deliveries)
         listings = ChartListingLogger(context)
         self.implants = ImplantRegistry(
-            context, self.stock_store, self.serials, self.lot_stock, self.dispensing, listings
+            context, self.stock_store, self.serials, self.lot_stock, self.dispensing, listings, finder
         )
         self.services = collect_peer_handlers(
             self.lists, submitter, self.deliveries, self.partial_shipments, self.implants
@@ -73,13 +91,21 @@ class SupplyChainComponents:
             custodian.member, ledger, self.stock_store, self.serials, self.stock, self.reports, self.implants
         )
         self.arrivals = IncomingGoodsQueries(ledger, self.stock_store, self.serials, self.stock)
-        self.recall_work = RecallTaskList(ledger, self.stock_store, self.stock, self.lot_stock, self.inventory)
+        self.unverified_recipients = UnverifiedRecipients(context.member, finder, self.implants)
+        self.recall_work = RecallTaskList(
+            ledger, self.stock_store, self.stock, self.lot_stock, self.inventory, self.unverified_recipients
+        )
         self.quarantines = QuarantineQueries(ledger, self.serials)
         self.verification = PackVerifier(
             ledger, self.stock_store, self.serials, self.lists, self.stock, self.lot_stock, self.quarantines
         )
         self.recalls = RecallDispatcher(context, self.stock_store, self.implants.on_recall)
         self.followers = (self.lists, self.deliveries, self.reports, self.recalls, self.handovers, self.outbox)
+
+    def recall_news(self) -> RecallNews:
+        """Return what the patients must be told. Nothing is retracted while a recall in force may be missing."""
+        overview = self.recall_work.overview()
+        return RecallNews(overview.recalls, self.local_recalls.patients_of_undone() if overview.is_complete else set())
 
     def close(self) -> None:
         """Close the files."""

@@ -17,19 +17,24 @@ from caretrace.answers.product import (
     CounterVerdict,
     Custody,
     CustodyStep,
+    EnteredRecall,
+    RecallMatches,
     RecallNotice,
     UnreportedPack,
 )
 from caretrace.keys.did import encode_did, parse_did
-from caretrace.operations.goods import Receive, Unpack
+from caretrace.operations.goods import Loss, Receive, Unpack
+from caretrace.operations.product import ENTER_RECALL, UNDO_RECALL, OneRecall, PublishedRecall
 from caretrace.protocol import gs1
 from caretrace.protocol.product_state import LOTS, SERIES
 from node.hospital.access_log.notices import PatientNoticeLogger
+from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
 from node.hospital.supply_chain.stock_store.dispensings import PharmacistDispensingAction
+from node.hospital.supply_chain.unverified import PackLabel
 from node.hospital.supply_chain.verification import (
     PackVerificationFacts,
     Reading,
@@ -48,10 +53,12 @@ from node.servers.api.product_operations import submit_operation
 from node.servers.api.responses import ProblemError, decode_json, hint_for_code, message_for_code, parse_did_param
 from node.servers.api.routes import JSON, DisclosureLevel, route
 from node.servers.api.scanning import BarcodeReader, InQuery, PackFactCollector, Scanned, translate_supply_chain_errors
+from node.servers.api.unverified_counter import UnverifiedCounter
 
 log = logging.getLogger("caretrace.trade")
 
 WAYS_MAX = 5
+RECALL_BYTES_MAX = 4 << 20
 _OTHER_CODES = frozenset(("scan.gtin_only", "scan.hibc", "scan.ifa", "scan.isbt"))
 
 
@@ -72,6 +79,12 @@ class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_on
     handover: str | None = None
     patient: str | None = None
     unchecked: bool = False
+    unverified: bool = False
+
+    @property
+    def label(self) -> PackLabel:
+        """What is printed on the pack."""
+        return PackLabel(self.gtin, self.lot, self.serial, self.expiry)
 
     def normalised(self) -> "CounterPack":
         """Return the pack with its GTIN, lot and serial number validated and normalised."""
@@ -90,6 +103,7 @@ class DispensingRoutes:
         self._services = services
         self._trade = services.supply_chain
         self._barcodes = BarcodeReader(services.ledger, services.supply_chain)
+        self._unverified = UnverifiedCounter(services.supply_chain)
         self._verdicts = PackFactCollector(services)
 
     @route("GET /v1/counter/scan", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
@@ -132,6 +146,8 @@ class DispensingRoutes:
         return await self._trade.verification.lot_facts(named.gtin, named.lot or "", named.expiry, request_facts)
 
     async def _verdict(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> CounterVerdict:
+        if self._trade.unverified.is_unverifiable(named.label):
+            return await in_thread(self._unverified.verdict, named.label, named.handover, is_guessed, reads_only=True)
         facts = await self._facts(named, pack, is_guessed=is_guessed)
         shown = _show_verdict(facts)
         shown.gtin = named.gtin
@@ -197,6 +213,7 @@ class DispensingRoutes:
 
         With ``unchecked``, a disconnected node stores the handover, and reports it later. Without a serial number, each
         request takes one more pack of the lot. A token must be for the pages' client.
+        With ``unverified``, a pack whose manufacturer is no member is recorded at this node alone.
         """
         body = decode_json(await request.body(), CounterPack)
         pharmacist = _pharmacist(request)
@@ -204,6 +221,8 @@ class DispensingRoutes:
 
         async def work() -> CounterVerdict:
             named = body.normalised()
+            if named.unverified and self._trade.unverified.is_unverifiable(named.label):
+                return await in_thread(self._unverified.give, named.label, patient, pharmacist)
             pack = self._pack(named)
             facts = await self._facts(named, pack)
             verdict = decide_verdict(facts)
@@ -238,6 +257,8 @@ class DispensingRoutes:
 
         async def work() -> CounterVerdict:
             named = body.normalised()
+            if self._trade.unverified.is_unverifiable(named.label):
+                return await in_thread(self._unverified.undo, named.label, named.handover)
             pack = self._pack(named)
             facts = await self._facts(named, pack)
             if pack is None or not facts.is_undoable:
@@ -328,6 +349,21 @@ class GoodsReceivingRoutes:
         """Open a container. This waits for the commit."""
         return await self._after(submit_operation(decode_json(await request.body(), Unpack), self._trade))
 
+    @route(
+        "POST /v1/counter/missing",
+        reveals=DisclosureLevel.GOODS,
+        people=authorization.allow_own_pharmacists,
+        with_login="pages",
+        body=JSON.of(Loss),
+    )
+    async def report_missing(self, request: Request) -> Arrivals:
+        """Put the packs of a shipment that are still on their way into quarantine. This waits for the commit."""
+        body = decode_json(await request.body(), Loss)
+        left = await self._after(submit_operation(body, self._trade))
+        who = encode_did(pharmacist) if (pharmacist := _pharmacist(request)) else "the operator"
+        log.info("%s reported goods of shipment %s missing", who, body.shipment)
+        return left
+
     async def _after(self, act: Awaitable[list[Submission]]) -> Arrivals:
         for done in await translate_supply_chain_errors(act):
             await translate_supply_chain_errors(self._trade.commit_waiter.wait_for(done.transaction))
@@ -363,12 +399,18 @@ class PharmacyNoticeRoutes:
             if each.refusal is None or each.time_s >= since_s
         )
         unreported = list(map(self._unreported, gone))
-        recalls = await trio.to_thread.run_sync(self._recalls_with_contacts, _pharmacist(request))
-        return CounterNotices(connected=self._services.is_connected(), recalls=recalls, unreported=unreported)
+        overview = await trio.to_thread.run_sync(self._trade.recall_work.overview)
+        await trio.to_thread.run_sync(self._add_contacts, overview.recalls, _pharmacist(request))
+        return CounterNotices(
+            connected=self._services.is_connected(),
+            recalls=overview.recalls,
+            unreported=unreported,
+            entered=overview.entered or UNSET,
+            incomplete=UNSET if overview.is_complete else True,
+        )
 
-    def _recalls_with_contacts(self, pharmacist: bytes) -> list[RecallNotice]:
-        """Return the recalls. A task has a patient's telephone numbers only until it is done, and if that is logged."""
-        recalls = self._trade.recall_work.listed()
+    def _add_contacts(self, recalls: list[RecallNotice], pharmacist: bytes) -> None:
+        """A task has a patient's telephone numbers only until it is done, and if that is logged."""
         tasks = [task for recall in recalls for task in recall.tasks if task.kind == "patient" and not task.done]
         search = self._services.patient_search
         try:
@@ -379,7 +421,6 @@ class PharmacyNoticeRoutes:
                     task.contacts = [PatientContact(*each) for each in known[task.who]]
         except VaultError as error:
             log.error("recalls are listed without telephone numbers: %s", error)
-        return recalls
 
     def _unreported(self, handover: PharmacistDispensingAction) -> UnreportedPack:
         state = self._services.ledger.state
@@ -403,7 +444,8 @@ class PharmacyNoticeRoutes:
     async def mark_task(self, request: Request) -> CounterNotices:
         """Mark a recall task as done, or reopen it. Only this node stores that."""
         body = decode_json(await request.body(), TaskState)
-        recalls = await trio.to_thread.run_sync(self._trade.recall_work.listed)
+        overview = await trio.to_thread.run_sync(self._trade.recall_work.overview)
+        recalls: list[RecallNotice | EnteredRecall] = [*overview.recalls, *overview.entered]
         if not any(task.task == body.task for recall in recalls for task in recall.tasks):
             raise ProblemError(409, "request.invalid", "no recall has this task; it may have changed", field="task")
         if body.done:
@@ -413,3 +455,35 @@ class PharmacyNoticeRoutes:
         else:
             self._trade.stock_store.recalls.reopen_task(bytes.fromhex(body.task))
         return await self.notices(request)
+
+    @route(
+        ENTER_RECALL.name,
+        reveals=DisclosureLevel.GOODS,
+        people=authorization.allow_own_pharmacists,
+        with_login="pages",
+        body=JSON.of(PublishedRecall).up_to(RECALL_BYTES_MAX),
+    )
+    async def enter_recall(self, request: Request) -> RecallMatches:
+        """Enter the published recall of a manufacturer that is no member. It applies only at this hospital."""
+        body = decode_json(await request.body(), PublishedRecall)
+        matches = await translate_supply_chain_errors(
+            in_thread(self._trade.local_recalls.enter, body, _pharmacist(request))
+        )
+        self._trade.on_recalls_changed()
+        return matches
+
+    @route(
+        UNDO_RECALL.name,
+        reveals=DisclosureLevel.GOODS,
+        people=authorization.allow_own_pharmacists,
+        with_login="pages",
+        body=JSON.of(OneRecall),
+    )
+    async def undo_recall(self, request: Request) -> RecallMatches:
+        """End a recall that was entered here by mistake. Its patients get a correction."""
+        body = decode_json(await request.body(), OneRecall)
+        matches = await translate_supply_chain_errors(
+            in_thread(self._trade.local_recalls.undo, body.recall, _pharmacist(request))
+        )
+        self._trade.on_recalls_changed()
+        return matches

@@ -50,7 +50,6 @@ from node.ledger.views.product import show_lot, show_prefix_owners_and_regulator
 from node.ledger.views.rendering import format_id, format_time_ms
 from node.servers.api import authorization
 from node.servers.api.people import list_patient_links
-from node.servers.api.product_operations import submit_operation
 from node.servers.api.responses import (
     ProblemError,
     decode_json,
@@ -74,6 +73,7 @@ from node.servers.api.scanning import (
     Scanned,
     translate_supply_chain_errors,
 )
+from node.servers.api.unverified_operations import record_or_submit
 
 # --- Operations, verification, history and stock ----------------------------------------------------------------------
 
@@ -105,7 +105,7 @@ class ProductRoutes:
     async def act(self, request: Request, act: InPath) -> SubmittedActs:
         """Run a product operation in this member's name. ``calls`` are the submitted transactions.
 
-        An implant with ``serial_unknown``, and its ``take-back``, have none.
+        An ``unverified`` pack, an implant with ``serial_unknown``, and their ``take-back`` or ``undo``, have none.
         """
         form = FORMS.get(act)
         if form is None:
@@ -113,7 +113,7 @@ class ProductRoutes:
                 404, "http.no_such_path", f"unknown operation; use one of {', '.join(FORMS)}", field="act"
             )
         body = decode_json(await request.body(), form)
-        done = await translate_supply_chain_errors(submit_operation(body, self._trade))
+        done = await translate_supply_chain_errors(record_or_submit(body, self._trade))
         calls = [
             SubmittedAct(
                 transaction=each.transaction.hex(),
@@ -323,12 +323,16 @@ class ProductRoutes:
         assert pack.lot is not None, "it was asked for"
         name = lot_id(pack.gtin, pack.lot)
         shown = show_lot(self._ledger.state, name)
+        if shown is not None:
+            spread = await trio.to_thread.run_sync(self._trade.inventory.of_lot, name)
+            shown.holders = spread.holders
+            shown.here = spread.here
+            shown.given_unusable = await trio.to_thread.run_sync(self._trade.inventory.given_unusable, name) or UNSET
+        shown = await trio.to_thread.run_sync(
+            self._trade.unverified_recipients.complete_lot, pack.gtin, pack.lot, shown
+        )
         if shown is None:
             raise not_found_error("lot", "product.no_lot")
-        spread = await trio.to_thread.run_sync(self._trade.inventory.of_lot, name)
-        shown.holders = spread.holders
-        shown.here = spread.here
-        shown.given_unusable = await trio.to_thread.run_sync(self._trade.inventory.given_unusable, name) or UNSET
         return shown
 
     @route(operations.QUARANTINES.name, reveals=DisclosureLevel.GOODS)
@@ -383,6 +387,7 @@ class ImplantRoutes:
         body = decode_json(await request.body(), ImplantSource)
         patient = parse_did_param(body.patient, "patient")
         is_complete = await translate_supply_chain_errors(self._implants.import_from_hospital(patient, body.hospital))
+        self._services.supply_chain.on_recalls_changed()
         return ImplantList(implants=await self._lines(patient), complete=is_complete)
 
     async def _lines(self, patient: bytes | None, *, recalled: bool = False) -> list[ImplantedDevice]:

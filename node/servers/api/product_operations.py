@@ -109,7 +109,7 @@ async def _issue(operation: goods.Issue, trade: SupplyChainComponents) -> list[S
         if operation.quantity
         else _numbered(operation)
     )
-    return await trade.dispensing.issue(packs, operation.ward)
+    return await trade.dispensing.issue([pack._replace(expiry=operation.expiry) for pack in packs], operation.ward)
 
 
 @submit_operation.register

@@ -32,9 +32,9 @@ from storage.ledger import Ledger
 T = TypeVar("T")
 READ_AGAIN = "read the number again, digit by digit"
 _STATUSES = {
-    400: {"request.invalid"},
+    400: {"request.invalid", "lots.count", "lots.damaged", "lots.no_column", "lots.not_a_lot", "lots.unreadable"},
     403: {"product.no_consent"},
-    404: {"member.unknown", "product.no_lot", "product.no_series", "product.not_receiver"},
+    404: {"member.unknown", "product.no_lot", "product.no_recall", "product.no_series", "product.not_receiver"},
     503: {"product.lists_missing", "receiver.unreachable"},
 }
 
@@ -50,7 +50,9 @@ async def translate_supply_chain_errors(work: Awaitable[T]) -> T:
         raise ProblemError(400, error.code, str(error), field=error.field, hint=READ_AGAIN) from None
     except SupplyChainError as error:
         status = next((status for status, codes in _STATUSES.items() if error.code in codes), 409)
-        raise ProblemError(status, error.code, str(error), field=error.field, hint=hint_for_code(error.code)) from None
+        raise ProblemError(
+            status, error.code, str(error), field=error.field, hint=error.hint or hint_for_code(error.code)
+        ) from None
 
 
 class PackFactCollector:

@@ -88,6 +88,7 @@ function noticeParts(here, { kind, hospital }, { about = '', reference, time: mo
       ${level ? html`<p>${words(`recall.level.${level}`)}</p>` : omitted}
       <ol class="steps"><li>${words('recall.call', { hospital: name, lot: reference })}${contactOf(here, hospital)}</li><li>${words('recall.doNotStop')}</li><li>${words('recall.unwell')}</li></ol>`;
   }
+  if (kind === 'recall-undone') return html`<p>${words('recall.undone', { product: about, lot: reference })}</p>${contactOf(here, hospital)}`;
   if (kind === 'other-file') return html`<p>${words('notice.otherFile', { hospital: names.hospital(about) })}</p>${contactOf(here, about)}`;
   return html`${kind === 'unjustified' ? html`<p>${words('notice.unjustified', { hospital: name, time: time(moment) })}</p>` : omitted}
     ${said ? html`<blockquote>${said}</blockquote>` : omitted}${contactOf(here, hospital)}`;

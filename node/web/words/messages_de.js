@@ -48,6 +48,7 @@ export default {
   'recall.call': 'Rufen Sie heute {hospital} oder Ihre Praxis an, und nennen Sie die Chargennummer {lot}.',
   'recall.doNotStop': 'Fragen Sie nach, bevor Sie es weiter verwenden, und bevor Sie ein wichtiges Arzneimittel absetzen.',
   'recall.unwell': 'Wenn Sie sich unwohl fühlen, holen Sie sofort ärztliche Hilfe.',
+  'recall.undone': 'Die Mitteilung, dass {product}, Charge {lot}, zurückgerufen ist, war ein Irrtum.',
   'notice.unjustified': '{hospital} hat einen Zugriff auf Ihre Daten vom {time} geprüft. Er war nicht berechtigt.',
   'notice.otherFile': '{hospital} hat eine Akte mit Ihrem Namen und Geburtsdatum, die nicht mit Ihrem Konto verbunden ist. Fragen Sie dort am Empfang, ob es Ihre ist, und bringen Sie einen Ausweis mit. Dort können Sie sie übernehmen oder ihrer Weitergabe widersprechen.',
 
@@ -108,6 +109,7 @@ export default {
   'wrong.save': 'Bestätigung speichern',
   'wrong.stop': 'Freigaben ansehen und beenden',
   'messages.withdrawErasure': 'Anfrage zurückziehen (Gelöschtes bleibt gelöscht)',
+  'messages.kind.recall-undone': 'Ein Rückruf war ein Irrtum',
   'help.lead': 'Krankenhäuser teilen Ihre Akte über CareTrace. Hier sehen Sie, wer zugegriffen hat, und bestimmen, wer es darf.',
   'help.looked': 'Wer hat meine Akte gesehen?',
   'help.looked.answer': 'Jeder Zugriff steht mit seiner Zeit in einer Liste. Wenn einer falsch scheint, können Sie sich auf seiner Karte beschweren.',

@@ -48,6 +48,7 @@ export default {
   'recall.call': 'Call {hospital} or your doctor today, and tell them the batch number, {lot}.',
   'recall.doNotStop': 'Ask before you use more of it, and before you stop a medicine that you need.',
   'recall.unwell': 'If you feel unwell, get medical help at once.',
+  'recall.undone': 'The notice that {product}, batch {lot}, is recalled was a mistake.',
   'notice.unjustified': '{hospital} has checked an access to your data on {time}, and found that it was not justified.',
   'notice.otherFile': '{hospital} has a health record with your name and birth date that is not joined to your account. Ask at its desk whether it is yours, and bring an identity document. There you can take it over, or object to its sharing.',
 
@@ -108,6 +109,7 @@ export default {
   'wrong.save': 'Save the confirmation',
   'wrong.stop': 'See who may read, and stop it',
   'messages.withdrawErasure': 'Withdraw this request (what is erased stays erased)',
+  'messages.kind.recall-undone': 'A recall was a mistake',
   'help.lead': 'Hospitals share your records through CareTrace. Here you see who has looked, and decide who may.',
   'help.looked': 'Who has seen my records?',
   'help.looked.answer': 'Each access is listed with its time. If one seems wrong, press "This seems wrong" on its card.',

@@ -773,7 +773,7 @@ class PartnerEventChecker:
                 raise UnconfirmedEventError("partner")
             return True
         if step in SHIPPING | RECEIVING | {"void_shipping"}:
-            if not all(map(self._supply_chain.stock_store.labelled, found.containers)):
+            if not all(map(self._supply_chain.stock_store.holdings.labelled, found.containers)):
                 raise UnconfirmedEventError("partner")
             return True
         is_ended = decommissions_goods(event, dispositions) or isinstance(event, TransformationEvent)

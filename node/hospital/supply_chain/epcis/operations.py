@@ -598,7 +598,7 @@ class EventExecutor:
     ) -> list[Submission] | None:
         if self._origin.is_partners_shipping(event, *found):
             await self._partners.require_commissioned(found)
-            if not all(map(self._supply_chain.stock_store.labelled, found.containers)):
+            if not all(map(self._supply_chain.stock_store.holdings.labelled, found.containers)):
                 raise UnconfirmedEventError("partner")
             return None
         wanted: Sequence[str | None] = self._receivers(event) or (None,)

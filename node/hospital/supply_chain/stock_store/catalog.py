@@ -3,9 +3,9 @@
 from collections.abc import Iterable
 
 import msgspec
-from node.hospital.supply_chain.stock_store.file import StockFile
 
 from caretrace.answers.product import Product
+from node.hospital.supply_chain.stock_store.file import StockFile
 
 
 class ProductCatalog:

@@ -3,13 +3,13 @@
 from typing import Any, NamedTuple
 
 import msgspec
-from node.hospital.supply_chain.stock_store.file import StockFile
 
 from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.product_state import (
     Runs,
 )
 from node.hospital.supply_chain.serials import LedgerUnitId
+from node.hospital.supply_chain.stock_store.file import StockFile
 
 
 class PackRecipient(NamedTuple):

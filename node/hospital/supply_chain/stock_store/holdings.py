@@ -4,11 +4,10 @@ import logging
 import sqlite3
 from collections.abc import Callable, Iterable, Sequence
 
-from node.hospital.supply_chain.stock_store.file import StockFile
-
 from node.hospital.supply_chain.shipment_terms import (
     ContainerLabel,
 )
+from node.hospital.supply_chain.stock_store.file import StockFile
 
 log = logging.getLogger("caretrace.trade")
 

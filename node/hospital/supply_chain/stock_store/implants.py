@@ -3,11 +3,10 @@
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from node.hospital.supply_chain.stock_store.file import StockFile
-
 from node.hospital.supply_chain.stock_store.dispensings import (
     PackRecipient,
 )
+from node.hospital.supply_chain.stock_store.file import StockFile
 
 
 class StoredLotOnlyImplant(NamedTuple):

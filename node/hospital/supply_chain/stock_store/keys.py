@@ -4,11 +4,11 @@ import hmac
 from collections.abc import Iterable, Sequence
 
 from nacl.utils import random
-from node.hospital.supply_chain.stock_store.file import StockFile
 
 from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
 from caretrace.protocol.signatures import public_key_of
 from node.hospital.member.custodian import Custodian
+from node.hospital.supply_chain.stock_store.file import StockFile
 
 SEED_BYTES = 32
 _SEALED_KEYS = "SELECT CAST(public AS BLOB) AS id, CAST(coalesce(sealed, '') AS BLOB) FROM keys"

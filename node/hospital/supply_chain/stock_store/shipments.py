@@ -2,10 +2,9 @@
 
 from collections.abc import Iterable, Iterator
 
-from node.hospital.supply_chain.stock_store.file import StockFile
-
 from caretrace.protocol.codec import encode
 from node.hospital.supply_chain.shipment_terms import TERMS, EarlierShipment, ShipmentTerms
+from node.hospital.supply_chain.stock_store.file import StockFile
 
 
 class ShipmentStore:

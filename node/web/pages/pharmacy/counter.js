@@ -30,6 +30,12 @@ function keptCodes({ me }) {
 }
 
 /**
+ * An unverified pack is dispensed like any other. It gets no colour: it may be the usual pack, but is not known to be good.
+ * @param {import('./till.js').Verdict} found
+ */
+const withUnverified = (found) => (found.may_give_unverified ? { ...found, may_give: true, colour: '' } : found);
+
+/**
  * @param {Here} here
  * @param {() => void} draw
  * @param {() => void} noticesChanged
@@ -40,9 +46,9 @@ const tillOf = ({ me, names }, draw, noticesChanged) => new Till({
   async ask({ text, sure, handover }) {
     const found = await get(me, '/v1/counter/scan', { text, handover, sure: sure ? null : 'false' });
     if (found.given_by) await names.look([found.given_by]);
-    return found;
+    return withUnverified(found);
   },
-  change: (act, pack) => post(me, `/v1/counter/${act}`, pack),
+  change: (act, pack) => post(me, `/v1/counter/${act}`, pack).then(withUnverified),
   checkPatient(did) {
     parseDid(did);
     // The code is enough. No scan waits for the name, which may have to come from another hospital.

@@ -50,7 +50,7 @@ export function custodyPart(here) {
     if (found === shown) return;
     shown = found;
     render(omitted, place);
-    if (!found?.expires) return; // The ledger has no such pack.
+    if (!found?.expires || 'may_give_unverified' in found) return; // The ledger has no such pack.
     const content = await get(here.me, '/v1/counter/custody', { gtin: found.gtin, serial: found.serial, lot: found.lot })
       .then((custody) => ways(here, found, custody), (error) => html`<p>${words('custody.failed')} ${why(error)}</p>`);
     const title = words(found.serial ? 'custody.title' : 'custody.titleOfLot');

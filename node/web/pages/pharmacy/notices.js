@@ -1,12 +1,13 @@
 // What the counter must attend to: recalls with open tasks, a missing connection, and packs that the ledger lacks.
 import { hasWords, time, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
-import { productName } from './goods.js';
+import { productName, someOf } from './goods.js';
 import { classOf, openTasks, shelfText } from './recalls.js';
 
 /**
  * @typedef {{ serial: string | null, lot: string | null, given: string, refusal: string | null }} UnreportedPack
- * @typedef {{ connected: boolean, recalls: import('./recalls.js').Recall[], unreported: UnreportedPack[] }} Notices
+ * @typedef {{ connected: boolean, recalls: import('./recalls.js').Recall[], unreported: UnreportedPack[],
+ *   entered?: import('./recalls.js').EnteredRecall[], incomplete?: boolean }} Notices
  */
 
 const RECALLS_SHOWN_MAX = 3;
@@ -19,6 +20,13 @@ const recallNotice = (recall) => html`
     <a href="#recalls">${words('recalls.open', { count: openTasks(recall) })}</a>
   </li>`;
 
+/** @param {import('./recalls.js').EnteredRecall} recall */
+const enteredNotice = (recall) => html`
+  <li>
+    <p><strong>${classOf(recall)}:</strong> ${productName(recall)}, ${words('goods.ofLot', { lot: someOf(recall.lots) })}.</p>
+    <a href="#recalls">${words('recalls.checkShelf')}</a>
+  </li>`;
+
 /** @param {UnreportedPack} pack */
 const refusedNotice = ({ serial, lot, given, refusal }) => html`
   <li><p>
@@ -27,17 +35,18 @@ const refusedNotice = ({ serial, lot, given, refusal }) => html`
   </p></li>`;
 
 /** @param {Notices} notices */
-export function noticeList({ connected, recalls, unreported }) {
-  const open = recalls.filter(openTasks);
+export function noticeList({ connected, recalls, unreported, entered = [], incomplete }) {
+  const open = [...recalls.filter(openTasks).map(recallNotice), ...entered.filter(openTasks).map(enteredNotice)];
   const pending = unreported.filter(({ refusal }) => !refusal).length;
   const more = open.length - RECALLS_SHOWN_MAX;
   // Screen readers announce changes only in an element that was there before.
   return html`
     <div id="notices" role="status">
-      ${connected && !open.length && !unreported.length ? omitted : html`
+      ${connected && !incomplete && !open.length && !unreported.length ? omitted : html`
         <ul class="card alarm lines">
           ${connected ? omitted : html`<li id="cut-off"><strong>${words('counter.cutOff')}</strong></li>`}
-          ${open.slice(0, RECALLS_SHOWN_MAX).map(recallNotice)}
+          ${incomplete ? html`<li><strong>${words('recalls.incomplete')}</strong></li>` : omitted}
+          ${open.slice(0, RECALLS_SHOWN_MAX)}
           ${more > 0 ? html`<li><a href="#recalls">${words('counter.moreRecalls', { count: more })}</a></li>` : omitted}
           ${pending ? html`<li id="pending">${words('counter.pending', { count: pending })}</li>` : omitted}
           ${unreported.filter(({ refusal }) => refusal).map(refusedNotice)}

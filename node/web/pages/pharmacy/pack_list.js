@@ -42,6 +42,7 @@ function line(here, till, row) {
       <div>
         ${productName(found)}
         <small><b>${found.serial ?? words('goods.ofLot', { lot: found.lot })}</b> ${statusOf(here, row)}</small>
+        ${'may_give_unverified' in found ? html`<small>${words('counter.unverified')}</small>` : omitted}
         ${row.recipient === undefined ? omitted : html`<small class="recipient">${row.recipient ? here.names.patient(row.recipient) : words('counter.toNobody')}</small>`}
       </div>
       <span class="row">

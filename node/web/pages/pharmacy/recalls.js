@@ -1,9 +1,12 @@
 // The list of work for each recall: clear the shelf, and tell the patients and wards that got the packs.
+import { post } from '../../js/node.js';
 import { time, words } from '../../words/words.js';
 import { contactLinks } from '../contacts.js';
 import { html, omitted } from '../template.js';
+import { say, sure } from '../view.js';
 import { feedOf, framed, trying } from './frame.js';
 import { productName, someOf } from './goods.js';
+import { recallForm } from './recall_form.js';
 
 /**
  * @typedef {import('./goods.js').Here} Here
@@ -22,13 +25,15 @@ import { productName, someOf } from './goods.js';
  * @property {string[]} patients
  * @property {string[]} possibly
  * @property {Task[]} tasks
+ * @typedef {Pick<Recall, 'gtin' | 'product' | 'level' | 'reasons' | 'tasks'>
+ *   & { recall: string, lots: string[], reference: string, entered: string, entered_by: string | null }} EnteredRecall
  */
 
 const OWN_WARD = 'Counter'; // As in node/hospital/supply_chain/dispensing.py.
 
-/** @param {Recall} recall */
+/** @param {Recall | EnteredRecall} recall */
 export const openTasks = ({ tasks }) => tasks.filter(({ done }) => !done).length;
-/** @param {Recall} recall */
+/** @param {Recall | EnteredRecall} recall */
 export const classOf = ({ level }) => words(level ? 'recalls.class' : 'recalls.ofPacks', { level });
 /** @param {Recall} recall */
 export const shelfText = ({ shelf, recalled_packs: count }) =>
@@ -36,10 +41,11 @@ export const shelfText = ({ shelf, recalled_packs: count }) =>
 
 /**
  * @param {Here} here
- * @param {Recall} recall
+ * @param {Recall | EnteredRecall} recall
  * @param {Task} task
  */
 function taskText({ names }, recall, { kind, who, done, contacts = [] }) {
+  if ('lots' in recall) return html`<b>${words('recalls.checkShelf')}</b><small>${words('recalls.notCounted')}</small>`;
   const { shelf, recalled_packs: count } = recall;
   if (kind === 'shelf') {
     const serials = [...shelf, ...(shelf.length < count ? ['…'] : [])].join(', ');
@@ -57,7 +63,7 @@ function taskText({ names }, recall, { kind, who, done, contacts = [] }) {
 /**
  * @param {Here} here
  * @param {Feed} feed
- * @param {Recall} recall
+ * @param {Recall | EnteredRecall} recall
  * @param {Task} task
  */
 function taskLine(here, feed, recall, task) {
@@ -78,7 +84,7 @@ function taskLine(here, feed, recall, task) {
 /**
  * @param {Here} here
  * @param {Feed} feed
- * @param {Recall} recall
+ * @param {Recall | EnteredRecall} recall
  */
 function recallCard(here, feed, recall) {
   const [open, all] = [openTasks(recall), recall.tasks.length];
@@ -87,13 +93,34 @@ function recallCard(here, feed, recall) {
       <div class="row spread">
         <div>
           <h2>${productName(recall)}</h2>
-          <p class="soft"><span class="mark">${classOf(recall)}</span> ${words('goods.lot')} ${recall.lot}</p>
+          <p class="soft"><span class="mark">${classOf(recall)}</span> ${words('goods.lot')} ${'lots' in recall ? recall.lots.join(', ') : recall.lot}</p>
           ${recall.reasons?.map((reason) => html`<p class="reason">${words(`recallReason.${reason}`)}</p>`)}
         </div>
         <label class="progress">${words('recalls.progress', { done: all - open, all })}<progress max=${all} value=${all - open}></progress></label>
       </div>
       <ul class="lines work">${recall.tasks.map((task) => taskLine(here, feed, recall, task))}</ul>
+      ${'lots' in recall ? origin(here, feed, recall) : omitted}
     </section>`;
+}
+
+/**
+ * Who has entered a published recall, and the way back from a mistake.
+ * @param {Here} here
+ * @param {Feed} feed
+ * @param {EnteredRecall} recall
+ */
+function origin({ me, names }, feed, { recall, reference, entered, entered_by: by }) {
+  const who = by ? names.person(by).name : words('recalls.operator');
+  const undo = trying(async () => {
+    const { patients } = await post(me, '/v1/counter/recalls/undo', { recall });
+    await feed.reload();
+    say(words(patients ? 'recalls.undoneAndTold' : 'recalls.undone'), false, null);
+  });
+  return html`
+    <div class="row spread origin">
+      <p class="soft">${words('recalls.origin', { reference, who, when: time(entered) })}</p>
+      ${sure(`undo-${recall}`, words('recalls.undo'), words('recalls.undoSure'), undo)}
+    </div>`;
 }
 
 /** @param {Here} here */
@@ -101,26 +128,29 @@ export async function show(here) {
   // A recall stays in its place when its last task is done, so that a slip can be corrected.
   const [wasOpen, asked] = [new Set(), new Set()];
   let lacksNames = false;
-  const keyOf = (/** @type {Recall} */ { gtin, lot }) => `${gtin} ${lot}`;
+  const keyOf = (/** @type {Recall | EnteredRecall} */ each) => ('lots' in each ? each.recall : `${each.gtin} ${each.lot}`);
   /** @param {Notices} notices */
-  async function lookNames({ recalls }) {
+  async function lookNames({ recalls, entered = [] }) {
     const patients = recalls.flatMap((each) => each.patients).filter((did) => !asked.has(did));
-    const staff = recalls.flatMap(({ tasks }) => tasks.flatMap(({ done_by: by, packs = [] }) => [by, ...packs.map((each) => each.given_by)].flatMap((did) => did ?? [])));
+    const staff = [...recalls, ...entered].flatMap(({ tasks }) => tasks.flatMap(({ done_by: by, packs = [] }) => [by, ...packs.map((each) => each.given_by)].flatMap((did) => did ?? [])));
+    staff.push(...entered.flatMap((each) => each.entered_by ?? []));
     lacksNames = await Promise.all([here.names.lookPatients(patients), here.names.look(staff)]).then(([silent]) => silent.length > 0, () => true);
     for (const did of lacksNames ? [] : patients) asked.add(did);
   }
-  const { place } = await feedOf(here, '/v1/counter/notices', (/** @type {Notices} */ { connected, recalls }, feed) => {
+  const { place, reload } = await feedOf(here, '/v1/counter/notices', (/** @type {Notices} */ { connected, recalls: byLot, entered = [], incomplete }, feed) => {
+    const recalls = [...byLot, ...entered];
     for (const recall of recalls.filter(openTasks)) wasOpen.add(keyOf(recall));
     const [open, finished] = [true, false].map((isOpen) => recalls.filter((each) => wasOpen.has(keyOf(each)) === isOpen));
-    const cards = (/** @type {Recall[]} */ some) => some.map((recall) => recallCard(here, feed, recall));
+    const cards = (/** @type {typeof recalls} */ some) => some.map((recall) => recallCard(here, feed, recall));
     return html`
       <div id="recalls" class="stack">
         ${connected ? omitted : html`<p class="card alarm">${words('counter.cutOff')}</p>`}
+        ${incomplete ? html`<p class="card alarm">${words('recalls.incomplete')}</p>` : omitted}
         ${lacksNames ? html`<p class="card">${words('recalls.namesMissing')}</p>` : omitted}
         ${open.length ? cards(open) : html`<p class="none">${words('recalls.none')}</p>`}
         ${finished.length ? html`
           <details class="stack"><summary>${words('recalls.finished', { count: finished.length })}</summary>${cards(finished)}</details>` : omitted}
       </div>`;
   }, lookNames);
-  return framed('recalls', place);
+  return framed('recalls', [recallForm(here, reload), place]);
 }

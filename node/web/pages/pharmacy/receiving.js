@@ -1,9 +1,12 @@
 // Receiving: accept shipments or parts of them, and open containers so that their packs can be given out.
+import { get } from '../../js/node.js';
+import { listen } from '../../js/wedge.js';
 import { words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
-import { say } from '../view.js';
+import { h, say } from '../view.js';
 import { feedOf, framed, trying } from './frame.js';
-import { containerName, goodsLine, shipmentCard } from './shipment.js';
+import { why } from './goods.js';
+import { containerName, goodsLine, shipmentCard, tickScanned } from './shipment.js';
 
 /**
  * @typedef {{ shipments: import('./shipment.js').Shipment[], containers: import('./shipment.js').Container[] }} Arrivals
@@ -33,6 +36,34 @@ const containerCard = (feed, container) => html`
       <button @click=${trying(() => change(feed, 'unpack', { sscc: container.sscc }, 'receiving.unpacked'))}>${words('receiving.unpack')}</button>` : omitted}
   </section>`;
 
+/**
+ * A field for a scanner, which ticks what has arrived. Only a button accepts the goods.
+ * @param {import('./goods.js').Here} here
+ * @param {() => Map<string, HTMLElement>} cards each under the JSON of its shipment
+ */
+function scanField({ me }, cards) {
+  const field = h('input', { id: 'scan', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
+  /** @param {string} text */
+  async function tick(text) {
+    const sscc = /^(?:\]\w\d)?(?:\(00\)|00)?(\d{18})$/.exec(text.replace(/\s/g, ''))?.[1];
+    /** @type {import('./shipment.js').Scan} */
+    const scan = sscc ? { sscc } : await get(me, '/v1/products/barcode', { text });
+    let sentence = 'receiving.notExpected';
+    for (const [shipment, card] of cards()) {
+      sentence = tickScanned(card, JSON.parse(shipment), scan) ?? sentence;
+      if (sentence.startsWith('receiving.scanned')) break;
+    }
+    say(words(sentence, { code: sscc ?? scan.serial ?? scan.lot }), sentence !== 'receiving.scanned', null);
+  }
+  listen(field, {
+    scanned: (/** @type {string} */ text) => tick(text).catch((error) => say(error.status === 400 ? words('counter.scan-again') : why(error), true, null)),
+    entered: () => null,
+    cancelled: () => null,
+    taught: () => say(words('counter.taught'), false, null),
+  });
+  return html`<label class="field scan-arrivals">${words('receiving.scan')}${field}</label>`;
+}
+
 /** @param {import('./goods.js').Here} here */
 export async function show(here) {
   // A card stays the same element while its shipment does, so that an update keeps what was typed into it.
@@ -41,7 +72,7 @@ export async function show(here) {
   const { place } = await feedOf(here, '/v1/counter/arrivals', (/** @type {Arrivals} */ { shipments, containers }, feed) => {
     cards = new Map(shipments.map((each) => {
       const key = JSON.stringify(each);
-      return [key, cards.get(key) ?? shipmentCard(here, each, (wish, sentence) => change(feed, 'receive', wish, sentence))];
+      return [key, cards.get(key) ?? shipmentCard(here, each, (act, wish, sentence) => change(feed, act, wish, sentence))];
     }));
     return html`
       <div class="receiving">
@@ -55,5 +86,5 @@ export async function show(here) {
         </div>
       </div>`;
   });
-  return framed('receiving', place);
+  return framed('receiving', [scanField(here, () => cards), place]);
 }

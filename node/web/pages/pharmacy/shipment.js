@@ -13,9 +13,11 @@ import { expiryDay, productName } from './goods.js';
  * @property {string} expires
  * @property {number} packs
  * @property {number} recalled_packs
+ * @property {number} [quarantined_packs]
  * @property {string[] | null} serials
  * @typedef {{ sscc: string | null, lines: Line[] }} Container
  * @typedef {{ shipment: string, sender: string, time: string, until: string, documents: string[], lines: Line[], containers: Container[] }} Shipment
+ * @typedef {{ sscc?: string, gtin?: string, lot?: string | null, serial?: string | null }} Scan
  */
 
 /**
@@ -28,6 +30,7 @@ export const goodsLine = (line, more = omitted) => html`
       ${productName(line)}
       <small>${words('receiving.lot', { lot: line.lot, day: expiryDay(line.expires) })}
         ${line.recalled_packs ? html`<span class="mark">${words('receiving.recalled', { count: line.recalled_packs })}</span>` : omitted}
+        ${line.quarantined_packs ? html`<span class="mark">${words('receiving.quarantined', { count: line.quarantined_packs })}</span>` : omitted}
         ${Date.parse(line.expires) < Date.now() ? html`<span class="mark">${words('receiving.expired')}</span>` : omitted}
       </small>
     </div>
@@ -75,23 +78,27 @@ function namedGoods(lines, form) {
 /**
  * @param {import('./goods.js').Here} here
  * @param {Shipment} shipment
- * @param {(wish: object, sentence: string) => Promise<void>} answer
+ * @param {(act: string, wish: object, sentence: string) => Promise<void>} answer
  */
 export function shipmentCard({ names }, { shipment, sender, time, until, documents, lines, containers }, answer) {
-  const receiveAll = trying(() => answer({ shipment }, 'receiving.received'));
+  const receiveAll = trying(() => answer('receive', { shipment }, 'receiving.received'));
   const receivePart = trying(async (form) => {
     const goods = namedGoods(lines, new FormData(form));
     // Without goods, the node would accept the whole shipment.
-    if (goods.packs.length || goods.containers.length) await answer({ shipment, ...goods }, 'receiving.receivedPart');
+    if (goods.packs.length || goods.containers.length) await answer('receive', { shipment, ...goods }, 'receiving.receivedPart');
     else say(words('receiving.nothingNamed'), true);
   });
   const refuse = sure(`refuse-${shipment}`, words('receiving.refuse'), words('receiving.refuseSure'),
-    trying(() => answer({ shipment, accept: false }, 'receiving.refused')));
+    trying(() => answer('receive', { shipment, accept: false }, 'receiving.refused')));
+  const missing = sure(`missing-${shipment}`, words('receiving.missing'), words('receiving.missingSure'),
+    trying(() => answer('missing', { shipment }, 'receiving.reported')));
+  const isReported = [...lines, ...containers.flatMap((each) => each.lines)].every((line) => line.quarantined_packs === line.packs);
   return stateful({ isPart: false }, ({ isPart }, update) => html`
     <section class="card shipment">
       <h3>${words('receiving.from', { sender: names.hospital(sender) })}</h3>
       <p class="soft">${words('receiving.sent', { day: stated(time), until: stated(until) })}
         ${documents.length ? words('receiving.documents', { documents: listed(documents) }) : omitted}</p>
+      ${isReported ? html`<p class="reported"><strong>${words('receiving.allQuarantined')}</strong></p>` : omitted}
       <form id="part-${shipment}" @submit=${receivePart}>
         ${lines.length ? html`<ul class="lines">${lines.map((line, place) => goodsLine(line, isPart ? partOf(line, place) : omitted))}</ul>` : omitted}
         ${containers.map((container) => html`
@@ -102,9 +109,34 @@ export function shipmentCard({ names }, { shipment, sender, time, until, documen
       </form>
       <div class="row">
         ${isPart ? html`<button class="main some" form="part-${shipment}">${words('receiving.receivePart')}</button>`
-    : html`<button class="main all" @click=${receiveAll}>${words('receiving.receiveAll')}</button>`}
+    : html`<button class="${isReported ? '' : 'main'} all" @click=${receiveAll}>${words('receiving.receiveAll')}</button>`}
         <button class="choose" @click=${() => update({ isPart: !isPart })}>${words(isPart ? 'receiving.cancelPart' : 'receiving.onlyPart')}</button>
         ${isPart ? omitted : refuse}
+        ${isPart || isReported ? omitted : missing}
       </div>
     </section>`);
+}
+
+/**
+ * Tick or count a scanned pack or container on a shipment's card.
+ * Return the key of the words that say what happened; null if the shipment has no such goods, or no more of them.
+ * @param {HTMLElement} card
+ * @param {Shipment} shipment
+ * @param {Scan} scan
+ */
+export function tickScanned(card, { lines, containers }, { sscc, gtin, lot, serial }) {
+  const fits = (/** @type {Line} */ line) => line.gtin === gtin && line.lot === (lot ?? line.lot);
+  const place = lines.findIndex((line) => fits(line) && (serial ? line.serials?.includes(serial) : !line.serials));
+  if (sscc ? !containers.some((each) => each.sscc === sscc) : place < 0) {
+    if (containers.some((each) => each.lines.some(fits))) return 'receiving.scanContainer';
+    return lines.some((line) => fits(line) && line.serials?.length === 0) ? 'receiving.tooMany' : null;
+  }
+  if (!card.querySelector('.some')) /** @type {HTMLElement} */ (card.querySelector('.choose')).click();
+  const fields = [...card.querySelectorAll('input')].filter(({ name }) => name === (sscc ? 'container' : `line-${place}`));
+  const box = fields.find(({ value }) => value === (sscc ?? serial));
+  if (box?.checked) return 'receiving.scannedBefore';
+  if (box) box.checked = true;
+  else if (fields[0].valueAsNumber >= lines[place].packs) return null;
+  else fields[0].stepUp();
+  return 'receiving.scanned';
 }

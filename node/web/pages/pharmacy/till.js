@@ -7,6 +7,7 @@
  * @property {string} colour
  * @property {boolean} may_give
  * @property {boolean} may_give_unchecked
+ * @property {boolean} [may_give_unverified] only a pack whose manufacturer is no member has this
  * @property {boolean} may_undo
  * @property {string} [gtin]
  * @property {string} [serial]
@@ -155,11 +156,11 @@ export class Till {
   /** @param {Row[]} rows */
   async give(rows, unchecked = false) {
     const { patient, display } = this;
-    const giving = rows.map((row) => this.#change(row, 'give', { patient, unchecked }));
+    const giving = rows.map((row) => this.#change(row, 'give', { patient, unchecked, unverified: row.found.may_give_unverified }));
     // The next pack may be for the next person in the queue.
     if (!this.rows.some(isWaiting)) this.patient = null;
     if ((await Promise.all(giving)).every(Boolean)) {
-      const sentence = rows[0].found.reported ? 'counter.done' : 'counter.doneUnchecked';
+      const sentence = rows[0].found.reported === false ? 'counter.doneUnchecked' : 'counter.done';
       // A verdict on a later scan stays.
       if (display === this.display) this.display = { colour: '', sentence, given: rows };
     } else if (this.patient && this.patient !== patient) this.putBack(rows);
@@ -241,7 +242,7 @@ export class Till {
    * Returns whether it worked. After a failure the pack is checked again: it may have been recalled since its scan.
    * @param {Row} row
    * @param {string} act
-   * @param {{ patient?: string | null, unchecked?: boolean }} more
+   * @param {{ patient?: string | null, unchecked?: boolean, unverified?: boolean }} more
    */
   async #change(row, act, more = {}) {
     const { gtin, serial, lot, expiry, handover, answer } = row.found;

@@ -20,7 +20,7 @@ export function sentenceOf({ me, names }, found) {
   if (found.unconfirmed && ['given-here', 'dispensed'].includes(answer)) return words('counter.unconfirmed');
   if (answer !== 'given-here') return words(!found.serial && hasWords(`counter.lot.${answer}`) ? `counter.lot.${answer}` : `counter.${answer}`);
   const places = { when: time(given), who: by && by !== me.did && names.person(by).name };
-  if (!found.reported) return words('counter.unreported', places);
+  if (found.reported === false) return words('counter.unreported', places);
   if (by === me.did) return words('counter.givenByYou', places);
   return words(by ? 'counter.givenBy' : 'counter.given-here', places);
 }

@@ -14,6 +14,7 @@ import trio
 from msgspec import inspect
 
 from caretrace.keys.encryption import SealError
+from caretrace.operations.product import PublishedRecall
 from caretrace.protocol.codec import encode
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.versions import RELEASED
@@ -29,6 +30,7 @@ from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.supply_chain.unverified import PackLabel
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.rows import row_kind
@@ -42,6 +44,7 @@ from tests.node.hospital.records.test_registrations import accept_without_quorum
 from tests.support.backup_home import ignored
 from tests.support.hospitals import PIA, content_of
 from tests.support.live_node import MemberNode
+from tests.support.product_ledger import GTIN
 from tests.support.small_ledger import Actor, of_member
 from tests.support.source_tree import ROOT, python_files
 from tests.support.store_damage import damage_row
@@ -71,6 +74,8 @@ class FullHospital(Merger):
         north.data_keys.label_key(PIA.key, ANY_ID)
         await north.closures.freeze(PIA.key, CAUSE)
         await north.closures.step()
+        north.trade.unverified.implant(PackLabel(GTIN, "A-17", "0042"), PIA.key)
+        north.trade.local_recalls.enter(PublishedRecall(gtin=GTIN, lots=["A-17"], level=1, reference="17"), b"")
         await self._identify_pia()
         await self._give_pia_an_account()
         await accept_without_quorum(chain, north, b"unregistered", about)
@@ -293,6 +298,9 @@ async def test_a_successor_gets_the_rows_of_each_table_that_is_not_dropped_or_re
         assert not before[name].items() & after.get(name, {}).items(), name
     (task,) = east.ehr.index.store.entries_with_tasks()
     assert (task.chart, task.state.hold.person.family) == (PIA.key, "Klee")
+    assert east.ehr.index.store.is_held(PIA.key)
+    await east.ehr.index.confirm_person(task.mrn, task.state.hold.person)
+    assert not east.ehr.index.store.is_held(PIA.key)
 
 
 @pytest.mark.smoke

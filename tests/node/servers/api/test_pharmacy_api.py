@@ -23,6 +23,7 @@ from tests.support.provisions import provision
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor
 from tests.support.sso_hospital import FHIR, bearer, letting_logins_in
+from tests.support.store_damage import damage_row
 from tests.support.story import DAY_S
 from tests.support.trading_members import SSCC, Traders, packs
 
@@ -97,7 +98,7 @@ def test_only_own_pharmacists_give_out_and_undo_and_a_recall_names_their_patient
             pharmacy.client.auth = By(who)
             refused = {(await pharmacy.scan("0001"))["code"], (await pharmacy.notices())["code"]}
             refused |= {(await pharmacy.ask(route, **SCREW))["code"] for route in ("custody", "arrivals")}
-            acts = ("give", "undo", "receive", "unpack", "tasks")
+            acts = ("give", "undo", "receive", "unpack", "tasks", "missing", "recalls", "recalls/undo")
             assert refused | {await pharmacy.act(act, "0001") for act in acts} == {"http.not_yours"}
         for who, answer, about_trade in ((PIA, "number-genuine", 0), (SAM, "number-genuine", 0), (BEN, "genuine", 2)):
             pharmacy.client.auth = By(who)
@@ -278,7 +279,7 @@ def test_pharmacists_receive_in_parts_unpack_and_see_each_way_on_which_a_lot_cam
 
         traders = pharmacy.traders
         screw = Product(gtin=GTIN, name="Screw")
-        pharmacy.services.supply_chain.stock_store.change_products(put=[screw], remove=[])
+        pharmacy.services.supply_chain.stock_store.catalog.change_products(put=[screw], remove=[])
         await traders.commission(placeholder_serials(20), "S-9")
         assert await ways(**SCREW) == []
         await traders.deliver("north", "south", await pharmacy.screws("north", 9), [])
@@ -351,3 +352,45 @@ def test_a_serial_number_that_an_older_release_may_have_chosen_for_an_implant_is
         assert (await pharmacy.notices())["recalls"][0]["possibly"] == [*FOR_PIA.values()]
 
     at_the_counter(tmp_path, work, 3)
+
+
+FOREIGN = {"gtin": "04012345123456", "lot": "K7"}
+
+
+def test_a_pack_of_a_non_member_is_never_green_and_is_dispensed_only_as_unverified(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        code = f"(01){FOREIGN['gtin']}(10)K7"
+        scanned = await pharmacy.ask("scan", text=code)
+        assert (scanned["colour"], scanned["may_give"], scanned["may_give_unverified"]) == ("amber", False, True)
+        assert not (await pharmacy.ask("scan", text=code, sure=False))["may_give_unverified"]
+        assert (await pharmacy.post("give", **FOREIGN))["code"] == "product.not_usable"
+        assert await pharmacy.act("give", "9999", lot=LOT, unverified=True) == "product.not_usable"
+
+        given = [await pharmacy.post("give", **FOREIGN, **FOR_PIA, unverified=True) for _ in range(2)]
+        undone = [await pharmacy.post("undo", **FOREIGN, handover=given[0]["handover"]) for _ in range(2)]
+        assert (undone[0]["answer"], undone[1]["code"]) == ("not-covered", "product.not_dispensed")
+        matches = await pharmacy.post("recalls", gtin=FOREIGN["gtin"], pasted="k7", level=1, reference="D-17")
+        assert (matches["packs"], (await pharmacy.ask("scan", text=code))["answer"]) == (1, "recalled")
+
+        await pharmacy.recall()
+        damage_row(pharmacy.traders.nodes["west"].store.place, f"recalls-{FOREIGN['gtin'].encode().hex()}")
+        notices = await pharmacy.notices()
+        assert (notices["incomplete"], [each["lot"] for each in notices["recalls"]]) == (True, [LOT])
+        assert "answer" not in await pharmacy.post("give", **FOREIGN, unverified=True)
+
+    at_the_counter(tmp_path, work, RELEASED)
+
+
+def test_the_pack_that_has_not_arrived_is_reported_missing(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        await pharmacy.traders.commission(["0004", "0005"])
+        await pharmacy.traders.ship("north", "west", packs(["0004", "0005"]), [])
+        (arriving,) = (await pharmacy.ask("arrivals"))["shipments"]
+        await pharmacy.post("receive", shipment=arriving["shipment"], packs=[{"gtin": GTIN, "serials": ["0004"]}])
+
+        (left,) = (await pharmacy.post("missing", shipment=arriving["shipment"]))["shipments"]
+
+        assert [(line["serials"], line["quarantined_packs"]) for line in left["lines"]] == [(["0005"], 1)]
+        assert [(await pharmacy.scan(each))["answer"] for each in ("0004", "0005")] == ["genuine", "quarantined"]
+
+    at_the_counter(tmp_path, work, RELEASED)

@@ -1,0 +1,146 @@
+"""``caretrace product recall`` and ``undo-recall``: on the ledger, or for this hospital alone."""
+
+import sys
+from pathlib import Path
+from typing import get_args
+
+import click
+from msgspec.structs import replace
+
+from caretrace.answers.product import RecallMatches
+from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.lookup import call_operation
+from caretrace.client.session import Session
+from caretrace.operations.product import ENTER_RECALL, LOT_FILE_BYTES_MAX, UNDO_RECALL, OneRecall, PublishedRecall
+from caretrace.protocol.product import Level, RecallReason
+from cli.command import CliCommand, CommandResult, read_file_bounded
+from cli.commands.product.operations import run_operation
+from cli.commands.product.packs import gtin, serial_list_options
+from cli.layout import format_table, printable
+from cli.options import with_read_only_session, with_transaction_session
+from cli.prompts import confirm
+from cli.summary import format_count
+
+
+@click.command(
+    "recall",
+    cls=CliCommand,
+    example="caretrace product recall --gtin 00614141123452 --lot A-17 --class 1 --node maker\n"
+    "caretrace product recall --local --gtin 04012345123456 --lots notice.xlsx --reference D-0412-2027 --node pharmacy",
+)
+@gtin
+@click.option("--lot", metavar="LOT", help="The lot number. With --local, also several with commas between them.")
+@serial_list_options
+@click.option(
+    "--class", "level", type=click.IntRange(1, 3), default=2, show_default=True, help="1 is the most serious."
+)
+@click.option(
+    "--reason",
+    type=click.Choice(get_args(RecallReason), case_sensitive=False),
+    metavar="REASON",
+    help=f"Pharmacies and patients see it: {', '.join(get_args(RecallReason))}. On the ledger, it requires protocol "
+    "version 6.",
+)
+@click.option("--local", is_flag=True, help="Enter a published recall for this hospital's unverified packs.")
+@click.option(
+    "--lots",
+    "lot_file",
+    metavar="FILE",
+    type=click.Path(path_type=Path),
+    help="With --local: a list or a table (CSV, xlsx) of lots.",
+)
+@click.option("--reference", metavar="TEXT", help="With --local: the number or title of the published notice.")
+@click.option("--name", metavar="TEXT", help="With --local: the product's name for patients, if it has none here.")
+@click.option("--yes", is_flag=True, help="With --local: do not ask for confirmation.")
+@with_transaction_session
+def recall_lot_or_packs(
+    session: Session,
+    *,
+    gtin: str,
+    lot: str | None,
+    numbers: list[str],
+    level: Level,
+    reason: RecallReason | None,
+    local: bool,
+    lot_file: Path | None,
+    reference: str | None,
+    name: str | None,
+    yes: bool,
+) -> CommandResult:
+    """Recall a lot, or only the packs that you name, as its manufacturer or a regulator.
+
+    From then on nobody can dispense them. Members that have some report it: see product lot.
+
+    If the manufacturer is no member, each hospital enters its recall with --local. That first shows how many packs and
+    patients match. Then it tells the patients, and gives the pharmacy its tasks.
+    """
+    if not local:
+        if lot_file or reference or name:
+            raise usage_error("--lots, --reference and --name are for a published recall", "add --local")
+        if lot is None:
+            raise usage_error("no lot was specified", "--lot LOT")
+        return run_operation(
+            session, "recall", {"gtin": gtin, "lot": lot, "serials": numbers, "level": level, "reason": reason}
+        )
+    if not (reference and (lot or lot_file)):
+        raise usage_error(
+            "--local needs the notice's reference and its lots", "--reference TEXT, and --lot LOT or --lots FILE"
+        )
+    content = read_file_bounded(lot_file, LOT_FILE_BYTES_MAX) if lot_file else b""
+    if len(content) > LOT_FILE_BYTES_MAX:
+        raise usage_error(
+            f"the file of lots is larger than {LOT_FILE_BYTES_MAX >> 20} MiB", "keep only the column of lots"
+        )
+    notice = PublishedRecall(
+        gtin=gtin,
+        name=name or "",
+        lots=[each.strip() for each in (lot or "").split(",") if each.strip()],
+        file=content,
+        serials=numbers,
+        level=level,
+        reason=reason,
+        reference=reference,
+        dry_run=click.get_current_context().params["dry_run"],
+    )
+    return _enter_recall(session, notice, is_confirmed=yes)
+
+
+def _enter_recall(session: Session, notice: PublishedRecall, *, is_confirmed: bool) -> CommandResult:
+    if not (is_confirmed or notice.dry_run):
+        preview, _ = call_operation(session, ENTER_RECALL, replace(notice, dry_run=True))
+        click.echo(printable(f"{_format_matches(preview)}\n"), err=True)
+        if not sys.stdin.isatty():
+            raise usage_error(
+                "nobody was told: there is no terminal to ask for confirmation", "read it, then give --yes"
+            )
+        if not confirm("Enter this recall, and tell these patients?"):
+            raise CareTraceError("recall.not_confirmed", "not confirmed; nobody was told")
+    matches, fields = call_operation(session, ENTER_RECALL, notice)
+    end = f"The recall is entered. After a mistake: caretrace product undo-recall {matches.recall}"
+    if notice.dry_run:
+        end = "Nobody was told: this was a dry run."
+    return CommandResult(fields | {"dry_run": notice.dry_run}, f"{_format_matches(matches)}\n\n{end}")
+
+
+def _format_matches(matches: RecallMatches) -> str:
+    name = matches.product.name if matches.product else matches.gtin
+    recipients = f"{format_count(matches.patients, 'patient')} and {format_count(matches.wards, 'ward')}"
+    parts = [
+        f"{format_count(matches.packs, 'pack')} of {name} went to {recipients}.",
+        format_table(["LOT", "PACKS"], ([each.lot, each.packs] for each in matches.lots), ""),
+    ]
+    if matches.other_products:
+        parts.append(f"Not included, but in the list or with the same lots: {', '.join(matches.other_products)}.")
+    return "\n\n".join(parts)
+
+
+@click.command("undo-recall", cls=CliCommand, example="caretrace product undo-recall 3f9a0c71be --node pharmacy")
+@click.argument("recall", metavar="RECALL")
+@with_read_only_session
+def undo_local_recall(session: Session, recall: str) -> CommandResult:
+    """End a recall that was entered with --local by mistake. product lot shows its id.
+
+    Its packs can be dispensed again, and its patients get a correction. Call those again whom you have called.
+    """
+    matches, fields = call_operation(session, UNDO_RECALL, OneRecall(recall))
+    return CommandResult(fields, f"The recall is undone. It concerned {format_count(matches.patients, 'patient')}.")

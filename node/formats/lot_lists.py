@@ -1,0 +1,151 @@
+"""Reads the lots of a recall from pasted text, CSV or xlsx. What may not be a lot is refused, never skipped."""
+
+import csv
+import re
+from collections.abc import Iterator
+from io import BytesIO, StringIO
+from itertools import islice
+from typing import NamedTuple
+
+from caretrace.protocol import gs1
+from node.formats.fhir.file_formats import as_utf8
+from node.formats.pack_tables import (
+    DATED,
+    DELIMITERS,
+    HEADER_LINES_MAX,
+    NOTHING,
+    ROUNDED,
+    RULE,
+    clean_cell,
+    column_meaning,
+)
+from node.formats.xlsx import WorkbookError, is_workbook, visible_sheets
+
+TEXT_CHARS_MAX = 1 << 20
+_SEPARATORS = re.compile(r"[,;|\r\n]")
+_DASHES = dict.fromkeys(map(ord, "\u2010\u2011\u2012\u2013\u2212"), "-")
+_EXPIRY = re.compile(r"[0-9]{1,2}[./-]20[0-9]{2}")
+_FORMATTED = re.compile(r"[0-9]+[.,]00?|[0-9]{1,3}(?:[.,'\s][0-9]{3})+")
+
+
+class LotListError(Exception):
+    """A list cannot be used. ``code`` is one of ``caretrace.protocol.refusals``, and ``value`` the text at fault."""
+
+    def __init__(self, code: str, value: str = "") -> None:
+        """A long value is cut."""
+        super().__init__(code)
+        self.code = code
+        self.value = value[:60]
+
+
+class LotList(NamedTuple):
+    """The lots of one product, and the ``other_products`` that the table has rows for."""
+
+    lots: list[str]
+    other_products: list[str]
+
+
+def read_pasted_lots(text: str, gtin: str) -> LotList:
+    """Read a list or a table that was copied from a notice."""
+    return _read_text(text, gtin, is_saved=False)
+
+
+def read_lot_file(content: bytes, gtin: str) -> LotList:
+    """Read a text file, or all sheets of a workbook with their hidden rows."""
+
+    def refuse_hidden_sheet(warning: str) -> None:
+        raise LotListError("lots.unreadable", warning)
+
+    file = BytesIO(content)
+    texts = list[str]()
+    try:
+        if is_workbook(file):
+            for sheet in visible_sheets(file, refuse_hidden_sheet):
+                texts.append(sheet.text(TEXT_CHARS_MAX - sum(map(len, texts))))
+        else:
+            texts.append(as_utf8(content)[0].decode())
+    except (WorkbookError, ValueError) as error:
+        raise LotListError("lots.unreadable", str(error)) from None
+    if any("\0" in text or text.startswith("%PDF") for text in texts):
+        raise LotListError("lots.unreadable")
+    lists = [_read_text(text, gtin, is_saved=True) for text in texts]
+    return LotList(
+        [lot for each in lists for lot in each.lots], [other for each in lists for other in each.other_products]
+    )
+
+
+def _read_text(text: str, gtin: str, *, is_saved: bool) -> LotList:
+    text = text.translate(_DASHES)
+    try:
+        rows = _table(text)
+    except csv.Error as error:
+        raise LotListError("lots.unreadable", str(error)) from None
+    if rows is not None:
+        return _read_table(rows, gtin)
+    lines = [line for line in map(clean_cell, text.splitlines()) if line]
+    columns = DELIMITERS if is_saved else "\t"
+    if len(lines) > 1 and any(all(each in line.strip(each) for line in lines) for each in columns):
+        raise LotListError("lots.no_column", lines[0])
+    return LotList([lot for line in lines for lot in _lots_in(line, is_cell=is_saved)], [])
+
+
+def _table(text: str) -> list[list[str]] | None:
+    """Return the rows from the header on; None if no line names a column of lots."""
+    found = []
+    for delimiter in DELIMITERS:
+        rows = ([*map(clean_cell, row)] for row in csv.reader(StringIO(text, newline=None), delimiter=delimiter))
+        for row in islice(rows, HEADER_LINES_MAX):
+            if "lot" in map(column_meaning, row):
+                found.append((len(row), [row, *rows]))
+                break
+    return max(found, key=lambda each: each[0])[1] if found else None
+
+
+def _read_table(rows: list[list[str]], gtin: str) -> LotList:
+    header, *body = rows
+    meanings = [*map(column_meaning, header)]
+    found = LotList([], [])
+    product = gtin
+    for row in body:
+        if row == header or all(map(RULE.fullmatch, filter(None, row))):
+            continue
+        if len(header) > 1 and any(row[len(header) :]):
+            raise LotListError("lots.no_column", " ".join(row))
+        cells = [*zip(meanings, row, strict=False)] if len(header) > 1 else [("lot", each) for each in row]
+        # A merged cell names its product only in its first row.
+        product = next((_gtin(cell) for meaning, cell in cells if meaning == "gtin" and cell), product)
+        if product != gtin:
+            found.other_products.append(product)
+            continue
+        lots = [lot for meaning, cell in cells if meaning == "lot" for lot in _lots_in(cell, is_cell=True)]
+        if not lots:
+            raise LotListError("lots.not_a_lot", " ".join(row))
+        found.lots.extend(lots)
+    return found
+
+
+def _gtin(cell: str) -> str:
+    try:
+        return gs1.gtin(re.sub(r"[\s-]", "", cell).zfill(14))
+    except gs1.Gs1Error:
+        raise LotListError("lots.damaged", cell) from None
+
+
+def _lots_in(text: str, *, is_cell: bool) -> Iterator[str]:
+    """Yield the lots in a line such as ``Lots: A17, A18 A19``."""
+    if ROUNDED.fullmatch(text) or (is_cell and (DATED.fullmatch(text) or _FORMATTED.fullmatch(text))):
+        raise LotListError("lots.damaged", text)
+    title, colon, rest = text.partition(":")
+    for part in _SEPARATORS.split(rest if colon and column_meaning(title) == "lot" else text):
+        words = [word.strip("#.") for word in clean_cell(part).split()]
+        for word in words:
+            if not word or (word.isalpha() and column_meaning(word) == "lot"):
+                continue
+            # "AB 123" may be one lot, and "A1 to A9" a range.
+            is_prose = not any(map(str.isdigit, word)) and (len(words) > 1 or not word.isupper())
+            if is_prose or word.lower() in (*NOTHING, "all") or _EXPIRY.fullmatch(word):
+                raise LotListError("lots.not_a_lot", part.strip())
+            try:
+                yield gs1.lot(word)
+            except gs1.Gs1Error:
+                raise LotListError("lots.not_a_lot", word) from None

@@ -1,0 +1,139 @@
+"""Lets a pharmacist enter a published recall, see whom it concerns, and undo it. All methods block on the disk."""
+
+import logging
+from collections.abc import Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.answers.product import LotMatch, Product, RecallMatches
+from caretrace.keys.did import encode_did
+from caretrace.operations.product import RECALLED_LOTS_MAX, PublishedRecall
+from caretrace.protocol import gs1
+from caretrace.protocol.codec import tagged_digest
+from caretrace.protocol.product import lot_id
+from caretrace.protocol.product_state import LOTS
+from caretrace.protocol.refusals import REFUSALS
+from node.formats.lot_lists import LotList, LotListError, read_lot_file, read_pasted_lots
+from node.hospital.member.context import MemberContext
+from node.hospital.supply_chain.local_recalls import LocalRecall, UnverifiedRecallFinder
+from node.hospital.supply_chain.lot_stock import LotStockLocator
+from node.hospital.supply_chain.stock import SupplyChainError
+from node.hospital.supply_chain.stock_store.store import StockStore
+from node.hospital.supply_chain.unverified_store import UnverifiedPack, normalise_lot
+
+log = logging.getLogger("caretrace.trade")
+
+
+class LocalRecallService:
+    """Enters and undoes local recalls."""
+
+    def __init__(
+        self, context: MemberContext, stock_store: StockStore, lots: LotStockLocator, finder: UnverifiedRecallFinder
+    ) -> None:
+        """Store the recalls that ``finder`` applies."""
+        self._context = context
+        self._stock_store = stock_store
+        self._lots = lots
+        self._finder = finder
+        self._recalls = finder.local
+        self._packs = finder.packs
+
+    def enter(self, notice: PublishedRecall, pharmacist: bytes) -> RecallMatches:
+        """Return whom a recall concerns, and store it unless that is a dry run. A repeated one changes nothing.
+
+        Raises:
+            SupplyChainError: its lots cannot be read, or their manufacturer must recall them on the ledger.
+            Gs1Error: a number is not valid.
+        """
+        gtin = gs1.gtin(notice.gtin)
+        listed = _read_lots(notice, gtin)
+        lots = {normalise_lot(lot): lot for lot in listed.lots}
+        for lot in (*listed.lots, *self._lots.lot_numbers(gtin)):
+            if normalise_lot(lot) in lots and (entry := LOTS.get(self._context.state, lot_id(gtin, lot))):
+                raise SupplyChainError("lots.on_ledger", f"the member {entry.member} has made lot {lot}", lot)
+        serials = sorted({gs1.serial(each).upper() for each in notice.serials})
+        reference = " ".join(notice.reference.split())
+        content = msgspec.json.encode((gtin, sorted(lots), serials, notice.level, notice.reason, reference))
+        recall = LocalRecall(
+            id=tagged_digest(b"CARETRACE/local-recall/1", content)[:5].hex(),
+            gtin=gtin,
+            lots=lots,
+            serials=frozenset(serials),
+            level=notice.level,
+            reason=notice.reason,
+            reference=reference,
+            pharmacist=pharmacist,
+            time_ms=self._context.wall_ms(),
+        )
+        matches = self._count(recall)
+        # Each size of a pack has its own GTIN, and several may share a lot.
+        with_same_lot = (each.gtin for each in self._packs.lots() if normalise_lot(each.lot) in lots)
+        matches.other_products = sorted({*listed.other_products, *with_same_lot} - {gtin})
+        if matches.product is None and (name := " ".join(notice.name.split())):
+            matches.product = Product(gtin=gtin, name=name)
+        if not notice.dry_run:
+            self._stock_store.catalog.change_products(put=filter(None, [matches.product]), remove=())
+            if all(each.id != recall.id for each in self._recalls.of_product(gtin)):
+                self._recalls.put(recall)
+        return matches
+
+    def undo(self, recall_id: str, pharmacist: bytes) -> RecallMatches:
+        """End a recall that was entered by mistake. Return whom it has concerned.
+
+        Raises:
+            SupplyChainError: no recall has this id.
+        """
+        recalls, _ = self._recalls.all()
+        recall = next((each for each in recalls if each.id == recall_id.strip().lower()), None)
+        if recall is None:
+            raise SupplyChainError("product.no_recall", "no recall with this id was entered here", "recall")
+        if not recall.undone_ms:
+            self._recalls.put(replace(recall, undone_ms=self._context.wall_ms()))
+            log.info("%s undid the recall %s", encode_did(pharmacist) if pharmacist else "the operator", recall.id)
+        return self._count(recall)
+
+    def patients_of_undone(self) -> set[tuple[bytes, str]]:
+        """Return each patient whom an undone recall may have told, and no other names, with the normalised lot."""
+        recalls, _ = self._recalls.all()
+        packs = (pack for recall in recalls if recall.undone_ms for pack in self._named_packs(recall))
+        return {
+            (pack.patient, normalise_lot(pack.lot)) for pack in packs if pack.patient and not self._is_recalled(pack)
+        }
+
+    def _is_recalled(self, pack: UnverifiedPack) -> bool:
+        recall = self._finder.recall_of(pack.gtin, pack.lot)
+        return bool(recall and recall.names(pack.serial))
+
+    def _count(self, recall: LocalRecall) -> RecallMatches:
+        packs = [pack for pack in self._named_packs(recall) if not pack.is_returned]
+        lots = {key: LotMatch(lot=lot, packs=0) for key, lot in recall.lots.items()}
+        for pack in packs:
+            lots[normalise_lot(pack.lot)].packs += 1
+        return RecallMatches(
+            recall=recall.id,
+            gtin=recall.gtin,
+            product=self._stock_store.catalog.product(recall.gtin),
+            lots=[*lots.values()],
+            packs=len(packs),
+            patients=len({pack.patient for pack in packs if pack.patient}),
+            wards=len({pack.ward for pack in packs if pack.ward}),
+        )
+
+    def _named_packs(self, recall: LocalRecall) -> Iterator[UnverifiedPack]:
+        for lot in recall.lots.values():
+            yield from (pack for pack in self._packs.of_lot(recall.gtin, lot) if recall.names(pack.serial))
+
+
+def _read_lots(notice: PublishedRecall, gtin: str) -> LotList:
+    try:
+        pasted = read_pasted_lots(notice.pasted, gtin)
+        saved = read_lot_file(notice.file, gtin)
+    except LotListError as error:
+        detail = REFUSALS[error.code].words + f": {error.value!r}" * bool(error.value)
+        raise SupplyChainError(error.code, detail, error.value) from None
+    lots = [*dict.fromkeys((*map(gs1.lot, notice.lots), *pasted.lots, *saved.lots))]
+    if not 0 < len(lots) <= RECALLED_LOTS_MAX:
+        detail = f"a recall needs 1 to {RECALLED_LOTS_MAX} lots of {gtin}, and this one has {len(lots)}"
+        raise SupplyChainError("lots.count", detail, "lots")
+    return LotList(lots, pasted.other_products + saved.other_products)

@@ -1,0 +1,74 @@
+"""The counter's verdicts and actions for packs whose manufacturer is no member. All methods block on the disk."""
+
+import re
+
+from msgspec import UNSET
+
+from caretrace.answers.product import CounterVerdict
+from caretrace.keys.did import encode_did
+from node.hospital.supply_chain.dispensing import WARD
+from node.hospital.supply_chain.unverified import PackLabel
+from node.hospital.supply_chain.unverified_store import UnverifiedPack
+from node.hospital.supply_chain.wiring import SupplyChainComponents
+from node.ledger.views.rendering import format_time_ms, format_time_s
+
+_RED = frozenset({"recalled", "expired", "dispensed"})
+_HANDOVER = re.compile(r"unverified\.([0-9]{1,9})\.[0-9a-f]+")
+
+
+class UnverifiedCounter:
+    """Never says that a pack is genuine. Its best answer is ``not-covered``."""
+
+    def __init__(self, trade: SupplyChainComponents) -> None:
+        """Use a member's components."""
+        self._trade = trade
+        self._service = trade.unverified
+
+    def verdict(self, label: PackLabel, handover: str | None, is_guessed: bool = False) -> CounterVerdict:
+        """Return what a pharmacist may do with a pack. No ledger can correct a scan that ``is_guessed``."""
+        given = self._find(label, handover)
+        answer = self._service.obstacle(label, given) or ("scan-again" if is_guessed else "not-covered")
+        expiry_s = self._service.expiry_s(label)
+        shown = CounterVerdict(
+            answer=answer,
+            colour="red" if answer in _RED else "amber",
+            may_give=False,
+            may_give_unchecked=False,
+            may_give_unverified=answer == "not-covered",
+            may_undo=given is not None and not given.is_implant and self._service.may_undo(label, given),
+            gtin=label.gtin,
+            serial=label.serial or UNSET,
+            lot=label.lot,
+            expiry=label.expiry,
+            expires=UNSET if expiry_s is None else format_time_s(expiry_s),
+            product=self._trade.stock_store.catalog.product(label.gtin),
+        )
+        if given:
+            shown.given = format_time_ms(given.time_ms)
+            shown.given_by = encode_did(given.pharmacist) if given.pharmacist else None
+            shown.handover = UNSET if label.serial else _handover_of(given)
+        return shown
+
+    def give(self, label: PackLabel, patient: bytes | None, pharmacist: bytes) -> CounterVerdict:
+        """Dispense a pack, and return the verdict of a new scan."""
+        ward = "" if patient else WARD
+        (given,) = self._service.dispense([label], patient=patient or b"", ward=ward, pharmacist=pharmacist)
+        return self.verdict(label, _handover_of(given))
+
+    def undo(self, label: PackLabel, handover: str | None) -> CounterVerdict:
+        """Remove a pack that was dispensed by mistake, and return the verdict of a new scan."""
+        given = self._find(label, handover)
+        self._service.undo(label, [None if given and given.is_implant else given])
+        return self.verdict(label, None)
+
+    def _find(self, label: PackLabel, handover: str | None) -> UnverifiedPack | None:
+        named = _HANDOVER.fullmatch(handover or "")
+        if label.serial or not named:
+            return self._service.find(label)
+        pack = self._trade.unverified_packs.at_position(label.gtin, label.lot or "", int(named[1]))
+        # After a restore, another pack may have the position.
+        return pack if pack and _handover_of(pack) == handover else None
+
+
+def _handover_of(pack: UnverifiedPack) -> str:
+    return f"unverified.{pack.position}.{pack.id.hex()}"

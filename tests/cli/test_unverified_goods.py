@@ -1,0 +1,133 @@
+"""Packs and recalls of a manufacturer that is no member, at the hospital north."""
+
+import pytest
+import trio
+
+from caretrace.keys.did import encode_did
+from caretrace.protocol.members import AssignPrefix
+from node.formats.fhir.patient_matching import Demographics
+from tests.support.governance_ledger import vote_for
+from tests.support.operated_nodes import operated
+from tests.support.product_ledger import GTIN, LOT, PREFIX
+from tests.support.provisions import provision
+from tests.support.small_ledger import Actor
+
+pytestmark = pytest.mark.slow
+
+PIA = Actor("pia")
+DID = encode_did(PIA.key)
+OF_LOT = f"--gtin {GTIN} --lot {LOT}"
+TO_PIA = f"{OF_LOT} --patient {DID} --unverified"
+RECALL = f"recall --local {OF_LOT} --class 1 --reason impurity --reference D-17"
+
+
+@pytest.fixture
+def network(tmp_path):
+    with operated(tmp_path) as running:
+        running.chain.register(PIA)
+        yield running
+
+
+def product(network, words, exit_code=0, node="north"):
+    answer = network.ask("product", *words.split(), "--node", node, exit_code=exit_code)
+    return answer.get("error", answer)
+
+
+def notices(network):
+    messages = network.nodes["north"].messages
+    trio.run(messages.recall_notices.step)
+    return [(each.kind, each.details.about, each.details.reference) for each in trio.run(messages.store.of, PIA.key)]
+
+
+def test_without_the_option_a_pack_is_refused_as_before_and_the_hint_names_the_way(network):
+    dispensed = product(network, f"dispense {OF_LOT} --serial 1 --patient {DID}", 3)
+    issued = product(network, f"issue {OF_LOT} --quantity 2 --ward ICU", 3)
+    recalled = product(network, f"recall {OF_LOT}", 3)
+
+    assert [each["code"] for each in (dispensed, issued, recalled)] == ["product.no_series", *["product.no_lot"] * 2]
+    assert "--unverified" in dispensed["hint"] == issued["hint"]
+    assert "--local" in recalled["hint"]
+
+
+def test_an_expired_pack_and_a_used_serial_are_refused_and_a_mistake_is_undone(network):
+    height = network.chain.kept.head.height
+    product(network, f"dispense {TO_PIA} --serial 1 --expiry 2060-01-31")
+
+    assert product(network, f"dispense {TO_PIA} --serial 2 --expiry 2020-01-31", 4)["code"] == "product.expired"
+    both = f"issue --gtin {GTIN} --lot B-18 --serial 2 --serial 1 --ward ICU --unverified"
+    assert product(network, both, 4)["code"] == "product.already_dispensed"
+    product(network, f"undo {OF_LOT} --serial 1")
+    product(network, both)
+    assert network.chain.kept.head.height == height
+
+
+def test_a_recall_is_counted_before_anybody_is_told_and_can_be_undone_and_entered_again(network, tmp_path):
+    product(network, f"dispense {TO_PIA} --serial 1")
+    product(network, f"issue {OF_LOT} --quantity 3 --ward ICU --unverified")
+    product(network, f"undo {OF_LOT} --quantity 1 --ward ICU")
+    (tmp_path / "lots.csv").write_text("Batch;Expiry\na17;06/2028\nZ9;06/2028\n")
+    recall = f"recall --local --gtin {GTIN} --lots {tmp_path}/lots.csv --reference D-17 --name Valsartan"
+
+    counted = product(network, f"{recall} --dry-run")
+    product(network, recall, 2)
+    assert (counted["packs"], counted["patients"], counted["wards"], notices(network)) == (3, 1, 1, [])
+
+    for _ in range(2):
+        product(network, f"{recall} --yes")
+        lot = product(network, f"lot {OF_LOT}")
+        assert (lot["recalled"], lot["here"]["patients"], lot["here"]["wards"]) == (True, [DID], ["ICU"])
+        assert product(network, f"dispense {TO_PIA} --serial 2", 4)["code"] == "product.recalled"
+        assert notices(network) == [("recall", "Valsartan", LOT)]
+
+        product(network, f"undo-recall {counted['recall']}")
+        assert notices(network) == [("recall-undone", "Valsartan", LOT)]
+    product(network, f"dispense {TO_PIA} --serial 2")
+
+
+def test_a_recalled_implant_is_recorded_followed_with_a_consent_and_taken_out(network):
+    assert product(network, f"implant {TO_PIA} --serial 1", 4)["code"] == "product.no_consent"
+    network.chain.grant(PIA, provision(members=("north", "south"), actions=("share",), purposes=("PATSFTY",)))
+    product(network, f"issue {OF_LOT} --serial 1 --ward Theatre --unverified")
+    product(network, f"{RECALL} --serial 1 --yes")
+
+    assert product(network, f"implant {TO_PIA} --serial 1")["has_recalled_implant"]
+
+    assert [kind for kind, *_ in notices(network)] == ["recall"]
+    for _ in range(2):
+        product(network, f"follow --patient {DID} --from north", node="south")
+    product(network, f"{RECALL} --serial 1 --yes", node="south")
+    (followed,) = product(network, "implants --recalled", node="south")["implants"]
+    assert (followed["patient"], followed["hospital"], followed["possibly"]) == (DID, "north", True)
+    product(network, f"return {OF_LOT} --serial 1")
+    assert product(network, "implants")["implants"] == []
+
+
+def test_a_setting_permits_implants_for_patients_without_a_key_but_not_sharing_them(network):
+    north = network.nodes["north"]
+    north.registrar.is_on = True
+    keyless = encode_did(
+        trio.run(north.registrar.register, ["urn:north|1"], Demographics("Ada", "Ek", "1950-01-02")).did
+    )
+    implant = f"implant {OF_LOT} --serial 1 --patient {keyless} --unverified"
+    assert "implants_without_key" in product(network, implant, 4)["hint"]
+
+    for node in network.nodes.values():
+        node.trade.implants.tracks_without_key = True
+    product(network, implant)
+
+    assert [each["patient"] for each in product(network, "implants")["implants"]] == [keyless]
+    assert product(network, f"follow --patient {keyless} --from north", 4, "south")["code"] == "product.no_consent"
+    assert product(network, f"implant {TO_PIA} --serial 2", 4)["code"] == "product.no_consent"
+
+
+def test_the_recall_of_a_manufacturer_that_has_joined_finds_the_earlier_packs(network):
+    product(network, f"dispense {TO_PIA} --serial 1")
+    vote_for(network.chain, AssignPrefix("west", PREFIX, True))
+    product(network, f"commission {OF_LOT} --expiry 900d --serial 7", node="west")
+
+    assert product(network, f"dispense {TO_PIA} --serial 2", 3)["code"] == "product.no_series"
+    assert product(network, f"{RECALL} --yes", 1)["code"] == "lots.on_ledger"
+    product(network, f"recall {OF_LOT}", node="west")
+
+    assert notices(network) == [("recall", f"GTIN {GTIN}", LOT)]
+    assert product(network, f"lot {OF_LOT}")["here"]["patients"] == [DID]

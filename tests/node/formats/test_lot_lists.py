@@ -1,0 +1,70 @@
+from io import BytesIO
+
+import pytest
+from openpyxl import Workbook
+
+from node.formats.lot_lists import LotListError, read_lot_file, read_pasted_lots
+
+GTIN = "04012345123456"
+OTHER = "00614141123452"
+LOTS = ["A-17", "0042", "k7"]
+TABLE = [["Rückruf"], [], ["Präparat", "Ch.-B.", "Verfall"], *(["Saft", lot, "06/2028"] for lot in LOTS), []]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "A-17\n0042\n\nk7\n",
+        "Lots: A\u201317, 0042; k7.",
+        "Lot #A-17, Lot #0042, Lot k7",
+        " A-17\xa00042\tk7",
+        "Batch No\r\nA-17\r\n0042, k7",
+        "Expiry\tLot #\n06/2028\tA-17, 0042\n07/2028\tk7",
+    ],
+)
+def test_pasted_lots_are_read_as_notices_write_them(text):
+    assert read_pasted_lots(text, GTIN).lots == LOTS
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("delimiter", ",;\t")
+def test_a_saved_table_gives_the_same_lots(encoding, delimiter):
+    assert read_lot_file("\r\n".join(map(delimiter.join, TABLE)).encode(encoding), GTIN).lots == LOTS
+
+
+def test_a_workbook_gives_the_lots_of_all_sheets_and_hidden_rows():
+    book = Workbook()
+    for row in TABLE:
+        book.active.append(row)
+    book.active.row_dimensions[5].hidden = True
+    book.create_sheet().append([815])
+    book.save(file := BytesIO())
+
+    assert read_lot_file(file.getvalue(), GTIN).lots == [*LOTS, "815"]
+
+
+def test_the_rows_of_other_products_are_named_and_left_out():
+    table = f"GTIN;Lot\n{GTIN[1:]};A1\n;A2\n{OTHER};B1\n"
+
+    assert read_lot_file(table.encode(), GTIN) == (["A1", "A2"], [OTHER])
+
+
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [
+        ("A1 to A9", "not_a_lot"),
+        ("A1 - A9", "not_a_lot"),
+        ("AB 123", "not_a_lot"),
+        ("ALL", "not_a_lot"),
+        ("A1 06/2028", "not_a_lot"),
+        ("Name;Lot\nSaft;", "not_a_lot"),
+        ("Lot\n1,23E+11", "damaged"),
+        ("Lot\n12,345", "damaged"),
+        ("Lot\n01-Mar", "damaged"),
+        ("A1;20\nA2;30", "no_column"),
+        ("%PDF-1.7", "unreadable"),
+    ],
+)
+def test_what_may_not_be_a_lot_is_refused(text, code):
+    with pytest.raises(LotListError, match=code):
+        read_lot_file(text.encode(), GTIN)
