@@ -359,6 +359,16 @@ def with_medication_code(source: Resource, medicine: Resource | None) -> Resourc
     return source | {"medicationCodeableConcept": medicine.get("code")} if medicine else source
 
 
+def with_visit_reference(source: Resource) -> Resource:
+    """Link a converted fact and its Encounter by an id. They share only the visit's number."""
+    is_visit = source.get("resourceType") == "Encounter"
+    paths = ("identifier.value",) if is_visit else ("encounter.identifier.value", "context.identifier.value")
+    if (number := next(values_at_paths(source, *paths), None)) is None:
+        return source
+    name = str(number).encode(errors="replace").hex()
+    return source | ({"id": name} if is_visit else {"encounter": {"reference": f"Encounter/{name}"}})
+
+
 def reference_id(reference: str) -> str:
     """Return the id in a reference such as ``Encounter/7/_history/2`` or ``urn:uuid:…``."""
     return re.split("[/:]", reference.partition("/_history/")[0])[-1]

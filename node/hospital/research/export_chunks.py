@@ -46,8 +46,9 @@ PART_MS_MAX = 8000
 """A chunk takes no further patient after this time, because an object store may be slow."""
 PATIENT_VIEWS_MAX = 10_000
 _DAMAGED = "damaged records"
-_CONVERTED = "facts from C-CDA documents and HL7 v2 messages"
-_GAP_CAUSES = {_DAMAGED: "lost", _CONVERTED: "converted"}
+_CONVERTED = "converted facts whose document also has categories that the study does not read"
+_UNCONVERTED = "C-CDA documents and HL7 v2 messages that are not converted completely"
+_GAP_CAUSES = {_DAMAGED: "lost", _CONVERTED: "converted", _UNCONVERTED: "converted"}
 NAMES_MAX = 1000
 SHARING_MIN = 5
 """A hospital's name for a code passes only if so many patients have it. Then it does not name one of them."""
@@ -101,7 +102,7 @@ class ExportChunkBuilder:
                 cause = self._records.gap_cause(patient.did)
                 one, deidentifier, count = self._locked(state, study_id, study, patient, is_closed=bool(cause))
                 locked.append(one)
-                omitted = (each for reason, each in _GAP_CAUSES.items() if deidentifier.left_out[reason])
+                omitted = sorted({each for reason, each in _GAP_CAUSES.items() if deidentifier.left_out[reason]})
                 causes = [cause] if cause else [*omitted, *self._records.other_chart_causes(patient.did)]
                 own = (RecordGap(member=self._context.member, cause=each, types=[]) for each in causes)
                 gaps.append([*patient.gaps, *own])
@@ -150,6 +151,8 @@ class ExportChunkBuilder:
             is_orphan = member == patient.hospital and is_removed(
                 latest_successor_or_self(entry.custodian, state), state
             )
+            if is_own and self._records.lacks_converted_facts(state, study_id, study.terms.categories, record, entry):
+                by.left_out[_UNCONVERTED] += 1
             if not (is_own or is_orphan) or entry.category not in study.terms.categories:
                 continue
             kept = self._records.kept(record)

@@ -1,28 +1,37 @@
 """Decrypts this member's records for a study, and finds what their extracts need: MRNs and medications."""
 
+import dataclasses
 import logging
+from collections.abc import Collection
 from datetime import UTC, date, datetime
 
+from msgspec.structs import replace
+
 from caretrace.keys.encryption import BlobError, Location, SealError
+from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.study import Dates
+from node.formats.conversion.facts import ANY_TYPE
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.person import person_of
-from node.hospital.records.release.release_policy import DENIED, DERIVED, FROZEN, ReleasePolicyFactory
+from node.hospital.records.release.release_policy import DAMAGED, DENIED, DERIVED, FROZEN, ReleasePolicyFactory
+from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
 from node.hospital.records.store.held_records import HeldRecords, StoredRecordInfo
 from node.hospital.research.deidentify import (
     RECORD_BYTES_MAX,
+    TYPES,
     Deidentifier,
     Resource,
     medication_reference,
     parse_source_resource,
     reference_id,
     with_medication_code,
+    with_visit_reference,
 )
 from node.hospital.research.loinc_map import LoincMap, LoincMapError
 from node.hospital.research.private_topics import has_unclassifiable_code
@@ -35,6 +44,8 @@ from node.ledger.contracts.record_state import is_blocked_by_erasure, load_holde
 from node.ledger.contracts.study_export import researcher_of
 
 log = logging.getLogger("caretrace.custody")
+
+_RESULTS = {"Observation", "DiagnosticReport"}
 
 
 class StudyRecordReader:
@@ -93,6 +104,8 @@ class StudyRecordReader:
             VaultUnreachableError: it cannot be read now.
         """
         source = self._open(record, entry, kept.location if kept else None)
+        if source and ConversionRoleFlags.DERIVED in self._held.derivations.role_of(entry):
+            source = with_visit_reference(source)
         reference = medication_reference(source or {})
         if source is None or not reference or reference.startswith("#"):
             return source
@@ -112,13 +125,35 @@ class StudyRecordReader:
         kept: StoredRecordInfo | None = None,
     ) -> str:
         """Return why a study does not get a record now; empty if it does. It gets only the newest version."""
-        if load_versions(state, record)[-1] != record or is_blocked_by_erasure(
-            load_holders(state, record, entry), is_own=False
-        ):
+        if not _is_current(state, record, entry):
             return DENIED
         known = kept.facts if kept else self._held.known(record)
         release_policy = self._release_policy.for_request()(record, known)
         return release_policy.for_study(state, self._request(state, study_id, record, entry))
+
+    def lacks_converted_facts(
+        self, state: StateReader, study_id: bytes, categories: Collection[str], record: bytes, entry: RecordEntry
+    ) -> bool:
+        """Tell whether a record is an original with unconverted facts that the study might get."""
+        table = self._held.derivations
+        if ConversionRoleFlags.ORIGINAL not in table.role_of(entry) or not _is_current(state, record, entry):
+            return False
+        row = read_row_unless_damaged(table.find_original, load_versions(state, record)[0])
+        lacking = (
+            {each.type for each in row.all_gaps()} if row and row.is_done and row.version == record else {ANY_TYPE}
+        )
+        types = {*TYPES} if ANY_TYPE in lacking else lacking & {*TYPES}
+        policy = self._release_policy.for_request()(record, self._held.known(record))
+        for category in categories:
+            # Results have many categories, so only the original's own tell which.
+            has_results = bool(types & _RESULTS) and category in policy.known.categories
+            if has_results or types & {*CATEGORIES[category].resource_types}:
+                # The study must not learn of an excluded original, but need not cover its other categories.
+                narrowed = dataclasses.replace(policy, known=replace(policy.known, categories=(category,)))
+                request = self._request(state, study_id, record, replace(entry, category=category))
+                if narrowed.for_study(state, request) in ("", DAMAGED):
+                    return True
+        return False
 
     def may_be_private(
         self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry, source: Resource
@@ -158,6 +193,11 @@ class StudyRecordReader:
         except (BlobError, SealError, VaultError) as error:
             log.error("record %s cannot be read for a study: %s; see caretrace vault verify", record.hex(), error)
             return None
+
+
+def _is_current(state: StateReader, record: bytes, entry: RecordEntry) -> bool:
+    is_newest = load_versions(state, record)[-1] == record
+    return is_newest and not is_blocked_by_erasure(load_holders(state, record, entry), is_own=False)
 
 
 def _tags_in(provision: Provision) -> list[bytes]:

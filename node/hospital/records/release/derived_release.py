@@ -35,11 +35,13 @@ class DerivedRecordRestrictions(NamedTuple):
         refusal_code: the code of the reason why nobody gets it.
         is_for_patient_only: the patient has erased all its originals, which a law retains; or one of its facts.
         through_originals: a derived record's facts, widened by those of each original. One of them must be permitted.
+        is_text: it is a letter, a narrative or an excerpt of an original, which no study gets.
     """
 
     refusal_code: str = ""
     is_for_patient_only: bool = False
     through_originals: tuple[RecordFacts, ...] = ()
+    is_text: bool = False
 
 
 NO_LIMITS = DerivedRecordRestrictions()
@@ -122,7 +124,10 @@ class DerivedRestrictionReader:
                 through.append(widened)
         is_for_patient_only = of_text.is_for_patient_only or not kept
         return DerivedRecordRestrictions(
-            of_text.refusal_code if through else DAMAGED, is_for_patient_only, tuple(dict.fromkeys(through))
+            of_text.refusal_code if through else DAMAGED,
+            is_for_patient_only,
+            tuple(dict.fromkeys(through)),
+            is_text=kind == "DocumentReference",
         )
 
     def _through_original(

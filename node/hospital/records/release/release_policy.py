@@ -105,7 +105,7 @@ class RecordReleasePolicy:
         objected_ms: when the patient has objected to the chart, which she has claimed. Only her later choices open it.
         protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
-        is_for_patient_only, through_originals: as in ``DerivedRecordRestrictions``.
+        is_for_patient_only, through_originals, is_text: as in ``DerivedRecordRestrictions``.
         closed_to_others: the code of the reason why only the patient and the custodian's staff get it.
     """
 
@@ -119,6 +119,7 @@ class RecordReleasePolicy:
     is_sensitive: bool
     is_for_patient_only: bool = False
     through_originals: tuple[RecordFacts, ...] = ()
+    is_text: bool = False
     closed_to_others: str = ""
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
@@ -127,10 +128,10 @@ class RecordReleasePolicy:
             return self.closed
         if self.is_for_patient_only and permit.requester != self.entry.patient:
             return ERASED
+        if permit.study and self.is_text:
+            return DENIED
         if self.through_originals:
-            return (
-                DENIED if permit.study else self._by_any_original(lambda each: each.for_permit(state, permit, time_ms))
-            )
+            return self._by_any_original(lambda each: each.for_permit(state, permit, time_ms))
         return self._for_reader(state, permit, time_ms)
 
     def _by_any_original(self, decide: Callable[["RecordReleasePolicy"], str]) -> str:
@@ -226,10 +227,12 @@ class RecordReleasePolicy:
         def permits(known: RecordFacts) -> bool:
             return not decide_for_study(state, self.entry.patient, request, None, known)[0]
 
-        if self.is_for_patient_only or self.closed == ERASED:
+        if self.is_for_patient_only or self.is_text or self.closed == ERASED:
             return DENIED
         if self.through_originals:
-            # A study of results must learn of those in a summary, whose other categories it does not cover.
+            if not self._by_any_original(lambda each: each.for_study(state, request)):
+                return ""
+            # Some facts have all categories of their original. A study that covers fewer must learn of the gap.
             narrowed = tuple(replace(each, categories=self.known.categories) for each in self.through_originals)
             policy = dataclasses.replace(self, through_originals=narrowed)
             return policy._by_any_original(lambda each: each.for_study(state, request)) or DERIVED
@@ -469,6 +472,7 @@ class ReleasePolicyFactory:
             closed_to_others=closed_to_others,
             is_for_patient_only=limits.is_for_patient_only,
             through_originals=limits.through_originals,
+            is_text=limits.is_text,
             objected_ms=chart_facts.objected_ms,
             protection=chart_facts.protection,
             other_files=chart_facts.related_charts,
