@@ -7,22 +7,18 @@ from datetime import datetime
 import pytest
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.consent import Exclude
-from caretrace.protocol.ids import IdKind
 from node.hospital.research.deidentify import TYPES
-from testnet.histories import codes
 from testnet.histories.ccda import summary_document
 from testnet.histories.fhir import transaction_bundle, visit_updates
 from testnet.histories.generator import generate_history
 from testnet.histories.hl7 import visit_messages
 from testnet.histories.model import NORTH, ZONE
 from tests.support.operated_nodes import operated
-from tests.support.provisions import provision
 from tests.support.studies import Studies
 
 pytestmark = pytest.mark.slow
 
-EVERYTHING = " ".join(f"--category {each}" for each in ("allergy", "condition", "encounter", "imaging", "medication"))
+EVERYTHING = " ".join(f"--category {each}" for each in ("allergy", "condition", "note", "imaging", "medication"))
 
 
 class TwoRoutes(Studies):
@@ -36,11 +32,13 @@ class TwoRoutes(Studies):
         for visit in self.visits:
             for message in visit_messages(person, visit):
                 self.originals += self.send(self.converted, "message.hl7", message.encode())
-            self.originals += self.send(self.converted, "summary.xml", summary_document(person, visit))
+            self.originals += self.send(self.converted, "summary.xml", summary_document(person, visit).encode())
 
     def send(self, patient, name, content):
         (path := self.network.folder / name).write_bytes(content)
-        return self.imported(patient, path)
+        place = ("--patient", encode_did(patient.key), "--node", self.homes[patient.key])
+        imported = self.network.ask("record", "import", str(path), *place, "--confirm", self.history.person.mrns[NORTH])
+        return [each["record"] for each in imported["records"]]
 
     def send_as_fhir(self):
         updates = (each for visit in self.visits for some in visit_updates(self.history, visit) for each in some)

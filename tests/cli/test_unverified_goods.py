@@ -40,9 +40,9 @@ def notices(network):
 
 
 def test_without_the_option_a_pack_is_refused_as_before_and_the_hint_names_the_way(network):
-    dispensed = product(network, f"dispense {OF_LOT} --serial 1 --patient {DID}", 3)
-    issued = product(network, f"issue {OF_LOT} --quantity 2 --ward ICU", 3)
-    recalled = product(network, f"recall {OF_LOT}", 3)
+    dispensed = product(network, f"dispense {OF_LOT} --serial 1 --patient {DID}", 5)
+    issued = product(network, f"issue {OF_LOT} --quantity 2 --ward ICU", 5)
+    recalled = product(network, f"recall {OF_LOT}", 5)
 
     assert [each["code"] for each in (dispensed, issued, recalled)] == ["product.no_series", *["product.no_lot"] * 2]
     assert "--unverified" in dispensed["hint"] == issued["hint"]
@@ -122,12 +122,12 @@ def test_a_setting_permits_implants_for_patients_without_a_key_but_not_sharing_t
 
 def test_the_recall_of_a_manufacturer_that_has_joined_finds_the_earlier_packs(network):
     product(network, f"dispense {TO_PIA} --serial 1")
-    vote_for(network.chain, AssignPrefix("west", PREFIX, True))
-    product(network, f"commission {OF_LOT} --expiry 900d --serial 7", node="west")
+    vote_for(network.chain, AssignPrefix("south", PREFIX, True), "north", "east", "west")
+    product(network, f"commission {OF_LOT} --expiry 900d --serial 7", node="south")
 
-    assert product(network, f"dispense {TO_PIA} --serial 2", 3)["code"] == "product.no_series"
+    assert product(network, f"dispense {TO_PIA} --serial 2", 5)["code"] == "product.no_series"
     assert product(network, f"{RECALL} --yes", 1)["code"] == "lots.on_ledger"
-    product(network, f"recall {OF_LOT}", node="west")
+    product(network, f"recall {OF_LOT}", node="south")
 
     assert notices(network) == [("recall", f"GTIN {GTIN}", LOT)]
     assert product(network, f"lot {OF_LOT}")["here"]["patients"] == [DID]

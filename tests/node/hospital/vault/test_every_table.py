@@ -22,6 +22,7 @@ from node.config import Config, EhrSettings
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.access_log.entries import Access, Line
 from node.hospital.backup.backups import restore_home
+from node.hospital.ehr.hl7.inbox_store import InboxEntry, InboxStore
 from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, Subscriber
 from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.people import demographics_store
@@ -76,6 +77,7 @@ class FullHospital(Merger):
         await north.closures.step()
         north.trade.unverified.implant(PackLabel(GTIN, "A-17", "0042"), PIA.key)
         north.trade.local_recalls.enter(PublishedRecall(gtin=GTIN, lots=["A-17"], level=1, reference="17"), b"")
+        InboxStore(north.data_keys).add(example_of(InboxEntry, mrns=(MRN,)), f"PID|||4711||{PERSON.family}".encode())
         await self._identify_pia()
         await self._give_pia_an_account()
         await accept_without_quorum(chain, north, b"unregistered", about)
@@ -290,8 +292,8 @@ async def test_a_successor_gets_the_rows_of_each_table_that_is_not_dropped_or_re
     after = town.rows(east)
     workers = [each for each in east.workers if isinstance(each, PersistentPatientWorker)]
     queued = {each.stored_as.decode() for each in workers if PIA.key in each.pending}
-    # The rows of "sourced" become those of "adoptedcopies".
-    assert tables_with("at_merger", Merge | Import | With) - after.keys() - queued == {"sourced"}
+    # These two become rows of "adoptedcopies" and "messages not stored for".
+    assert tables_with("at_merger", Merge | Import | With) - after.keys() - queued == {"sourced", "inbox"}
     for name in tables_with("at_merger", Merge):
         assert [*after[name].values()] == [*before[name].values()], name
     for name in tables_with("at_merger", Drop):
