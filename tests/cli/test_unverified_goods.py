@@ -6,6 +6,7 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.members import AssignPrefix
 from node.formats.fhir.patient_matching import Demographics
+from node.hospital.people.mrn_index import ChangeAttribution
 from tests.support.governance_ledger import vote_for
 from tests.support.operated_nodes import operated
 from tests.support.product_ledger import GTIN, LOT, PREFIX
@@ -37,6 +38,12 @@ def notices(network):
     messages = network.nodes["north"].messages
     trio.run(messages.recall_notices.step)
     return [(each.kind, each.details.about, each.details.reference) for each in trio.run(messages.store.of, PIA.key)]
+
+
+def register_without_key(network):
+    north = network.nodes["north"]
+    north.registrar.is_on = True
+    return encode_did(trio.run(north.registrar.register, ["urn:north|1"], Demographics("Ada", "Ek", "1950-01-02")).did)
 
 
 def test_without_the_option_a_pack_is_refused_as_before_and_the_hint_names_the_way(network):
@@ -103,11 +110,7 @@ def test_a_recalled_implant_is_recorded_followed_with_a_consent_and_taken_out(ne
 
 
 def test_a_setting_permits_implants_for_patients_without_a_key_but_not_sharing_them(network):
-    north = network.nodes["north"]
-    north.registrar.is_on = True
-    keyless = encode_did(
-        trio.run(north.registrar.register, ["urn:north|1"], Demographics("Ada", "Ek", "1950-01-02")).did
-    )
+    keyless = register_without_key(network)
     implant = f"implant {OF_LOT} --serial 1 --patient {keyless} --unverified"
     assert "implants_without_key" in product(network, implant, 4)["hint"]
 
@@ -131,3 +134,12 @@ def test_the_recall_of_a_manufacturer_that_has_joined_finds_the_earlier_packs(ne
 
     assert notices(network) == [("recall", f"GTIN {GTIN}", LOT)]
     assert product(network, f"lot {OF_LOT}")["here"]["patients"] == [DID]
+
+
+def test_a_recall_follows_an_mrn_that_has_moved_to_the_patients_own_chart(network):
+    product(network, f"dispense {OF_LOT} --patient {register_without_key(network)} --unverified")
+    trio.run(network.nodes["north"].patient_numbers.link, PIA.key, ["urn:north|1"], ChangeAttribution(1, "desk", ""))
+
+    product(network, f"{RECALL} --yes")
+
+    assert notices(network) == [("recall", f"GTIN {GTIN}", LOT)]

@@ -71,7 +71,7 @@ def receive_four_of_five_packs(pc, pilot):
     pc.press(".pharmacy nav a[href='#receiving']")
     pc.see(".shipment", "5 packs")
     for serial, said in [*((each, "is ticked off") for each in "1234"), ("4", "was scanned before"), ("9", "is not")]:
-        pc.write("#scan", f"(01){GTIN}(21)000{serial}{ENTER}")
+        pc.write("#arrived", f"(01){GTIN}(21)000{serial}{ENTER}")
         pc.see("#said", f"000{serial} {said}")
     pc.press(".shipment .some")
     pc.press(".shipment button", "Report missing")

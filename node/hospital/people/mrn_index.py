@@ -214,6 +214,11 @@ class MrnIndex:
         """Return the MRNs that belong to a patient now, the oldest first."""
         return [each for each in self._listed(patient) if self.owner(each) == patient]
 
+    def current_chart(self, patient: bytes) -> bytes:
+        """Return the one chart to which all MRNs of a chart have moved; otherwise that chart itself."""
+        owners = {*filter(None, map(self.owner, self._listed(patient)))}
+        return owners.pop() if len(owners) == 1 else patient
+
     def void_mrns(self, patient: bytes) -> list[str]:
         """Return the MRNs that were linked to a patient, but identify nobody."""
         return [each for each in self._listed(patient) if not self.may_identify(each) or self._about(each).is_shared]

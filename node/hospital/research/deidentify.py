@@ -359,6 +359,12 @@ def with_medication_code(source: Resource, medicine: Resource | None) -> Resourc
     return source | {"medicationCodeableConcept": medicine.get("code")} if medicine else source
 
 
+def with_start_as_date(source: Resource) -> Resource:
+    """Date a converted prescription by its start, if its list does not say when it was written."""
+    start = next(values_at_paths(source, "dosageInstruction.timing.repeat.boundsPeriod.start"), None)
+    return {"authoredOn": start} | source if start else source
+
+
 def with_visit_reference(source: Resource) -> Resource:
     """Link a converted fact and its Encounter by an id. They share only the visit's number."""
     is_visit = source.get("resourceType") == "Encounter"

@@ -23,6 +23,7 @@ from node.hospital.research.encrypted_extracts import (
     encode_gap_counts,
     encrypt_extracts,
 )
+from node.hospital.research.repeats import StatedFact, exact_time, without_repeats
 from node.hospital.research.study_records import StudyRecordReader, utc_date
 from node.ledger.contracts.entries import (
     PEOPLE,
@@ -144,7 +145,7 @@ class ExportChunkBuilder:
         """Return the extracts of this member's records, the newest first. Copies are skipped, to avoid duplicates."""
         person = PEOPLE.get(state, patient.did)
         member = self._context.member
-        views = list[Resource]()
+        facts = list[StatedFact]()
         assert isinstance(person, Patient), "only patients take part"
         for record, entry in walk_linked_list(person.newest_record, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
             is_own = is_member_or_successor(member, entry.custodian, state)
@@ -171,8 +172,8 @@ class ExportChunkBuilder:
             elif source.get("resourceType") != "Medication" and (
                 view := by.view(load_versions(state, record)[0], source)
             ):
-                views.append(view)
-        return views
+                facts.append(StatedFact(view, exact_time(source), self._records.original_of(record, entry)))
+        return without_repeats(facts)
 
 
 def _shared(names: Counter[tuple[str, str]]) -> tuple[tuple[str, str], ...]:

@@ -11,8 +11,10 @@ from caretrace.keys.encryption import BlobError, Location, SealError
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.study import Dates
+from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.conversion.facts import ANY_TYPE
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
@@ -30,12 +32,15 @@ from node.hospital.research.deidentify import (
     medication_reference,
     parse_source_resource,
     reference_id,
+    values_at_paths,
     with_medication_code,
+    with_start_as_date,
     with_visit_reference,
 )
 from node.hospital.research.loinc_map import LoincMap, LoincMapError
 from node.hospital.research.private_topics import has_unclassifiable_code
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
+from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.access import STUDY_PURPOSE
 from node.ledger.contracts.access_decisions import applicable_consents, build_read_request
 from node.ledger.contracts.entries import RECORDS, STUDIES, RecordEntry
@@ -45,6 +50,7 @@ from node.ledger.contracts.study_export import researcher_of
 
 log = logging.getLogger("caretrace.custody")
 
+_ENCOUNTERS_CACHED_MAX = 256
 _RESULTS = {"Observation", "DiagnosticReport"}
 
 
@@ -65,6 +71,7 @@ class StudyRecordReader:
         self._release_policy = release_policy
         self._names = names
         self.loinc_map = loinc_map
+        self._encounter_ids = BoundedCache[bytes, str](_ENCOUNTERS_CACHED_MAX)
 
     def deidentifier(self, patient: bytes, secret: bytes, dates: Dates) -> tuple[Deidentifier, Demographics]:
         """Return the de-identifier for a patient's records, and what this member knows about the person.
@@ -105,7 +112,9 @@ class StudyRecordReader:
         """
         source = self._open(record, entry, kept.location if kept else None)
         if source and ConversionRoleFlags.DERIVED in self._held.derivations.role_of(entry):
-            source = with_visit_reference(source)
+            source = with_visit_reference(with_start_as_date(source))
+        elif source:
+            source = self._with_encounter_id(state, entry.patient, source)
         reference = medication_reference(source or {})
         if source is None or not reference or reference.startswith("#"):
             return source
@@ -115,6 +124,19 @@ class StudyRecordReader:
         medicines = [each for each in opened if each and each.get("resourceType") == "Medication"]
         named = [each for each in medicines if each.get("id") == reference_id(reference)] or medicines
         return with_medication_code(source, named[0] if len(named) == 1 else None)
+
+    def _with_encounter_id(self, state: StateReader, patient: bytes, source: Resource) -> Resource:
+        """Name a visit by its id in the EHR, as its own extract does. Ingest has put its record's id there."""
+        reference = str(next(values_at_paths(source, "encounter.reference", "context.reference"), ""))
+        if not IdKind.RECORD.is_id(named := reference.removeprefix(RECORD_URN)):
+            return source
+        entry = RECORDS.get(state, record := IdKind.RECORD.parse(named))
+        if entry is None or entry.patient != patient:
+            return source
+        if (own_id := self._encounter_ids.get(record)) is None and self._held.data_keys.has(record):
+            own_id = str((self._open(record, entry) or {}).get("id", ""))
+            self._encounter_ids.put(record, own_id)
+        return source | {"encounter": {"reference": f"Encounter/{own_id}"}} if own_id else source
 
     def refusal(
         self,
@@ -130,6 +152,14 @@ class StudyRecordReader:
         known = kept.facts if kept else self._held.known(record)
         release_policy = self._release_policy.for_request()(record, known)
         return release_policy.for_study(state, self._request(state, study_id, record, entry))
+
+    def original_of(self, record: bytes, entry: RecordEntry) -> bytes:
+        """Return the last original that has stated a converted fact; empty for any other record."""
+        table = self._held.derivations
+        if ConversionRoleFlags.DERIVED not in table.role_of(entry):
+            return b""
+        _, originals = table.originals_of(record)
+        return originals[0] if originals else record
 
     def lacks_converted_facts(
         self, state: StateReader, study_id: bytes, categories: Collection[str], record: bytes, entry: RecordEntry

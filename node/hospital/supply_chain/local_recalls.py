@@ -12,6 +12,7 @@ import msgspec
 
 from caretrace.protocol.product import Run, lot_id
 from caretrace.protocol.product_state import LOTS
+from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.stock import Pack, StockLocator
 from node.hospital.supply_chain.unverified_store import UnverifiedPack, UnverifiedPackStore, normalise_lot
@@ -19,6 +20,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.table_rules import NO_NAMES, Key, Merge, Stage
 from node.hospital.vault.tables import Table
+from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.product import show_recall_reasons
 from storage.ledger import Ledger
@@ -118,6 +120,7 @@ class UnverifiedRecallFinder:
         recalls: LocalRecallStore,
         stock: StockLocator,
         lots: LotStockLocator,
+        mrn_index: MrnIndex,
     ) -> None:
         """Read only."""
         self._ledger = ledger
@@ -125,6 +128,16 @@ class UnverifiedRecallFinder:
         self.local = recalls
         self._stock = stock
         self._lots = lots
+        self._mrn_index = mrn_index
+
+    def patient_of(self, pack: UnverifiedPack) -> bytes:
+        """Return whom to tell about a pack. A patient without a key was named by an MRN, which may have moved."""
+        if was_registered_without_key(self._ledger.state, pack.patient):
+            try:
+                return self._mrn_index.current_chart(pack.patient)
+            except VaultError as error:
+                log.error("a recall names a chart whose MRNs cannot be read: %s", error)
+        return pack.patient
 
     def recall_of(self, gtin: str, lot: str) -> LotRecall | None:
         """Return how a lot is recalled; None if no pack of it is."""

@@ -98,7 +98,9 @@ class LocalRecallService:
         recalls, _ = self._recalls.all()
         packs = (pack for recall in recalls if recall.undone_ms for pack in self._named_packs(recall))
         return {
-            (pack.patient, normalise_lot(pack.lot)) for pack in packs if pack.patient and not self._is_recalled(pack)
+            (self._finder.patient_of(pack), normalise_lot(pack.lot))
+            for pack in packs
+            if pack.patient and not self._is_recalled(pack)
         }
 
     def _is_recalled(self, pack: UnverifiedPack) -> bool:
@@ -116,7 +118,7 @@ class LocalRecallService:
             product=self._stock_store.catalog.product(recall.gtin),
             lots=[*lots.values()],
             packs=len(packs),
-            patients=len({pack.patient for pack in packs if pack.patient}),
+            patients=len({self._finder.patient_of(pack) for pack in packs if pack.patient}),
             wards=len({pack.ward for pack in packs if pack.ward}),
         )
 

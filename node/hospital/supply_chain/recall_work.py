@@ -165,7 +165,7 @@ class RecallTaskList:
             given_by = encode_did(other.pharmacist) if other.pharmacist else None
             pack = DispensedPack(serial=other.serial, given=format_time_ms(other.time_ms), given_by=given_by)
             if not other.is_implant:
-                found[other.ward or encode_did(other.patient)].append(pack)
+                found[other.ward or encode_did(self._unverified.finder.patient_of(other))].append(pack)
         return found
 
     def _tasks(

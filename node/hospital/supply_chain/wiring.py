@@ -6,6 +6,7 @@ from pathlib import Path
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import collect_peer_handlers
 from node.hospital.member.transaction_outbox import TransactionOutbox
+from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.records.search.listing_log import ChartListingLogger
 from node.hospital.supply_chain.arrivals import IncomingGoodsQueries
 from node.hospital.supply_chain.deliveries import PartnerMessageWorker
@@ -54,7 +55,7 @@ class SupplyChainComponents:
         self.lot_stock = LotStockLocator(context, self.stock_store, self.serials, self.stock)
         self.unverified_packs = UnverifiedPackStore(data_keys)
         finder = UnverifiedRecallFinder(
-            ledger, self.unverified_packs, LocalRecallStore(data_keys), self.stock, self.lot_stock
+            ledger, self.unverified_packs, LocalRecallStore(data_keys), self.stock, self.lot_stock, MrnIndex(data_keys)
         )
         self.unverified = UnverifiedDispensingService(context, self.stock, finder)
         self.local_recalls = LocalRecallService(context, self.stock_store, self.lot_stock, finder)

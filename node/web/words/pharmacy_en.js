@@ -184,7 +184,7 @@ export default {
   'recallForm.others': 'These other products are in the list, or have the same lots: {products}. Each needs its own recall.',
   'recallForm.enter': 'Enter the recall',
   'recallForm.enterAndTell': { one: 'Enter the recall, and tell one patient', other: 'Enter the recall, and tell {count} patients' },
-  'recallForm.entered': 'The recall is entered.',
+  'recallForm.entered': 'The recall is entered. Contact each patient: only those with an account see the notice.',
   'trouble.product.cannot_say': 'This is not possible while the hospital is cut off from the others. Try again later.',
   'trouble.product.not_usable': 'This pack can no longer be dispensed. Scan it again.',
   'trouble.product.not_holder': 'The network does not have these goods here. Somebody may have moved them meanwhile.',

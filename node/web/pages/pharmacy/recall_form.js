@@ -32,7 +32,9 @@ const REASONS = ['contamination', 'impurity', 'sterility', 'strength', 'labellin
  */
 async function gtinOf(me, text) {
   const digits = text.replace(/^\(01\)|[\s-]/g, '');
-  return /^\d{1,14}$/.test(digits) ? digits : (await get(me, '/v1/products/barcode', { text })).gtin;
+  if (/^\d{1,14}$/.test(digits)) return digits;
+  // This field loses a scanner's separators, which a GTIN at the start does not need.
+  return /^(?:\]\w\d)?01(\d{14})/.exec(text)?.[1] ?? (await get(me, '/v1/products/barcode', { text })).gtin;
 }
 
 /**

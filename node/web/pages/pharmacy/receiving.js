@@ -42,7 +42,7 @@ const containerCard = (feed, container) => html`
  * @param {() => Map<string, HTMLElement>} cards each under the JSON of its shipment
  */
 function scanField({ me }, cards) {
-  const field = h('input', { id: 'scan', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
+  const field = h('input', { id: 'arrived', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   /** @param {string} text */
   async function tick(text) {
     const sscc = /^(?:\]\w\d)?(?:\(00\)|00)?(\d{18})$/.exec(text.replace(/\s/g, ''))?.[1];

@@ -3,55 +3,43 @@
 import json
 from collections.abc import Iterator
 from contextlib import closing
-from datetime import timedelta
 from pathlib import Path
 
 import pytest
 import trio
-from pyrage import x25519
+from tests.support.merging_hospitals import Merger
 
 from caretrace.keys.did import encode_did
-from caretrace.keys.keyfile import create_key_file, load_key_file
 from caretrace.protocol.codec import encode, typed_id
 from caretrace.protocol.members import AssignPrefix
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.signatures import sign
-from caretrace.protocol.versions import RELEASED
-from cli.home import NewHomeSettings, create_home
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.fhir.patient_matching import Demographics
-from node.home import Home, load_config
 from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.login_journal import decrypt_journals
 from node.hospital.access_log.store import Complaint
-from node.hospital.backup.backups import AdoptedPredecessorBackup, adopt_predecessor_backup, create_backup
-from node.hospital.backup.sets import OLD_KEY_FILE, BackupError, BackupFolder
+from node.hospital.backup.backups import AdoptedPredecessorBackup
+from node.hospital.backup.sets import OLD_KEY_FILE, BackupError
 from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, Subscriber
 from node.hospital.member.custodian import payer_for
 from node.hospital.people import demographics_store, mrn_index
-from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.key_backups import WrappedKeyBackup, WrappedKeyBackupList
 from node.hospital.people.unclaimed import IdentityCheck, RegistrationOptOut
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.hospital.records.labels.patient_transfers import PatientTransferWorker
 from node.hospital.records.release.copy_consents import CopyConsentWorker
-from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner
 from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.supply_chain.epcis.store import EventStore
 from node.hospital.vault.errors import VaultFullError
-from node.hospital.vault.table_rules import Components
-from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders
-from node.runtime.adoptions import PredecessorBackupImporter, Successor
 from tests.node.hospital.records.test_registrations import accept_without_quorum, first_block_after, settle
 from tests.support.api_server import until
-from tests.support.backup_home import NOW, ignored
-from tests.support.governance_ledger import merge, vote_for
-from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, content_of, erasing, read
+from tests.support.governance_ledger import vote_for
+from tests.support.hospitals import PIA, content_of, erasing
 from tests.support.json_views import as_json
-from tests.support.live_node import MemberNode, all_is_done
+from tests.support.live_node import all_is_done
 from tests.support.product_ledger import GTIN, LOT, PREFIX
 from tests.support.small_ledger import Actor
 from tests.support.snapshot_imports import drop_old_blocks
@@ -59,88 +47,6 @@ from tests.support.story import DAY_S
 
 PAT = Actor("pat")
 NUMBER = "urn:oid:2.999.1|4712"
-
-
-class Merger(Hospitals):
-    """North has a home with pia's record. East's node has north's encryption key, as after a restart."""
-
-    def __init__(self, folder: Path, version: int = RELEASED) -> None:
-        self.old = Home(folder / "north")
-        self.home = Home(folder / "east")
-        address = "/ip4/127.0.0.1/tcp/4101"
-        for home in (self.old, self.home):
-            name = home.path.name
-            create_home(
-                NewHomeSettings(
-                    home=home,
-                    name=name,
-                    listen=(address,),
-                    advertise=address,
-                    organisation_key=folder / f"{name}.key",
-                    passphrase=None,
-                    organisation_passphrase=None,
-                )
-            )
-        super().__init__(folder, version=version)
-        secrets = load_key_file(self.old.key_file).open_secrets(None)
-        self.old.key_file.unlink()
-        (old_secret,) = self.north.custodian.encryption_secrets
-        create_key_file(self.old.key_file, "node", secrets | {"encryption": old_secret}, None)
-        self.east = self.east.with_key_of(self.north)
-        self.backups = BackupFolder(folder / "backups")
-        self.identity = x25519.Identity.generate()
-
-    def names(self, node: MemberNode) -> DemographicsStore:
-        return DemographicsStore(node.data_keys, node.patient_numbers)
-
-    def back_up(self) -> None:
-        now = NOW + timedelta(days=len(self.backups.names()))
-        to = [self.identity.to_public()]
-        create_backup(
-            self.old, load_config(self.old, {}), self.chain.genesis.chain_id, self.backups, to, now, NOW, ignored
-        )
-
-    def adopt(self, **other) -> AdoptedPredecessorBackup:
-        given = {
-            "home": self.home,
-            "chain_id": self.chain.genesis.chain_id,
-            "own_name": "east",
-            "own_passphrase": None,
-            "vault": Vault(self.east.vault.files),
-            "open_keys": lambda files: [each.open_secrets(None)["encryption"] for each in files],
-            "progress": ignored,
-        }
-        return adopt_predecessor_backup(self.backups, self.backups.newest(), [self.identity], **given | other)
-
-    def vote(self) -> None:
-        merge(self.chain, "north", "east")
-
-    async def take_in(self) -> list[str]:
-        """Start east's node, let it take in what it can, and return its warnings."""
-        east = self.east
-        async with erasing(self.chain, east) as erasures:
-            components = Components(
-                erasures,
-                self.names(east),
-                PatientTransferWorker(east.context, east.data_keys, east.labels, east.key_boxes),
-                ErasedRecordKeyCleaner(east.context, east.vault, east.data_keys, lambda: None),
-                east.mailer,
-                east.trade,
-                *vars(east).values(),
-                *east.trade.followers,
-                east.deposits.registrations,
-                east.messages.store,
-            )
-            successor = Successor(self.home, east.context, self.chain.genesis, erasures, "", lambda: components)
-            adoptions = PredecessorBackupImporter(successor)
-            await adoptions.step()
-        return list(adoptions.warnings.values())
-
-    async def is_served(self) -> bool:
-        access = self.permit()
-        released = await self.south.reader.fetch_key(access)
-        blob = await blob_of(self.south, access)
-        return read(released, blob, self.release(access), BEN) == CONTENT
 
 
 @pytest.fixture

@@ -30,9 +30,10 @@ from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from node.hospital.vault.rows import row_kind
 from node.hospital.vault.tombstones import TombstoneFile
 from node.ledger.network.peers import NO_SUCH_SERVICE
-from tests.node.hospital.backup.test_adoption import Merger, ignored
+from tests.support.backup_home import ignored
 from tests.support.hospitals import PIA
 from tests.support.live_node import MemberNode
+from tests.support.merging_hospitals import Merger
 from tests.support.store_damage import damage_row, key_of
 
 DID = encode_did(PIA.key)

@@ -40,11 +40,10 @@ from node.hospital.vault.tables import DECLARED, MARK, TypedDeclaration, ValueFa
 from node.ledger.contracts.entries import RECORDS
 from node.runtime.ledger import LedgerAndVoteLog
 from node.runtime.wiring import NodeComponents
-from tests.node.hospital.backup.test_adoption import Merger
-from tests.node.hospital.records.test_registrations import accept_without_quorum
 from tests.support.backup_home import ignored
 from tests.support.hospitals import PIA, content_of
 from tests.support.live_node import MemberNode
+from tests.support.merging_hospitals import Merger
 from tests.support.product_ledger import GTIN
 from tests.support.small_ledger import Actor, of_member
 from tests.support.source_tree import ROOT, python_files
@@ -80,7 +79,10 @@ class FullHospital(Merger):
         InboxStore(north.data_keys).add(example_of(InboxEntry, mrns=(MRN,)), f"PID|||4711||{PERSON.family}".encode())
         await self._identify_pia()
         await self._give_pia_an_account()
-        await accept_without_quorum(chain, north, b"unregistered", about)
+        chain.is_holding = True
+        await north.deposits.upload(content_of(b"unregistered"), about)
+        chain.held.clear()
+        chain.is_holding = False
         self._write_rare_key_rows()
 
     async def _identify_pia(self):

@@ -225,8 +225,7 @@ class Judge:
         if person.why_closed(answer.asker, fact, fact.now):
             self.decisions[2] += 1
         elif person.is_open(answer.asker, fact) and not answer.withholds(fact):
-            is_offered = not (answer.asker is Asker.STUDY and fact.is_converted)
-            self.missed += [fact] * (is_offered and fact.now.marker not in current)
+            self.missed += [fact] * (fact.now.marker not in current)
             is_explained = (fact.hospital, fact.kind) in answer.unread or answer.shows_one_of(answer.may_show(fact))
             lacks = f"{answer.asker.value} does not get {person}'s {fact} of {fact.hospital} through {answer.way}"
             self.require(is_explained, 4, answer.way, f"{lacks}, and is not told")

@@ -47,8 +47,6 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "it is newer than the backup that was restored"
     if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):
         yield "an excluded record was lost, and this may be its new copy"
-    if asker is Asker.STUDY and fact.is_converted:
-        yield "studies get no derived records (docs/spec/conversion.md)"
     if asker is Asker.STUDY and person.has_left(person.home):
         yield "only the person's present hospital can open their research rule"
 

@@ -158,15 +158,14 @@ def test_a_restored_mrn_is_held_unless_the_did_proves_its_person(
 
 
 @pytest.mark.slow
-def test_a_study_is_told_of_converted_facts_and_of_a_merged_chart() -> None:
+def test_a_study_gets_converted_facts_and_is_told_of_a_merged_chart() -> None:
     events = "get_key:anna identify_trauma_patient:anna import_hl7_result:anna join_study:anna"
     report = short_story(events, seed=ASKING_AT_THE_END)
 
     export = last_answer(report, "study export")
 
     assert not report.breaches, str(report)
-    assert {"converted", "linked"} <= {each["cause"] for each in export["incomplete"]}
-    assert export["left_out"]["facts from C-CDA documents and HL7 v2 messages"] == 2, "the result and its report"
+    assert {each["cause"] for each in export["incomplete"]} & {"converted", "linked"} == {"linked"}
 
 
 @pytest.mark.slow
