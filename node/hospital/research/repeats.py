@@ -19,11 +19,11 @@ class StatedFact(NamedTuple):
     """An extract, with its record's exact ``time``. ``original`` is empty unless it was converted from one."""
 
     extract: Resource
-    time: Hashable
+    time: int | str
     original: bytes
 
 
-def exact_time(source: Resource) -> Hashable:
+def exact_time(source: Resource) -> int | str:
     """Return when a fact happened or began, in a form that does not depend on the time zone; empty if unknown."""
     text = str(next(values_at_paths(source, *_TIMES), ""))
     try:

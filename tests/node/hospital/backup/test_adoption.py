@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 import trio
-from tests.support.merging_hospitals import Merger
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode, typed_id
@@ -40,6 +39,7 @@ from tests.support.governance_ledger import vote_for
 from tests.support.hospitals import PIA, content_of, erasing
 from tests.support.json_views import as_json
 from tests.support.live_node import all_is_done
+from tests.support.merging_hospitals import Merger
 from tests.support.product_ledger import GTIN, LOT, PREFIX
 from tests.support.small_ledger import Actor
 from tests.support.snapshot_imports import drop_old_blocks
