@@ -1,5 +1,6 @@
 import ast
 from collections import Counter
+from itertools import takewhile
 
 from tests.support.source_tree import PACKAGES, ROOT, python_files, shown, syntax_of
 
@@ -24,7 +25,8 @@ def positional_fields(declared: ast.ClassDef) -> int:
     if not head or any(word in head for word in ("kw_only=True", "Protocol", "TypedDict")):
         return 0
     fields = [each for each in declared.body if isinstance(each, ast.AnnAssign)]
-    return sum("ClassVar" not in ast.unparse(each.annotation) for each in fields)
+    types = takewhile(lambda each: each != "KW_ONLY", (ast.unparse(each.annotation) for each in fields))
+    return sum("ClassVar" not in each for each in types)
 
 
 def test_no_module_is_a_drawer_for_odds_and_ends() -> None:

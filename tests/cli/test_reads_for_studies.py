@@ -7,6 +7,7 @@ import trio
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.versions import RELEASED
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.records.release.read_messages import RecordKeyRequest, RecordKeysRequest
@@ -57,8 +58,8 @@ class Reading(Studies):
 
 
 @pytest.fixture(scope="module")
-def reading(tmp_path_factory):
-    with operated(tmp_path_factory.mktemp("v")) as network:
+def reading(request, tmp_path_factory):
+    with operated(tmp_path_factory.mktemp("v"), version=getattr(request, "param", RELEASED)) as network:
         yield Reading(network)
 
 
@@ -111,6 +112,7 @@ def test_a_prescription_has_the_code_of_a_medicine_that_is_a_record_of_its_own(r
 
 
 @pytest.mark.usefixtures("old_custodian")
+@pytest.mark.parametrize("reading", [3], indirect=True, ids=["the last version of 0.5.0"])
 def test_the_command_builds_the_view_and_warns_if_the_custodian_is_older(reading):
     words = f"record get {reading.record} --study {reading.study} --out {reading.out} --as ren --node south"
 
@@ -123,6 +125,7 @@ def test_the_command_builds_the_view_and_warns_if_the_custodian_is_older(reading
 
 
 @pytest.mark.usefixtures("old_custodian")
+@pytest.mark.parametrize("reading", [3], indirect=True, ids=["the last version of 0.5.0"])
 def test_a_node_passes_no_key_for_a_study_to_a_gateway_a_page_or_an_older_command(reading):
     access = IdKind.ACCESS.parse(reading.get()["access"])
     reader = reading.network.nodes["south"].reader

@@ -588,7 +588,7 @@ def test_each_further_record_costs_its_custodian_one_decryption_with_its_own_key
     def opened():
         calls = []
         with monkeypatch.context() as patch:
-            for owner, name in ((row_encryption, "open_at_rest"), (data_keys, "open_pointer")):
+            for owner, name in ((row_encryption.AtRestCipher, "decrypt"), (data_keys, "open_pointer")):
                 real = getattr(owner, name)
                 patch.setattr(owner, name, lambda *given, real=real: (real(*given), calls.append(real))[0])
             own.export()
