@@ -2,10 +2,12 @@
 
 from typing import NamedTuple
 
+from caretrace.answers.gaps import RecordGap
 from caretrace.answers.worklist import OwnChart
 from caretrace.client.errors import CareTraceError
 from caretrace.client.lookup import call_operation
 from caretrace.client.people import linked_dids
+from caretrace.client.record_lists import RecordListing, list_records
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
@@ -49,16 +51,46 @@ def find_account(session: Session, key: Key) -> PatientAccount:
     return PatientAccount([wallet[each] for each in covered], [each for each in charts if each.patient not in covered])
 
 
+def name_other_charts(session: Session, account: PatientAccount, gaps: list[RecordGap]) -> list[RecordGap]:
+    """Return the gaps of an action on a whole account. In place of this node's ``linked``, each chart is named."""
+    others = [each for each in gaps if (each.cause, each.member) != ("linked", session.status.member)]
+    if others == gaps or not any(account):
+        return gaps
+    members = sorted({each.member for each in account.uncovered if each.status != "emptied"})
+    named = (RecordGap(member=each, cause="linked", types=[]) for each in members)
+    return [*others, *(each for each in named if each not in others)]
+
+
+def list_account(session: Session, patient: str, listings: list[RecordListing]) -> list[RecordListing]:
+    """Add the records of a patient's linked charts to her own ``listings``."""
+    account = find_account(session, session.key(patient))
+    dids = (encode_did(each.did) for each in account.linked_keys)
+    linked = (list_records(session.asking_as(each), each) for each in dids)
+    return [each._replace(gaps=name_other_charts(session, account, each.gaps)) for each in (*listings, *linked)]
+
+
 def describe_uncovered(chart: OwnChart) -> str:
     """Say where a chart is, and how the patient can reach it."""
     return _ADVICE.get(chart.status, "{member} has another chart of yours. Ask its desk").format(member=chart.member)
 
 
+def notes_on_consent(session: Session, patient: str) -> list[str]:
+    """Name the hospitals of the patient's charts that a consent for this one does not open."""
+    try:
+        charts = _fetch_own_charts(session, patient)
+    except CareTraceError as error:
+        # A consent needs only the ledger, and must not fail with this hospital's store.
+        return [f"the node cannot say whether you have other charts, which this consent does not cover ({error.code})"]
+    members = sorted({each.member for each in charts if each.status != "emptied"})
+    return [f"this consent does not cover your other chart at {each}" for each in members]
+
+
 def _fetch_own_charts(session: Session, patient: str) -> list[OwnChart]:
+    """Return the other charts that the node knows of a patient."""
     try:
         return call_operation(session, OWN_CHARTS, OfPatient(patient))[0].charts
     except CareTraceError as error:
-        # Release 0.8.0 lacks the route. Its lists of records still have the gap ``linked``.
-        if error.code != "http.no_such_path":
+        # Release 0.8.0 lacks the route, and another key may be asking. Lists of records still have the gap ``linked``.
+        if error.code not in ("http.no_such_path", "http.not_yours"):
             raise
         return []

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -95,15 +96,18 @@ def test_an_objector_claims_her_file_and_closes_it_in_one_step_that_can_be_repea
     assert desk(f"consent show {done['exclusion']}")["emergency"]
 
 
-def test_closing_a_file_also_erases_a_linked_one(desk: Desk) -> None:
+def test_export_and_erasure_cover_a_linked_chart(desk: Desk, tmp_path: Path) -> None:
     for name in ("lea", "lea-again"):
         desk.new_key(name)
         desk(f"patient register --as {name}")
     desk("patient link --with lea-again --as lea")
     record = desk.add_record("lea-again")
 
+    exported = desk(f"patient export --as lea --out {tmp_path}")
     closed = desk("patient close --as lea --yes")
 
+    assert [each.stem for each in tmp_path.glob("other-charts/*/records/*")] == [record]
+    assert (exported["linked"][0]["trail_complete"], exported["unproved_charts"]) == (True, [])
     assert ([each["erasures"] for each in closed["linked"]], "not_erased" in closed) == ([[record]], False)
 
 

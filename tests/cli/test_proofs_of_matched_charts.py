@@ -126,14 +126,14 @@ def test_the_library_proves_these_charts_too(charts: Charts, node: str, monkeypa
     assert trail.is_complete
 
 
-def test_an_export_and_its_verifier_say_that_these_reads_are_not_verified(charts: Charts, tmp_path: Path) -> None:
+def test_an_export_has_the_proofs_of_these_trails(charts: Charts, tmp_path: Path) -> None:
     exported = charts.desk(f"patient export --as pia --out {tmp_path}")
     exit_code, said = run(tmp_path, tmp_path)
 
-    assert set(exported["unproved_charts"]) == {charts.merged, charts.matched}
+    assert exported["unproved_charts"] == []
     history = json.loads((tmp_path / "looks.json").read_text())
-    assert dict(reads_in(history)) == {charts.merged: True, charts.matched: True}
-    assert "(not verified)" in (tmp_path / "looks.txt").read_text()
+    assert dict(reads_in(history)) == {charts.merged: False, charts.matched: False}
+    assert len([*tmp_path.glob("other-charts/*/trail.proof")]) == 2
     assert exit_code == 0
     assert f"Not verified: the accesses to the patient's other chart '{charts.matched}'" in said
 

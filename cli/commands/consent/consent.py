@@ -9,6 +9,7 @@ import shlex
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
@@ -79,7 +80,7 @@ from cli.consent_text import (
     format_provision_tree,
 )
 from cli.encrypted_research import run_consent_check
-from cli.layout import format_fields, format_purpose, format_table, format_timestamp, short_id
+from cli.layout import format_fields, format_purpose, format_table, format_timestamp, printable, short_id
 from cli.lookup import (
     HOSPITAL_ENDS_SINCE,
     format_actor,
@@ -156,9 +157,15 @@ def grant_consent(
     call = prepare_grant(
         session, stated, patient=who, signer=signer, uses=uses, records_max=records_max, with_names=with_names
     )
-    return submit_prepared(
+    # Imported late: only this command needs it.
+    from caretrace.client.own_charts import notes_on_consent
+
+    _, patient, ward = find_signer_and_patient(session, who, signer)
+    notes = [] if ward else notes_on_consent(session, patient)
+    result = submit_prepared(
         session, call, lambda made: {"consent": made.id, "until": made.until and format_rfc3339(made.until)}
     )
+    return replace(result, note="\n".join(filter(None, (result.note, *map(printable, notes)))))
 
 
 @consent.command(

@@ -20,6 +20,8 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import fetch_person, find_did
 from caretrace.client.many_reads import BatchRecordReader, RecordToRead
+from caretrace.client.own_charts import PatientAccount, describe_uncovered, find_account, name_other_charts
+from caretrace.client.passes import sign_pass
 from caretrace.client.record_lists import (
     format_gap_warnings,
     gap_json_fields,
@@ -28,7 +30,14 @@ from caretrace.client.record_lists import (
     wait_for_ehr_sync,
 )
 from caretrace.client.session import Session
-from caretrace.client.trail import TRANSACTIONS, VerifiedTrail, fetch_entry_receipt, fetch_whole_trail, verify_trail
+from caretrace.client.trail import (
+    TRANSACTIONS,
+    VerifiedTrail,
+    fetch_entry_receipt,
+    fetch_whole_trail,
+    verify_matched_trail,
+    verify_trail,
+)
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.private_file import private_writer, write_private
@@ -67,6 +76,14 @@ _WITHHELD_MESSAGE = (
 )
 
 
+def _folder_of(export: Path, chart: str) -> Path:
+    """Create the folder of one of the patient's other charts within an export."""
+    folder = export / "other-charts" / parse_did(chart).hex()[:12]
+    for each in (folder.parent, folder):
+        each.mkdir(mode=0o700, exist_ok=True)
+    return folder
+
+
 class ChartExporter:
     """The folder of one patient's chart."""
 
@@ -77,6 +94,7 @@ class ChartExporter:
         self._patient = patient
         self._folder = folder
         self._verified = set[str]()
+        self._other_trails: dict[str, list[Json]] = {}
         self.is_withheld = False
         self.unproved_charts: list[str] = []
         for name in ("records", "receipts"):
@@ -112,6 +130,14 @@ class ChartExporter:
         write_private(self._folder / "trail-excel.csv", as_excel_tsv(trail_entries, FIELDS), replace=True)
         return found
 
+    def write_matched_trails(self, account: PatientAccount) -> None:
+        """Verify the trails of the patient's unclaimed charts, and write their proofs."""
+        for chart in (each.patient for each in account.uncovered if each.patient and each.status != "linked"):
+            found = verify_matched_trail(self._session, chart, {}, [sign_pass(self._session, self._key, self._patient)])
+            if found and found.proof and found.is_complete:
+                write_private(_folder_of(self._folder, chart) / "trail.proof", encode(found.proof), replace=True)
+                self._other_trails[chart] = found.lines
+
     def write_repeats(self) -> int:
         """Write the repeated reads in this node's log, with their proof; return how many there are.
 
@@ -139,7 +165,7 @@ class ChartExporter:
         """
         looks = AccessReportFetcher(self._session, self._patient, signer=self._key, may_prompt=True)
         failure = None
-        found = looks.fetch_beside({}, {self._patient: trail_entries})
+        found = looks.fetch_beside({}, {self._patient: trail_entries, **self._other_trails})
         self.unproved_charts = found.unproved_charts
         try:
             looks.check(found, {})
@@ -189,11 +215,12 @@ class ChartExporter:
             self._session.open(self._key)
             self._write_json("research.json", fetch_research_status(self._session, parse_did(self._patient)))
 
-    def write_gaps(self) -> list[RecordGap]:
+    def write_gaps(self, account: PatientAccount) -> list[RecordGap]:
         """Have the hospitals sync the chart from their EHRs. Write and return the remaining gaps."""
         gaps = wait_for_ehr_sync(
             self._session, self._patient, **build_listing_auth_query(self._session, self._key, self._patient)
         )
+        gaps = name_other_charts(self._session, account, gaps)
         (self._folder / _GAPS_FILE).unlink(missing_ok=True)
         if gaps:
             text = printable("".join(f"{each}\n" for each in format_gap_warnings(gaps)))
@@ -300,6 +327,8 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
 
     Each record is read with the patient's key, which appears in the trail like any reading. A README explains the
     files. If the command is interrupted, or a hospital cannot be reached, run it again: it fetches what is missing.
+
+    It includes the charts that you have linked, if the wallet has their keys, and names your other ones.
     """
     key = session.only_key(who)
     did = find_did(session, patient) if patient else encode_did(key.did)
@@ -312,8 +341,25 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
     folder.mkdir(mode=0o700, exist_ok=True)
     if (folder / _README).exists() and not (folder / "records.json").exists():
         raise usage_error(f"{folder / _README} exists, and is not part of an export", "--out with a new folder")
+    account = find_account(session, key) if did == encode_did(key.did) else PatientAccount([], [])
+    linked = [_export_linked(session, each, folder) for each in account.linked_keys]
+    return _export(session, key, did, folder, out, account, linked)
+
+
+def _export_linked(session: Session, key: Key, export: Path) -> CommandResult:
+    did = encode_did(key.did)
+    folder = _folder_of(export, did)
+    asking = session.asking_as(did)
+    return _export(asking, key, did, folder, folder, find_account(asking, key), [])
+
+
+def _export(
+    session: Session, key: Key, did: str, folder: Path, out: Path, account: PatientAccount, linked: list[CommandResult]
+) -> CommandResult:
+    """Write one chart to ``folder``, which has the ``linked`` ones already. Pack it if ``out`` is another path."""
     exporter = ChartExporter(session, key, did, folder)
-    gaps = exporter.write_gaps()
+    gaps = exporter.write_gaps(account)
+    exporter.write_matched_trails(account)
     records = exporter.write_records()
     # Before the trail, so that the trail has the permit of each repeated read.
     repeats, failure = _write_repeats(exporter)
@@ -325,7 +371,10 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
     _write_offline(session, did, folder)
     missing = [record for record in records if not record["file"]]
     is_later = any(record["try_again"] for record in missing) or has_transient_gap(gaps)
-    if is_archive and not is_later:
+    is_later |= any(each.exit_code == Exit.UNREACHABLE for each in linked)
+    proved = {each.fields["patient"] for each in linked if each.fields["trail_complete"]}
+    exporter.unproved_charts = [each for each in exporter.unproved_charts if each not in proved]
+    if out != folder and not is_later:
         _pack(folder, out)
     fields = {
         "patient": did,
@@ -343,27 +392,38 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
     failures = {"this hospital's repeated openings are missing": failure, "a hospital's log is not checked": unchecked}
     notes += [f"{what}: {error}" for what, error in failures.items() if error and error.code != WITHHELD]
     notes += [*_notes_on_scope(exporter), *map(printable, format_gap_warnings(gaps))]
-    code = _exit_code([failure, unchecked], is_later=is_later)
+    notes += _notes_on_account(account, linked)
+    code = _exit_code([failure, unchecked], linked, is_later=is_later)
     shown = fields | {"trail_complete": "proved" if trail.is_complete else "not proved; verify_export.py says why"}
     fields["unproved_charts"] = exporter.unproved_charts
+    fields |= {"linked": [each.fields for each in linked]} if linked else {}
     fields |= gap_json_fields(gaps, [], is_withheld=exporter.is_withheld)
     return CommandResult(fields, format_fields(shown.items()), "\n".join(notes), exit_code=code).with_sentence(
         f"Wrote the patient's file to {out}.",
         format_count(len(records) - len(missing), "record"),
         f"without {erased:,} that the patient asked to erase" if erased else "",
         f"{len(missing) - erased:,} could not be fetched" if len(missing) > erased else "",
+        f"{format_count(len(linked), 'linked chart')} in other-charts" if linked else "",
         _format_trail_status(trail),
         mark=StatusMark.WARNING if notes else StatusMark.GOOD,
     )
 
 
-def _exit_code(failures: list[CareTraceError | None], *, is_later: bool) -> Exit:
+def _exit_code(failures: list[CareTraceError | None], linked: list[CommandResult], *, is_later: bool) -> Exit:
     is_forged = any(error and error.code == LogMismatchError.code for error in failures)
+    is_forged |= any(each.exit_code == Exit.UNVERIFIED for each in linked)
     if is_forged:
         return Exit.UNVERIFIED
     if is_later:
         return Exit.UNREACHABLE
     return Exit.OK
+
+
+def _notes_on_account(account: PatientAccount, linked: list[CommandResult]) -> list[str]:
+    left = (describe_uncovered(each) for each in account.uncovered if each.status != "emptied")
+    # A linked chart's own proof does not cover the first chart, which has one too.
+    lines = (line for each in linked for line in each.note.splitlines() if line != _UNPROVED_MESSAGE)
+    return [*(f"not exported: {printable(each)}" for each in left), *(f"linked chart: {each}" for each in lines)]
 
 
 def _notes_on_scope(exporter: ChartExporter) -> list[str]:

@@ -198,15 +198,19 @@ def _with_conversion(session: Session, added: CommandResult, made: FiledRecord, 
 def list_records(session: Session, who: str, linked: bool) -> CommandResult:
     """List a patient's records, the newest first. If a name has keys for several hospitals, list the records of all.
 
-    Clinicians and operators also get those of the charts that hospitals have matched with this one.
+    Clinicians and operators also get those of the charts that hospitals have matched with this one. The patient gets
+    those that she has also linked.
     """
     # Imported late: only this command needs it.
     from caretrace.client import record_lists
     from caretrace.client.matched_charts import list_matched_charts
+    from caretrace.client.own_charts import list_account
 
     dids = [find_did(session, who)] if is_did(who) else find_dids(session, who)
     list_chart = partial(record_lists.list_records, session, linked="true" if linked else None)
     lists = [each for did in dids for each in list_matched_charts(session, did, list_chart).values()]
+    if session.caller and session.caller in dids and any(gap.cause == "linked" for each in lists for gap in each.gaps):
+        lists = list_account(session, session.caller, lists)
     found = [record for each in lists for record in each.records]
     if linked or len(lists) > 1:
         # The wallet and the hospital may both know that two DIDs belong to the same patient.

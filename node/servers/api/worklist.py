@@ -15,6 +15,7 @@ from node.hospital.ehr.identity.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import PatientSearchError
+from node.hospital.people.person import person_of
 from node.hospital.services import NodeServices
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.servers.api import authorization
@@ -126,8 +127,8 @@ class IdentityWorklistRoutes:
     async def own_charts(self, patient: PatientDid) -> OwnCharts:
         """A patient's other charts, which her key does not control. Her delegates do not get them."""
         state = self._services.ledger.state
-        chart = require_patient_did(self._services, patient)
-        person = await in_thread(self._services.ehr.index.person_of, chart, reads_only=True)
+        relations = self._services.release_policies.relation_store
+        person = await in_thread(person_of, relations, state, parse_did_param(patient, "patient"), reads_only=True)
         statuses = dict.fromkeys(person.auditable, "emptied")
         statuses |= {each: "unclaimed" if is_unclaimed_patient(state, each) else "claimed" for each in person.same}
         statuses |= dict.fromkeys(person.linked, "linked")

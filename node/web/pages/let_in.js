@@ -9,6 +9,7 @@ import { hasRead, namedKinds } from './names.js';
 import { physicianSearch, withButton } from './physicians.js';
 import { fromSigned, sentence, span, terms, treatingAt, whose } from './provisions.js';
 import { USUAL, WITHOUT_LETTERS, consentNotice } from './scope.js';
+import { otherChartsNote } from './own_charts.js';
 import { choice, doing, h, present, say, several, summary } from './view.js';
 
 const DAY_S = 86_400;
@@ -138,7 +139,7 @@ export async function show(here) {
     return say(words('letIn.done'));
   });
   describe();
-  return [h('h1', {}, words('page.let-in')), h('form', { class: 'stack', id: 'grant', onsubmit: sign, onchange },
+  return [h('h1', {}, words('page.let-in')), await otherChartsNote(here), h('form', { class: 'stack', id: 'grant', onsubmit: sign, onchange },
     h('div', { class: 'part' }, who, summary(words('letIn.other'), h('div', { class: 'stack' }, byName.fields, byCode('code', words('letIn.take'), take)))), leaving,
     h('div', { class: 'part' }, what), h('div', { class: 'part' }, howLong), preview,
     h('p', { class: 'soft' }, `${consentNotice('TREAT')} ${words('letIn.purpose')}`), h('button', { class: 'main wide' }, words('letIn.sign')))];

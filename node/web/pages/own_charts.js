@@ -1,6 +1,7 @@
 // Names the patient's other health records, which an action of this account does not reach.
 import { get } from '../js/node.js';
 import { words } from '../words/words.js';
+import { h } from './view.js';
 
 /** @typedef {{ member: string, patient: string | null, status: string }} OwnChart */
 
@@ -17,4 +18,13 @@ export async function otherChartLines({ me, names, patient }, ignored = []) {
   const lines = charts.filter(({ status }) => !ignored.includes(status))
     .map(({ member, status }) => words(`otherChart.${status}`, { hospital: names.hospital(member) }));
   return [...new Set(lines)];
+}
+
+/**
+ * Return a note that names the charts which a list, a download or a consent leaves out; null if there are none.
+ * @param {any} here
+ */
+export async function otherChartsNote(here) {
+  const lines = await otherChartLines(here, ['emptied']);
+  return lines.length ? h('p', { class: 'card', id: 'other-charts' }, [words('otherChart.notCovered'), ...lines].join(' ')) : null;
 }

@@ -131,7 +131,7 @@ class ActivityPage {
       <div class="checks">
         ${warning}
         ${failure && !isPruned ? html`<p class="card alarm" id="not-loaded">${words('activity.notLoaded', { why: troubleWords(failure) })}</p>` : omitted}
-        ${trail.note(isPrinted, looks.patients.length > 1)}${looks.note(this.#checkLogs, isPrinted)}
+        ${trail.note(isPrinted, this.#history.hasUnprovedCharts)}${looks.note(this.#checkLogs, isPrinted)}
       </div>
       <div class="stack notices">${notices}</div>
       ${this.#filterFields()}${people}

@@ -7,6 +7,7 @@ import { words } from '../words/words.js';
 import { gapLines, gapWarning, overviewOf } from './gaps.js';
 import { ownPurpose } from './my_records.js';
 import { failures, openRecords } from './record_list.js';
+import { otherChartsNote } from './own_charts.js';
 import { doing, h, lead, nothing, present, save, say, summary, troubleWords } from './view.js';
 
 const AT_ONCE = 64;
@@ -27,7 +28,7 @@ export async function show(here) {
   }
   await draw(first);
   const warning = gapWarning(here, here.patient, first, (overview) => draw(overview).catch((error) => say(troubleWords(error), true)));
-  return [h('h1', {}, words('page.take')), lead(words('take.lead')), ...warning, h('div', { class: 'stack' },
+  return [h('h1', {}, words('page.take')), lead(words('take.lead')), await otherChartsNote(here), ...warning, h('div', { class: 'stack' },
     h('section', { class: 'card stack' }, h('h2', {}, words('take.readable')), h('p', {}, words('take.document')),
       h('p', {}, h('a', { class: 'button main', id: 'to-document', href: '#document' }, words('take.pdf')))), place)];
 }

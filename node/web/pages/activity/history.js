@@ -4,6 +4,7 @@ import { nowS } from '../../js/node.js';
 import { Looks } from '../looks.js';
 import { hasRead } from '../names.js';
 import { check, unprovedLine } from '../checked.js';
+import { provedMatches } from './matched_trails.js';
 import { cameOf, dayOf, newestFirst } from './visits.js';
 
 /** @typedef {import('./visits.js').Line} Line */
@@ -16,9 +17,11 @@ export class AccessHistory {
 
   /**
    * @param {any} here
-   * @param {{ trail: any, looks: any, warning: unknown }} sources `warning` says why the trail is not proved
+   * @param {{ trail: any, looks: any, warning: unknown, matches?: Map<string, Line[]> }} sources `warning` says why the trail is not
+   *   proved. `matches` has the proved lines of her other charts.
    */
-  constructor(here, { trail, looks, warning }) {
+  constructor(here, { trail, looks, warning, matches = new Map() }) {
+    this.matches = matches;
     this.#here = here;
     this.trail = trail;
     this.looks = looks;
@@ -35,7 +38,9 @@ export class AccessHistory {
     const load = (trails) => new Looks(here, status, trails).load();
     /** @type {any[]} */
     const [checked, linked] = status.protocol.version >= 3 ? await Promise.all([check(here, status), load('linked')]) : [{}];
-    if (checked.list) return new AccessHistory(here, { trail: checked.list, looks: linked, warning: null });
+    if (checked.list) {
+      return new AccessHistory(here, { trail: checked.list, looks: linked, warning: null, matches: await provedMatches(here, linked.patients) });
+    }
     /** @param {boolean} isOpen */
     const note = (isOpen) => unprovedLine(here, status, isOpen);
     const trail = { lines: [], since: '', hasOlder: false, note, cases: (/** @type {Line[]} */ listed) => listed, others: () => null };
@@ -45,12 +50,15 @@ export class AccessHistory {
 
   get hasOlder() { return this.trail.hasOlder || this.looks.hasOlder; }
 
+  get hasUnprovedCharts() { return this.looks.patients.length > 1 + this.matches.size; }
+
   /** Both sources are loaded from this time on. */
   get #sinceMs() { return Math.max(...[this.trail.since, this.looks.since].map((since) => (since ? Date.parse(since) : -Infinity))); }
 
   /** @param {number} fromMs */
   #from(fromMs) {
-    return /** @type {Line[]} */ ([...this.trail.lines, ...this.looks.lines]).filter(({ time }) => Date.parse(time) >= fromMs).sort(newestFirst);
+    const listed = /** @type {Line[]} */ (this.looks.lines).filter(({ origin, patient }) => origin !== 'ledger' || !this.matches.has(String(patient)));
+    return /** @type {Line[]} */ ([this.trail.lines, listed, ...this.matches.values()].flat()).filter(({ time }) => Date.parse(time) >= fromMs).sort(newestFirst);
   }
 
   /** The lines of the days that are wholly loaded. */

@@ -47,7 +47,6 @@ async def by_result(site, mrn):
 
 async def by_gateway(site, mrn):
     gateway = await site.gateway()
-    await gateway.token(LABORATORY)
     patient = site.ehr.resources[f"Patient/p{mrn}"]
     return (await gateway.send(LABORATORY, "PUT", f"/Patient?identifier={site.system}|{mrn}", json=patient)).is_success
 
@@ -74,6 +73,8 @@ async def by_desk(site, mrn):
 @in_region
 async def test_each_interface_accepts_the_same_changes_of_a_name(north, accepts):
     store_results(north)
+    if accepts is by_gateway:
+        await (await north.gateway()).token(LABORATORY)
     # The desk types no national identifier.
     cases = [each for each in NAMES if not (accepts is by_desk and each[2])]
     verdicts = []

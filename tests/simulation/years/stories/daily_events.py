@@ -49,6 +49,7 @@ async def identify_trauma_patient(s: Scene) -> None:
     unknown = Person("Unknown", "Unknown", "", {s.at: number}, f"unknown{number}")
     fact = s.world.add_fact(s.person, s.at, s.kind, (), s.now_s)
     fact.is_in_duplicate = True
+    fact.duplicate_mrn = number
     s.remarks.append(fact.now.marker)
     s.ehr.write_person(unknown)
     s.ehr.write_fact(fact, unknown.nickname)

@@ -20,7 +20,12 @@ async def _file(s: Scene) -> str:
     return registered["patient"]
 
 
-@event(when=lambda s: s.at in s.person.reviews, weight=16)
+def _has_task(s: Scene) -> bool:
+    has_duplicate = any(each.duplicate_mrn and each.hospital == s.at for each in s.world.facts_of(s.person))
+    return s.at in s.person.reviews or (has_duplicate and s.at in s.person.keys)
+
+
+@event(when=_has_task, weight=16)
 async def work_off_tasks(s: Scene) -> None:
     """The desk of {s.at} works off its worklist"""
     await s.work_off_tasks()

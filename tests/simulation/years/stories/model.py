@@ -52,6 +52,8 @@ class Fact:
     is_in_duplicate: bool = False
     """It was copied into the chart of an unidentified patient, which stays a chart of its own after the merge."""
     is_only_in_duplicate: bool = False
+    duplicate_mrn: str = ""
+    """The MRN of that chart, until the desk has moved its records."""
     is_erased: bool = False
     is_lost: bool = False
     was_restored: bool = False
@@ -70,6 +72,11 @@ class Fact:
     def now(self) -> Version:
         return self.versions[-1]
 
+    @property
+    def awaits_move(self) -> bool:
+        """Whether its duplicate chart is not emptied. A restore may bring that task back."""
+        return bool(self.duplicate_mrn) or (self.is_in_duplicate and self.was_restored)
+
     def change(self, now_s: float, **changes: object) -> None:
         self.versions.append(replace(self.now, since_s=now_s, **changes))
 
@@ -86,6 +93,8 @@ class Exclusion:
     label: str = ""
     record: Fact | None = None
     askers: tuple[Asker, ...] = ()
+    linked: tuple[tuple[str, str], ...] = ()
+    """The DID and the exclusion of each linked chart that was closed with this one."""
 
     @property
     def closes_chart(self) -> bool:

@@ -35,8 +35,8 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield from obstacles_to_chart(world, person, "south", "")
     if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):
         yield "a node that may know of the person's exclusions is down or damaged"
-    if fact.is_only_in_duplicate and asker not in (Asker.WARD, Asker.CLINIC, Asker.RESCUER):
-        yield "it is in a second chart, and the permission names only the first"
+    if fact.awaits_move and fact.is_only_in_duplicate and asker not in (Asker.WARD, Asker.CLINIC, Asker.RESCUER):
+        yield "the desk has not moved it from a merged duplicate yet"
     if fact.hospital in person.objections and not fact.is_imported:
         yield "the person has stopped the copying"
     if fact.awaits_review:
@@ -59,7 +59,7 @@ def obstacles_behind_gap(
     if world.broken_nodes and cause in ("matching", "identity"):
         yield "another hospital cannot compare its patients"
     if cause in OTHER_CHART_CAUSES and len(person.numbers) > 1:
-        yield "the person has charts at two hospitals"
+        yield "a key, a consent or a delegation covers the chart at only one of two hospitals"
     if person.undecided & {asker, hospital} or hospital in person.objections:
         yield "the person has stopped the copying"
     if person.exclusions and hospital != person.home and cause in ("identity", "record.in_doubt"):
@@ -67,8 +67,8 @@ def obstacles_behind_gap(
     for fact in world.facts:
         if fact.hospital == hospital and any(each.owner is person for each in fact.versions):
             yield from obstacles_to_fact(world, fact, asker) if fact.now.owner is person and fact.kind == kind else ()
-            if fact.is_in_duplicate and cause in OTHER_CHART_CAUSES:
-                yield "the person has a second chart at this hospital"
+            if fact.awaits_move and cause in OTHER_CHART_CAUSES:
+                yield "the desk has not emptied a merged duplicate yet"
             if fact.is_erased and fact.was_restored and (fact.kind, cause) == (kind, "refused"):
                 yield "the restored node cannot tell whether an entry of the EHR is the erased one"
             if fact.was_restored and cause in ("lost", "record.not_held"):

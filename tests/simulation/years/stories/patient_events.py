@@ -136,6 +136,9 @@ async def end_exclusion(s: Scene) -> None:
     exclusion = s.chance.choice(s.person.exclusions)
     s.remarks.append(str(exclusion))
     await s.choose(f"consent end-exclusion {exclusion.id}")
+    for key in s.person.keys.values():
+        if linked := dict(exclusion.linked).get(key.did):
+            await s.town.do(f"consent end-exclusion {linked} --as {key.signer}", key.node, key.signer)
     s.person.exclusions.remove(exclusion)
 
 
@@ -193,14 +196,18 @@ async def close_file(s: Scene) -> None:
     """{s.person} closes the whole file, and has it erased"""
     closed = await s.choose(f"patient close --patient {s.key.did} --yes")
     # A file that is already closed keeps its one exclusion.
-    if closed["exclusion"] not in {each.id for each in s.person.exclusions}:
-        s.person.exclusions.append(Exclusion(closed["exclusion"], in_emergencies=True))
+    linked = {each["patient"]: each["exclusion"] for each in closed.get("linked", ())}
+    s.person.exclusions = [each for each in s.person.exclusions if each.id != closed["exclusion"]]
+    s.person.exclusions.append(Exclusion(closed["exclusion"], in_emergencies=True, linked=(*linked.items(),)))
+    hospitals = {at for at, key in s.person.keys.items() if key.did in (s.key.did, *linked)}
+    is_reported = hospitals == {*s.person.keys} or s.person.is_child or closed.get("not_erased")
+    s.judge.require(is_reported, 2, "patient close", f"another chart of {s.person} is neither erased nor named")
     # Hospitals copy nothing more, not even for the patient.
     s.person.undecided |= {*s.person.numbers}
     for fact in s.world.facts_of(s.person):
         # A guardian cannot erase what the hospital hides from them. The command must say so.
         is_hidden = closed.get("withheld") and fact.now.labels and fact.record not in closed["erasures"]
-        if (fact.record or fact.is_imported) and fact.hospital == s.person.home and not is_hidden:
+        if (fact.record or fact.is_imported) and fact.hospital in hospitals and not is_hidden:
             fact.is_erased = True
             fact.is_lost = False
 

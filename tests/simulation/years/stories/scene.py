@@ -171,13 +171,17 @@ class Scene:
         self.judge.check_service(answer)
 
     async def work_off_tasks(self) -> None:
-        """Answer the desk's worklist truthfully. Law 6: only a mistake of the EHR or of a machine makes a task."""
+        """Answer the desk's worklist truthfully. Law 6: only a mistake or a merged duplicate makes a task."""
         _, listed = await self.town.run("patient worklist", self.at)
         concerned = [each for each in self.world.people if self.at in each.reviews]
         for task in listed.get("tasks", ()):
             if task["kind"] == "silent_stay" and self.world.have_weeks_passed:
                 continue
-            self.judge.require(concerned, 6, "the worklist", f"the desk of {self.at} gets a needless task: {task}")
+            mrn = ((task["second"] or {}).get("number") or "").rpartition("|")[2]
+            moving = [each for each in self.world.facts if task["kind"] == "move" and mrn and each.duplicate_mrn == mrn]
+            self.judge.require(
+                concerned or moving, 6, "the worklist", f"the desk of {self.at} gets a needless task: {task}"
+            )
             entries = (task["first"], task["second"] or {})
             # The given name and the year of birth tell a story's people apart, and never change.
             is_same = (
@@ -185,7 +189,9 @@ class Scene:
                 == 1
             )
             decision = "done" if "done" in task["decisions"] else "same" if is_same else "different"
-            await self.town.run(f"patient worklist --{decision} {task['task']}", self.at)
+            exit_code, _ = await self.town.run(f"patient worklist --{decision} {task['task']}", self.at)
+            for fact in () if exit_code else moving:
+                fact.duplicate_mrn = ""
         for person in concerned:
             person.reviews.remove(self.at)
         for fact in self.world.facts:

@@ -65,10 +65,14 @@ def test_the_shortcuts_change_nothing_that_the_laws_decide() -> None:
 
 
 def short_story(events: str, *bugs: str, is_real: bool = False, seed: int = ALWAYS_ASKING) -> Report:
-    """Let events happen at north, to Annie unless they name Anna. They draw allergies."""
-    named = (each.partition(":") for each in events.split())
+    """Let events happen at north, to Annie unless they name ``:anna`` or ``@south``. They draw allergies."""
+    steps = []
+    for text in events.split():
+        named, _, hospital = text.partition("@")
+        event, _, person = named.partition(":")
+        steps.append(Step(event, person or "annie", hospital or "north", 1))
     with planted(bugs):
-        return live(seed, [Step(event, person or "annie", "north", 1) for event, _, person in named], is_real=is_real)
+        return live(seed, steps, is_real=is_real)
 
 
 @pytest.mark.slow
@@ -189,6 +193,21 @@ def test_a_search_warns_of_a_second_key_that_the_patient_has_linked() -> None:
 
     assert not report.breaches, str(report)
     assert any("$everything" in each and "source.linked" in each for each in report.trace)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "events",
+    [
+        "get_key grant identify_trauma_patient work_off_tasks add_entry",
+        "admit get_key transfer@south link_second_file@south close_file end_exclusion",
+    ],
+)
+def test_her_account_covers_a_merged_duplicate_and_a_linked_chart(events: str) -> None:
+    report = short_story(events)
+
+    assert not report.breaches, [*map(str, report.breaches)]
+    assert any("worklist --same" in each or '"linked": [{"patient"' in each for each in report.trace)
 
 
 @pytest.mark.slow

@@ -1,0 +1,29 @@
+// Proves the trails of a patient's unclaimed charts, which hospitals have matched or merged with hers.
+import { fetchMatchedTrail, isFromStart, linesOf } from '../../js/trail.js';
+import { isSeen } from '../names.js';
+
+/** @typedef {import('./visits.js').Line} Line */
+
+/**
+ * Return the proved lines of each of these charts. One without a whole proof is left out, and the page says so.
+ * @param {any} here
+ * @param {string[]} charts
+ * @returns {Promise<Map<string, Line[]>>}
+ */
+export async function provedMatches(here, charts) {
+  const { me, names, patient } = here;
+  const proved = new Map();
+  for (const chart of patient === me.did ? charts.filter((each) => each !== patient) : []) {
+    const trail = await fetchMatchedTrail(me, await here.verify(), chart).catch((error) => {
+      if (!error.code) throw error;
+      return null;
+    });
+    if (!trail || !isFromStart(trail)) continue;
+    /** @type {any[]} */
+    const lines = linesOf(trail).filter(isSeen);
+    await names.look(lines.map(({ actor }) => actor).filter((actor) => actor.startsWith('did:')));
+    names.learn(lines);
+    proved.set(chart, lines.map((line) => ({ ...line, member: line.member ?? names.memberOf(line.actor) ?? line.said.reporter })));
+  }
+  return proved;
+}
