@@ -18,6 +18,7 @@ _ADVICE = {
     "unclaimed": "{member} has another chart of yours, without a key. Ask its desk to merge it, or to let you claim it",
     "claimed": "{member} has another chart of yours, with its own key. Link both with caretrace patient link",
     "linked": "{member} has a linked chart whose key is not in this wallet. Repeat the command with that key",
+    "elsewhere": "your linked chart at {member} is read through the node of {member}. Repeat the command there",
     "emptied": "{member} keeps blocked copies of the records of a merged duplicate. Ask its privacy officer",
 }
 
@@ -49,6 +50,19 @@ def find_account(session: Session, key: Key) -> PatientAccount:
     ]
     covered = [each for each in signed if each in wallet]
     return PatientAccount([wallet[each] for each in covered], [each for each in charts if each.patient not in covered])
+
+
+def readable_here(session: Session, account: PatientAccount) -> PatientAccount:
+    """Return an account for reading records, which each key does only through the node of its own hospital."""
+    here = PatientAccount([], [*account.uncovered])
+    for key in account.linked_keys:
+        did = encode_did(key.did)
+        member = session.present_name(session.asking_as(did).member_of(did))
+        if member == session.status.member:
+            here.linked_keys.append(key)
+        else:
+            here.uncovered.append(OwnChart(member=member, patient=did, status="elsewhere"))
+    return here
 
 
 def name_other_charts(session: Session, account: PatientAccount, gaps: list[RecordGap]) -> list[RecordGap]:

@@ -1,5 +1,7 @@
 """ADT feeds by MLLP at real nodes: a transfer on the web pages, and the messages of a simulated hospital."""
 
+import pathlib#P
+from tests.support.desk_page import search
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor
@@ -17,6 +19,7 @@ from tests.support.running_network import running_network, until
 from tests.support.source_tree import ROOT
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
+NORTH = ("--node", "north")
 SIMULATED = ROOT.parent / "shared" / "data" / "hl7v2" / "simhospital" / "messages.hl7"
 
 
@@ -74,6 +77,67 @@ def test_the_desk_confirms_a_transfer_and_the_physician_sees_both_hospitals_alle
         physician.see("main", "Penicillin")
         physician.see("main", "Latex")
         assert physician.run("return document.querySelector('#gaps').hidden")
+
+
+@pytest.fixture
+def duplicate(town, ports, tmp_path):
+    """Pia has an account, and north admits her under a second MRN."""
+    named = ("--given", "Pia", "--family", "Berg", "--born", "2.1.1960")
+    town.ask("patient", "name", "201", "--patient", "pia", *named, *NORTH)
+    admission = b"MSH|^~\\&|||||||ADT^A01|2|P|2.5\rPID|1||202||Berg^Pia||19600102|F\rPV1|1|I"
+    assert b"MSA|AA" in send_by_mllp(ports["north"], admission)
+    until(lambda: town.ask("patient", "worklist", *NORTH)["tasks"])
+    path = tmp_path / "allergy.json"
+    path.write_text(json.dumps({"resourceType": "AllergyIntolerance", "code": {"text": "Latex"}}))
+    town.ask("record", "add", str(path), "--patient", "202", "--category", "allergy", *NORTH)
+    return town.ask("patient", "show", "202", *NORTH)["did"]
+
+
+def test_her_pages_name_a_duplicate_until_the_desk_has_moved_its_records(town, duplicate):
+    with staff_pages(town, "north") as desk, browsing() as phone:
+        import tests.support.browser as b; b.PATIENCE_S=25#P
+        desk.resize(1300, 1300)#P
+        desk.press("nav a[href='#desk']")
+        search(desk, "Pia Berg", "2.1.1960")
+        desk.press("button.person", "MRN 201")
+        desk.press("#chart-links [data-kind=duplicate] button", "Same person")
+        assert desk.see("#chart-links .question").count("Pia Berg (born") == 2
+        desk.picture(pathlib.Path("/tmp/person1.png"))#P
+        desk.press("#chart-links [data-confirm]")
+        desk.see("#chart-links [data-kind=move]")
+        why = ("--reason", "OVRER", "--words", "collapsed at home")
+        town.ask("access", "emergency", "--patient", duplicate, *why, "--as", "ben", "--node", "south")
+        town.settle()
+
+        sign_in(phone, town.place("north").web, town, "pia")
+        phone.run("location.hash = '#let-in'")
+        phone.see("#other-charts", "another health record of yours")
+        phone.run("location.hash = '#seen'")
+        phone.press("#checked summary")
+        phone.resize(420, 1400);phone.picture(pathlib.Path("/tmp/person2.png"))#P
+        assert "not checked" not in phone.see("#checked")
+        print(phone.see("main"))#P
+        phone.run("location.hash = '#allowed'")
+        phone.press("#close-file summary")
+        phone.see("#not-erased", "This erases only this health record")
+        phone.picture(pathlib.Path("/tmp/person3.png"))#P
+
+        desk.press("#chart-links button", "move the records")
+        desk.see("#chart-links .question", "Nobody can undo this")
+        desk.press("#chart-links [data-confirm]")
+        until(lambda: desk.run("return !document.querySelector('#chart-links [data-kind=move]')"))
+        desk.press("summary", "opt-out")
+        desk.write("#objection [name=number]", "201")
+        desk.write("#objection [name=by]", "Carla Roth")
+        desk.press("#objection button")
+        desk.see("#opt-out-form", "Pia Berg, born")
+        desk.picture(pathlib.Path("/tmp/person4.png"))#P
+        desk.write("#opt-out-form [name=by]", "Carla Roth")
+        desk.press("#opt-out-form button")
+        desk.see("#said", "has an account")
+
+    listed = town.ask("record", "list", "--patient", "pia", *NORTH)
+    assert ([each["category"] for each in listed["records"]], "incomplete" in listed) == (["allergy"], False)
 
 
 @pytest.mark.skipif(not SIMULATED.exists(), reason="the messages of Simulated Hospital are absent")

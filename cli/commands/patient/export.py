@@ -1,5 +1,6 @@
 """``caretrace patient export``: writes a patient's whole chart to a folder."""
 
+from caretrace.client.own_charts import readable_here
 import json
 import os
 import shutil
@@ -131,9 +132,10 @@ class ChartExporter:
         return found
 
     def write_matched_trails(self, account: PatientAccount) -> None:
-        """Verify the trails of the patient's unclaimed charts, and write their proofs."""
+        """Verify the trails of the patient's charts whose records are not exported, and write their proofs."""
         for chart in (each.patient for each in account.uncovered if each.patient and each.status != "linked"):
-            found = verify_matched_trail(self._session, chart, {}, [sign_pass(self._session, self._key, self._patient)])
+            passes = [sign_pass(self._session, self._key, self._patient)]
+            found = verify_matched_trail(self._session.asking_as(chart), chart, {}, passes)
             if found and found.proof and found.is_complete:
                 write_private(_folder_of(self._folder, chart) / "trail.proof", encode(found.proof), replace=True)
                 self._other_trails[chart] = found.lines
@@ -328,7 +330,8 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
     Each record is read with the patient's key, which appears in the trail like any reading. A README explains the
     files. If the command is interrupted, or a hospital cannot be reached, run it again: it fetches what is missing.
 
-    It includes the charts that you have linked, if the wallet has their keys, and names your other ones.
+    It includes your linked charts at this hospital, if the wallet has their keys. Of your other charts, it names the
+    hospitals, and proves the trails.
     """
     key = session.only_key(who)
     did = find_did(session, patient) if patient else encode_did(key.did)
@@ -341,7 +344,7 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
     folder.mkdir(mode=0o700, exist_ok=True)
     if (folder / _README).exists() and not (folder / "records.json").exists():
         raise usage_error(f"{folder / _README} exists, and is not part of an export", "--out with a new folder")
-    account = find_account(session, key) if did == encode_did(key.did) else PatientAccount([], [])
+    account = readable_here(session, find_account(session, key)) if did == encode_did(key.did) else PatientAccount([], [])
     linked = [_export_linked(session, each, folder) for each in account.linked_keys]
     return _export(session, key, did, folder, out, account, linked)
 
@@ -350,7 +353,7 @@ def _export_linked(session: Session, key: Key, export: Path) -> CommandResult:
     did = encode_did(key.did)
     folder = _folder_of(export, did)
     asking = session.asking_as(did)
-    return _export(asking, key, did, folder, folder, find_account(asking, key), [])
+    return _export(asking, key, did, folder, folder, readable_here(asking, find_account(asking, key)), [])
 
 
 def _export(

@@ -13,9 +13,11 @@ import { h } from './view.js';
  */
 export async function otherChartLines({ me, names, patient }, ignored = []) {
   if (patient !== me.did) return [];
-  /** @type {{ charts: OwnChart[] }} */
-  const { charts } = await get(me, '/v1/patient-files/own', { patient });
-  const lines = charts.filter(({ status }) => !ignored.includes(status))
+  // She must be able to give and end consents also while this fails.
+  /** @type {{ charts: OwnChart[] } | null} */
+  const found = await get(me, '/v1/patient-files/own', { patient }).catch(() => null);
+  if (!found) return [words('otherChart.unknown')];
+  const lines = found.charts.filter(({ status }) => !ignored.includes(status))
     .map(({ member, status }) => words(`otherChart.${status}`, { hospital: names.hospital(member) }));
   return [...new Set(lines)];
 }

@@ -67,7 +67,7 @@ export default {
   'close.button': 'Schließen und löschen',
   'close.eraseRest': 'Die übrigen Einträge löschen',
   'close.sure': 'Ja, endgültig löschen',
-  'close.notAll': 'Damit wird nicht alles gelöscht.',
+  'close.notAll': 'Damit wird nur diese Akte gelöscht.',
   'close.done': 'Die Akte ist geschlossen. Verlangte Löschungen: {number}.',
   'trouble.tx.excludes_guardian': 'Ein Elternteil oder eine gesetzliche Vertretung kann keine andere ausschließen. Bitten Sie das Krankenhaus, die Vertretung zu beenden.',
   'trouble.tx.closed_record': 'Das Krankenhaus hat diesen Eintrag für Vertretungen gesperrt. Sie können ihn deshalb nicht löschen lassen.',

@@ -67,7 +67,7 @@ export default {
   'close.button': 'Close and erase',
   'close.eraseRest': 'Erase the records that are left',
   'close.sure': 'Yes, erase permanently',
-  'close.notAll': 'This does not erase everything.',
+  'close.notAll': 'This erases only this health record.',
   'close.done': 'The health record is closed. Erasures asked for: {number}.',
   'trouble.tx.excludes_guardian': 'A parent or guardian cannot exclude another one. Ask the hospital to end the guardianship.',
   'trouble.tx.closed_record': 'The hospital has closed this record to guardians, so you cannot have it erased.',
