@@ -8,6 +8,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.corrections import misfiled
 from node.hospital.vault.errors import VaultFullError
 from tests.support.operated_nodes import Operated
@@ -203,14 +204,15 @@ def test_an_interrupted_move_ends_right_when_it_is_repeated(
     bob = desk.register("bob")
     desk.add(bob, desk.file([person("4711")], result(f"a-{step}{call}"), result(f"b-{step}{call}")))
     calls = count(1)
-    real = getattr(MrnIndex, step)
+    store = MrnIndex if step == "_confirm" else RecordProvenance
+    real = getattr(store, step)
 
     def fail_once(*arguments: Any) -> Any:
         if next(calls) == call:
             raise VaultFullError("the disk is full")
         return real(*arguments)
 
-    monkeypatch.setattr(MrnIndex, step, fail_once)
+    monkeypatch.setattr(store, step, fail_once)
     monkeypatch.setattr(misfiled, "PAGE_S", 0)
     assert "error" in desk.move(nora, exit_code=1)
     desk.move(nora)
@@ -242,7 +244,7 @@ def test_a_link_of_an_earlier_release_moves_with_the_records_that_name_it(
     nora = desk.register("nora")
     bob = desk.register("bob")
     with monkeypatch.context() as earlier:
-        earlier.setattr(MrnIndex, "_keep", lambda *_: None)
+        earlier.setattr(RecordProvenance, "keep_delivery", lambda *_: None)
         (own,) = desk.add(bob, desk.file([person("88", "Bob")]))["records"]
         desk.add(bob, desk.file([person("4711")]), "--confirm", "4711")
 

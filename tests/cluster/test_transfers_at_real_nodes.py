@@ -1,7 +1,5 @@
 """ADT feeds by MLLP at real nodes: a transfer on the web pages, and the messages of a simulated hospital."""
 
-import pathlib#P
-from tests.support.desk_page import search
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor
@@ -15,6 +13,7 @@ from tests.cluster.test_pages_in_a_browser import check
 from tests.cluster.test_pages_when_things_go_wrong import sign_in
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import browsing
+from tests.support.desk_page import search
 from tests.support.running_network import running_network, until
 from tests.support.source_tree import ROOT
 
@@ -95,14 +94,11 @@ def duplicate(town, ports, tmp_path):
 
 def test_her_pages_name_a_duplicate_until_the_desk_has_moved_its_records(town, duplicate):
     with staff_pages(town, "north") as desk, browsing() as phone:
-        import tests.support.browser as b; b.PATIENCE_S=25#P
-        desk.resize(1300, 1300)#P
         desk.press("nav a[href='#desk']")
         search(desk, "Pia Berg", "2.1.1960")
         desk.press("button.person", "MRN 201")
         desk.press("#chart-links [data-kind=duplicate] button", "Same person")
         assert desk.see("#chart-links .question").count("Pia Berg (born") == 2
-        desk.picture(pathlib.Path("/tmp/person1.png"))#P
         desk.press("#chart-links [data-confirm]")
         desk.see("#chart-links [data-kind=move]")
         why = ("--reason", "OVRER", "--words", "collapsed at home")
@@ -114,13 +110,11 @@ def test_her_pages_name_a_duplicate_until_the_desk_has_moved_its_records(town, d
         phone.see("#other-charts", "another health record of yours")
         phone.run("location.hash = '#seen'")
         phone.press("#checked summary")
-        phone.resize(420, 1400);phone.picture(pathlib.Path("/tmp/person2.png"))#P
-        assert "not checked" not in phone.see("#checked")
-        print(phone.see("main"))#P
+        assert "Another account" not in phone.see("#checked", "No entry is missing")
+        phone.see("main", "opened your records without asking you")
         phone.run("location.hash = '#allowed'")
         phone.press("#close-file summary")
         phone.see("#not-erased", "This erases only this health record")
-        phone.picture(pathlib.Path("/tmp/person3.png"))#P
 
         desk.press("#chart-links button", "move the records")
         desk.see("#chart-links .question", "Nobody can undo this")
@@ -131,7 +125,6 @@ def test_her_pages_name_a_duplicate_until_the_desk_has_moved_its_records(town, d
         desk.write("#objection [name=by]", "Carla Roth")
         desk.press("#objection button")
         desk.see("#opt-out-form", "Pia Berg, born")
-        desk.picture(pathlib.Path("/tmp/person4.png"))#P
         desk.write("#opt-out-form [name=by]", "Carla Roth")
         desk.press("#opt-out-form button")
         desk.see("#said", "has an account")

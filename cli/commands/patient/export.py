@@ -1,6 +1,5 @@
 """``caretrace patient export``: writes a patient's whole chart to a folder."""
 
-from caretrace.client.own_charts import readable_here
 import json
 import os
 import shutil
@@ -21,7 +20,13 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import fetch_person, find_did
 from caretrace.client.many_reads import BatchRecordReader, RecordToRead
-from caretrace.client.own_charts import PatientAccount, describe_uncovered, find_account, name_other_charts
+from caretrace.client.own_charts import (
+    PatientAccount,
+    describe_uncovered,
+    find_account,
+    name_other_charts,
+    readable_here,
+)
 from caretrace.client.passes import sign_pass
 from caretrace.client.record_lists import (
     format_gap_warnings,
@@ -344,7 +349,9 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
     folder.mkdir(mode=0o700, exist_ok=True)
     if (folder / _README).exists() and not (folder / "records.json").exists():
         raise usage_error(f"{folder / _README} exists, and is not part of an export", "--out with a new folder")
-    account = readable_here(session, find_account(session, key)) if did == encode_did(key.did) else PatientAccount([], [])
+    account = (
+        readable_here(session, find_account(session, key)) if did == encode_did(key.did) else PatientAccount([], [])
+    )
     linked = [_export_linked(session, each, folder) for each in account.linked_keys]
     return _export(session, key, did, folder, out, account, linked)
 
@@ -359,7 +366,7 @@ def _export_linked(session: Session, key: Key, export: Path) -> CommandResult:
 def _export(
     session: Session, key: Key, did: str, folder: Path, out: Path, account: PatientAccount, linked: list[CommandResult]
 ) -> CommandResult:
-    """Write one chart to ``folder``, which has the ``linked`` ones already. Pack it if ``out`` is another path."""
+    """Write one chart to ``folder``, beside the ``linked`` ones. Pack it if ``out`` is another path."""
     exporter = ChartExporter(session, key, did, folder)
     gaps = exporter.write_gaps(account)
     exporter.write_matched_trails(account)

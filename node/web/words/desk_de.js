@@ -148,7 +148,7 @@ export default {
   'unclaimed.clerk': 'Ihr Name',
   'unclaimed.give': 'Beides stimmt: Akte endgültig übergeben',
   'unclaimed.object': 'Widerspruch',
-  'unclaimed.objectLead': 'Nach einem Widerspruch erhalten Behandelnde über CareTrace keine Einträge dieser Akte, auch keine Allergie im Notfall. Krankenhäuser, die die Akte schon kennen, sehen weiter, dass es sie gibt und wie viele Einträge jeder Art sie hat. Sagen Sie das der Person.',
+  'unclaimed.objectLead': 'Nach einem Widerspruch gibt Ihr Krankenhaus Behandelnden über CareTrace keine Einträge dieser Akte, auch keine Allergie im Notfall. Krankenhäuser, die die Akte schon kennen, sehen weiter, dass es sie gibt und wie viele Einträge jeder Art sie hat. Sagen Sie das der Person.',
   'unclaimed.byMrn': 'Widerspruch einer nicht aufgeführten Person erfassen',
   'unclaimed.byMrnLead': 'Diese Patientennummer erhält dann keine Akte, auch im Notfall nicht. Gehört sie einer bekannten Person, bestätigen Sie auf deren Karte.',
   'unclaimed.saveFor': 'Für {name} bestätigen',

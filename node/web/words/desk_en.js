@@ -148,7 +148,7 @@ export default {
   'unclaimed.clerk': 'Your name',
   'unclaimed.give': 'Both are right: hand over the chart permanently',
   'unclaimed.object': 'Opt-out',
-  'unclaimed.objectLead': 'After an opt-out, no clinician gets this chart’s records through CareTrace, not even an allergy in an emergency. Hospitals that know the chart already can still see that it exists, and how many records of each kind it has. Tell the patient so.',
+  'unclaimed.objectLead': 'After an opt-out, your hospital gives no clinician this chart’s records through CareTrace, not even an allergy in an emergency. Hospitals that know the chart already can still see that it exists, and how many records of each kind it has. Tell the patient so.',
   'unclaimed.byMrn': 'Record an opt-out of somebody who is not listed',
   'unclaimed.byMrnLead': 'This MRN then gets no chart, also in an emergency. If it is a known patient’s, you confirm on their card.',
   'unclaimed.saveFor': 'Confirm for {name}',

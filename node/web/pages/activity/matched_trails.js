@@ -14,6 +14,7 @@ export async function provedMatches(here, charts) {
   const { me, names, patient } = here;
   const proved = new Map();
   for (const chart of patient === me.did ? charts.filter((each) => each !== patient) : []) {
+    /** @type {any} */
     const trail = await fetchMatchedTrail(me, await here.verify(), chart).catch((error) => {
       if (!error.code) throw error;
       return null;

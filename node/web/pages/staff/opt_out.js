@@ -5,6 +5,7 @@ import { plainField } from '../search.js';
 import { html } from '../template.js';
 import { choice, doing, say } from '../view.js';
 import { factsOf, FILES, findPeople, nameOf, typedIn, withFile } from './desk_people.js';
+import { numberOf } from './desk_rules.js';
 import { clerkField } from './unclaimed.js';
 
 /** @typedef {import('./desk_people.js').Visitor} Visitor */
@@ -41,7 +42,9 @@ const wishes = (withdraws) => html`<div>${choice('wish', 'object', words('unclai
  * @param {boolean} withdraws what is chosen at first
  * @param {() => Promise<unknown>} onSaved
  */
-export function optOutStep(here, { person }, withdraws, onSaved) {
+export function optOutStep(here, { person, file }, withdraws, onSaved) {
+  const beganWithAccount = file && !file.unclaimed && !file.claimed_height && !file.objected;
+  const effect = beganWithAccount ? words('unclaimed.noEffect', { number: numberOf(person) }) : words('unclaimed.objectLead');
   const save = doing(async (/** @type {HTMLFormElement} */ form) => {
     const result = await record(here, String(person.number), form);
     await onSaved();
@@ -49,7 +52,7 @@ export function optOutStep(here, { person }, withdraws, onSaved) {
   });
   return html`<form class="stack" id="opt-out-form" @submit=${save}>
     <p>${words('desk.identity', { who: `${nameOf(person)}, ${factsOf({ ...person, address: null })}` })}</p>
-    ${wishes(withdraws)} <p class="card alarm only-guard">${words('unclaimed.objectLead')}</p> ${clerkField(here)}
+    ${wishes(withdraws)} <p class="card alarm only-guard">${effect}</p> ${clerkField(here)}
     <div class="row"><button class="main">${words('unclaimed.saveFor', { name: nameOf(person) })}</button></div>
   </form>`;
 }

@@ -3,9 +3,13 @@
 import pytest
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.own_log import log_fetch_grant_signing_bytes
+from caretrace.protocol.people import Delegate
+from caretrace.protocol.signatures import sign
 from node.hospital.ehr.identity import discovery
 from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.vault.errors import VaultUnreachableError
+from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import DIAGNOSIS, HIV, WORKLIST, in_region
 
 pytestmark = pytest.mark.slow
@@ -141,3 +145,28 @@ async def test_unlinking_a_chart_also_unlinks_its_merged_duplicate(north, south)
     await decide_on_card(south, "901", "matched", "different")
 
     assert await south.see("901") == []
+
+
+@in_region
+async def test_only_she_gets_the_trail_and_the_access_log_of_a_confirmed_match(north, south):
+    south.start(discovery_partners=("north",))
+    chain = north.region.chain
+    ada = await north.register_with_key("101", "Ada Berg")
+    did = encode_did(ada.key)
+    chain.register(son := Actor("son"))
+    assert chain.do("identity.delegate", Delegate(son.key, ("read",), chain.time_s + 9000), [ada]).code == "ok"
+    await south.admit("901", "Ada Berg")
+    await south.region.settle()
+
+    async def gets(signer):
+        until_s = chain.wall_ms() // 1000 + 600
+        signature = sign(signer.seed, log_fetch_grant_signing_bytes(chain.genesis.chain_id, "north", did, until_s))
+        signed = f"{did}.{encode_did(signer.key)}.{until_s}.{signature.hex()}"
+        trail = await north.desk(f"/v1/audit/matched-charts/{encode_did(south.chart('901'))}?pass={signed}")
+        logs = (await north.desk(f"/v1/looks?patient={did}&pass={signed}"))["logs"]
+        return trail != "http.not_yours", any(each["member"] == "south" and each["names"] for each in logs)
+
+    assert await gets(ada) == (False, False)
+    await south.decide("match", "same")
+    await south.region.settle()
+    assert (await gets(ada), await gets(son)) == ((True, True), (False, False))

@@ -189,9 +189,13 @@ class Scene:
                 == 1
             )
             decision = "done" if "done" in task["decisions"] else "same" if is_same else "different"
-            exit_code, _ = await self.town.run(f"patient worklist --{decision} {task['task']}", self.at)
+            exit_code, left = await self.town.run(f"patient worklist --{decision} {task['task']}", self.at)
             for fact in () if exit_code else moving:
                 fact.duplicate_mrn = ""
+            for unmoved in (each for each in left.get("tasks", ()) if each["kind"] == "not_moved"):
+                may_be_lost = any(each.is_in_duplicate and each.was_restored for each in self.world.facts)
+                self.judge.require(may_be_lost, 6, "the worklist", f"a merge leaves records behind: {unmoved}")
+                await self.town.run(f"patient worklist --done {unmoved['task']}", self.at)
         for person in concerned:
             person.reviews.remove(self.at)
         for fact in self.world.facts:
