@@ -112,7 +112,6 @@ def stated_chart(history, route):
         "susceptibilities": [(each.test.code, each.flag) for culture in cultures for each in culture.susceptibilities],
         "antibiograms": [(each.organism.name, len(each.susceptibilities)) for each in cultures],
         "texts": texts,
-        "different texts": set(texts),
     }
 
 
@@ -222,10 +221,7 @@ def read_pages(records):
         "reason of the last stay": [sections.get("lastStay", {}).get("value", "")],
         "newest measurements": [(line["codes"][0].split("|")[-1], float(line["value"].split()[0])) for line in newest],
         "antibiograms": [(line["value"], len(line["antibiogram"])) for line in cultures],
-        # The pages may fold a report under a newer one of the same examination.
-        "different texts": {
-            " ".join(line["value"].split()) for line in sections["results"] if line not in cultures + numeric
-        },
+        "texts": [" ".join(line["value"].split()) for line in sections["results"] if line not in cultures + numeric],
     }
 
 
