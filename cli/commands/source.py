@@ -209,10 +209,16 @@ def show_ehr_sync_status(session: Session) -> CommandResult:
         ("problems", f"{found.problems}: caretrace source problems" if found.problems else 0),
     )
     waits = f"{format_count(found.followed, 'chart is', 'charts are')} in sync with the EHR."
-    sentence = "The EHR cannot be read." if found.outage else waits if found.fhir else "No EHR is connected by FHIR."
+    if found.outage:
+        sentence = "The EHR cannot be read."
+    elif found.fhir:
+        sentence = waits
+    else:
+        sentence = "No EHR is connected by FHIR."
+    mark = StatusMark.BAD if found.outage else StatusMark.WARNING if found.problems else None
     return CommandResult(
         msgspec.to_builtins(found), format_fields(pairs), "", Exit.ERROR if found.outage else Exit.OK
-    ).with_heading(sentence, StatusMark.BAD if found.outage else StatusMark.WARNING if found.problems else None)
+    ).with_heading(sentence, mark)
 
 
 @source.command("problems", example="caretrace source problems --node north")

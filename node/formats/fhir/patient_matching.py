@@ -708,7 +708,12 @@ def _nearest(word: str, known: Iterable[str]) -> int | None:
     found = []
     for each in known:
         longest = max(len(word), len(each))
-        allowed = 0 if longest < 4 else 1 if longest < 8 else 2
+        if longest < 4:
+            allowed = 0
+        elif longest < 8:
+            allowed = 1
+        else:
+            allowed = 2
         found += [errors for errors in range(allowed + 1) if is_within_edits(word, each, errors)]
     return min(found, default=None)
 

@@ -91,7 +91,11 @@ class StudyRecordReader:
     def gap_cause(self, patient: bytes) -> str:
         """Return why a whole chart is withheld, as the cause of a gap; empty if the patient's rules decide."""
         code = self._release_policy.chart_block_reason(patient)
-        return "identity" if code == FROZEN else "lost" if code else ""
+        if code == FROZEN:
+            return "identity"
+        if code:
+            return "lost"
+        return ""
 
     def other_chart_causes(self, patient: bytes) -> list[str]:
         """Return the causes of the gaps that a person's other charts leave: a research rule covers only one chart."""

@@ -51,6 +51,7 @@ from node.servers.api.messages import OfficerMessageRoutes, PatientMessageRoutes
 from node.servers.api.middleware import AccessControlMiddleware, Authenticator, ErrorHandlers, RejectBodyMiddleware
 from node.servers.api.network import NetworkMonitorRoutes
 from node.servers.api.officer import PrivacyOfficerRoutes
+from node.servers.api.openapi import OpenApiApp
 from node.servers.api.patient_index import MrnMoveRoutes, MrnRoutes, PatientNameRoutes
 from node.servers.api.people import (
     GuardianAndChartClaimRoutes,
@@ -85,7 +86,6 @@ from node.servers.api.routes import (
     OFFICER,
     OWN_DATA,
     DisclosureLevel,
-    OpenApiApp,
     Route,
     RouteTable,
     add_routes,

@@ -13,16 +13,11 @@ from node.hospital.access_log.officer import PrivacyOfficerIdentity
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import Practitioner
 from node.ledger.views.disclosure import StateWithDisclosurePermits
-from node.servers.api.authorization import (
-    AuthorizationContext,
-    Caller,
-    enforce_view_policy,
-    not_a_party_error,
-    viewer_in_header,
-)
+from node.servers.api.authorization import enforce_view_policy, not_a_party_error, viewer_in_header
 from node.servers.api.middleware import Authenticator, read_whole_body
 from node.servers.api.responses import ProblemError
 from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable
+from node.servers.api.rule_context import AuthorizationContext, Caller
 from node.servers.api.security_log import SecurityLog
 from node.servers.api.server import require_in_service
 from node.servers.api.signatures import CallerConcurrencyLimiter, RequestSignatureVerifier

@@ -6,7 +6,7 @@
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial, wraps
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
@@ -15,7 +15,7 @@ import msgspec
 from starlette.datastructures import QueryParams
 from starlette.requests import Request
 
-from caretrace.protocol.codes import CLAIM_PURPOSE, DELEGATED
+from caretrace.protocol.codes import CLAIM_PURPOSE
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader, Table
 from caretrace.protocol.erasure_certificate import HOLDERS
@@ -46,9 +46,8 @@ from node.ledger.contracts.people import has_enrolled_practitioners
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import legal_hold_access_end_s, require_record
-from node.ledger.contracts.signers import DELEGATES, RECOVERIES, load_key_owner, may_act_for_patient
+from node.ledger.contracts.signers import DELEGATES, RECOVERIES, load_key_owner
 from node.ledger.contracts.study import OPEN_STUDIES
-from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.responses import (
@@ -60,67 +59,10 @@ from node.servers.api.responses import (
     parse_id_param,
 )
 from node.servers.api.routes import OWN_DATA, WHOLE_LEDGER, MemberFilterPolicy
+from node.servers.api.rule_context import AuthorizationContext, AuthorizationRule
 from storage.ledger import Ledger
 
-# --- What a rule knows of a request -----------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class Caller:
-    """The person who has signed a request. A practitioner without a valid enrolment cannot be a caller."""
-
-    did: bytes
-    person: Patient | Practitioner
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AuthorizationContext:
-    """The input of an authorization rule: the request's caller, parameters and time."""
-
-    caller: Caller
-    path: Mapping[str, str]
-    query: Mapping[str, str]
-    body: bytes
-    ledger: Ledger
-    time_ms: int
-    member: str
-    """The member whose node is asked."""
-
-    @property
-    def state(self) -> StateReader:
-        """The newest state of the ledger."""
-        return self.ledger.state
-
-    @property
-    def is_own_staff(self) -> bool:
-        """Whether the caller is a practitioner of the member whose node is asked."""
-        who = self.caller.person
-        return isinstance(who, Practitioner) and is_member_or_successor(self.member, who.member, self.state)
-
-    def acts_for_patient(self, patient: bytes, scope: str = "read") -> bool:
-        """Whether the caller is this patient, or may act for them within ``scope``."""
-        did = self.caller.did
-        return did == patient or may_act_for_patient(self.state, patient, did, scope, self.time_ms // 1000)
-
-    def is_trusted_by(self, patient: bytes) -> bool:
-        """Whether the caller is this patient, may act for them in everything, or may recover their key."""
-        recovery = RECOVERIES.get(self.state, patient)
-        is_party = recovery is not None and self.caller.did in recovery.parties
-        return is_party or any(self.acts_for_patient(patient, scope) for scope in DELEGATED)
-
-    def treatment(self, patient: bytes) -> PractitionerChartRights | None:
-        """Return what the caller may read of the patient, if they are a practitioner with a consent or an emergency."""
-        did = self.caller.did
-        who = self.caller.person
-        if not isinstance(who, Practitioner):
-            return None
-        found = PractitionerChartRights(self.state, did, who, patient, self.time_ms)
-        return found if found.is_under_way else None
-
-
 # --- The rule of each route -------------------------------------------------------------------------------------------
-
-AuthorizationRule = Callable[[AuthorizationContext], bool]
 
 
 def allow_any_person(_: AuthorizationContext) -> bool:

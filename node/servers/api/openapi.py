@@ -1,21 +1,22 @@
 """Writes ``/openapi.json``: adds responses, bodies, errors and logins to the paths and parameters that FastAPI finds.
 
-A route's response is the return annotation of its method. The node imports this module on first use.
+A route's response is the return annotation of its method.
 """
 
 from collections.abc import Callable, Iterator, Mapping
 from http import HTTPStatus
 from types import UnionType
-from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 from fastapi import FastAPI
 from fastapi.routing import APIRoute
 from starlette.responses import Response
+from typing_extensions import override
 
 from caretrace.answers.problem import Problem
 from node.servers.api.responses import FHIR_PATH, JSON_TYPE, MEDIA_TYPE, JsonResponse, ResponseSpec, fhir_response_spec
-from node.servers.api.routes import BodySpec, Route
+from node.servers.api.routes import BodySpec, LazyRoute, Route
 
 Json = dict[str, Any]
 
@@ -141,3 +142,20 @@ def _media(contents: list[ResponseSpec], schemas: _Schemas) -> Json:
 def _request_body(body: BodySpec, schemas: _Schemas) -> Json:
     contents = [ResponseSpec(body.media_type, form=body.form), *map(ResponseSpec, body.other_types)]
     return {"required": body.is_required, "content": _media(contents, schemas)}
+
+
+class OpenApiApp(FastAPI):
+    """An app whose ``/openapi.json`` has the responses and bodies that its routes declare."""
+
+    login: Literal["", "signature", "token"] = ""
+    """The security scheme of its callers; none for the operator."""
+
+    @override
+    def openapi(self) -> dict[str, Any]:
+        """Return the document. It is written at the first request for it."""
+        self.routes[:] = [each.built if isinstance(each, LazyRoute) else each for each in self.routes]
+        known = self.openapi_schema
+        document = super().openapi()
+        if document is not known:
+            complete_openapi_document(self, document, self.login)
+        return document

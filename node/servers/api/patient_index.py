@@ -58,7 +58,6 @@ from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.rendering import format_time_ms, walk_linked_list
 from node.servers.api import authorization
-from node.servers.api.authorization import AuthorizationContext
 from node.servers.api.record import RECORDS_MAX
 from node.servers.api.record_ingest import translate_ingest_errors
 from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_for_code, parse_did_param, read_body
@@ -72,6 +71,7 @@ from node.servers.api.routes import (
     SmartScopes,
     route,
 )
+from node.servers.api.rule_context import AuthorizationContext
 from node.servers.api.trail import add_actor_names
 
 # --- MRNs -------------------------------------------------------------------------------------------------------------

@@ -60,6 +60,7 @@ from node.servers.api.responses import (
     parse_id_param,
 )
 from node.servers.api.routes import PACKED, DisclosureLevel, route
+from node.servers.api.rule_context import AuthorizationContext
 
 RECORDS_MAX = 1 << 40
 RECORDS_PER_TURN = 128
@@ -136,7 +137,7 @@ class RecordRoutes:
             shown = await show_overview(self._services, did, reader, visible, overview, conversions)
         shown.incomplete = gaps or UNSET
         shown.ehr_copies = ehr_copies or UNSET
-        context: authorization.AuthorizationContext | None = request.scope.get("asked")
+        context: AuthorizationContext | None = request.scope.get("asked")
         if context and not is_own and (access := context.treatment(did)):
             shown.scope = UNSET if access.scope is None else sorted(access.scope)
             if overview == "early" and any(

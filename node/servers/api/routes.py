@@ -27,7 +27,7 @@ from node.servers.api.responses import JSON_TYPE, MSGPACK, OCTETS, json_response
 from node.servers.api.tags import openapi_tags_of
 
 if TYPE_CHECKING:
-    from node.servers.api.authorization import AuthorizationRule
+    from node.servers.api.rule_context import AuthorizationRule
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -214,7 +214,7 @@ def add_routes(app: FastAPI, route_group: object, dependencies: Sequence[Depends
     declared = list(routes_of(route_group))
     if not declared or hasattr(route_group, "router"):
         raise RouteDeclarationError(f"{type(route_group).__name__} must declare its routes with @route")
-    app.routes.extend(_LazyRoute(each, handler, dependencies) for each, handler in declared)
+    app.routes.extend(LazyRoute(each, handler, dependencies) for each, handler in declared)
     return [each for each, _ in declared]
 
 
@@ -223,7 +223,7 @@ def _pattern(path: str) -> re.Pattern[str]:
     return compile_path(path)[0]
 
 
-class _LazyRoute(BaseRoute):
+class LazyRoute(BaseRoute):
     """Builds FastAPI's route at the first request for its path. Building all of them would delay each start."""
 
     def __init__(self, declaration: Route, handler: Callable[..., Any], dependencies: Sequence[Depends]) -> None:
@@ -236,6 +236,7 @@ class _LazyRoute(BaseRoute):
 
     @cached_property
     def built(self) -> APIRoute:
+        """FastAPI's own route."""
         return APIRoute(
             self.path,
             _answering(self._handler, self._declaration.status),
@@ -265,25 +266,6 @@ def _answering(handler: Callable[..., Any], status: int) -> Callable[..., Any]:
         return result if isinstance(result, Response) else json_response(result, status)
 
     return answer
-
-
-class OpenApiApp(FastAPI):
-    """An app whose ``/openapi.json`` has the responses and bodies that its routes declare."""
-
-    login: Literal["", "signature", "token"] = ""
-    """The security scheme of its callers; none for the operator."""
-
-    @override
-    def openapi(self) -> dict[str, Any]:
-        """Return the document. It is written at the first request for it."""
-        from node.servers.api.openapi import complete_openapi_document
-
-        self.routes[:] = [each.built if isinstance(each, _LazyRoute) else each for each in self.routes]
-        known = self.openapi_schema
-        document = super().openapi()
-        if document is not known:
-            complete_openapi_document(self, document, self.login)
-        return document
 
 
 class RouteTable:

@@ -31,8 +31,8 @@ from node.ledger.contracts.entries import (
     Practitioner,
 )
 from node.ledger.contracts.signers import enrolment_refusal_code, is_unclaimed_patient, load_key_owner
-from node.servers.api.authorization import Caller
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_for_code
+from node.servers.api.rule_context import Caller
 
 AGE_S_MAX = 60
 CLOCK_SKEW_S_MAX = 30

@@ -128,7 +128,12 @@ async def find_search_page(
     if (names := search.any_of("_id")) and not search.get("_sort"):
         result.matches = [((names.index(each["id"]), rank[1]), each) for rank, each in result.matches]
     later = sorted((each for each in result.matches if after is None or each[0] > after), key=lambda each: each[0])
-    shown = [] if search.only_counts else later if is_unpaged else later[: search.length]
+    if search.only_counts:
+        shown = []
+    elif is_unpaged:
+        shown = later
+    else:
+        shown = later[: search.length]
     following = shown[-1][0] if shown and len(later) > len(shown) else result.next_rank
     return SearchPage(
         matches=[resource for _, resource in shown],

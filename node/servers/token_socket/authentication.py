@@ -25,12 +25,13 @@ from node.hospital.sso.users import (
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api.authentication import NodeAuthenticator, operator_only_error
-from node.servers.api.authorization import Caller, enforce_view_policy
+from node.servers.api.authorization import enforce_view_policy
 from node.servers.api.middleware import read_whole_body
 from node.servers.api.responses import (
     ProblemError,
 )
 from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable, SmartScopes
+from node.servers.api.rule_context import Caller
 from node.servers.api.staff_access_events import StaffRoleUser
 
 LOGINS_REMEMBERED = 10_000

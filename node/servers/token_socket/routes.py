@@ -107,6 +107,7 @@ from node.ledger.contracts.protocol import version_in_force
 from node.metrics import Metrics
 from node.servers.api.app import create_unguarded_app, error_handlers
 from node.servers.api.middleware import AccessControlMiddleware, BodyReplay, ErrorHandlers, read_whole_body
+from node.servers.api.openapi import OpenApiApp
 from node.servers.api.responses import (
     JSON_TYPE,
     RETRY_AFTER_S,
@@ -124,7 +125,6 @@ from node.servers.api.routes import (
     FORM,
     JSON,
     DisclosureLevel,
-    OpenApiApp,
     Route,
     RouteTable,
     SmartScopes,

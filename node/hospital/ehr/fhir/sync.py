@@ -220,7 +220,7 @@ class ChartSynchroniser:
         """Ingest resources of a Bulk Data export.
 
         Raises:
-            EhrError, FilingError, LabelKeyUnavailableError, VaultError: try again later.
+            EhrError, IngestError, LabelKeyUnavailableError, VaultError: try again later.
         """
         async with self._chart_locks.lock(patient, person, is_live=False) as target:
             try:

@@ -197,7 +197,11 @@ class RecordReleasePolicy:
             self._in_related_charts(state, partial(self._excludes_reader, state, reader, purpose, time_s, None, ground))
             for purpose, ground in ways
         }
-        return "" if "" in codes else IN_DOUBT if IN_DOUBT in codes else DENIED
+        if "" in codes:
+            return ""
+        if IN_DOUBT in codes:
+            return IN_DOUBT
+        return DENIED
 
     def for_copy(self, state: StateReader, member: str, time_s: int) -> str:
         """Decide whether a member may have a copy. The custodian always gets its own record back."""

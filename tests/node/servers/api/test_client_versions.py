@@ -13,8 +13,9 @@ from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.versions import NEWEST, OWN_VERSION, PROTOCOL_HEADER, RELEASED, named_version
 from node.hospital.member.older_clients import OutdatedClientCounter
-from node.servers.api.authorization import VIEWER_HEADER, Caller
+from node.servers.api.authorization import VIEWER_HEADER
 from node.servers.api.client_versions import record_client_version
+from node.servers.api.rule_context import Caller
 from tests.caretrace.protocol.test_erasure_certificate import BEN, Erased
 from tests.caretrace.protocol.test_erasure_certificate import PIA as READ_PATIENT
 from tests.support.api_server import operating, services_of
