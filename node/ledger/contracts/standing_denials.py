@@ -1,4 +1,4 @@
-"""Finds the exceptions in a patient's grants that bind declared treatments (docs/spec/contracts/access.md).
+"""Finds the exceptions in a patient's grants that bind declared treatments (docs/spec/stays.md).
 
 The ledger applies an exception only to its grant's readers, and only while the grant lasts. Record holders also apply
 it to those readers' colleagues, and after the grant has ended. No ledger rule uses this.
@@ -113,7 +113,7 @@ def _exceptions_in(
         days=above.days if provision.days == ALWAYS else provision.days,
     )
     inherits_actors = applies_to_every_actor(provision)
-    if provision.effect == "permit":
+    if provision.effect == "permit" or (not path and _only_groups_permits(provision)):
         members = above.members if inherits_actors else _hospitals_named(state, grant, provision)
         for place, child in enumerate(provision.provisions, start=1):
             yield from _exceptions_in(state, grant, child, (*path, place), replace(scope, members=members))
@@ -121,6 +121,12 @@ def _exceptions_in(
         yield from ((path, replace(scope, members=(each,))) for each in above.members)
     else:
         yield path, scope
+
+
+def _only_groups_permits(root: Provision) -> bool:
+    """A FHIR Consent with several permits gets a denial as its root, although the patient has denied nothing."""
+    names_records = root.tags or root.categories or root.records or root.days != ALWAYS
+    return bool(root.provisions) and not names_records
 
 
 def _concerns_treatment(provision: Provision) -> bool:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.block import Outcome
-from caretrace.protocol.consent import EndExclusion, Exclude, Period, Provision, Revoke
+from caretrace.protocol.consent import EndExclusion, Exclude, Grant, Period, Provision, Revoke
 from caretrace.protocol.members import SetTreating, SetTreatmentGround
 from caretrace.protocol.record import RegisterRecord, RequestErasure, RetainRecord
 from caretrace.protocol.transaction import derived_id
@@ -17,6 +17,7 @@ from node.ledger.contracts.entries import ACCESSES, RECORDS
 from node.ledger.contracts.record_state import load_record_facts
 from node.ledger.contracts.standing_denials import find_standing_denials
 from node.ledger.views.access import predict_access_decision, predict_refused_reads
+from node.ledger.views.consent import replay_reads_under_draft, simulate_draft_consent
 from tests.support.governance_ledger import Council
 from tests.support.json_views import list_treatments
 from tests.support.small_ledger import Actor, service
@@ -172,6 +173,38 @@ def test_an_excepted_topic_binds_all_staff_of_that_hospital_until_the_patient_li
     assert ward.gets(dietitian, records) == {*records}
 
 
+def test_a_root_that_only_groups_permits_locks_nobody_out_after_its_grant(ward: Ward) -> None:
+    records = [ward.record, ward.add_labelled("laboratory")]
+    notes = Provision(effect="permit", members=SOUTH, categories=("note",))
+    results = replace(notes, categories=("laboratory",), provisions=(Provision(effect="deny", tags=(LABEL,)),))
+    consent = ward.grant(Provision(effect="deny", purposes=("TREAT",), provisions=(notes, results)))
+    ward.declare(member="east")
+
+    ward.do("consent.revoke", Revoke(consent), [ward.pia])
+
+    assert ward.gets(ward.ben, records) == {ward.record}
+    assert ward.gets(ward.hire("physician", "east"), records, "east") == {*records}
+
+
+def test_the_preview_of_a_draft_shows_which_reads_of_colleagues_its_exception_stops(ward: Ward) -> None:
+    records = [ward.record, ward.add_labelled("laboratory")]
+    dietitian = ward.hire("dietitian")
+    assert ward.gets(dietitian, records) == {*records}
+    topic = Provision(effect="deny", tags=(LABEL,))
+    draft = Provision(effect="permit", roles=("south/physician",), purposes=("TREAT",), provisions=(topic,))
+    ledger = ward.ledger
+
+    state = simulate_draft_consent(
+        ledger.state, ledger.head.header, ward.genesis, ward.pia.key, Grant(draft, None, None)
+    )
+    tried = [*replay_reads_under_draft(ledger, state, ward.pia.key, lambda _: None)]
+
+    assert [each.decision for each in tried] == ["none", "deny"]
+    assert tried[1].because.startswith("the draft")
+    ward.grant(draft)
+    assert ward.gets(dietitian, records) == {ward.record}
+
+
 @pytest.mark.seeds(25)
 def test_ending_a_grant_never_permits_more(ward: Ward, seed: int) -> None:
     random = Random(seed)
@@ -191,6 +224,8 @@ def test_ending_a_grant_never_permits_more(ward: Ward, seed: int) -> None:
     grants = []
     for days in (1, 2, 3):
         root = draw(random.choice(("permit", "permit", "deny")), 2)
+        if root.effect == "deny":
+            root = replace(root, **random.choice(subjects[1:]))  # Otherwise it only groups permits.
         grants.append(ward.grant(replace(root, purposes=("TREAT",), period=Period(None, ward.time_s + days * DAY_S))))
     before = readable()
     for grant in grants:
