@@ -1,5 +1,6 @@
 """The routes of this hospital's patient index: MRNs (``numbers`` in paths and JSON) and demographics."""
 
+import logging
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import date
@@ -48,7 +49,7 @@ from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.identity_rules import compare
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.patient_search import PATIENTS_MAX, MatchedPatient, PatientSearchError, is_clinician
-from node.hospital.people.search_log import SearchLogEntry
+from node.hospital.people.search_log import SearchLogEntry, SearchLogError
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.corrections.misfiled import MrnMover, MrnMoveRequest
 from node.hospital.records.ingest.service import demographics_mismatch_error
@@ -73,6 +74,8 @@ from node.servers.api.routes import (
 )
 from node.servers.api.rule_context import AuthorizationContext
 from node.servers.api.trail import add_actor_names
+
+log = logging.getLogger("caretrace.custody")
 
 # --- MRNs -------------------------------------------------------------------------------------------------------------
 
@@ -229,10 +232,15 @@ class MrnRoutes:
             return
         is_person = bool(getattr(login, "subject", ""))
         did = await request.scope["find_did"]() if is_person else None
-        is_counted = is_person and not (did and found and services.ehr.matches.may_read(did, found))
+        may_read = did and found and services.ehr.matches.may_read(did, found)
         who = did or build_change_attribution(services, request, "", "").by
         try:
-            await services.patient_search.log_look_up(who, typed, found, is_counted=is_counted)
+            await services.patient_search.log_look_up(who, typed, found, is_counted=is_person and not may_read)
+        except SearchLogError as error:
+            if not (did and may_read):
+                raise
+            # Care must not stop for this log: the ledger has each read.
+            log.error("a look-up by %s, who may read that chart, is not logged: %s", encode_did(did), error)
         except PatientSearchError as error:
             raise ProblemError(429, error.code, str(error), field="number") from None
 

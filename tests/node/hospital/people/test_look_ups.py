@@ -4,6 +4,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.hospital.people import patient_search
+from node.hospital.people.search_log import PatientSearchLog, SearchLogError
 from tests.support.two_ehrs import in_region
 
 pytestmark = pytest.mark.slow
@@ -47,3 +48,18 @@ async def test_both_hospitals_log_who_has_asked_at_the_desk(north, south):
         ("Carla", "south"),
         ("desk: Carla", "south"),
     ]
+
+
+@in_region
+async def test_without_a_search_log_a_clinician_reaches_only_charts_that_they_may_read(north, monkeypatch, caplog):
+    def fail(*_):
+        raise SearchLogError("the disk is full")
+
+    await north.register_with_key("101", "Ada Berg")
+    for mrn, name in (("104", "Bruno Klee"), ("105", "Cleo Dunn")):
+        await north.admit(mrn, name)
+    await north.see("104")
+    monkeypatch.setattr(PatientSearchLog, "add", fail)
+
+    assert [await north.see(each) for each in ("105", "101")] == [[], 503]
+    assert "is not logged: the disk is full" in caplog.text
