@@ -7,7 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from caretrace.protocol.treatment import Reason
-from node.hospital.ehr.stays.visits import Evidence, Visit
+from node.hospital.ehr.stays.visits import BEFORE_UPGRADE_MS, ZONES_S, Evidence, Visit
 
 DAY_S = 86_400
 AROUND_PLAN_S = 3 * DAY_S
@@ -105,15 +105,23 @@ def _valid_visits(situation: Situation) -> Iterator[Visit]:
     visits = [each for each in situation.visits if not each.is_held]
     left = [each for each in visits if each.is_over and each.reason == "inpatient"]
     for visit in visits:
-        is_superseded = visit.state == "open" and any(_supersedes(stay, visit) for stay in left)
+        is_superseded = visit.state in ("open", "planned") and any(_supersedes(stay, visit) for stay in left)
         if visit.opened_ms > situation.ended_ms and not is_superseded:
             yield visit
 
 
 def _supersedes(stay: Visit, visit: Visit) -> bool:
-    """Tell whether the end of a stay also ends an open visit, whose own discharge may never come."""
+    """Tell whether the end of a stay also ends a plan or an open visit, whose own discharge may never come."""
     if stay.evidence < Evidence.VISIT_EVENT or visit.confirmed_s >= stay.ended_s:
         return False
+    if visit.state == "planned":
+        # The admission has carried it out under another number, or under none.
+        return stay.state == "ended" and 0 < (visit.planned_s or visit.confirmed_s) <= stay.ended_s
+    if visit.is_open_stay and (visit.admitted_ms or visit.event_s):
+        # The ADT feed knows both stays. The other one was a mistake, or has only interrupted this one.
+        is_resumed = bool(visit.admitted_ms) and visit.heard_s > max(stay.ended_s, stay.event_s) + ZONES_S
+        if stay.state == "cancelled" or is_resumed:
+            return False
     if visit.evidence < Evidence.VISIT_EVENT:
         # A late result often still has the class of the stay, and another visit number or none.
         return (visit.planned_s or visit.event_s) <= stay.ended_s
@@ -147,11 +155,17 @@ def _periods_of(visit: Visit, limits: TreatmentLimits, now_s: int) -> Iterator[C
 
 
 def _until_discharge(period: CarePeriod, visits: Sequence[Visit], limits: TreatmentLimits) -> CarePeriod:
-    """Let a later discharge end an adopted treatment, whose admission this node does not know."""
-    ends = [
-        each.ended_s + limits.follow_up_s
-        for each in (visits if period.is_adopted else ())
-        if each.is_over and each.evidence == Evidence.VISIT_EVENT and each.reason in ("inpatient", period.reason)
-        if each.changed_ms >= period.since_ms and each.ended_s >= period.start_s - DAY_S
-    ]
+    """Let a later discharge end a declaration."""
+    ends = [each.ended_s + limits.follow_up_s for each in visits if _is_discharge_from(period, each)]
     return replace(period, end_s=min([period.end_s, *ends]))
+
+
+def _is_discharge_from(period: CarePeriod, visit: Visit) -> bool:
+    is_discharge = visit.is_over and visit.evidence == Evidence.VISIT_EVENT
+    # An earlier release has ended all that its discharges should end.
+    if not is_discharge or visit.changed_ms < period.since_ms or visit.admitted_ms == BEFORE_UPGRADE_MS:
+        return False
+    if period.is_adopted:
+        # This node does not know its admission.
+        return visit.reason in ("inpatient", period.reason) and visit.ended_s >= period.start_s - ZONES_S
+    return visit.reason == period.reason and visit.ended_s >= max(period.start_s, period.since_ms // 1000)

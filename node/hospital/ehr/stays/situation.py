@@ -1,6 +1,7 @@
 """Loads what decides about a chart's treatment, and stores what was declared by hand. All calls block on the disk."""
 
 import msgspec
+from msgspec.structs import replace
 
 from caretrace.protocol.treatment import Reason
 from node.hospital.ehr.stays.history import VisitHistoryStore
@@ -114,6 +115,8 @@ class SituationReader:
         # A frozen chart may be another person's. It keeps its own treatment, so that its readers learn of the freeze.
         if not self.index.mrns_of(chart) and any(map(self._holds.is_frozen, sources)):
             sources = []
+            if row.declared and row.declared.is_adopted:
+                row = replace(row, declared=None)
         if sources and is_member_excluded(context.state, chart, context.member, [context.now_s()]):
             sources = []
         rows = [row, *filter(None, map(self.rows.get, sources))]

@@ -4,7 +4,7 @@ from datetime import datetime
 from zoneinfo import ZoneInfo
 
 from node.formats.hl7v2.events import Hl7Event
-from node.hospital.ehr.stays.visits import Evidence, Visit, VisitState
+from node.hospital.ehr.stays.visits import ZONES_S, Evidence, Visit, VisitState
 
 ADMISSIONS = ("A01", "A04", "A06", "A07", "A13")
 """Admitted, registered for a visit, changed between inpatient and outpatient, or the discharge was cancelled."""
@@ -28,8 +28,7 @@ _ABOUT_THE_PERSON = ("A28", "A29", "A31")
 """Their PV1 is only there because the syntax needs one."""
 _INPATIENT_CLASSES = ("I", "B")
 _PREADMITTED = "P"
-_ZONES_S = 86_400
-"""A time without a zone may be wrong by less than this."""
+_TRANSFER = "A02"
 
 
 def read_visit_statement(notice: Hl7Event, now_ms: int, time_zone: str = "") -> Visit:
@@ -39,22 +38,26 @@ def read_visit_statement(notice: Hl7Event, now_ms: int, time_zone: str = "") -> 
     is_inpatient = notice.patient_class in _INPATIENT_CLASSES
     admitted_s = _seconds(notice.admitted, time_zone)
     discharged_s = _seconds(notice.discharged, time_zone)
-    if not admitted_s <= discharged_s <= now_s + _ZONES_S or notice.event in _WITHOUT_REAL_DISCHARGE_TIME:
+    if not admitted_s <= discharged_s <= now_s + ZONES_S or notice.event in _WITHOUT_REAL_DISCHARGE_TIME:
         discharged_s = 0  # It is an estimate, or left over from an earlier admission.
-    is_ahead = notice.patient_class == _PREADMITTED or admitted_s > now_s + _ZONES_S
+    is_ahead = notice.patient_class == _PREADMITTED or admitted_s > now_s + ZONES_S
     state, evidence = _state_of(notice, is_ahead=is_ahead, is_discharged=bool(discharged_s))
     is_admission = state == "open" and evidence == Evidence.VISIT_EVENT
     # A message that an engine sends again after months says nothing about today.
     stated_s = event_s or (admitted_s if is_admission and not is_inpatient else 0)
-    happened_s = stated_s if 0 < stated_s < now_s - _ZONES_S else now_s
+    if notice.kind != "ADT":
+        stated_s = stated_s or notice.sent_s
+    happened_s = stated_s if 0 < stated_s < now_s - ZONES_S else now_s
     ended_s = discharged_s or happened_s
     if notice.event in DISCHARGES or state == "cancelled":
         ended_s = min(ended_s, happened_s)
+    # A letter, or an update that names no visit, may be written long after the stay whose class it has.
+    is_undated = evidence == Evidence.PATIENT_CLASS and not (notice.kind == "ADT" and notice.visit)
     return Visit(
         state=state,
         reason="inpatient" if is_inpatient else "outpatient",
         evidence=evidence,
-        event_s=event_s,
+        event_s=0 if is_undated else event_s,
         seen_ms=now_ms,
         changed_ms=now_ms,
         began_s=event_s if is_admission else 0,
@@ -89,4 +92,6 @@ def _state_of(notice: Hl7Event, *, is_ahead: bool, is_discharged: bool) -> tuple
     if is_ahead:
         return "planned", Evidence.PATIENT_CLASS
     is_in_bed = notice.patient_class in _INPATIENT_CLASSES
+    if is_in_bed and notice.event == _TRANSFER:
+        return "open", Evidence.PLANNING_EVENT  # It overrides a plan whose admission was lost.
     return ("open", Evidence.PATIENT_CLASS) if is_in_bed else ("mentioned", Evidence.NONE)

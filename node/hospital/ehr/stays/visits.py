@@ -14,6 +14,10 @@ from caretrace.protocol.treatment import Reason
 VisitState = Literal["mentioned", "planned", "open", "ended", "cancelled"]
 UNNUMBERED = "without a number: "
 """With the reason, this is the key of a visit that has no PV1-19."""
+BEFORE_UPGRADE_MS = 1
+"""The ``admitted_ms`` of a visit that has ended under a release up to 0.8.0, which kept only its last event."""
+ZONES_S = 86_400
+"""A time without a zone may be wrong by less than this."""
 
 
 class Evidence(IntEnum):
@@ -77,10 +81,10 @@ def upgrade_visit(visit: Visit) -> Visit:
     if visit.changed_ms:
         return visit
     seen_ms = visit.seen_ms
-    visit = replace(visit, changed_ms=seen_ms, admitted_ms=seen_ms, began_s=visit.event_s)
+    visit = replace(visit, changed_ms=seen_ms)
     if visit.is_over:
-        return replace(visit, ended_s=seen_ms // 1000)
-    return replace(visit, opened_ms=seen_ms, heard_s=seen_ms // 1000)
+        return replace(visit, admitted_ms=BEFORE_UPGRADE_MS, ended_s=seen_ms // 1000)
+    return replace(visit, admitted_ms=seen_ms, began_s=visit.event_s, opened_ms=seen_ms, heard_s=seen_ms // 1000)
 
 
 def apply_statement(visits: dict[str, Visit], key: str, stated: Visit, *, reopens: bool = False) -> dict[str, Visit]:
@@ -89,8 +93,12 @@ def apply_statement(visits: dict[str, Visit], key: str, stated: Visit, *, reopen
     if not key:
         key = _key_of_unnumbered(visits, stated)
         reopens |= bool(stated.admitted_ms)
-    elif key not in visits and stated.is_over and (unnumbered := visits.pop(UNNUMBERED + stated.reason, None)):
-        visits[key] = unnumbered
+        if key in visits and _is_about_earlier_visit(stated, visits[key]):
+            return visits
+    elif key not in visits and stated.is_over:
+        unnumbered = _unnumbered_key(stated)
+        if unnumbered in visits and not _is_about_earlier_visit(stated, visits[unnumbered]):
+            visits[key] = visits.pop(unnumbered)
     known = visits.pop(key, None)
     visits[key] = _combine(known, stated, reopens=reopens) if known else stated
     return visits
@@ -98,13 +106,26 @@ def apply_statement(visits: dict[str, Visit], key: str, stated: Visit, *, reopen
 
 def _key_of_unnumbered(visits: dict[str, Visit], stated: Visit) -> str:
     """Take a message for one about the newest visit that it can mean, unless it begins one."""
-    is_about_plan = stated.evidence == Evidence.PLANNING_EVENT
     if not stated.admitted_ms and stated.state != "planned":
         for key, visit in reversed(visits.items()):
             is_alike = visit.state == "open" and visit.reason == stated.reason
-            if visit.state == "planned" if is_about_plan else is_alike:
+            if visit.state == "planned" if _is_about_plan(stated) else is_alike:
                 return key
-    return UNNUMBERED + ("planned" if is_about_plan else stated.reason)
+    return _unnumbered_key(stated)
+
+
+def _unnumbered_key(stated: Visit) -> str:
+    return UNNUMBERED + ("planned" if _is_about_plan(stated) else stated.reason)
+
+
+def _is_about_plan(stated: Visit) -> bool:
+    return stated.state == "planned" or (stated.is_over and stated.evidence == Evidence.PLANNING_EVENT)
+
+
+def _is_about_earlier_visit(stated: Visit, known: Visit) -> bool:
+    """Tell whether a discharge predates an admission. Billing updates a stay for weeks, also during the next one."""
+    starts_s = (known.planned_s, known.began_s, known.admitted_ms // 1000)
+    return stated.state == "ended" and stated.ended_s + ZONES_S < min(filter(None, starts_s), default=0)
 
 
 def _combine(known: Visit, stated: Visit, *, reopens: bool) -> Visit:
@@ -135,4 +156,6 @@ def _overrides(stated: Visit, known: Visit, *, reopens: bool) -> bool:
         return stated.evidence > known.evidence
     if stated.event_s and known.event_s and stated.event_s != known.event_s:
         return stated.event_s > known.event_s
-    return reopens or known.state != "ended"
+    # An emergency ward discharges in the same minute in which a ward admits, often under one number.
+    is_taken_in = stated.is_open_stay and known.reason == "outpatient" and bool(known.admitted_ms)
+    return reopens or is_taken_in or known.state != "ended"

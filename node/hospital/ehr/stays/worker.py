@@ -196,12 +196,17 @@ class TreatmentWorker(PersistentPatientWorker):
         """Return the charts with a row. Once, add a row for each treatment that an earlier release has declared."""
         store = self._data_keys.store
         if self.may_declare() and not store.get_metadata(_SCANNED):
-            treated = [did for did, _ in all_patients(self._context.ledger) if self._on_ledger(did)]
+            treated = [did for did, _ in all_patients(self._context.ledger) if self._may_be_in_care(did)]
             with store.transaction():
                 for chart in treated:
                     self._store_if_missing(chart)
             store.set_metadata(_SCANNED, 1)
         return [chart for chart, _ in self._rows.items()]
+
+    def _may_be_in_care(self, chart: bytes) -> bool:
+        """Earlier releases let the treatment of a stay run out while the patient was in bed."""
+        last = TREATMENTS.get(self._context.state, chart, self._context.member)
+        return bool(self._on_ledger(chart) or (last and last.reason == "inpatient"))
 
     # --- One review ---------------------------------------------------------------------------------------------------
 

@@ -33,7 +33,7 @@ def hl7_time(time_s):
 
 
 def message(event, kind="I", number="V1", *, at=0, admitted=0, discharged=0, pid=PID):
-    name = "ORU^R01" if event == "ORU" else f"ADT^{event}"
+    name = {"ORU": "ORU^R01", "MDM": "MDM^T02"}.get(event, f"ADT^{event}")
     visit = f"PV1|1|{kind}{'|' * 17}{number}{'|' * 25}{hl7_time(admitted)}|{hl7_time(discharged)}"
     segments = (f"MSH|^~\\&|EHR|X|CT|X|2027||{name}|1|P|2.5", f"EVN||{hl7_time(at)}", pid, visit if kind else "")
     return "\r".join(segments).encode()
@@ -54,6 +54,9 @@ def treatment_after(messages, days_later=0, limits=LIMITS):
 LONG_AGO = NOW_S - 900 * DAY_S
 PLAN = message("A05", admitted=NOW_S + 30 * DAY_S)
 STAY = ("inpatient", 14)
+LAST_WEEK = NOW_S - 7 * DAY_S
+PAST_STAY = [message("A01", at=LAST_WEEK - DAY_S), message("A03", at=LAST_WEEK)]
+FIRST_STAY = message("A01", number="V0", at=LAST_WEEK - 9 * DAY_S)
 CASES = {
     "a visit that ended long ago": ([message("A04", "O", admitted=LONG_AGO, discharged=LONG_AGO)], 0, None),
     "an old visit is sent again": (
@@ -79,6 +82,46 @@ CASES = {
         ("outpatient", 14),
     ),
     "a silent stay": ([message("A01")], 35, None),
+    "an old result is sent again": ([message("ORU").replace(b"|2027|", b"|20240301|")], 0, None),
+    "a letter after the discharge": ([*PAST_STAY, message("MDM", number="D1", at=NOW_S)], 0, None),
+    "an update without a number after the discharge": ([*PAST_STAY, message("A08", number="", at=NOW_S)], 0, None),
+    "a stay whose discharge was lost": ([FIRST_STAY, *PAST_STAY], 0, None),
+    "a stay goes on after another one": ([FIRST_STAY, *PAST_STAY, message("A08", number="V0", at=NOW_S)], 0, STAY),
+    "a second admission is cancelled at go-live": (
+        [message("A08", number="V0", at=LAST_WEEK), message("A01"), message("A11")],
+        0,
+        STAY,
+    ),
+    "a transfer follows a plan without an admission": ([message("A05", admitted=LAST_WEEK), message("A02")], 0, STAY),
+    "a ward admits as the emergency ward discharges": (
+        [message("A04", "E"), message("A03", "E", at=NOW_S), message("A01", at=NOW_S)],
+        0,
+        STAY,
+    ),
+    "without numbers, the last stay is billed during this one": (
+        [
+            message("A01", number=""),
+            message("A08", number="", discharged=LAST_WEEK),
+            message("A08", discharged=LAST_WEEK),
+        ],
+        0,
+        STAY,
+    ),
+    "without numbers, a planned stay ends on its first day": (
+        [message(event, number="", admitted=NOW_S - 3600) for event in ("A05", "A01", "A03")],
+        0,
+        None,
+    ),
+    "without numbers, a plan is updated and cancelled": (
+        [message(event, "P", "", admitted=NOW_S + 2 * DAY_S) for event in ("A05", "A08", "A38")],
+        0,
+        None,
+    ),
+    "the next stay is planned before the discharge": (
+        [FIRST_STAY, PLAN, message("A03", number="V0")],
+        27,
+        ("inpatient", 6),
+    ),
 }
 
 
@@ -288,15 +331,16 @@ async def test_the_desk_opens_a_pre_admission_early_and_its_cancellation_ends_th
 
 
 @slow
+@pytest.mark.parametrize("reason", ["referral", "inpatient"])
 @in_region
-async def test_a_declaration_by_hand_neither_shortens_a_stay_nor_ends_with_it(north, south):
+async def test_a_declaration_by_hand_shortens_no_stay_and_ends_only_with_one_of_its_kind(north, south, reason):
     await transfer(north, south)
     patient = encode_did(south.chart("901"))
     end = time.strftime("%Y-%m-%d", time.gmtime(south.node.context.now_s() + 2 * DAY_S))
 
-    assert (await south.desk("/v1/treatments", patient=patient, reason="referral", end=end))["reason"] == "inpatient"
+    assert (await south.desk("/v1/treatments", patient=patient, reason=reason, end=end))["reason"] == "inpatient"
     await send(south, "A03")
-    assert await treated(north, south) == [True, True]
+    assert await treated(north, south) == [reason == "referral"] * 2
     assert await treated(north, south, days_later=4) == [False, False]
 
 
@@ -350,17 +394,52 @@ async def test_a_restore_neither_ends_a_stay_nor_brings_one_back(town):
     assert not await is_treated(town)
 
 
-async def test_a_stay_of_release_0_8_is_prolonged_and_ends_with_its_discharge(town):
+def upgrade_from_0_8(town, days_left, **visits):
+    """Start on a treatment and on inpatient visits as 0.8.0 stored them. Each has a state, and its age in days."""
     town.vote_for_treatments()
     chain = town.chain
-    declared = DeclareTreatment(PIA.key, chain.time_s, chain.time_s + DAY_S, "inpatient")
+    declared = DeclareTreatment(PIA.key, chain.time_s, chain.time_s + (days_left + 2) * DAY_S, "inpatient")
     assert chain.do("treatment.declare", declared, [service("north")], "north").code == "ok"
+    chain.time_ms += 2000 * DAY_S
     digest = town.source.progress.histories.key
     mrn = digest(f"{town.source.system}|4711")
-    row = {"visits": {digest("V1"): ["open", "inpatient", 0, chain.time_ms - 13_000 * DAY_S, 0, mrn, ""]}}
-    town.north.data_keys.rows("visits").put(mrn.encode(), msgspec.msgpack.encode(row))
-
+    stored = {
+        digest(number): [state, "inpatient", 0, chain.time_ms - days * DAY_S * 1000, 0, mrn, ""]
+        for number, (state, days) in visits.items()
+    }
+    town.north.data_keys.rows("visits").put(mrn.encode(), msgspec.msgpack.encode({"visits": stored}))
     town.start()
+
+
+STAYS_OF_0_8 = {
+    "nearly run out": (1, {"V1": ("open", 13)}),
+    "run out": (-1, {"V1": ("open", 15)}),
+    "the stay before was discharged late": (9, {"V1": ("open", 5), "V0": ("ended", 1)}),
+    "two months long, beside a mistake": (3, {"V1": ("open", 60), "V2": ("cancelled", 1)}),
+    "without a number": (3, {}),
+}
+
+
+@pytest.mark.parametrize("case", STAYS_OF_0_8)
+async def test_a_stay_of_release_0_8_is_prolonged_and_ends_with_its_discharge(town, case):
+    days_left, visits = STAYS_OF_0_8[case]
+    upgrade_from_0_8(town, days_left, **visits)
+
     assert await is_treated(town)
-    assert town.source.treatments.current(PIA.key).end_s > chain.time_s + 13 * DAY_S
+    assert await is_treated(town, "A08")
+    assert town.source.treatments.current(PIA.key).end_s > town.chain.time_s + 7 * DAY_S
     assert not await is_treated(town, "A03")
+
+
+@slow
+@in_region
+async def test_a_freeze_also_ends_the_treatment_that_release_0_8_has_left_on_a_matched_chart(north, south):
+    ada = await transfer(north, south)
+    await south.region.settle()
+    await south.node.closures.freeze(south.chart("901"), ChangeAttribution(0, "desk", ""), is_frozen=True)
+    await south.region.settle()
+    chain = south.region.chain
+    declared = DeclareTreatment(ada.key, chain.time_s, chain.time_s + DAY_S, "inpatient")
+    assert chain.do("treatment.declare", declared, [service("south")], "south").code == "ok"
+
+    assert await treated(north, south) == [False, True]
