@@ -30,12 +30,14 @@ from caretrace.protocol.record import (
     RequestErasure,
 )
 from caretrace.protocol.transaction import calls_of
+from caretrace.protocol.treatment import DeclareTreatment
 from node.formats.analysis.search_fields import AMBIGUOUS, SearchFields, search_fields_of
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import read_stream_as_resource
 from node.formats.fhir.search import DATES, Span, span_of_days
 from node.formats.text_extraction import PDF
 from node.hospital.member.context import MemberContext
+from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.records.store.chart_groups import ChartGroups, Group, GroupKey, HeldFacts
@@ -174,6 +176,7 @@ class SearchIndex(Worker[bytes]):
         self._rows = INDEX_PAGES.open(held.data_keys).rows
         self._chart_indexes = BoundedCache[bytes, _ChartIndex](LINES_MAX)
         self._listing = Lock()
+        self._admitted = set[bytes]()
 
     # --- Reading ------------------------------------------------------------------------------------------------------
 
@@ -298,11 +301,16 @@ class SearchIndex(Worker[bytes]):
 
     @override
     def on_block(self, block: CommittedBlock) -> None:
-        """Also mark the records whose holders have changed."""
+        """Also mark the records whose holders have changed, and prepare the charts that will be opened soon."""
         for each in calls_of(block.transactions, HoldRecord, RequestErasure, DestroyedRecord):
             entry = RECORDS.get(self._context.state, each.arguments.record)
             if entry and (chart_index := self._chart_indexes.get(entry.patient)):
                 chart_index.groups.changed.add(each.arguments.record)
+        for declared in calls_of(block.transactions, DeclareTreatment):
+            patient = declared.arguments.patient
+            if self._context.member in (declared.body.payer, *CUSTODIANS.get(self._context.state, patient)):
+                self._admitted.add(patient)
+                self.enqueue(patient)
         super().on_block(block)
 
     @override
@@ -329,6 +337,10 @@ class SearchIndex(Worker[bytes]):
             chart_index.tried = 0 if is_pass else chart_index.tried
             while await in_thread(self._advance, patient, chart_index):  # noqa: ASYNC110
                 await trio.sleep(PAUSE_S)
+        for patient in self._admitted.intersection(keys):
+            self._admitted.remove(patient)
+            with at_priority(Priority.BACKFILL):
+                await in_thread(self.groups_of, patient, reads_only=True)
         if is_pass:
             await in_thread(self._store.set_metadata, _NOTE, origin)
         return ()

@@ -10,6 +10,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Period
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.treatment import DeclareTreatment
 from node.hospital.records.release.release_policy import ReleasePolicyFactory
 from node.hospital.records.search import record_search
 from node.hospital.records.store import chart_groups
@@ -20,7 +21,7 @@ from tests.support.clinical_files import ccd, cda_allergy, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 from tests.support.signing_clients import letting_people_in, signature
-from tests.support.small_ledger import Actor
+from tests.support.small_ledger import Actor, service
 
 BEN = Actor("ben")
 DID = encode_did(PIA.key)
@@ -98,6 +99,21 @@ async def test_a_new_result_with_the_next_first_screen_and_search_takes_no_more_
     (short, few), (long, many) = measured
     assert (few, many) == (6 * 3, 26 * 3)  # Each panel is a report with two results.
     assert long <= short
+
+
+async def test_a_declared_treatment_prepares_the_chart_at_both_hospitals(town):
+    await add_panels(town, 2)
+    town.town.vote_for_treatments()
+    now_s = town.chain.time_s
+    declared = DeclareTreatment(PIA.key, now_s, now_s + 3600, "outpatient")
+    assert town.chain.do("treatment.declare", declared, [service("south")], "south").code == "ok"
+    for node in (town.north, town.town.south):
+        await node.catalogue.index.step()
+
+    with counting_work() as work:
+        assert (await town.overview("counts"))["kinds"]
+
+    assert not work["load_holders"]
 
 
 async def correct(town):

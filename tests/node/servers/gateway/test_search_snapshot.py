@@ -1,15 +1,20 @@
 """A search sees one state of a chart, whatever changes meanwhile, and opens no more than its page."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 from msgspec.structs import replace
 
 from caretrace.protocol.codec import encode
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.versions import RELEASED
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.records.search.record_search import SEARCH_SERVICE
 from node.servers.gateway import searches
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, code_of, observation
 from tests.support.provisions import provision
+from tests.support.small_ledger import service
 from tests.support.sso_hospital import AUDIT, FHIR
 
 pytestmark = pytest.mark.parametrize("chain", [RELEASED], indirect=True)
@@ -32,11 +37,11 @@ async def ids(north, chain):
 
 
 async def page(south, path):
-    """The values of a page that has no gap, and the path of the next one."""
+    """The values of a page, with ``gap`` if it has one, and the path of the next one."""
     bundle = await south.ask("ito", "GET", path)
     found = [each["resource"] for each in bundle["entry"] if each["resource"]["resourceType"] != "Patient"]
     following = "".join(each["url"].removeprefix(FHIR) for each in bundle["link"] if each["relation"] == "next")
-    return [each["valueQuantity"]["value"] for each in found], following
+    return ["gap" if "issue" in each else each["valueQuantity"]["value"] for each in found], following
 
 
 def intercept_searches(nodes, monkeypatch, change):
@@ -104,6 +109,20 @@ async def test_a_custodian_that_does_not_answer_is_asked_again_and_its_chart_is_
 
     trail = await south.send(AUDIT, "GET", f"/AuditEvent?patient.identifier={DID['value']}&action=R")
     assert sum(each in trail.text for each in ids) == reads
+
+
+async def test_records_with_copies_are_paged_with_a_gap_while_their_custodian_sorts_nothing(
+    south, chain, nodes, ids, monkeypatch
+):
+    chain.grant(PIA, provision(members=("south",), actions=("share",), purposes=("TREAT",)))
+    for record in map(IdKind.RECORD.parse, ids[:3]):
+        assert chain.do("record.hold", HoldRecord(record), [service("south")], "south").code == "ok"
+        await nodes["south"].copies.fetch(record)
+    intercept_searches(nodes, monkeypatch, AsyncMock(side_effect=PeerUnreachableError("the link is down")))
+
+    first, following = await page(south, f"{RESULTS}&_count=2")
+
+    assert (first, await page(south, following)) == ([3, 2, "gap"], ([1, "gap"], ""))
 
 
 async def test_a_next_link_expires_and_one_without_a_snapshot_still_works(south, ids, monkeypatch):
