@@ -1,6 +1,6 @@
 """The model behind docs/scaling.md: a node's processor time, traffic and disk, from the size and load of its network.
 
-``python -m tests.cluster.measure_scaling`` measures the ``Costs``, checks the model, and writes the page.
+``python -m tests.cluster.measuring.measure_scaling`` measures the ``Costs``, checks the model, and writes the page.
 """
 
 import math

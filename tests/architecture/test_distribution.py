@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from cli.main import COMMANDS
-from tests.node.formats.test_sensitive_topics import pdf
 from tests.support.built_package import build_wheel, install
+from tests.support.fixtures.sensitive_topics_fixtures import pdf
 from tests.support.source_tree import PACKAGES, ROOT, files
 
 pytestmark = pytest.mark.slow

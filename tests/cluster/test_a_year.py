@@ -20,11 +20,11 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.epochs import load_epochs
 from caretrace.protocol.receipt import verify_receipt
-from tests.cluster.test_moved_nodes import move, where
-from tests.cluster.test_voted_members import decide, membership
 from tests.support.alarms import alarms
 from tests.support.built_package import build_wheel, install
 from tests.support.disk_damage import lose_everything
+from tests.support.fixtures.moved_nodes_fixtures import move, where
+from tests.support.fixtures.voted_members_fixtures import decide, membership
 from tests.support.founding import cold_key, found, make_home
 from tests.support.patched_node import KNOWS_VERSION_0_ALONE, patched_node
 from tests.support.raw_transactions import caller, provision, refusal_of

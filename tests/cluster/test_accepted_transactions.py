@@ -12,8 +12,8 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, NodeClient
 from caretrace.protocol.consent import Grant, Revoke
 from caretrace.protocol.transaction import derived_id
-from tests.cluster.test_healing import status_of
-from tests.cluster.test_voted_members import decide
+from tests.support.fixtures.healing_fixtures import status_of
+from tests.support.fixtures.voted_members_fixtures import decide
 from tests.support.founding import cold_key
 from tests.support.raw_transactions import caller, id_of, order, provision, refusal_of
 from tests.support.running_network import RunningNetwork, base_port, running_network, until

@@ -10,8 +10,8 @@ from collections import Counter
 import httpx
 import pytest
 
-from tests.cluster.test_staff_logins_in_a_browser import log_in
 from tests.support.browser import browsing
+from tests.support.fixtures.staff_logins_in_a_browser_fixtures import log_in
 from tests.support.patience import PATIENCE_S, until
 from tests.support.running_network import running_network
 from tests.support.source_tree import ROOT

@@ -4,29 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.libp2p_members import free_port
+from tests.support.fixtures.moved_nodes_fixtures import hears, move, where
 from tests.support.running_network import RunningNetwork, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
-
-
-def move(network: RunningNetwork, name: str) -> str:
-    """Move a node to another port, by one command and a restart; returns its new address."""
-    home = str(network.place(name).home)
-    moved = network.ask("members", "move", "--port", str(free_port()), "--home", home)
-    if moved["restart"]:
-        network.ask("stop", "--home", home)
-    network.start(name)
-    return str(moved["addresses"][0])
-
-
-def where(network: RunningNetwork, name: str, asked: str) -> str:
-    members = network.ask("members", "list", "--node", asked)["members"]
-    return next(str(member["addresses"][0]) for member in members if member["name"] == name)
-
-
-def hears(network: RunningNetwork, asked: str, name: str) -> bool:
-    return any(peer["name"] == name and peer["connected"] for peer in network.status(asked)["peers"])
 
 
 def test_two_members_that_moved_while_the_other_was_away_find_each_other(own_network: RunningNetwork) -> None:

@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 import pytest
 
-from tests.cluster.test_pages_in_a_browser import DESKTOP, SAID, check
-from tests.cluster.test_staff_logins_in_a_browser import log_in
 from tests.support.browser import browsing
+from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, SAID, check
+from tests.support.fixtures.staff_logins_in_a_browser_fixtures import log_in
 from tests.support.libp2p_members import free_port
 from tests.support.mock_ehr import CLIENT, SYSTEM, MockEhr, entry, mock_ehr, outcome, patient
 from tests.support.patience import PATIENCE_S, until

@@ -6,14 +6,14 @@ import pytest
 
 from caretrace.client.http import Json
 from caretrace.keys.keyfile import public_key
-from caretrace.protocol.access import RequestAccess
-from caretrace.protocol.codec import Value, parse_typed_id
-from caretrace.protocol.consent import Exclude, Grant, Period, Revoke
+from caretrace.protocol.codec import parse_typed_id
+from caretrace.protocol.consent import Revoke
 from caretrace.protocol.people import EnrolPractitioner, RegisterPatient
 from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import encode_envelope, sign_body
-from tests.support.raw_transactions import Caller, caller, committed, id_of, outcome_of, provision, refusal_of
+from tests.support.fixtures.refused_transactions_fixtures import refused_calls
+from tests.support.raw_transactions import Caller, caller, committed, id_of, outcome_of, refusal_of
 from tests.support.running_network import RunningNetwork, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -55,28 +55,6 @@ def test_a_command_that_cannot_be_carried_out_says_why(
 
     assert error["code"] == code
     assert error["message"]
-
-
-def refused_calls(pia: bytes) -> list[tuple[str, str, Value, str]]:
-    """Who calls what, and the code that the ledger keeps of it."""
-    now_s = int(time.time())
-    ended = Period(now_s + 100, now_s + 50)
-    return [
-        ("ben", "access.request", RequestAccess(bytes(32), "TREAT"), "record.not_found"),
-        ("pia", "consent.revoke", Revoke(bytes(32)), "consent.not_found"),
-        ("pia", "consent.grant", Grant(provision(categories=("gossip",)), None), "category.unknown"),
-        ("pia", "consent.grant", Grant(provision(purposes=("FUN",)), None), "purpose.unknown"),
-        ("pia", "consent.grant", Grant(provision(purposes=()), None), "consent.purpose_empty"),
-        ("pia", "consent.grant", Grant(provision(period=ended), None), "consent.period_reversed"),
-        ("pia", "consent.grant", Grant(provision(days=Period(20200101, 20190101)), None), "consent.period_reversed"),
-        ("pia", "consent.grant", Grant(provision(period=Period(None, now_s - 60)), None), "consent.period_over"),
-        ("pia", "consent.grant", Grant(provision(), 0), "consent.uses_zero"),
-        ("pia", "consent.grant", Grant(provision(effect="deny"), None), "consent.grants_nothing"),
-        ("pia", "consent.grant", Grant(provision(roles=("nowhere/physician",)), None), "member.unknown"),
-        ("pia", "consent.exclude", Exclude(provision(), False), "consent.excludes_nothing"),
-        ("ben", "consent.grant", Grant(provision(), None), "identity.not_patient"),
-        ("pia", "identity.register_patient", RegisterPatient(pia), "signers.count"),
-    ]
 
 
 def test_the_ledger_of_every_node_refuses_what_no_command_would_send(

@@ -11,7 +11,7 @@ from testnet.cluster import physician_token
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import connect_adt_feed, send_by_mllp, vote_for_treatment_based_access
 from testnet.fhir_client import FhirClient
-from tests.cluster.test_transfers_at_real_nodes import SIMULATED, simulated_messages
+from tests.support.fixtures.transfers_at_real_nodes_fixtures import SIMULATED, simulated_messages
 from tests.support.running_network import running_network, until
 
 pytestmark = [

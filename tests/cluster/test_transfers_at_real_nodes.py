@@ -9,17 +9,16 @@ import pytest
 
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import connect_adt_feed, send_by_mllp, vote_for_treatment_based_access
-from tests.cluster.test_pages_in_a_browser import check
-from tests.cluster.test_pages_when_things_go_wrong import sign_in
-from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import browsing
 from tests.support.desk_page import search
+from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
+from tests.support.fixtures.staff_pages_fixtures import staff_pages
+from tests.support.fixtures.transfers_at_real_nodes_fixtures import SIMULATED, simulated_messages
 from tests.support.running_network import running_network, until
-from tests.support.source_tree import ROOT
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 NORTH = ("--node", "north")
-SIMULATED = ROOT.parent / "shared" / "data" / "hl7v2" / "simhospital" / "messages.hl7"
 
 
 @pytest.fixture(scope="module")
@@ -37,12 +36,6 @@ def ports(town):
     vote_for_treatment_based_access(runner, town.cluster)
     connect = partial(connect_adt_feed, runner, mllp_authority="SIMULATOR MRN", mllp_national_authority="NHSNBR")
     return {"north": connect(north, south), "south": connect(south, north)}
-
-
-def simulated_messages():
-    # They are marked as training messages (MSH-11), which a node refuses.
-    data = SIMULATED.read_bytes().replace(b"|T|2.3|", b"|P|2.3|")
-    return [each.strip() for each in re.split(rb"(?=MSH\|)", data)[1:]]
 
 
 def other_charts(town, mrn, at):

@@ -6,22 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, NodeClient
+from tests.support.fixtures.voted_members_fixtures import decide, membership
 from tests.support.founding import cold_key
 from tests.support.running_network import RunningNetwork, base_port, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 WITHIN_S = 90.0
-
-
-def decide(network: RunningNetwork, *change: str, voters: tuple[str, ...] = ("south", "east")) -> str:
-    proposed = network.ask("members", "propose", *change, "--key", cold_key(network, "north"), "--node", "north")
-    votes = [
-        network.ask("members", "vote", proposed["proposal"], "--key", cold_key(network, name), "--node", name)
-        for name in voters
-    ]
-    return str(votes[-1]["decision"])
 
 
 def test_a_node_with_new_keys_votes_again_and_serves_what_the_old_ones_sealed(
@@ -81,13 +72,6 @@ def harbour(own_network: RunningNetwork, tmp_path: Path) -> Iterator[NodeClient]
     finally:
         process.send_signal(signal.SIGKILL)
         process.communicate()
-
-
-def membership(node: NodeClient) -> str:
-    try:
-        return str(node.get("/v1/status", Json)["membership"])
-    except CareTraceError:
-        return "it does not answer yet"
 
 
 def test_a_hospital_joins_by_an_invite_waits_for_its_vote_follows_and_validates(

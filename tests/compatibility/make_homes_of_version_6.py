@@ -16,7 +16,7 @@ from testnet.cluster import physician_token
 from testnet.demo_transfer import send_by_mllp
 from testnet.fhir_client import FhirClient
 from tests.compatibility.make_fixtures import pack
-from tests.compatibility.test_move_to_version_6 import ask
+from tests.support.fixtures.move_to_version_6_fixtures import ask
 from tests.support.running_network import RunningNetwork, running_network, until
 
 ADMISSION = "MSH|^~\\&|EHR||||20260102||ADT^A01|{0}|P|2.5\rPID|1||{0}||{1}||19600102|F|||{2}\rPV1|1|I{3}"

@@ -4,8 +4,8 @@ import pytest
 
 from caretrace.protocol.record import Kinds, RegisterRecordOfKinds
 from caretrace.protocol.transaction import derived_id
-from tests.node.ledger.contracts.test_disclosure_contract import disclose
-from tests.node.ledger.contracts.test_record_classes import RandomChart
+from tests.support.fixtures.disclosure_contract_fixtures import disclose
+from tests.support.fixtures.record_classes_fixtures import RandomChart
 from tests.support.provisions import CATEGORIES
 from tests.support.small_ledger import service
 

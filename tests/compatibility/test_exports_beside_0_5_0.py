@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from tests.compatibility.test_old_program_on_version_3 import move_to
+from tests.support.fixtures.old_program_on_version_3_fixtures import move_to
 from tests.support.operated_nodes import operated
 from tests.support.past_release import VERSION_3, past_release
 from tests.support.patience import PATIENCE_S

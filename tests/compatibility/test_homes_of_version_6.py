@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compatibility.test_stored_homes import has_all_of, move_to_free_ports, read_by_the_patient
+from tests.support.fixtures.stored_homes_fixtures import has_all_of, move_to_free_ports, read_by_the_patient
 from tests.support.running_network import RunningNetwork, remove, until
 from tests.support.stored_files import unpack
 

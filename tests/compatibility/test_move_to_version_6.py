@@ -18,6 +18,7 @@ import pytest
 from caretrace.client.http import Json
 from testnet.cluster import physician_token
 from testnet.fhir_client import FhirClient
+from tests.support.fixtures.move_to_version_6_fixtures import ask
 from tests.support.founding import cold_key
 from tests.support.past_release import VERSION_3, VERSION_4, VERSION_5, past_release
 from tests.support.patience import pause
@@ -30,10 +31,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 VOTERS = ("north", "south", "east")
 WITH_A_LIBRARY = pytest.mark.parametrize("release", [VERSION_4, VERSION_5], ids=["0.6.0", "0.7.0"])
 EACH_RELEASE = pytest.mark.parametrize("release", [VERSION_3, VERSION_4, VERSION_5], ids=["0.5.0", "0.6.0", "0.7.0"])
-
-
-def ask(network: RunningNetwork, command: str, exit_code: int = 0) -> Json:
-    return network.ask(*command.split(), exit_code=exit_code)
 
 
 def read_by_login(network: RunningNetwork, record: str, physician: int = 0) -> None:

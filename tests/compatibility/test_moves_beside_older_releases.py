@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.cluster.test_moved_nodes import hears, move, where
+from tests.support.fixtures.moved_nodes_fixtures import hears, move, where
 from tests.support.past_release import past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 

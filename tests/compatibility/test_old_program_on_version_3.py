@@ -6,28 +6,12 @@ import subprocess
 
 import pytest
 
-from caretrace.protocol.members import Propose, Upgrade, VoteOn
-from caretrace.protocol.transaction import derived_id
-from tests.support.live_node import LiveChain
+from tests.support.fixtures.old_program_on_version_3_fixtures import move_to
 from tests.support.operated_nodes import operated
 from tests.support.past_release import past_release
 from tests.support.patience import PATIENCE_S
-from tests.support.small_ledger import of_member
 
 pytestmark = pytest.mark.long
-
-MINUTE_MS = 60_000
-
-
-def move_to(chain: LiveChain, version: int) -> None:
-    upgrade = Upgrade(version, (chain.time_ms // MINUTE_MS + 7) * MINUTE_MS)
-    change = Propose(upgrade.proposed_by("north"), None)
-    proposal = chain.sign("network.propose", change, [of_member("north", "organisation")])
-    chain.order(proposal)
-    for name in ("south", "east"):
-        chain.do("network.vote", VoteOn(derived_id(proposal.id), True), [of_member(name, "organisation")], name)
-    chain.time_ms = upgrade.at_ms
-    chain.order()
 
 
 def test_its_calls_are_carried_out_and_the_node_tells_it_so(

@@ -1,7 +1,5 @@
 """The homes of four hospitals, made and left by 77cfba0, run by the program of today, and by 77cfba0 again."""
 
-import json
-import re
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -9,8 +7,9 @@ from typing import Any
 
 import pytest
 
+from tests.support.fixtures.stored_homes_fixtures import has_all_of, move_to_free_ports, read_by_the_patient
 from tests.support.past_release import past_release
-from tests.support.running_network import RunningNetwork, base_port, remove, until
+from tests.support.running_network import RunningNetwork, remove, until
 from tests.support.store_damage import rows_in
 from tests.support.stored_files import Stored
 
@@ -33,38 +32,6 @@ def network(stored: Stored) -> Iterator[RunningNetwork]:
         yield running
     finally:
         remove(running)
-
-
-def move_to_free_ports(network: RunningNetwork) -> None:
-    """Give each node free ports, and tell it where the others are now: the ledger still names the old ones."""
-    file = network.folder / "testnet.json"
-    old = int(network.places[0].p2p.rpartition("/")[2])
-    new = base_port()
-
-    def moved(text: str) -> str:
-        return re.sub(r"(?<=[:/])\d{5}\b", lambda port: str(int(port[0]) - old + new), text)
-
-    file.write_text(moved(file.read_text()))
-    nodes = json.loads(file.read_text())["nodes"]
-    for node in nodes:
-        config = network.folder / node["home"] / "config.toml"
-        others = [f'{other["name"]} = ["{other["p2p"]}"]\n' for other in nodes if other is not node]
-        config.write_text(moved(config.read_text()) + "[reach]\n" + "".join(others))
-
-
-def has_all_of(answer: Any, before: Any) -> bool:
-    """Tell whether an answer has everything that it had. New fields may be added."""
-    if isinstance(before, dict):
-        return isinstance(answer, dict) and all(has_all_of(answer.get(name), value) for name, value in before.items())
-    if isinstance(before, list):
-        return isinstance(answer, list) and len(answer) == len(before) and all(map(has_all_of, answer, before))
-    return bool(answer == before)
-
-
-def read_by_the_patient(network: RunningNetwork, record: str, out: Path) -> str:
-    read = ("record", "get", record, "--as", "pia", "--purpose", "PATRQT", "--node", "north")
-    network.ask(*read, "--out", str(out))
-    return out.read_text()
 
 
 def lines(trail: dict[str, Any]) -> list[tuple[str, ...]]:

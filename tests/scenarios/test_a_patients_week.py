@@ -23,10 +23,10 @@ from pypdf import PdfReader
 from caretrace.client.http import Json
 from caretrace.keys.keyfile import load_key_file
 from node.home import Home
-from tests.cluster.test_delegates_in_a_browser import sign_in
-from tests.cluster.test_pages_in_a_browser import check
-from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
+from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
+from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.jumping_clock import build_clock, give_clock, let_pass, needs_compiler
 from tests.support.log_tampering import forge
 from tests.support.running_network import RunningNetwork, running_network, until

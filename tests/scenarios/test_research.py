@@ -2,7 +2,8 @@
 
 North's patients say once what research may use their records. South states a study, east's ethics board approves it,
 and the ledger enrols whom it matches; each of them sees why, who read what, and what came of it, and may leave.
-The rules are public, as before protocol version 3. tests/cli/test_encrypted_research_commands.py has the sealed ones.
+The rules are public, as before protocol version 3. tests/cli/research/test_encrypted_research_commands.py has the
+sealed ones.
 """
 
 import json

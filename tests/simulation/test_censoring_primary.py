@@ -4,10 +4,10 @@ import pytest
 
 from consensus.engine import TransactionsCensored
 from tests.simulation.simulated_cluster import Cluster
-from tests.simulation.test_scripted_faults import calm_cluster, height, pass_until, quiet
 from tests.simulation.virtual_disk import StoredBlock
 from tests.simulation.virtual_host import Host
 from tests.simulation.virtual_world import SECOND
+from tests.support.fixtures.scripted_faults_fixtures import calm_cluster, height, pass_until, quiet
 
 pytestmark = pytest.mark.simulation
 

@@ -8,7 +8,7 @@ from tests.simulation.raft_mutants import no_asking_first
 from tests.simulation.raft_ordering import RAFT
 from tests.simulation.setting import Setting
 from tests.simulation.simulated_cluster import Cluster, Report
-from tests.simulation.test_scripted_faults import cut_off, height, pass_until, quiet
+from tests.support.fixtures.scripted_faults_fixtures import cut_off, height, pass_until, quiet
 
 pytestmark = pytest.mark.simulation
 

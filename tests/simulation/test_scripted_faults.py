@@ -1,6 +1,5 @@
 """Whole replicas in a calm network, where the test alone brings the trouble."""
 
-from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import replace
 
@@ -10,59 +9,11 @@ from caretrace.protocol.block import VoteType
 from consensus.engine import Halt
 from tests.simulation.pbft_adversary import round_of
 from tests.simulation.pbft_promises import state_of
-from tests.simulation.schedule_plan import Plan, name_of
-from tests.simulation.simulated_cluster import Cluster
-from tests.simulation.virtual_host import Host
-from tests.simulation.virtual_network import CALM, Letter
-from tests.simulation.virtual_world import MS, SECOND
+from tests.simulation.virtual_network import Letter
+from tests.simulation.virtual_world import SECOND
+from tests.support.fixtures.scripted_faults_fixtures import QUIET, calm_cluster, cut_off, height, pass_until, quiet
 
 pytestmark = pytest.mark.simulation
-
-QUIET = Plan(
-    hosts=4,
-    sets=(tuple(map(name_of, range(4))),),
-    liars=(),
-    forgetful=(),
-    tricks=frozenset(),
-    weather=CALM,
-    calm=CALM,
-    rotation_blocks=0,
-    inline=1.0,
-    skew_ms_max=0,
-    sync_us_max=MS,
-    submit_ms=50,
-    faults_us=0,
-    fault_every_ms=1_000,
-    kinds=(),
-    strike="isolate",
-    spite=0.0,
-)
-
-
-def quiet(count: int) -> Plan:
-    return replace(QUIET, hosts=count, sets=(tuple(map(name_of, range(count))),))
-
-
-def calm_cluster(plan: Plan = QUIET, seed: int = 1) -> Cluster:
-    """A cluster that has started and agrees."""
-    cluster = Cluster(seed, plan=plan, traced=True)
-    cluster.boot()
-    pass_until(cluster, lambda: height(cluster.hosts[0]) >= 5)
-    return cluster
-
-
-def height(host: Host) -> int:
-    return len(host.disk.ledger) - 1
-
-
-def pass_until(cluster: Cluster, done: Callable[[], bool], seconds: int = 30) -> None:
-    assert cluster.world.run(cluster.world.now_us + seconds * SECOND, done), "it has not come about in time"
-
-
-def cut_off(cluster: Cluster, host: Host) -> set[tuple[str, str]]:
-    links = {(host.name, other.name) for other in cluster.hosts} | {(other.name, host.name) for other in cluster.hosts}
-    cluster.network.cut |= links
-    return links
 
 
 @pytest.mark.slow

@@ -1,18 +1,14 @@
 import shutil
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from caretrace.protocol.block import Header
-from caretrace.protocol.transaction import Transaction, decode_transaction
-from node.ledger.contracts.members import genesis_state
-from node.ledger.execution.transition import BlockExecution, execute_block, trail_index_entries
+from caretrace.protocol.transaction import decode_transaction
 from storage.database import AREAS, EPOCH, META, Database
 from storage.files import replace_ledger_with_snapshot
-from storage.integrity import LedgerIntegrityReport, verify_folder
-from storage.ledger import Ledger
+from tests.support.fixtures.partial_verification_fixtures import verified
 from tests.support.small_ledger import Actor
 from tests.support.snapshot_imports import arrive, held, kept, on, opened, take_one_below
 from tests.support.story import Story
@@ -47,14 +43,6 @@ def ledger_of(built: Built, counts: tuple[int, int], tmp_path: Path) -> tuple[St
     story, ledgers = built
     shutil.copytree(ledgers[counts], tmp_path / "ledger")
     return story, tmp_path / "ledger"
-
-
-def verified(story: Story, target: Path) -> LedgerIntegrityReport:
-    def execute(header: Header, transactions: Sequence[Transaction], ledger: Ledger) -> BlockExecution:
-        return execute_block(header, transactions, ledger, story.genesis)
-
-    state = genesis_state(story.genesis)
-    return verify_folder(target, story.genesis, state, execute, lambda *_: None, trail_of=trail_index_entries)
 
 
 @pytest.mark.parametrize("counts", COUNTS, ids=str)

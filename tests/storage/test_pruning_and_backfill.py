@@ -5,7 +5,7 @@ from contextlib import closing
 from pathlib import Path
 
 from storage.database import AREAS, Database
-from tests.storage.test_partial_verification import verified
+from tests.support.fixtures.partial_verification_fixtures import verified
 from tests.support.small_ledger import Actor
 from tests.support.snapshot_imports import drop, kept, opened, take_one_below
 from tests.support.story import Story

@@ -6,72 +6,17 @@ from unittest.mock import patch
 import msgpack
 import pytest
 
-from caretrace.protocol.access import DiscloseRecords, ServeAccess
 from caretrace.protocol.codec import encode
 from caretrace.protocol.erasure_certificate import (
-    HOLDERS,
     ErasureCertificate,
     build_erasure_certificate,
     is_erasure_certificate,
     verify_erasure,
 )
-from caretrace.protocol.receipt import ReceiptError, StateReceipt
-from caretrace.protocol.record import DestroyedRecord, RegisterRecord, RequestErasure
-from caretrace.protocol.transaction import METHODS, derived_id
+from caretrace.protocol.transaction import METHODS
+from tests.support.fixtures.erasure_certificate_fixtures import BEN, Erased
 from tests.support.governance_ledger import vote_out
 from tests.support.live_node import LiveChain
-from tests.support.provisions import provision
-from tests.support.small_ledger import Actor, service
-
-PIA = Actor("pia")
-BEN = Actor("ben")
-
-
-class Erased:
-    """A record that ben read and pia had erased; what north's ledger has to show for it."""
-
-    def __init__(self, chain: LiveChain, *, is_disclosed: bool = False) -> None:
-        self.chain = chain
-        chain.register(PIA)
-        chain.enrol(BEN)
-        said = RegisterRecord(PIA.key, "note", (), 2020, b"c" * 32, b"pointer")
-        self.record = derived_id(chain.do("record.register", said, [service("north")]).id)
-        chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
-        if is_disclosed:
-            page = DiscloseRecords((self.record,), "north", "TREAT")
-            self.served = chain.do("access.disclose", page, [BEN, service("north")], "south").id
-        else:
-            access = chain.request(BEN, self.record)
-            self.served = chain.do("access.served", ServeAccess(access), [service("north")]).id
-        self.asked = chain.do("record.request_erasure", RequestErasure(self.record), [PIA]).id
-
-    def answer(self) -> bytes:
-        return self.chain.do("record.destroyed", DestroyedRecord(self.record), [service("north")]).id
-
-    def state(self, record: bytes) -> bytes:
-        key = HOLDERS.key(record)
-        value, proof, head = self.chain.kept.prove(key)
-        assert head.certificate is not None
-        return encode(
-            StateReceipt(
-                version=0,
-                key=key,
-                value=value,
-                proof=proof,
-                result=head.result,
-                header=head.header,
-                certificate=head.certificate,
-            )
-        )
-
-    def certificate(self, *transactions: bytes, record: bytes | None = None) -> bytes:
-        receipts = tuple(receipt for each in transactions if (receipt := self.chain.kept.receipt(each)))
-        return encode(ErasureCertificate(0, record or self.record, self.state(self.record), receipts))
-
-    def refusal(self, certificate: bytes) -> str:
-        with pytest.raises(ReceiptError) as refused:
-            verify_erasure(certificate, self.chain.genesis)
-        return str(refused.value)
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Which sensitive topics are recognised in records that nobody labelled, and in which kinds of files."""
 
 import json
-import zlib
 from base64 import b64encode
 from io import BytesIO
 from itertools import product
@@ -14,6 +13,7 @@ import pytest
 from node.formats.analysis.classification import _PIECE, UNREAD, Classification, classify_resource
 from node.formats.analysis.sensitive_topics import RULES, find_sensitive_topics
 from node.formats.fhir.file_formats import read_file_as_resource
+from tests.support.fixtures.sensitive_topics_fixtures import pdf
 
 ICD_10_CM = "urn:oid:2.16.840.1.113883.6.90"
 
@@ -176,27 +176,6 @@ def word(text: str) -> bytes:
             "word/document.xml", f"<w:p><w:r><w:t>Brief</w:t></w:r></w:p><w:p><w:r><w:t>{runs}</w:t></w:r></w:p>"
         )
     return file.getvalue()
-
-
-def pdf(text: str) -> bytes:
-    stream = zlib.compress(f"BT /F1 12 Tf 72 720 Td ({text}) Tj ET".encode())
-    objects = (
-        b"<</Type/Catalog/Pages 2 0 R>>",
-        b"<</Type/Pages/Kids[3 0 R]/Count 1>>",
-        b"<</Type/Page/Parent 2 0 R/MediaBox[0 0 612 792]/Contents 4 0 R/Resources<</Font<</F1 5 0 R>>>>>>",
-        b"<</Length %d/Filter/FlateDecode>>stream\n%s\nendstream" % (len(stream), stream),
-        b"<</Type/Font/Subtype/Type1/BaseFont/Helvetica>>",
-    )
-    body = b"%PDF-1.4\n"
-    places = []
-    for number, each in enumerate(objects, 1):
-        places.append(len(body))
-        body += b"%d 0 obj\n%s\nendobj\n" % (number, each)
-    table = b"".join(b"%010d 00000 n \n" % place for place in places)
-    return body + b"xref\n0 6\n0000000000 65535 f \n%strailer<</Size 6/Root 1 0 R>>\nstartxref\n%d\n%%%%EOF" % (
-        table,
-        len(body),
-    )
 
 
 @pytest.mark.parametrize(

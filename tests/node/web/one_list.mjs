@@ -1,4 +1,4 @@
-// The page "Activity" with a real node's answers. tests/cli/test_combined_audit_trail.py gives them on standard input.
+// The page "Activity" with a real node's answers. tests/cli/audit/test_combined_audit_trail.py gives them on standard input.
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { drawn } from './document.mjs';

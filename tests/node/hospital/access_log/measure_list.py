@@ -15,8 +15,8 @@ import trio
 from caretrace.protocol.access import ReceiveAccess, RequestAccess, ServeAccess
 from caretrace.protocol.transaction import derived_id
 from node.hospital.access_log.entries import Access, Line
-from tests.node.hospital.access_log.test_checkpoints_and_proofs import DAY_MS, DID, NUMBER, Logged
 from tests.support.api_server import operating, services_of
+from tests.support.fixtures.checkpoints_and_proofs_fixtures import DAY_MS, DID, NUMBER, Logged
 from tests.support.hospitals import PIA
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service

@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from tests.cli.test_logs_of_other_systems import SETTINGS
+from tests.support.fixtures.logs_of_other_systems_fixtures import SETTINGS
 from tests.support.invented_hospital import Habits, Hospital
 from tests.support.operated_nodes import Operated, operated
 

@@ -1,7 +1,6 @@
 """A custodian logs each key that it releases again, seals its log each hour, and proves a patient's lines."""
 
 import dataclasses
-import shutil
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -18,93 +17,21 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.people import Delegate
-from caretrace.protocol.receipt import Proven, verify_receipt
 from caretrace.protocol.versions import RELEASED
 from cli.access_log import show_permit_reuse
 from node.hospital.access_log import checkpoints
 from node.hospital.access_log.checkpoints import CheckpointWorker
 from node.hospital.access_log.entries import (
-    Line,
     LogMismatchError,
-    LogPage,
-    VerifiedLog,
-    verify_checkpoint,
     verify_log_pages,
 )
-from node.hospital.access_log.verification import LogVerificationReport
-from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
 from tests.support.api_server import operating, services_of
-from tests.support.hospitals import BEN, PIA, Hospitals, refusal_of
-from tests.support.live_node import MemberNode, all_is_done
+from tests.support.fixtures.checkpoints_and_proofs_fixtures import DID, HOUR_S, NUMBER, Logged
+from tests.support.hospitals import BEN, PIA, refusal_of
+from tests.support.live_node import all_is_done
 from tests.support.log_tampering import forge
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor
-
-DID = encode_did(PIA.key)
-HOUR_S = 3600
-DAY_MS = 86_400_000
-NUMBER = "urn:north|17"
-
-
-class Logged(Hospitals):
-    """North's log, from ten in the morning on."""
-
-    def __init__(self, folder: Path, version: int = RELEASED) -> None:
-        super().__init__(folder, version=version)
-        self.chain.time_ms = (self.chain.time_ms // DAY_MS + 1) * DAY_MS + 10 * HOUR_S * 1000
-
-    def look(self, who: str = "nurse", patient: str = DID) -> None:
-        line = Line(
-            time_ms=self.chain.time_ms,
-            who=who,
-            name=who,
-            act="read",
-            what="chart",
-            purpose="TREAT",
-            outcome="ok",
-            source="ehr",
-        )
-        self.north.own_log.add([(patient, line)], self.chain.time_ms)
-
-    async def seal(self, hours: float = 1) -> int | None:
-        """Let time pass and the node work; returns the number of its newest seal on the ledger."""
-        self.chain.wait(int(hours * HOUR_S))
-        await self.north.sealer.checkpoint_if_due()
-        newest = LOG_CHECKPOINTS.get(self.chain.kept.state, "north")
-        return newest and newest.number
-
-    def restart(self, backup: Path | None = None) -> None:
-        self.north.own_log.close()
-        if backup:
-            shutil.rmtree(self.north.folder / "own_log")
-            shutil.copytree(backup, self.north.folder / "own_log")
-        self.north = self.south.peers.nodes["north"] = MemberNode("north", self.north.folder, self.chain)
-
-    def back_up(self) -> Path:
-        self.north.own_log.close()
-        return Path(shutil.copytree(self.north.folder / "own_log", self.north.folder / "backup"))
-
-    def pages(self, patient: str = DID) -> list[LogPage]:
-        pages = [self.north.own_log.page(patient, with_names=True)]
-        while pages[-1].next is not None:
-            pages.append(self.north.own_log.page(patient, pages[-1].next, with_names=True))
-        return pages
-
-    def verify(self, receipt: bytes) -> Proven:
-        return verify_receipt(receipt, self.chain.genesis)
-
-    def checked(self) -> VerifiedLog:
-        return verify_log_pages(self.pages(), self.verify)
-
-    def inspected(self) -> LogVerificationReport:
-        return self.north.own_log.inspect(
-            0, lambda seal: verify_checkpoint("north", seal, self.verify), lambda *_: None
-        )
-
-    def sealed(self) -> dict[int, list[str]]:
-        """Who has looked, by seal, after the check."""
-        names = {name.digest: name.text for page in self.pages() for name in page.names}
-        return {part.seal.number: [names[line.who] for line in part.lines] for part in self.checked().checkpointed}
 
 
 @pytest.fixture

@@ -14,20 +14,12 @@ from trio.testing import MockClock
 from node.hospital.access_log import expiry
 from node.hospital.access_log.anomaly_rules import AnomalyReviewScope
 from node.hospital.access_log.checkpoints import AccessLog
-from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.store import AccessLogStorageError, AccessLogUser
+from tests.support.fixtures.log_entry_store_fixtures import look
 from tests.support.store_damage import store_in
 
 NOW = 1_797_754_500_000
 DAY = 86_400_000
-
-
-def look(time_ms: int, patient: str = "mrn|1", who: str = "nils", name: str = "Nils Berg", **more: object) -> Access:
-    return Access(
-        patient,
-        Line(time_ms=time_ms, who=who, name=name, act="read", what="chart", purpose="", outcome="ok", source="ehr"),
-        **more,
-    )
 
 
 @pytest.fixture

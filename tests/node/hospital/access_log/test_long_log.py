@@ -14,7 +14,7 @@ from node.hospital.access_log import checkpoints, daily_tree
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import NEWEST_DEPTH, build_checkpoint_tree
 from node.hospital.access_log.store import AccessLogStorageError
-from tests.node.hospital.access_log.test_checkpoints_and_proofs import Logged
+from tests.support.fixtures.checkpoints_and_proofs_fixtures import Logged
 from tests.support.memory import peak_bytes
 
 

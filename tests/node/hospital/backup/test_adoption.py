@@ -33,8 +33,8 @@ from node.hospital.supply_chain.epcis.store import EventStore
 from node.hospital.vault.errors import VaultFullError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders
-from tests.node.hospital.records.test_registrations import accept_without_quorum, first_block_after, settle
 from tests.support.api_server import until
+from tests.support.fixtures.registrations_fixtures import accept_without_quorum, first_block_after, settle
 from tests.support.governance_ledger import vote_for
 from tests.support.hospitals import PIA, content_of, erasing
 from tests.support.json_views import as_json

@@ -21,10 +21,10 @@ from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.app import create_app
 from node.servers.gateway.incomplete import COPY_EXTENSION
-from tests.node.hospital.ehr.test_ehr_sync import ALLERGY, MAX, MEDICINE, PENICILLIN, copy, searched
 from tests.support.api_server import services_of, until
 from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway
 from tests.support.fhir_gateways import DID, PIA
+from tests.support.fixtures.ehr_sync_fixtures import ALLERGY, MAX, MEDICINE, PENICILLIN, copy, searched
 from tests.support.mock_ehr import entry, outcome
 from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import service

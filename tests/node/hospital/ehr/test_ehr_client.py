@@ -18,6 +18,7 @@ from node.hospital.ehr.fhir.client import (
     identifier_query,
 )
 from node.hospital.ehr.fhir.smart import create_missing_client_keys, load_keys, public_jwks
+from tests.support.fixtures.ehr_client_fixtures import bundle, by_epic
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
 
 SEARCH = "Condition?patient=p1"
@@ -66,16 +67,8 @@ def answer_once(server, *responses):
     server.intercept = lambda _: waiting.pop(0) if waiting else None
 
 
-def bundle(*entries, **more):
-    return 200, {}, {"resourceType": "Bundle", "entry": [{"resource": each} for each in entries], **more}
-
-
 def noted(severity, code, **more):
     return bundle({"resourceType": "OperationOutcome", "issue": [{"severity": severity, "code": code, **more}]})
-
-
-def by_epic(code):
-    return {"coding": [{"system": "urn:oid:1.2.840.114350.1.13.5325.1.7.2.657369", "code": code}]}
 
 
 def test_one_login_serves_all_pages_and_a_token_that_ends_between_two_pages_is_renewed(client, server):

@@ -10,17 +10,17 @@ from node.hospital.ehr.fhir.demographic_search import search_ehr_by_birth_date
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.people.protections import protection_flags_from_ehr
 from tests.node.hospital.ehr.test_coverage import patient_readers, working  # noqa: F401
-from tests.node.hospital.ehr.test_ehr_client import bundle, by_epic
-from tests.node.hospital.ehr.test_ehr_sync import ALLERGY, MEDICINE, PENICILLIN, copy, searched
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
+from tests.support.fixtures.ehr_client_fixtures import bundle, by_epic
+from tests.support.fixtures.ehr_faults_fixtures import HOUR_S, pass_time
+from tests.support.fixtures.ehr_sync_fixtures import ALLERGY, MEDICINE, PENICILLIN, copy, searched
 from tests.support.mock_ehr import SYSTEM, entry, outcome, patient
 from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import Actor
 
 LETTER = "DocumentReference"
 REPORT = "DiagnosticReport"
-HOUR_S = 3600
 RESTRICTED = {
     "resourceType": "OperationOutcome",
     "issue": [{"severity": "information", "code": "processing", "details": by_epic("4134")}],
@@ -32,12 +32,6 @@ async def town(tmp_path):
     """Its ``ahead_s`` moves the clock of north's sync."""
     async with ehr_town(tmp_path) as made:
         yield made
-
-
-async def pass_time(town, seconds):
-    town.ahead_s += seconds
-    town.source.refreshes.rescan()
-    await town.settle()
 
 
 async def copied(town, who=PIA):

@@ -16,6 +16,7 @@ from node.hospital.people.unclaimed import RegistrationOptOut
 from tests.support.api_server import until
 from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
+from tests.support.fixtures.ehr_sync_fixtures import ALLERGY, MAX, MEDICINE, PENICILLIN, copy, searched
 from tests.support.mock_ehr import SYSTEM, entry, outcome, patient
 from tests.support.patience import PATIENCE_S
 from tests.support.provisions import provision
@@ -23,11 +24,7 @@ from tests.support.small_ledger import Actor
 
 pytestmark = pytest.mark.slow
 
-ALLERGY = "AllergyIntolerance"
-MEDICINE = "MedicationRequest"
-PENICILLIN = entry(ALLERGY, "a1", "Penicillin")
 BEN = Actor("ben")
-MAX = Actor("max")
 
 
 @pytest.fixture
@@ -38,18 +35,6 @@ async def town(tmp_path):
 
 def labelled(code):
     return {"security": [{"system": "http://terminology.hl7.org/CodeSystem/v3-ActCode", "code": code}]}
-
-
-def searched(town):
-    first_pages = (each for each in town.ehr.requests if "?patient=" in each and "_offset" not in each)
-    return [each.partition("?")[0] for each in first_pages if "=Patient/" not in each]
-
-
-async def copy(town, *resources):
-    town.ehr.put(*resources)
-    consent = town.grant()
-    await town.settle()
-    return consent
 
 
 async def exclude(town, label):

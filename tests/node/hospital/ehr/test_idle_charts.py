@@ -5,10 +5,10 @@ import pytest
 from caretrace.protocol.consent import Provision
 from node.hospital.ehr.fhir import coverage
 from tests.node.hospital.ehr.test_coverage import working
-from tests.node.hospital.ehr.test_ehr_faults import HOUR_S, pass_time
-from tests.node.hospital.ehr.test_ehr_sync import copy, searched
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
+from tests.support.fixtures.ehr_faults_fixtures import HOUR_S, pass_time
+from tests.support.fixtures.ehr_sync_fixtures import copy, searched
 from tests.support.mock_ehr import entry, outcome
 from tests.support.patience import PATIENCE_S
 

@@ -4,9 +4,9 @@ import pytest
 
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
-from tests.node.hospital.ehr.test_merges import ALLERGY, compared
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
+from tests.support.fixtures.merges_fixtures import ALLERGY, compared
 from tests.support.mock_ehr import entry
 
 LATEX = entry(ALLERGY, "a1", "Latex")

@@ -1,7 +1,5 @@
 """A file gets the records of the patients whom the EHR has merged with its person, and loses those of anybody else."""
 
-from itertools import count
-
 import pytest
 
 from caretrace.protocol.ids import IdKind
@@ -9,19 +7,26 @@ from node.formats.fhir.patient_matching import traits_of
 from node.hospital.people.record_provenance import RecordProvenance
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
+from tests.support.fixtures.merges_fixtures import (
+    ALLERGY,
+    BOTH,
+    LATEX,
+    NAMESAKE,
+    OWN,
+    PENICILLIN,
+    compared,
+    linked,
+    merge_into,
+    pid,
+    send,
+    served,
+)
 from tests.support.mock_ehr import SYSTEM, entry, outcome, patient
 from tests.support.small_ledger import Actor
 
 pytestmark = pytest.mark.slow
 
-ALLERGY = "AllergyIntolerance"
-OWN = patient("p1", "4711")
 BRUNO = patient("p2", "4800", "Klee", "Bruno", "1981-11-30")
-NAMESAKE = patient("p2", "4800")
-PENICILLIN = entry(ALLERGY, "a1", "Penicillin")
-LATEX = entry(ALLERGY, "a2", "Latex", of="p2")
-IDS = count()
-BOTH = (["Latex", "Penicillin"], False)
 ONLY_HERS = (["Penicillin"], True)
 
 
@@ -34,46 +39,8 @@ async def town(tmp_path):
         yield made
 
 
-def linked(person, kind, other):
-    link = {"link": [{"type": kind, "other": other if isinstance(other, dict) else {"reference": f"Patient/{other}"}}]}
-    return person | link | ({"active": False} if kind == "replaced-by" else {})
-
-
-def pid(person):
-    (name,) = person["name"]
-    number = person["identifier"][0]["value"]
-    return f"PID|1||{number}||{name['family']}^{name['given'][0]}||{person['birthDate'].replace('-', '')}"
-
-
-async def send(town, event, *segments):
-    header = f"MSH|^~\\&|EHR|NORTH|CARETRACE|NORTH|20261201120000||ADT^{event}|{next(IDS)}|P|2.5"
-    return (
-        (await town.source.admissions.handle_message("\r".join((header, *segments)).encode()))
-        .split(b"MSA|")[1][:2]
-        .decode()
-    )
-
-
 async def know_her_name(town):
     await town.north.patient_numbers.learn(PIA.key, [f"{SYSTEM}|4711"], traits_of([OWN]))
-
-
-async def served(town, did=PIA.key):
-    """The allergies that a physician gets, and whether the answer has a gap."""
-    found, gaps = await town.search(ALLERGY, did)
-    return sorted(each["code"]["text"] for each in found), bool(gaps)
-
-
-async def compared(town):
-    await town.refresh()
-    return await served(town)
-
-
-async def merge_into(town, survivor, *, tells=True):
-    town.ehr.put(linked(OWN, "replaced-by", "p2"), survivor)
-    if tells:
-        assert await send(town, "A40", pid(survivor), "MRG|4711") == "AA"
-    assert await compared(town) == BOTH
 
 
 def numbers(town):

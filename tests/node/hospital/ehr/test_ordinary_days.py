@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.node.hospital.ehr.test_transfers import BOTH, transfer
+from tests.support.fixtures.transfers_fixtures import BOTH, transfer
 from tests.support.two_ehrs import in_region
 
 pytestmark = pytest.mark.slow

@@ -7,7 +7,9 @@ from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.fhir.former_copies import adopt_predecessor_sync_state
 from node.hospital.ehr.stays.history import VisitHistoryStore
 from node.ledger.contracts.treatment import TREATMENTS
-from tests.node.hospital.ehr.test_merges import (
+from tests.support.ehr_network import ehr_town, with_gateway
+from tests.support.fhir_gateways import PIA
+from tests.support.fixtures.merges_fixtures import (
     ALLERGY,
     LATEX,
     NAMESAKE,
@@ -18,8 +20,6 @@ from tests.node.hospital.ehr.test_merges import (
     pid,
     send,
 )
-from tests.support.ehr_network import ehr_town, with_gateway
-from tests.support.fhir_gateways import PIA
 from tests.support.governance_ledger import merge
 from tests.support.live_node import MemberNode
 from tests.support.mock_ehr import SYSTEM, entry, mock_ehr, patient

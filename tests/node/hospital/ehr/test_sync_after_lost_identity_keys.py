@@ -1,9 +1,9 @@
 """A record that has lost its facts or its content still follows its entry in the EHR."""
 
 from node.hospital.records.store.identity_index import FACTS
-from tests.node.hospital.ehr.test_merges import ALLERGY, PENICILLIN, served
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
+from tests.support.fixtures.merges_fixtures import ALLERGY, PENICILLIN, served
 from tests.support.hospitals import change_record
 from tests.support.mock_ehr import entry
 

@@ -7,9 +7,9 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.corrections.misfiled import MrnMover, MrnMoveRequest
-from tests.node.hospital.ehr.test_merges import ALLERGY, PENICILLIN, pid, send, served
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
+from tests.support.fixtures.merges_fixtures import ALLERGY, PENICILLIN, pid, send, served
 from tests.support.mock_ehr import SYSTEM, entry, patient
 from tests.support.small_ledger import Actor
 

@@ -15,18 +15,11 @@ from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.unclaimed import RegistrationOptOut
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.ehr_network import FOR_SOUTH
+from tests.support.fixtures.transfers_fixtures import BOTH, transfer
 from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import DIAGNOSIS, ELI, HIV, NATIONAL, in_region
 
 pytestmark = pytest.mark.slow
-BOTH = ["Contrast", "Penicillin"]
-
-
-async def transfer(north, south, name="Ada Berg", national="X123"):
-    """Ada has no key, and stays at north."""
-    south.start(discovery_partners=("north",))
-    await north.admit("101", "Ada Berg", national="x-123", allergy="Penicillin")
-    await south.admit("901", name, national=national, allergy="Contrast")
 
 
 @pytest.mark.parametrize("order", [*permutations(("admission", "consent", "link"))], ids="-".join)

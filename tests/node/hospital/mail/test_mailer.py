@@ -2,7 +2,6 @@
 
 import re
 import shutil
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -10,95 +9,24 @@ import pytest
 import trio
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.access import DiscloseRecords, RequestAccess, RequestReads, ServeAccess, ServeReads
-from caretrace.protocol.consent import AskForConsent, EndExclusion, Exclude, Provision
+from caretrace.protocol.access import DiscloseRecords
+from caretrace.protocol.consent import EndExclusion, Exclude, Provision
 from caretrace.protocol.people import AppointGuardian, Delegate, EndDelegation, SetRecovery, StartRecovery
 from caretrace.protocol.transaction import derived_id
 from caretrace.protocol.versions import RELEASED
-from node.config import MailSettings
 from node.hospital.mail import mailer
 from node.hospital.mail.mailer import MailStore
 from node.hospital.mail.messages import MailError
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.metrics import Metrics
-from tests.node.ledger.contracts.test_consent_requests import WORDS
 from tests.support.api_server import operating, services_of, until
-from tests.support.break_glass_ledger import Glass
+from tests.support.fixtures.mailer_fixtures import BEN, DORA, EMIL, HERS, PIA, Town
 from tests.support.hospitals import content_of
-from tests.support.live_node import LiveChain, MemberNode
+from tests.support.live_node import MemberNode
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
-from tests.support.smtp_server import SmtpServer
-from tests.support.story import DAY_S, Story
-from tests.support.tls_proxy import make_certificate
+from tests.support.story import DAY_S
 
-PIA = Actor("pia")
-BEN = Actor("ben")
-DORA = Actor("dora")
-EMIL = Actor("emil")
-HERS = "pia@example.org"
 THIEFS = "thief@example.org"
-
-
-class Town(LiveChain):
-    """Pia, dora and emil are patients of north, which sends mail. North has a record of pia; south employs ben."""
-
-    pia = PIA
-    ben = BEN
-    add_record, replace_key, emergency_call, emergency = (
-        *(Story.add_record, Story.replace_key),
-        *(Glass.emergency_call, Glass.emergency),
-    )
-
-    def __init__(self, folder: Path, version: int = RELEASED) -> None:
-        super().__init__(folder, version=version)
-        self.time_ms = int(time.time() * 1000) - 60_000
-        for each in (PIA, DORA, EMIL):
-            self.register(each)
-        self.enrol(BEN)
-        self.record = self.add_record("laboratory")
-        self.smtp = SmtpServer(make_certificate(folder, "localhost"))
-        self.node = MemberNode("north", folder, self)
-        self.metrics = Metrics()
-        self.restart()
-
-    def restart(self) -> None:
-        settings = MailSettings(server=f"localhost:{self.smtp.port}", sender="ct@north.example", ca="front.pem")
-        self.mailer = self.node.mailer = self.node.new_mailer(settings, self.metrics)
-        self.mailer.pages = "https://north.example"
-        self.mail = self.mailer.subscriptions
-
-    async def sent(self) -> list[tuple[str, str]]:
-        assert await self.mailer.send(), self.mailer.problem
-        return self.smtp.take()
-
-    async def code(self) -> str:
-        return re.search(r"\d{4} \d{4}", (await self.sent())[-1][1])[0]
-
-    async def subscribe(self, who: Actor = PIA, address: str = HERS, language: str = "en", names: bool = False) -> None:
-        await self.mail.choose(who.key, address, language, names=names)
-        await self.mail.confirm(who.key, await self.code())
-
-    def ok(self, method: str, arguments, *signers: Actor):
-        outcome = self.do(method, arguments, signers, "south" if signers == (BEN,) else "north")
-        assert outcome.code == "ok", outcome
-        return outcome
-
-    def break_glass(self) -> bytes:
-        outcome = self.emergency(words=WORDS)
-        assert outcome.code == "ok", outcome
-        return derived_id(outcome.id)
-
-    def ask(self) -> None:
-        self.ok("access.ask", AskForConsent(PIA.key, "TREAT", (), self.time_s + DAY_S, WORDS), BEN)
-
-    def read(self, who: Actor = BEN, purpose: str = "TREAT") -> None:
-        access = derived_id(self.ok("access.request", RequestAccess(self.record, purpose), who).id)
-        self.ok("access.served", ServeAccess(access), service("north"))
-
-    def read_jointly(self, purpose: str = "TREAT", case: bytes | None = None) -> None:
-        (decided,) = self.ok("access.request/2", RequestReads((self.record,), purpose, case), BEN).events
-        self.ok("access.served/2", ServeReads(decided.accesses), service("north"))
 
 
 @pytest.fixture

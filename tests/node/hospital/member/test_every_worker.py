@@ -38,13 +38,14 @@ from node.hospital.sso.users import ReadConfirmationBatcher
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.stock import Pack
 from node.ledger.contracts.entries import RECORDS
-from tests.node.hospital.access_log.test_log_entry_store import look
-from tests.node.hospital.mail.test_mailer import Town
-from tests.node.hospital.records.test_registrations import accept_without_quorum, first_block_after
-from tests.node.hospital.records.test_release_policy import deposit
-from tests.node.hospital.research.test_encrypted_rules import Sealing
-from tests.node.servers.api import test_key_boxes_api as boxes
 from tests.support.break_glass_ledger import JUSTIFICATION
+from tests.support.fixtures.encrypted_rules_fixtures import Sealing
+from tests.support.fixtures.key_boxes_api_fixtures import Hospitals as KeyBackupHospitals
+from tests.support.fixtures.key_boxes_api_fixtures import box, place
+from tests.support.fixtures.log_entry_store_fixtures import look
+from tests.support.fixtures.mailer_fixtures import Town
+from tests.support.fixtures.registrations_fixtures import accept_without_quorum, first_block_after
+from tests.support.fixtures.release_policy_fixtures import deposit
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, copy_consents_of, erasures_of
 from tests.support.json_views import as_json
 from tests.support.live_node import LiveChain, MemberNode
@@ -170,7 +171,7 @@ def hospitals(folder):
 
 
 def hospitals_with_pages(folder):
-    return boxes.Hospitals(LiveChain(folder), folder)
+    return KeyBackupHospitals(LiveChain(folder), folder)
 
 
 def traders(folder):
@@ -194,22 +195,22 @@ async def key_boxes(world, trial):
     await world.connect()
     await trial.begin(world.nodes["south"], lambda node: [node.key_boxes])
     world.nodes["north"].peers.nodes = {}
-    await world.keep(boxes.box("sheet"))
+    await world.keep(box("sheet"))
     return lambda: bool(
-        WrappedKeyBackupStore(trial.node.folder / "key_boxes.db", trial.node.store).find(boxes.place("sheet"))
+        WrappedKeyBackupStore(trial.node.folder / "key_boxes.db", trial.node.store).find(place("sheet"))
     )
 
 
 @case(hospitals_with_pages)
 async def new_patients(world, trial):
     await world.connect()
-    await world.keep(boxes.box("sheet"))
+    await world.keep(box("sheet"))
     await trial.begin(
         world.nodes["east"], lambda it: [PatientTransferWorker(it.context, it.data_keys, it.labels, it.key_boxes)]
     )
     world.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("east")], "east")
     return lambda: bool(
-        WrappedKeyBackupStore(trial.node.folder / "key_boxes.db", trial.node.store).find(boxes.place("sheet"))
+        WrappedKeyBackupStore(trial.node.folder / "key_boxes.db", trial.node.store).find(place("sheet"))
     )
 
 

@@ -19,7 +19,7 @@ from node.hospital.messages.store import PrivateMessageDetails, StoredMessage
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.store import erasure
 from node.hospital.vault import store
-from tests.node.hospital.records.test_registrations import first_block_after
+from tests.support.fixtures.registrations_fixtures import first_block_after
 from tests.support.governance_ledger import merge
 from tests.support.hospitals import PIA, Hospitals, content_of, copy_consents_of, erasures_of
 from tests.support.live_node import MemberNode

@@ -19,7 +19,7 @@ from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.hospital.vault.tombstones import FILE
 from node.ledger.contracts.entries import PEOPLE
 from node.ledger.views.access import PractitionerChartRights
-from tests.node.servers.api.test_unclaimed_charts_api import BEN, FILES, NEW, NUMBER, Town
+from tests.support.fixtures.unclaimed_charts_api_fixtures import BEN, FILES, NEW, NUMBER, Town
 from tests.support.hospitals import content_of
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor

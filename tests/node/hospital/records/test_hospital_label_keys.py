@@ -5,23 +5,16 @@ from pathlib import Path
 
 import pytest
 import trio
-from msgspec.structs import replace
 
 import node.hospital.records.labels.service
 import node.hospital.records.release.key_release
-from caretrace.keys import encryption
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode, typed_id
-from caretrace.protocol.codes import GENERAL_LABELS, KEYS_MAX, covers, labels_meant, labels_within, placeholder
-from caretrace.protocol.consent import Exclude, Provision
+from caretrace.protocol.codes import GENERAL_LABELS, KEYS_MAX, covers, labels_meant, labels_within
+from caretrace.protocol.consent import Exclude
 from caretrace.protocol.people import ChooseMember, Delegate
-from caretrace.protocol.record import HoldRecord
-from caretrace.protocol.signatures import sign
-from caretrace.protocol.transaction import derived_id
 from caretrace.protocol.versions import RELEASED
-from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
-from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.labels.rules import member_label_key_indexes
 from node.hospital.records.labels.service import LABEL_ANSWER, LabelKeyRequest, LabelKeyUnavailableError
 from node.hospital.records.labels.tags import (
@@ -32,91 +25,15 @@ from node.hospital.records.labels.tags import (
     is_hospital_label_key,
     label_tags,
 )
-from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.ledger.contracts.access_decisions import applicable_consents, build_read_request
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.contracts.policy import EMERGENCY, decide_as_holder
 from node.ledger.views.access import PractitionerChartRights
+from tests.support.fixtures.hospital_label_keys_fixtures import EVE, Labelling, draft, key_at
 from tests.support.governance_ledger import card, vote_for, vote_out
-from tests.support.hospitals import BEN, PIA, Hospitals, content_of, erasing, record_files
-from tests.support.json_views import audit
-from tests.support.live_node import MemberNode
+from tests.support.hospitals import BEN, PIA, erasing, record_files
 from tests.support.provisions import provision
-from tests.support.small_ledger import Actor, service
-
-EVE = Actor("eve")
-
-
-class Labelling(Hospitals):
-    """All hospitals may add records of pia's. Ben works at south, eve at east."""
-
-    def __init__(self, folder: Path, version: int) -> None:
-        super().__init__(folder, version=version)
-        self.chain.enrol(EVE, "east")
-        for action in ("correct", "share"):
-            self.chain.grant(PIA, provision(members=("north", "south", "east"), actions=(action,), purposes=("TREAT",)))
-
-    def let_read(self) -> None:
-        self.chain.grant(PIA, provision(members=("south", "east"), actions=("read",), purposes=("TREAT",)))
-
-    async def add(self, at: MemberNode, *labels: str, **more: object) -> bytes:
-        record = (
-            await at.deposits.upload(
-                content_of(b"note"), RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=labels, **more)
-            )
-        ).record
-        assert RECORDS.get(self.chain.kept.state, record)
-        return record
-
-    async def written(self, draft: Provision, at: MemberNode | None = None, signer: Actor | None = None) -> Provision:
-        question = encryption.RuleQuestion(PIA.key, draft, draft.effect == "deny", b"k" * 32)
-        chain_id = self.chain.genesis.chain_id
-        if signer:
-            question = replace(question, signed=(signer.key, sign(signer.seed, question.preimage(chain_id))))
-        labels = (at or self.north).labels
-        sealed = encryption.seal_question(labels.key_owner(PIA.key).encryption_key, question, chain_id)
-        return encryption.open_answer(question, await labels.write_rule(PIA.key, sealed)).provision
-
-    def exclude(self, rule: Provision) -> bytes:
-        outcome = self.chain.do("consent.exclude", Exclude(rule, False), [PIA])
-        assert outcome.code == "ok", outcome
-        return derived_id(outcome.id)
-
-    async def hide(self, *labels: str, members: tuple[str, ...] = ("south",)) -> Provision:
-        rule = await self.written(draft("deny", *labels, members=members))
-        self.exclude(rule)
-        return rule
-
-    async def reads(self, reader: Actor, record: bytes, holder: MemberNode | None = None) -> bool:
-        member = "south" if reader is BEN else "east"
-        outcome = self.chain.do("access.request", RequestAccess(record, "TREAT"), [reader], member)
-        if outcome.code != "ok":
-            return False
-        holder = holder or getattr(self, RECORDS.get(self.chain.kept.state, record).custodian)
-        try:
-            await holder.gatekeeper.key(member, RecordKeyRequest(derived_id(outcome.id), 0))
-        except ReleaseRefusedError as withheld:
-            if withheld.code != "consent.denied":
-                raise
-            return False
-        return True
-
-    async def copy(self, record: bytes, at: MemberNode) -> None:
-        assert self.chain.do("record.hold", HoldRecord(record), [service(at.name)], at.name).code == "ok"
-        await at.copies.fetch(record)
-
-    def releases(self) -> list[str]:
-        lines = audit(self.chain.kept, PIA.key, self.chain.kept.head.header.height)
-        return [line["member"] for line in lines if line["action"] == "release-labels"]
-
-
-def draft(effect: str, *labels: str, **criteria: object) -> Provision:
-    meant = dict.fromkeys(each for label in labels for each in labels_meant(label, effect))
-    return provision(effect, tags=tuple(map(placeholder, meant)), **criteria)
-
-
-def key_at(member: MemberNode) -> bytes | None:
-    return member.label_keys.peek(PIA.key)
+from tests.support.small_ledger import service
 
 
 @pytest.fixture

@@ -15,9 +15,9 @@ from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.store.held_records import WHOLES, Link, WholePartLinkService, WholePartLinksRequest
 from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.vault.errors import DiskMissingError
-from tests.node.hospital.records.test_release_policy import deposit, exclude, is_served
 from tests.support.api_server import operating, services_of
 from tests.support.break_glass_ledger import JUSTIFICATION
+from tests.support.fixtures.release_policy_fixtures import deposit, exclude, is_served
 from tests.support.governance_ledger import vote_out
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, refusal_of
 from tests.support.provisions import provision

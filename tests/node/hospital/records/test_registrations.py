@@ -14,19 +14,16 @@ from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.versions import RELEASED
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.hospital.records.ingest.registrations import REFUSED_DAYS, load_pending_registrations
-from node.hospital.records.ingest.uploads import RecordMetadata, is_entered_in_error_version
+from node.hospital.records.ingest.uploads import is_entered_in_error_version
 from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.vault.data_keys import DataKey
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.contracts.record_state import load_versions
+from tests.support.fixtures.registrations_fixtures import ABOUT, PIA, accept_without_quorum, first_block_after, settle
 from tests.support.hospitals import content_of, erasures_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
-from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
-
-PIA = Actor("pia")
-ABOUT = RecordMetadata(patient=PIA.key, categories=("laboratory",))
 
 
 @pytest.fixture
@@ -40,26 +37,6 @@ def chain(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[LiveChain]
 @pytest.fixture
 def north(chain: LiveChain, tmp_path: Path) -> MemberNode:
     return MemberNode("north", tmp_path / "north", chain)
-
-
-async def accept_without_quorum(
-    chain: LiveChain, node: MemberNode, content: bytes, about: RecordMetadata = ABOUT
-) -> bytes:
-    chain.is_holding = True
-    deposited = await node.deposits.upload(content_of(content), about)
-    chain.held.clear()
-    chain.is_holding = False
-    return deposited.record
-
-
-def first_block_after(chain: LiveChain, seconds: int) -> None:
-    chain.wait(seconds)
-    chain.register(Actor(f"patient of block {chain.kept.head.height}"))
-
-
-async def settle(node: MemberNode) -> None:
-    for _ in range(2):
-        await node.deposits.registrations.step()
 
 
 def records_of_pia(chain: LiveChain, node: MemberNode) -> list[bytes]:

@@ -1,51 +1,24 @@
 """The custodian of a record decides by more than the ledger knows, so that exclusions hold before version 1 does."""
 
-from typing import Any
-
 import pytest
 
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode
-from caretrace.protocol.consent import Exclude, Grant, Period
+from caretrace.protocol.consent import Grant, Period
 from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.custodian import PeerRefusal, ReleaseRefusedError
-from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.release.copies import COPY_ANSWER, RecordCopyError, RecordCopyRequest
 from tests.support.break_glass_ledger import JUSTIFICATION
-from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied, hold, refusal_of, whole
+from tests.support.fixtures.release_policy_fixtures import deposit, exclude, is_served
+from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, copied, hold, refusal_of, whole
 from tests.support.json_views import predict_access_decision
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 
 MARCH = (2019_03_01, 2019_03_31)
 STAY = (2018_12_30, 2019_01_04)
-
-
-async def deposit(hospitals: Hospitals, *categories: str, **said: Any) -> bytes:
-    return (
-        await hospitals.north.deposits.upload(
-            content_of(b"finding"), RecordMetadata(patient=PIA.key, categories=categories, **said)
-        )
-    ).record
-
-
-def exclude(hospitals: Hospitals, **criteria: Any) -> None:
-    outcome = hospitals.chain.do("consent.exclude", Exclude(provision("deny", **criteria), emergency=False), [PIA])
-    assert outcome.code == "ok"
-
-
-async def is_served(hospitals: Hospitals, record: bytes) -> bool:
-    """Have ben request the record, which the ledger permits, and fetch its key; False if consent is denied."""
-    access = hospitals.chain.request(BEN, record)
-    code = "ok"
-    try:
-        await hospitals.south.reader.fetch_key(access)
-    except ReleaseRefusedError as error:
-        code = error.code
-    assert (code, bool(hospitals.servings(access))) in (("ok", True), ("consent.denied", False))
-    return code == "ok"
 
 
 @pytest.mark.parametrize("protocol_version", [0])

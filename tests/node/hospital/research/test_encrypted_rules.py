@@ -1,133 +1,43 @@
 """Sealed research rules: what validators decide without reading them, and what the patient's hospital answers."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import patch
 
 import pytest
 
-from caretrace.protocol.block import Outcome
 from caretrace.protocol.codec import encode, typed_id
 from caretrace.protocol.consent import Exclude, Provision
-from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.people import ChooseMember, Delegate, EndDelegation
-from caretrace.protocol.signatures import sign
 from caretrace.protocol.study import (
     WITHDRAWALS_MAX,
     CountParticipants,
-    RequestWithTicket,
-    ResearchRule,
-    SealedChoice,
     SetResearchRule,
     SetSealedRule,
-    Ticket,
     WithdrawFromStudy,
     WithdrawSealed,
-    permits,
-    ticket_preimage,
 )
-from caretrace.protocol.transaction import decode_transaction
-from caretrace.protocol.versions import RELEASED
-from node.hospital.member.context import MemberContext
-from node.hospital.member.custodian import Custodian, PeerUnreachableError
 from node.hospital.research.encrypted_rules import (
     ResearchProfileView,
-    decrypt_participant_list,
-    decrypt_ticket,
-    encrypt_research_choice,
 )
 from node.hospital.research.study import (
     ParticipantCountWorker,
     ParticipantLookupRequest,
-    StudyMatcher,
     load_research_profile,
 )
-from node.hospital.services import CommitNotifier
-from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.study import COUNTS, SEALED_RULES
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
+from tests.support.fixtures.encrypted_rules_fixtures import Sealing
 from tests.support.governance_ledger import vote_out
 from tests.support.live_node import sealing_secret
-from tests.support.research_ledger import ASTHMA, DIABETES, DS, GRU, Cohorts, rule
-from tests.support.small_ledger import Actor, of_member, service
+from tests.support.research_ledger import ASTHMA, DIABETES, DS, GRU, rule
+from tests.support.small_ledger import Actor, service
 from tests.support.state_reads import state_reads
 
 ON_DIABETES = {"permission": DS, "diseases": (DIABETES,)}
-
-
-class Sealing(Cohorts):
-    """Patients of north seal their rules as a wallet does, and each hospital matches its own."""
-
-    def __init__(self, folder: Path, *, version: int = RELEASED) -> None:
-        super().__init__(Parameters(study_count_min=3), folder / "ledger", version=version)
-        self.hospitals = {name: self.matching(self.custodian(name)) for name in ("north", "south", "east")}
-
-    def custodian(self, name: str) -> Custodian:
-        keys = of_member(name, "encryption")
-        signer = service(name)
-        return Custodian(
-            name, self.genesis.chain_id, signer.key, keys.sealing_key, signer.seed, (sealing_secret(keys),)
-        )
-
-    def matching(self, custodian: Custodian) -> StudyMatcher:
-        world = self
-
-        class Peers:
-            async def request(self, member: str, _service: str, payload: bytes, _timeout_s: float) -> bytes:
-                if member not in world.hospitals:
-                    raise PeerUnreachableError("connection refused")
-                return await world.hospitals[member].on_request(custodian.member, payload)
-
-        async def submit(envelopes: Sequence[bytes]) -> list[bytes]:
-            return [outcome.id for outcome in self.order(*map(decode_transaction, envelopes))]
-
-        commits = CommitNotifier(0)
-        commits.close()  # No missing block ever comes.
-        parts = {"ledger": self.ledger.ledger, "commits": commits, "submit": submit, "peers": Peers()}
-        context = MemberContext(custodian=custodian, wall_ms=lambda: self.time_ms, is_current=lambda: True, **parts)
-        return StudyMatcher(context, self.genesis.parameters)
-
-    def choice(self, said: ResearchRule | bytes, patient: Actor) -> SealedChoice:
-        file = load_research_profile(self.ledger.state, patient.key, self.time_s)
-        is_rule = isinstance(said, ResearchRule)
-        verdicts = {s.study: permits(said, s.study, s) if is_rule else s.study != said for s in file.studies}
-        readers = [patient.sealing_key, MEMBERS.get(self.ledger.state, file.member).encryption_key]
-        earlier = file.decrypt_choices([sealing_secret(patient)], self.genesis.chain_id)
-        return encrypt_research_choice(said, self.genesis.chain_id, patient.key, readers, verdicts, earlier)
-
-    def seal(self, said: ResearchRule | bytes, patient: Actor | None = None, payer: str = "north") -> Outcome:
-        patient = patient or self.pia
-        if isinstance(said, ResearchRule):
-            return self.do("consent.set_research_rule/2", SetSealedRule(self.choice(said, patient)), [patient], payer)
-        return self.do("study.withdraw/2", WithdrawSealed(self.choice(said, patient)), [patient], payer)
-
-    async def ticket(self, study: bytes) -> Ticket | None:
-        sealed = await self.hospitals["south"].ticket(study, self.pia.key)
-        return decrypt_ticket(sealing_secret(self.ren), sealed, study, self.pia.key)
-
-    def false_ticket(self, study: bytes, member: str = "north") -> Ticket:
-        """What a hospital can make without asking whether the rule permits the study."""
-        state = self.ledger.state
-        about = (study, self.study(study).version, self.pia.key, SEALED_RULES.get(state, self.pia.key).revision)
-        keys = self.hospitals["north"].choices(state, self.pia.key).keys(study, self.pia.key)
-        return Ticket(keys, sign(service(member).seed, ticket_preimage(self.genesis.chain_id, *about)))
-
-    def read_with(self, study: bytes, ticket: Ticket) -> Outcome:
-        return self.do("access.request_for_study/2", RequestWithTicket(self.record, study, ticket), [self.ren], "south")
-
-    async def listed(self, study: bytes) -> tuple[set[bytes], list[str]]:
-        lists = await self.hospitals["south"].lists(study)
-        opened = (decrypt_participant_list(sealing_secret(self.ren), sealed, study) for sealed in lists.sealed)
-        return {each.patient for part in opened for each in part}, lists.missing
-
-    async def counted(self, study: bytes) -> list[int]:
-        north = self.hospitals["north"]
-        assert await ParticipantCountWorker(north._context, north, 3).count()
-        return [each.count for each in COUNTS.get(self.ledger.state, study)]
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
-from tests.cli.test_study_exports import HOSPITALS, Exporting
+from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
 from tests.support.store_damage import damage_row

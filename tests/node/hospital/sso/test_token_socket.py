@@ -1,8 +1,6 @@
 """The token socket on a real ledger: what people and programs can do there, and for which reasons they are refused."""
 
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -15,7 +13,6 @@ import trio
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.encryption import decrypt_stream
 from caretrace.protocol.codec import parse_typed_id, typed_id
-from caretrace.protocol.consent import Provision
 from caretrace.protocol.people import RevokePractitioner
 from node.hospital.access_log.login_journal import find_login_proof
 from node.hospital.member.transaction_outbox import TransactionOutbox
@@ -27,68 +24,22 @@ from node.hospital.sso.schemas import (
     ENROLMENT,
     KEYS,
     PERMITS,
-    READINGS,
     RECEIVED,
     TOKEN,
     WHO,
     Configuration,
-    Permits,
-    Readings,
     Who,
 )
 from node.ledger.contracts.entries import ACCESSES, PEOPLE, Practitioner
 from node.ledger.contracts.signers import KEPT_KEYS
-from node.metrics import Metrics
 from node.servers.api.signatures import REQUESTS_EACH_MAX
 from testnet.openid_provider import OpenIdProvider
-from tests.support.api_server import operating, services_of, until
+from tests.support.api_server import until
+from tests.support.fixtures.token_socket_fixtures import CONTENT_OF_RECORD, PAT, PIA, Hospital, permits_for, read
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
-from tests.support.sso_hospital import AUDIT, FHIR, TOKEN_URL, URL, bearer, letting_logins_in, program_token, token_form
-
-PIA = Actor("pia")
-PAT = Actor("pat")
-CONTENT_OF_RECORD = b'{"resourceType": "Observation", "status": "final"}'
-OF_SOUTH = provision(members=("south",), purposes=("TREAT",))
-
-
-class Hospital:
-    """South, whose staff log in. Pia is a patient of north, which holds her records."""
-
-    def __init__(self, chain: LiveChain, north: MemberNode, south: MemberNode, provider: OpenIdProvider, folder: Path):
-        self.chain = chain
-        self.north = north
-        self.south = south
-        self.provider = provider
-        self.folder = folder
-        # Tokens are made by this machine's clock.
-        chain.time_ms = int(time.time() * 1000)
-        self.metrics = Metrics()
-        for patient in (PIA, PAT):
-            chain.register(patient)
-
-    @asynccontextmanager
-    async def client(self, **settings: Any) -> AsyncIterator[httpx.AsyncClient]:
-        services = services_of(self.south, self.chain, **settings.pop("services", {}))
-        async with letting_logins_in(services, self.provider, self.folder, self.metrics, **settings) as client:
-            yield client
-
-    async def records(self, count: int = 1, patient: Actor = PIA) -> list[str]:
-        async with operating(services_of(self.north, self.chain), self.folder / "north.sock") as client:
-            added = []
-            for number in range(count):
-                query = {"patient": encode_did(patient.key), "category": "laboratory"}
-                content = CONTENT_OF_RECORD + str(number).encode()
-                answer = await client.post("/v1/records", params=query, content=content)
-                added.append(answer.json()["record"])
-            return added
-
-    def as_(self, user: str, **claims: Any) -> dict[str, str]:
-        return bearer(self.provider.token(user, FHIR, **claims))
-
-    def grant(self, root: Provision = OF_SOUTH) -> bytes:
-        return self.chain.grant(PIA, root)
+from tests.support.sso_hospital import AUDIT, FHIR, TOKEN_URL, URL, bearer, program_token, token_form
 
 
 @pytest.fixture
@@ -100,18 +51,6 @@ def hospital(
 
 def told(answer: httpx.Response) -> tuple[int, str]:
     return answer.status_code, answer.json()["code"]
-
-
-async def permits_for(client: httpx.AsyncClient, headers: dict[str, str], *records: str, **other: str) -> Permits:
-    answer = await client.post(PERMITS, json={"records": records} | other, headers=headers)
-    assert answer.status_code == 200, answer.text
-    return msgspec.json.decode(answer.content, type=Permits)
-
-
-async def read(client: httpx.AsyncClient, headers: dict[str, str], *records: str, **other: bool) -> Readings:
-    answer = await client.post(READINGS, json={"records": records} | other, headers=headers)
-    assert answer.status_code == 200, answer.text
-    return msgspec.json.decode(answer.content, type=Readings)
 
 
 async def test_a_physician_who_has_logged_in_reads_records_of_another_hospital(hospital: Hospital) -> None:

@@ -13,8 +13,8 @@ from caretrace.protocol.consent import Grant
 from caretrace.protocol.versions import RELEASED
 from node.hospital.sso.schemas import KEYS, RECEIVED
 from testnet.openid_provider import OpenIdProvider
-from tests.node.hospital.sso.test_token_socket import OF_SOUTH, PIA, Hospital, permits_for, read
 from tests.support.api_server import until
+from tests.support.fixtures.token_socket_fixtures import OF_SOUTH, PIA, Hospital, permits_for, read
 from tests.support.json_views import audit
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision

@@ -15,15 +15,14 @@ from caretrace.protocol.consent import (
     RequestGranted,
     Revoke,
 )
-from caretrace.protocol.emergency import SealedWords
 from caretrace.protocol.people import Delegate, RevokePractitioner
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.consent import PENDING_REQUESTS_MAX, REQUEST_LIFETIME_MS, REQUESTS_PER_MEMBER_MAX
+from tests.support.fixtures.consent_requests_fixtures import WORDS
 from tests.support.json_views import audit, list_requests, show_request
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story
 
-WORDS = (SealedWords(bytes(32), bytes(560)),)
 DORA = Actor("dora")
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from caretrace.protocol.people import ConfirmRecovery, ObjectToRecovery, RecoveryStarted, StartRecovery
 from node.ledger.contracts.entries import PEOPLE
-from tests.node.ledger.contracts.test_recovered_keys import AT, DORA, EMIL, NEW, choose, confirm, finish, start
+from tests.support.fixtures.recovered_keys_fixtures import AT, DORA, EMIL, NEW, choose, confirm, finish, start
 from tests.support.governance_ledger import merge, organisation
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story

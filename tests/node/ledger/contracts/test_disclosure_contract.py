@@ -1,6 +1,6 @@
 """A disclosure decides each record as a request does, leaves no permit, and shows each record in the trails."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -13,7 +13,6 @@ from caretrace.protocol.consent import Revoke
 from caretrace.protocol.emergency import WORDS_SEALED_BYTES, SealedWords
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import Delegate
-from caretrace.protocol.transaction import Transaction
 from node.ledger.contracts.entries import ACCESSES, USES
 from node.ledger.execution.includable import AdmissionError, check_method_in_protocol_version
 from node.ledger.views.disclosure import StateWithDisclosurePermits, disclosed_access_ids_by_prefix
@@ -21,6 +20,7 @@ from storage.blocks import height_key
 from storage.database import OUTCOMES
 from storage.ledger import TrailProofBuilder
 from tests.support.break_glass_ledger import Glass
+from tests.support.fixtures.disclosure_contract_fixtures import disclose, disclosure
 from tests.support.json_views import audit
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -28,15 +28,6 @@ from tests.support.story import Story
 
 WORDS = (SealedWords(bytes(32), bytes(WORDS_SEALED_BYTES)),)
 RESULTS = provision(members=("south",), purposes=("TREAT",), categories=("laboratory",))
-
-
-def disclosure(story: Story, records: Sequence[bytes], case: bytes | None = None) -> Transaction:
-    call = DiscloseRecords(tuple(records), "north", "ETREAT" if case else "TREAT", case)
-    return story.sign("access.disclose", call, [story.ben, service("north")], "south")
-
-
-def disclose(story: Story, records: Sequence[bytes], case: bytes | None = None) -> Outcome:
-    return story.order(disclosure(story, records, case))[0]
 
 
 def reads_in_trail(story: Story, subject: bytes) -> list[tuple[bytes, str, bool | None]]:

@@ -1,24 +1,20 @@
 import pytest
 
 from caretrace.protocol.access import RequestAccess
-from caretrace.protocol.block import Outcome
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.people import (
     AppointGuardian,
     Delegate,
     EndDelegation,
-    EndGuardianship,
     GuardianAppointed,
     GuardianshipEnded,
 )
 from node.ledger.contracts.signers import DELEGATES, GUARDIANS
+from tests.support.fixtures.guardians_fixtures import DORA, SCOPES, appoint, end
 from tests.support.governance_ledger import vote_out
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story
-
-DORA = Actor("dora")
-SCOPES = ("read", "consent")
 
 
 @pytest.fixture
@@ -27,25 +23,6 @@ def story() -> Story:
     story = Story(version=1)
     story.register(DORA, "west")
     return story
-
-
-def appoint(
-    story: Story,
-    *members: str,
-    guardian: Actor = DORA,
-    patient: Actor | None = None,
-    scopes: tuple[str, ...] = SCOPES,
-    days: int = 30,
-) -> Outcome:
-    """Let members sign, north and south if no others are named; the last one pays."""
-    members = members or ("north", "south")
-    arguments = AppointGuardian((patient or story.pia).key, guardian.key, scopes, story.time_s + days * DAY_S)
-    return story.do("identity.appoint_guardian", arguments, list(map(service, members)), members[-1])
-
-
-def end(story: Story, member: str) -> Outcome:
-    arguments = EndGuardianship(story.pia.key, DORA.key)
-    return story.do("identity.end_guardianship", arguments, [service(member)], member)
 
 
 def read(story: Story) -> str:

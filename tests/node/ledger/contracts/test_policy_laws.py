@@ -6,51 +6,11 @@ from caretrace.protocol.codec import typed_id
 from caretrace.protocol.consent import Provision
 from node.ledger.contracts.entries import ConsentEntry
 from node.ledger.contracts.policy import PolicyRequest, evaluate_consents, explain_decision
+from tests.support.fixtures.policy_laws_fixtures import entries, requests
 from tests.support.policy_model import model_permits
-from tests.support.policy_queries import CONSENT, OTHER, ask, consent
+from tests.support.policy_queries import CONSENT, OTHER, consent
 from tests.support.provisions import (
-    ACTIONS,
-    CATEGORIES,
-    MEMBERS,
-    PRACTITIONERS,
-    PURPOSES,
-    STUDIES,
-    TAGS,
-    TEAMS,
     provisions,
-)
-
-requests = st.builds(
-    lambda practitioner, role, action, purpose, category, tags, day, time_s, teams, study: ask(
-        practitioner=practitioner,
-        role=role,
-        action=action,
-        purpose=purpose,
-        category=category,
-        tags=tuple(tags),
-        year=day // 10_000,
-        day=day if day % 10_000 else 0,
-        time_s=time_s,
-        care_teams=tuple(teams),
-        study=study,
-    ),
-    st.sampled_from((*PRACTITIONERS, None)),
-    st.sampled_from([f"{member}/{role}" for member in MEMBERS for role in ("nurse", "physician")]),
-    st.sampled_from(ACTIONS),
-    st.sampled_from(PURPOSES),
-    st.sampled_from(CATEGORIES),
-    st.lists(st.sampled_from(TAGS), max_size=2),
-    st.sampled_from((0, 2017_00_00, 2018_00_00, 2018_06_14, 2018_06_15, 2020_00_00, 2022_06_16, 2023_00_00)),
-    st.integers(85, 115),
-    st.lists(st.sampled_from(TEAMS), max_size=2),
-    st.sampled_from((*STUDIES, None)),
-)
-entries = st.builds(
-    consent,
-    provisions(),
-    uses=st.sampled_from((None, None, 1)),
-    is_exclusion=st.sampled_from((False, False, False, True)),
-    ended_ms=st.sampled_from((None, None, None, 7)),
 )
 
 

@@ -2,80 +2,21 @@
 
 from collections import Counter
 from functools import partial
-from random import Random
 from typing import Any
 
 from caretrace.protocol.access import DiscloseRecords, RequestReads
-from caretrace.protocol.consent import Exclude, Grant, Period, Provision
-from caretrace.protocol.people import Delegate, EndDelegation
-from caretrace.protocol.record import AmendRecord, Kinds, RegisterRecord, RequestErasure
-from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.record import Kinds
 from node.ledger.contracts.entries import ACCESSES, RECORDS
-from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import KINDS
 from node.ledger.contracts.rule import ContractError, StateOverlay
 from node.ledger.views.access import predict_access_decision
-from tests.support.provisions import CATEGORIES, TAGS, provision
-from tests.support.small_ledger import Actor, service
-from tests.support.story import DAY_S, Story
+from tests.support.fixtures.record_classes_fixtures import FOR_SOUTH, RandomChart
+from tests.support.provisions import CATEGORIES, provision
+from tests.support.small_ledger import service
+from tests.support.story import Story
 
 SEEDS = range(60)
-DAYS = (2019_06_15, 2020_06_14, 2020_06_15, 2020_06_16, 2021_06_15)
-FOR_SOUTH = {"members": ("south",), "purposes": ("TREAT",)}
-OTTO = Actor("otto")
-
-
-class RandomChart(Story):
-    """Pia has records, one corrected and one erased, and random rules, some by her delegate or about him."""
-
-    def __init__(self, seed: int) -> None:
-        super().__init__()
-        self.chance = chance = Random(seed)
-        days = chance.choices(DAYS, k=24)
-        calls = [RegisterRecord(self.pia.key, *self._kind(day), b"c" * 32, b"pointer") for day in days]
-        outcomes = self.order(*(self.sign("record.register", each, [service("north")]) for each in calls))
-        self.records = [derived_id(each.id) for each in outcomes]
-        self.known = dict(zip(self.records, map(self._facts, calls, days), strict=True))
-        correction = AmendRecord(self.records[5], *self._kind(DAYS[0]), b"d" * 32, b"pointer")
-        corrected = derived_id(self.do("record.amend", correction, [service("north")]).id)
-        self.known[corrected] = self._facts(correction, DAYS[0])
-        self.require("record.request_erasure", RequestErasure(self.records[9]), self.pia)
-        self.register(OTTO)
-        self.require("identity.delegate", Delegate(OTTO.key, ("read", "consent"), self.time_s + DAY_S), self.pia)
-        for who in chance.sample([{"members": ("south",)}, {"practitioners": (OTTO.key,)}], chance.randrange(3)):
-            self.require("consent.exclude", Exclude(self._rule("deny", **who), emergency=False), self.pia)
-        for signer in chance.choices((self.pia, OTTO), k=chance.randint(1, 2)):
-            narrowed = provision(**FOR_SOUTH, provisions=(self._rule("deny"),))
-            root = chance.choice((provision(**FOR_SOUTH), narrowed, self._rule("permit", **FOR_SOUTH)))
-            uses = chance.choice((5, *[None] * 7))
-            patient = self.pia.key if signer is OTTO else None
-            self.require("consent.grant", Grant(root, uses, patient=patient), signer)
-        if chance.random() < 0.3:
-            self.require("identity.end_delegation", EndDelegation(self.pia.key, OTTO.key), self.pia)
-
-    def require(self, method: str, arguments: Any, signer: Actor) -> None:
-        outcome = self.do(method, arguments, [signer])
-        assert outcome.code == "ok", outcome
-
-    def _kind(self, day: int) -> tuple[str, tuple[bytes, ...], int]:
-        return self.chance.choice(CATEGORIES), self.chance.choice(((), (), (), TAGS[:1])), day // 10_000
-
-    def _facts(self, call: RegisterRecord, day: int) -> RecordFacts:
-        categories = CATEGORIES if self.chance.random() < 0.1 else (call.category,)
-        together = (self.chance.choice(self.records),) if self.chance.random() < 0.3 else ()
-        labels = (call.tags,) if call.tags else ()
-        return RecordFacts(categories=categories, labels=labels, days=(day, day), together=together)
-
-    def _rule(self, effect: str, **who: Any) -> Provision:
-        first, last = sorted(self.chance.choices(DAYS, k=2))
-        criteria = {
-            "categories": (self.chance.choice(CATEGORIES),),
-            "tags": TAGS[:1],
-            "records": tuple(self.chance.sample(self.records, 4)),
-            "days": self.chance.choice((Period(first, last), Period(None, last), Period(first, None))),
-        }
-        return provision(effect, **who, **dict(self.chance.sample([*criteria.items()], self.chance.choice((1, 1, 2)))))
 
 
 class NewestState:

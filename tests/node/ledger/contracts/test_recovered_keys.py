@@ -2,35 +2,27 @@ from collections.abc import Sequence
 
 import pytest
 
-from caretrace.protocol.block import Outcome
 from caretrace.protocol.consent import EndExclusion, Exclude, Grant
 from caretrace.protocol.members import ReplaceKeys
 from caretrace.protocol.people import (
-    ConfirmRecovery,
     Delegate,
-    FinishRecovery,
     KeyRotated,
     ObjectToRecovery,
     RecoveryConfirmed,
     RecoveryEnded,
     RecoveryStarted,
-    SetRecovery,
-    StartRecovery,
 )
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.entries import PEOPLE
 from node.ledger.contracts.people import RECOVERY_WAIT_MS
 from node.ledger.contracts.signers import RECOVERY_LIFETIME_MS
+from tests.support.fixtures.recovered_keys_fixtures import AT, DORA, EMIL, NEW, choose, confirm, finish, start
 from tests.support.provisions import provision
-from tests.support.small_ledger import Actor, of_member, service
+from tests.support.small_ledger import Actor, of_member
 from tests.support.story import Story
 
 TREATMENT = provision(purposes=("TREAT",))
-DORA = Actor("dora")
-EMIL = Actor("emil")
 FAY = Actor("fay")
-NEW = Actor("pia, recovered")
-AT = {"dora": "west", "emil": "east", "fay": "east"}
 
 
 def story_with_parties(parties: Sequence[Actor] = (DORA, EMIL, FAY)) -> Story:
@@ -39,23 +31,6 @@ def story_with_parties(parties: Sequence[Actor] = (DORA, EMIL, FAY)) -> Story:
         story.register(party, AT[party.name])
     assert choose(story, parties).code == "ok"
     return story
-
-
-def choose(story: Story, parties: Sequence[Actor]) -> Outcome:
-    return story.do("identity.set_recovery", SetRecovery(tuple(party.key for party in parties)), [story.pia])
-
-
-def start(story: Story, party: Actor = DORA, new: Actor = NEW) -> Outcome:
-    return story.do("identity.start_recovery", StartRecovery(story.pia.key, new.key), [party], AT[party.name])
-
-
-def confirm(story: Story, party: Actor = EMIL, new: Actor = NEW) -> Outcome:
-    return story.do("identity.confirm_recovery", ConfirmRecovery(story.pia.key, new.key), [party], AT[party.name])
-
-
-def finish(story: Story, new: Actor = NEW) -> Outcome:
-    arguments = FinishRecovery(story.pia.key, new.sealing_key)
-    return story.do("identity.finish_recovery", arguments, [new, service("west")], "west")
 
 
 def test_two_whom_the_patient_chose_give_her_another_key_after_seven_days() -> None:

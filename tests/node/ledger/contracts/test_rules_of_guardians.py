@@ -9,7 +9,7 @@ from caretrace.protocol.record import ErasureRequested, RequestErasure
 from caretrace.protocol.transaction import derived_id
 from caretrace.protocol.versions import RELEASED
 from node.ledger.execution.includable import AdmissionError, check_delegate_exclusions
-from tests.node.ledger.contracts.test_guardians import DORA, appoint, end
+from tests.support.fixtures.guardians_fixtures import DORA, appoint, end
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story

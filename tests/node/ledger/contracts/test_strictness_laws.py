@@ -15,7 +15,7 @@ from node.ledger.contracts.policy import (
     decide_emergency,
     evaluate_consents,
 )
-from tests.node.ledger.contracts.test_policy_laws import entries, requests
+from tests.support.fixtures.policy_laws_fixtures import entries, requests
 from tests.support.provisions import CATEGORIES, TAGS
 
 RANGES = (UNDATED, (2017_01_01, 2017_12_31), (2018_06_14, 2018_06_15), (2019_02_02, 2019_02_02), (2022_06_01, DAY_MAX))

@@ -16,7 +16,7 @@ from caretrace.protocol.transaction import derived_id
 from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts.study_export import EXPORT_VALID_MS, REQUEST_VALID_MS, export_logged_ms
 from node.ledger.execution.includable import AdmissionError, check_method_in_protocol_version
-from tests.node.hospital.research.test_encrypted_rules import Sealing
+from tests.support.fixtures.encrypted_rules_fixtures import Sealing
 from tests.support.research_ledger import PROTOCOL, rule
 from tests.support.small_ledger import service
 

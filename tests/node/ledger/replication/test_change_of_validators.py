@@ -1,59 +1,20 @@
 """Whole replicas on loopback while the members change who validates, and what those make of it who were away."""
 
-import time
 from functools import partial
 
 import pytest
 
-from caretrace.protocol.codec import Value
 from caretrace.protocol.genesis import Genesis
-from caretrace.protocol.members import Admit, Change, Propose, ReplaceKeys, SetRole, VoteOn
-from caretrace.protocol.transaction import (
-    Transaction,
-    decode_transaction,
-    derived_id,
-    encode_body,
-    encode_envelope,
-    sign_body,
-)
+from caretrace.protocol.members import ReplaceKeys, SetRole
 from node.ledger.contracts.entries import load_validators
 from tests.node.ledger.replication.conftest import Make
 from tests.support.chain import NAMES
-from tests.support.governance_ledger import card, organisation
-from tests.support.libp2p_members import free_port, until
+from tests.support.fixtures.change_of_validators_fixtures import decide, harbour, order, signed, stand_in_epoch
+from tests.support.libp2p_members import until
 from tests.support.small_ledger import of_member
-from tests.support.wired_nodes import WiredNode, are_level, is_registered, registration, running
+from tests.support.wired_nodes import are_level, is_registered, registration, running
 
 pytestmark = [pytest.mark.network, pytest.mark.slow]
-
-
-def signed(genesis: Genesis, member: str, method: str, arguments: Value) -> Transaction:
-    """A call of a member's organisation key."""
-    actor = organisation(member)
-    nonce = time.time_ns().to_bytes(16, "big")
-    body = encode_body(genesis.chain_id, nonce, int(time.time()) + 300, member, [actor.key], method, arguments)
-    return decode_transaction(encode_envelope(body, [sign_body(body, actor.seed)]))
-
-
-async def order(node: WiredNode, transaction: Transaction) -> None:
-    assert await node.submit(transaction) == [""]
-    await until(lambda: node.ledger.contains(transaction.id))
-
-
-async def decide(node: WiredNode, change: Change, *members: str) -> None:
-    """Propose a change by the first of these members, and approve it by the others."""
-    proposal = signed(node.genesis, members[0], "network.propose", Propose(change, None))
-    await order(node, proposal)
-    for member in members[1:]:
-        await order(node, signed(node.genesis, member, "network.vote", VoteOn(derived_id(proposal.id), True)))
-
-
-def harbour() -> Admit:
-    return card("harbour", addresses=(f"/ip4/127.0.0.1/tcp/{free_port()}",))
-
-
-def stand_in_epoch(epoch: int, *nodes: WiredNode) -> bool:
-    return all(node.ledger.validators.epoch == epoch for node in nodes) and are_level(nodes)
 
 
 async def test_a_newcomer_follows_once_it_is_admitted_and_votes_from_the_next_epoch_on(

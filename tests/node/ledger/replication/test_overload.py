@@ -21,7 +21,7 @@ from node.ledger.replication.transaction_relay import (
 from node.ledger.replication.wire import BATCH
 from node.metrics import Metrics
 from storage.accepted_log import PendingTransactionLog
-from tests.node.ledger.replication.test_proposer import Primary
+from tests.support.fixtures.proposer_fixtures import Primary
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
 

@@ -7,52 +7,19 @@ import pytest
 
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.consent import Revoke
-from caretrace.protocol.people import RegisterPatient
-from caretrace.protocol.transaction import Transaction
 from consensus.engine import DraftBlock
-from node.ledger.mempool import Mempool
-from node.ledger.replication.chain import Blockchain
 from node.ledger.replication.driver import (
     BUSY_MS,
     CROWD_HOLD_MS_MAX,
     CROWD_TRANSACTIONS,
     HOLD_MS,
-    BlockProposer,
     decode_bodies,
 )
-from node.metrics import Metrics
-from tests.support.persistent_ledger import KeptLedger
+from tests.support.fixtures.proposer_fixtures import Primary
 from tests.support.provisions import provision
-from tests.support.small_ledger import Actor, service
-from tests.support.story import Story
+from tests.support.small_ledger import Actor
 
 IDLE_MS = 300_000
-
-
-class Primary:
-    """North as primary on a ledger with a story, with a wall clock that stands still."""
-
-    def __init__(self, folder: Path) -> None:
-        self.story = Story(path=folder / "ledger")
-        assert isinstance(self.story.ledger, KeptLedger)
-        self.ledger = self.story.ledger.ledger
-        self.chain = Blockchain(self.ledger, self.story.genesis, Metrics())
-        self.mempool = Mempool()
-        self.wall_ms = self.story.time_ms + 1000
-        self.proposer = BlockProposer("north", self.chain, self.mempool, lambda: self.wall_ms)
-
-    @property
-    def wanted(self) -> DraftBlock:
-        return DraftBlock(view=3, height=self.ledger.head.height + 1)
-
-    def add(self, name: str, *, not_after_s: int | None = None) -> Transaction:
-        """Let the registration of a new patient wait."""
-        patient = Actor(name)
-        call = RegisterPatient(patient.sealing_key)
-        signers = [patient, service("north")]
-        transaction = self.story.sign("identity.register_patient", call, signers, not_after_s=not_after_s)
-        self.mempool.add(transaction)
-        return transaction
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ from caretrace.protocol.members import Officers, ProposeAnyChange, Reappoint, Se
 from caretrace.protocol.transaction import derived_id
 from node.ledger.contracts.members import OBJECTION_MS
 from tests.node.ledger.replication.conftest import Make
-from tests.node.ledger.replication.test_change_of_validators import decide, harbour, order, signed, stand_in_epoch
 from tests.support.chain import NAMES
+from tests.support.fixtures.change_of_validators_fixtures import decide, harbour, order, signed, stand_in_epoch
 from tests.support.libp2p_members import until
 from tests.support.small_ledger import Actor
 from tests.support.wired_nodes import make_genesis, registration, running

@@ -16,9 +16,9 @@ from node.hospital.member.older_clients import OutdatedClientCounter
 from node.servers.api.authorization import VIEWER_HEADER
 from node.servers.api.client_versions import record_client_version
 from node.servers.api.rule_context import Caller
-from tests.caretrace.protocol.test_erasure_certificate import BEN, Erased
-from tests.caretrace.protocol.test_erasure_certificate import PIA as READ_PATIENT
 from tests.support.api_server import operating, services_of
+from tests.support.fixtures.erasure_certificate_fixtures import BEN, Erased
+from tests.support.fixtures.erasure_certificate_fixtures import PIA as READ_PATIENT
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor, service
 

@@ -8,9 +8,9 @@ import httpx
 import pytest
 import trio
 
-from tests.node.hospital.supply_chain.epcis.test_vendor_attributes import SHIPMENT
 from tests.support.api_server import operating, services_of
 from tests.support.epcis_captures import MADE, Partners, units
+from tests.support.fixtures.vendor_attributes_fixtures import SHIPMENT
 from tests.support.partner_documents import CONTEXT, document, object_event, xml_document
 
 JSON = {"content-type": "application/json"}

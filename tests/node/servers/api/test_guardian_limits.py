@@ -3,71 +3,25 @@
 import base64
 import json
 from collections.abc import Iterator
-from datetime import UTC, date, datetime
+from datetime import date
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.people import AppointGuardian
-from caretrace.protocol.transaction import derived_id
-from node.formats.fhir.patient_matching import Demographics
-from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.ingest.classification import classify_with_metadata
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.release.guardian_limits import age_on
-from node.hospital.records.release.read_messages import RecordKeyRequest
-from tests.node.servers.api.test_unclaimed_charts_api import BEN, Town
-from tests.support.api_server import services_of
-from tests.support.hospitals import content_of
+from tests.support.fixtures.guardian_limits_fixtures import DAD, Family
+from tests.support.fixtures.unclaimed_charts_api_fixtures import BEN
 from tests.support.provisions import provision
-from tests.support.signing_clients import By, letting_people_in
-from tests.support.small_ledger import Actor, service
-
-DAD = Actor("dad")
 
 
 def diagnosis(*labels: str) -> dict[str, Any]:
     return {"resourceType": "Condition", "meta": {"security": [{"code": each} for each in labels]}}
-
-
-class Family(Town):
-    """Dad has a key at south. His child has a file without a key at north."""
-
-    async def with_child(self, age: int) -> "Family":
-        born = f"{datetime.fromtimestamp(self.chain.time_s, UTC).year - age}-01-01"
-        self.child = await self.register(person=Demographics("Tessa", "Rowan", born))
-        self.chain.register(DAD, "south")
-        appointment = AppointGuardian(self.child, DAD.key, ("read", "consent"), self.chain.time_s + 3000 * 86_400)
-        assert self.chain.do("identity.appoint_guardian", appointment, [service("north")]).code == "ok"
-        return self
-
-    async def add(self, resource: dict[str, Any] | bytes, *labels: str, category: str = "condition") -> bytes:
-        """Store a record with exactly these tags. Without any, it is filed as earlier releases filed it."""
-        content = resource if isinstance(resource, bytes) else json.dumps(resource).encode()
-        about = RecordMetadata(patient=self.child, categories=(category,), sensitivities=labels)
-        return (await self.north.deposits.upload(content_of(content), about)).record
-
-    async def reads(self, record: bytes, who: Actor = DAD, purpose: str = "FAMRQT") -> bool:
-        permit = self.chain.do("access.request", RequestAccess(record, purpose), [who], "south")
-        assert permit.code == "ok"
-        try:
-            await self.north.gatekeeper.key("south", RecordKeyRequest(derived_id(permit.id), 0))
-        except ReleaseRefusedError as error:
-            return {"consent.denied": False}[error.code]
-        return True
-
-    async def ask(self, path: str, at: str = "south", body: Any = None, **query: str) -> Any:
-        async with letting_people_in(services_of(self.nodes[at], self.chain), self.folder / "people.sock") as client:
-            return await client.request("POST" if body else "GET", path, params=query, json=body, auth=By(DAD))
-
-    async def listed(self, at: str = "south") -> set[bytes]:
-        page = (await self.ask("/v1/records", at, patient=encode_did(self.child))).json()
-        return {IdKind.RECORD.parse(each["record"]) for each in page["records"]}
 
 
 @pytest.fixture

@@ -1,9 +1,6 @@
 """Sealed keys at two hospitals: who may fetch and change them, and what survives a restore or a new key."""
 
 import shutil
-import time
-from collections.abc import Sequence
-from hashlib import sha256
 from itertools import chain as chained
 from itertools import repeat
 from pathlib import Path
@@ -15,83 +12,20 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import encode
 from caretrace.protocol.people import ChooseMember, RotateKey
-from caretrace.protocol.signatures import sign
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.people import key_backups
-from node.hospital.people.key_backups import KeyBackupError, WrappedKeyBackup, WrappedKeyBackupList
+from node.hospital.people.key_backups import KeyBackupError
 from node.hospital.records.labels.patient_transfers import PatientTransferWorker
 from node.hospital.vault.errors import DiskMissingError, VaultFullError
 from tests.support.api_server import services_of
+from tests.support.fixtures.key_boxes_api_fixtures import PAT, PIA, Hospitals, box, place
 from tests.support.governance_ledger import vote_out
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.lying_node import flipped
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
 
-PIA = Actor("pia")
-PAT = Actor("pat")
 NEW = Actor("pia, with a new key")
-
-
-def place(name: str) -> bytes:
-    return sha256(name.encode()).digest()
-
-
-def box(name: str, key: Actor = PIA, *, is_removed: bool = False) -> WrappedKeyBackup:
-    return WrappedKeyBackup(
-        place=place(name),
-        key=key.key,
-        kind="sheet",
-        made_s=0,
-        site="",
-        credential=b"",
-        sealed=b"" if is_removed else name.encode(),
-    )
-
-
-class Hospitals:
-    """Pia and pat are patients of north. South has pages, so it keeps the second copy; east has none."""
-
-    def __init__(self, chain: LiveChain, folder: Path) -> None:
-        chain.time_ms = int(time.time() * 1000) - 60_000
-        self.chain = chain
-        for patient in (PIA, PAT):
-            chain.register(patient)
-        self.nodes = {name: MemberNode(name, folder / name, chain) for name in ("north", "south", "east")}
-        self.north, self.south, self.east = (node.key_boxes for node in self.nodes.values())
-        self.north.address = "https://north.example"
-        self.south.address = "https://south.example"
-
-    async def connect(self, name: str = "north") -> None:
-        """Let a node compare its lists with the others, as it does when they connect."""
-        for node in self.nodes.values():
-            node.peers.nodes = dict(self.nodes)
-        for peer in self.nodes.keys() - {name}:
-            await self.nodes[name].key_boxes._compare(peer)
-
-    def signed(
-        self, boxes: Sequence[WrappedKeyBackup], previous_ms: int = 0, by: Actor = PIA, patient: Actor = PIA
-    ) -> bytes:
-        chain_id = self.chain.genesis.chain_id
-        content = encode(
-            WrappedKeyBackupList(chain_id, patient.key, previous_ms + 1, previous_ms, "south", tuple(boxes))
-        )
-        return encode((content, by.key, sign(by.seed, b"CARETRACE/key-boxes/1" + content)))
-
-    async def keep(self, *boxes: WrappedKeyBackup, by: Actor = PIA, at: str = "north") -> bool:
-        """Replace pia's list; returns whether the other hospital has confirmed it."""
-        node = self.nodes[at].key_boxes
-        return (await node.change(PIA.key, self.signed(boxes, (await node.show(PIA.key)).time_ms, by))).is_copied
-
-    async def found(self, name: str) -> list[str]:
-        """What north, south and east answer for a place."""
-        answers = []
-        for node in self.nodes.values():
-            try:
-                answers.append((await node.key_boxes.find(place(name))).decode())
-            except KeyBackupError as error:
-                answers.append(error.code.removeprefix("key_box."))
-        return answers
 
 
 @pytest.fixture

@@ -1,170 +1,51 @@
 """Pia is a patient of north, and ben of south treats her. West has nothing to do with her, and learns nothing."""
 
 import time
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import httpx
 import pytest
-import trio
 
-from caretrace.keys.did import encode_did
 from caretrace.protocol.access import RequestAccess, RequestReads
-from caretrace.protocol.codec import Value, parse_typed_id, typed_id
-from caretrace.protocol.consent import AskForConsent, ChangeCareTeam, Exclude, Revoke
-from caretrace.protocol.emergency import WORDS_SEALED_BYTES, OpenEmergency, ReviewCase, SealedWords, Vouch
-from caretrace.protocol.erasure_certificate import HOLDERS
-from caretrace.protocol.members import Appoint, Change, Propose, VoteOn
-from caretrace.protocol.people import Delegate, EnrolPractitioner
-from caretrace.protocol.record import HoldRecord, RegisterRecord, ReleaseLabels, TakeBackCopy
-from caretrace.protocol.study import (
-    ApproveStudy,
-    EnrolPortion,
-    RegisterStudy,
-    RequestForStudy,
-    SetResearchRule,
-    StudyTerms,
-)
-from caretrace.protocol.transaction import derived_id
-from caretrace.protocol.versions import RELEASED
+from caretrace.protocol.codec import typed_id
+from caretrace.protocol.consent import Exclude
+from caretrace.protocol.emergency import OpenEmergency
+from caretrace.protocol.record import HoldRecord, RegisterRecord
 from node.ledger.views.trail import LedgerViewer
 from node.servers.api import authorization
 from node.servers.api.app import create_app, declared_routes
 from node.servers.api.ledger import encode_block_sse_message
 from testnet.openid_provider import OpenIdProvider
-from tests.support.api_server import operating, services_of, until
-from tests.support.governance_ledger import card, organisation
-from tests.support.live_node import LiveChain, MemberNode
+from tests.support.api_server import operating, services_of
+from tests.support.fixtures.member_visibility_fixtures import (
+    BEN,
+    BOB,
+    DORA,
+    MEMBER,
+    NAME,
+    PAT,
+    PIA,
+    STAFF_OF_WEST,
+    UMA,
+    WANDA,
+    WILL,
+    WORDS,
+    Network,
+    did,
+)
+from tests.support.governance_ledger import card
 from tests.support.provisions import provision
-from tests.support.research_ledger import HMB, PROTOCOL, rule
-from tests.support.signing_clients import By, letting_people_in
+from tests.support.signing_clients import By
 from tests.support.small_ledger import Actor, service
 from tests.support.sso_hospital import AUDIT, FHIR, LABORATORY, bearer, letting_logins_in, program_token
 from tests.support.story import DAY_S
 
-PIA, BEN, DORA, UMA, PAT, BOB, WILL, WANDA = map(Actor, ("pia", "ben", "dora", "uma", "pat", "bob", "will", "wanda"))
-STAFF_OF_WEST = {role: Actor(role) for role in ("physician", "researcher", "ethics-board")}
-NAME = "Dr Ben Osei"
-WORDS = (SealedWords(PIA.sealing_key, bytes(WORDS_SEALED_BYTES)),)
-MEMBER = {"caretrace-viewer": "member"}
 # The id of a transaction is a secret of 32 bytes. People who were given one can get its outcome and its receipt.
 BY_SECRET_ID = ("/v1/transactions/{tx_id}", "/v1/transactions/{tx_id}/receipt")
 _ROUTES: dict[str, Any] = {}
-
-
-def did(who: Actor) -> str:
-    return encode_did(who.key)
-
-
-class Network:
-    """``planted`` has the ids of pia's story. ``blank`` has those of people without a story, and ids of nothing."""
-
-    def __init__(self, folder: Path, version: int = RELEASED) -> None:
-        self.folder = folder
-        self.chain = chain = LiveChain(folder, version=version)
-        # Each block takes a second: the node must not have begun in the future.
-        chain.time_ms = int(time.time() * 1000) - 60_000
-        self.nodes = {name: MemberNode(name, folder / name, chain) for name in ("north", "east", "south", "west")}
-        for patient, member in ((PIA, "north"), (PAT, "north"), (UMA, "north"), (WILL, "west"), (WANDA, "west")):
-            chain.register(patient, member)
-        for practitioner, member in ((BEN, "south"), (BOB, "south"), (DORA, "east")):
-            chain.enrol(practitioner, member)
-        later_s = chain.time_s + DAY_S
-        for role, who in STAFF_OF_WEST.items():
-            enrolment = EnrolPractitioner(who.sealing_key, role, chain.time_s, later_s)
-            self.do("identity.enrol_practitioner", enrolment, [who, service("west")], "west")
-        self.do("identity.delegate", Delegate(WANDA.key, ("read", "consent"), later_s), [WILL], "west")
-        self.do("identity.delegate", Delegate(UMA.key, ("read",), later_s), [PIA])
-        register = RegisterRecord(PIA.key, "laboratory", (), 2020, bytes(32), b"pointer")
-        self.record = self.do("record.register", register, [service("north")])
-        ask = AskForConsent(PIA.key, "TREAT", (), later_s, WORDS)
-        things = {
-            "record": ("r", self.record),
-            "request": ("w", self.do("access.ask", ask, [BEN], "south")),
-            "consent": ("c", chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",)))),
-            "access": ("a", chain.request(BEN, self.record)),
-            "team": ("t", self.do("consent.change_care_team", ChangeCareTeam(None, (BEN.key,), ()), [PIA])),
-            "case": ("b", self.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), WORDS), [BEN], "south")),
-            "exclusion": ("x", self.do("consent.exclude", Exclude(provision("deny", members=("east",)), False), [PIA])),
-        }
-        refused = chain.do("consent.revoke", Revoke(bytes(32)), [PIA])
-        self.planted = {name: typed_id(*thing) for name, thing in things.items()}
-        self.planted |= {"patient": did(PIA), "practitioner": did(BEN), "tx_id": refused.id.hex()}
-        self.planted["key"] = HOLDERS.key(self.record).hex()
-        self.blank = {name: typed_id(letter, b"\7" * 32) for name, (letter, _) in things.items()}
-        self.blank |= {"patient": did(PAT), "practitioner": did(BOB), "tx_id": "07" * 32}
-        self.blank["key"] = HOLDERS.key(b"\7" * 32).hex()
-
-    def do(self, method: str, arguments: Value, signers: list[Actor], payer: str = "north") -> bytes:
-        outcome = self.chain.do(method, arguments, signers, payer)
-        assert outcome.code == "ok", outcome
-        return derived_id(outcome.id)
-
-    def go_on_with_version_3(self) -> None:
-        """Pia joins a study of south, whose enrolment west's node carries out. Will, of west, joins it too."""
-        ren = Actor("ren")
-        board = Actor("board")
-        later_s = self.chain.time_s + DAY_S
-        for who, role, member in ((ren, "researcher", "south"), (board, "ethics-board", "east")):
-            enrolment = EnrolPractitioner(who.sealing_key, role, self.chain.time_s, later_s)
-            self.do("identity.enrol_practitioner", enrolment, [who, service(member)], member)
-        self.decide(Appoint("east", board.key, "ethics"))
-        self.do("consent.set_research_rule", SetResearchRule(rule()), [PIA])
-        self.do("consent.set_research_rule", SetResearchRule(rule()), [WILL], "west")
-        terms = StudyTerms(
-            permission=HMB,
-            diseases=(),
-            modifiers=(),
-            categories=("laboratory",),
-            start_s=self.chain.time_s,
-            end_s=later_s,
-            protocol=PROTOCOL,
-        )
-        study = self.do("study.register", RegisterStudy(None, terms), [ren], "south")
-        self.do("study.approve", ApproveStudy(study, 1, PROTOCOL), [board], "east")
-        self.do("study.enrol", EnrolPortion(study, 0), [service("west")], "west")
-        self.do("access.request_for_study", RequestForStudy(self.record, study), [ren], "south")
-        self.do("labels.released", ReleaseLabels(PIA.key, "south"), [service("north")])
-        self.chain.grant(PIA, provision(members=("south",), actions=("share",), purposes=("TREAT",)))
-        self.do("record.hold", HoldRecord(self.record), [service("south")], "south")
-        self.do("record.take_back", TakeBackCopy(self.record, "south"), [PIA])
-        case = parse_typed_id("b", self.planted["case"])
-        self.do("access.review", ReviewCase(case, "unjustified"), [service("north")])
-        self.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), WORDS), [BEN], "south")
-        self.do("access.vouch", Vouch(PIA.key, BEN.key, None), [DORA], "east")
-        self.planted["study"] = self.blank["study"] = typed_id("s", study)
-
-    def decide(self, change: Change) -> None:
-        proposal = self.do("network.propose", Propose(change, b"e" * 32), [organisation("north")])
-        for voter in ("east", "south"):
-            self.do("network.vote", VoteOn(proposal, True), [organisation(voter)], voter)
-
-    async def services(self, member: str) -> Any:
-        """The parts of a member's node, once it knows the names of south's staff."""
-        node = self.nodes[member]
-        south = self.nodes["south"]
-        await south.staff.change(None, None, {BEN.key: NAME, BOB.key: "Dr Bob Lind"})
-        node.peers.nodes = {"south": south}
-        node.staff.enqueue("south")
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(node.staff.run)
-            await until(lambda: node.staff.name_of(BEN.key, "south") == NAME)
-            nursery.cancel_scope.cancel()
-        return services_of(node, self.chain)
-
-    @asynccontextmanager
-    async def staff_of(self, member: str) -> AsyncIterator[httpx.AsyncClient]:
-        async with operating(await self.services(member), self.folder / "node.sock") as client:
-            client.headers.update(MEMBER)
-            yield client
-
-    @asynccontextmanager
-    async def people_at(self, member: str) -> AsyncIterator[httpx.AsyncClient]:
-        async with letting_people_in(await self.services(member), self.folder / "people.sock") as client:
-            yield client
 
 
 @pytest.fixture

@@ -29,11 +29,11 @@ from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.supply_chain.stock import SupplyChainError
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.record import show_newest_correction_request
-from tests.node.hospital.mail.test_mailer import HERS
-from tests.node.hospital.mail.test_mailer import Town as MailTown
-from tests.node.servers.api.test_guardian_limits import DAD, Family
-from tests.node.servers.api.test_unclaimed_charts_api import PIA
 from tests.support.api_server import operating, services_of
+from tests.support.fixtures.guardian_limits_fixtures import DAD, Family
+from tests.support.fixtures.mailer_fixtures import HERS
+from tests.support.fixtures.mailer_fixtures import Town as MailTown
+from tests.support.fixtures.unclaimed_charts_api_fixtures import PIA
 from tests.support.hospitals import content_of
 from tests.support.live_node import sealing_secret
 from tests.support.product_ledger import GTIN, LOT

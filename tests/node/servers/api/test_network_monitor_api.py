@@ -13,7 +13,7 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.members import Appoint
 from caretrace.protocol.record import RegisterRecord
 from testnet.openid_provider import OpenIdProvider
-from tests.node.servers.api.test_member_visibility import BEN, BOB, DORA, PIA, Network
+from tests.support.fixtures.member_visibility_fixtures import BEN, BOB, DORA, PIA, Network
 from tests.support.provisions import provision
 from tests.support.signing_clients import By
 from tests.support.small_ledger import service

@@ -13,8 +13,8 @@ from caretrace.protocol.versions import RELEASED
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.servers.api.app import create_app
-from tests.node.hospital.records.test_hospital_label_keys import EVE, Labelling, draft, key_at
 from tests.support.api_server import services_of
+from tests.support.fixtures.hospital_label_keys_fixtures import EVE, Labelling, draft, key_at
 from tests.support.hospitals import PIA, content_of
 from tests.support.live_node import MemberNode
 

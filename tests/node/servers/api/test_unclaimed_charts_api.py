@@ -1,108 +1,32 @@
 """Patients without a key at a node: registered once and on the first occasion, stopped by an objection, and claimed."""
 
 import shutil
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 import trio
 
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.access import RequestAccess
-from caretrace.protocol.codec import Value
-from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import AppointGuardian, FinishRecovery
-from caretrace.protocol.transaction import derived_id, encode_body, encode_envelope, sign_body
-from caretrace.protocol.versions import RELEASED
+from caretrace.protocol.transaction import derived_id
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.people.patient_search import PatientQuery
-from node.hospital.people.unclaimed import CHECK_LASTS_MS, PatientRegistrationError
+from node.hospital.people.unclaimed import CHECK_LASTS_MS
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.ledger.contracts.signers import is_unclaimed_patient
-from tests.support.api_server import operating, services_of, until
+from tests.support.api_server import services_of, until
+from tests.support.fixtures.unclaimed_charts_api_fixtures import BEN, FILES, NEW, NUMBER, PIA, UNA, Town
 from tests.support.hospitals import content_of
-from tests.support.live_node import LiveChain, MemberNode
+from tests.support.live_node import MemberNode
 from tests.support.signing_clients import By, letting_people_in
-from tests.support.small_ledger import Actor, service
+from tests.support.small_ledger import Actor
 
-NUMBER = "urn:north|004712"
-UNA = Demographics("Una", "Meyer", "1951-02-09")
 CARD = {"number": "4712", "given": "Una", "family": "Meyer", "birth_date": "9.2.1951"}
-BEN = Actor("ben")
-PIA = Actor("pia")
-NEW = Actor("una at the desk")
-FILES = "/v1/patient-files"
-
-
-class Town:
-    """North registers patients without a key. Ben is a physician at south, and pia a patient with a key."""
-
-    def __init__(self, folder: Path, version: int = RELEASED) -> None:
-        self.chain = LiveChain(folder, version=version)
-        self.folder = folder
-        self.chain.time_ms = int(time.time() * 1000) - 120_000
-        self.chain.register(PIA)
-        self.chain.enrol(BEN)
-        self.nodes: dict[str, MemberNode] = {}
-        self.south, self.north = self.start("south"), self.start("north")
-        self.first_height = self.chain.kept.head.height
-
-    def start(self, name: str) -> MemberNode:
-        """Start a node that remembers only what is on its disk."""
-        node = self.nodes[name] = MemberNode(name, self.folder / name, self.chain)
-        node.peers.nodes = self.nodes
-        node.registrar.is_on = True
-        return node
-
-    def calls(self) -> int:
-        heights = range(self.first_height + 1, self.chain.kept.head.height + 1)
-        return sum(len(self.chain.kept.block(each).envelopes) for each in heights)
-
-    async def register(self, *numbers: str, person: Demographics = UNA) -> bytes | str:
-        try:
-            return (await self.north.registrar.register(numbers or [NUMBER], person)).did
-        except PatientRegistrationError as error:
-            return error.code
-
-    async def desk(self, path: str, at: str = "north", **request: Any) -> Any:
-        """Return the answer, or the code of the refusal."""
-        async with operating(services_of(self.nodes[at], self.chain), self.folder / "node.sock") as client:
-            answer = await client.request("GET" if "params" in request else "POST", path, **request)
-        return answer.json() if answer.is_success else answer.json()["code"]
-
-    async def search(self, name: str = "Una Meyer") -> tuple[list[bytes | None], list[str]]:
-        found, silent = await self.south.patient_search.find(
-            PatientQuery("", name, "1951-02-09"), BEN.key, everywhere=True
-        )
-        return [each.did for each in found], [each for each in silent if each in self.nodes]
-
-    async def sign(self, call: Value, *signers: Actor | str) -> str:
-        """Have a call signed by people and by the members' routes, and commit it. Return the first refusal, or ok."""
-        keys = [service(each).key if isinstance(each, str) else each.key for each in signers]
-        about = (self.chain.genesis.chain_id, bytes(16), self.chain.time_s + 600, signers[-1], keys)
-        body = encode_body(*about, DECLARED[type(call)].name, call)
-        signatures = list[bytes]()
-        for each in signers:
-            if isinstance(each, Actor):
-                signatures.append(sign_body(body, each.seed))
-                continue
-            path, sent = ("/v1/sponsor", (body, signatures)) if each == signers[-1] else ("/v1/guardians/attest", body)
-            packed = {"content": msgspec.msgpack.encode(sent), "headers": {"content-type": "application/msgpack"}}
-            if isinstance(answer := await self.desk(path, each, **packed), str):
-                return f"{each}: {answer}"
-            signatures.append(bytes.fromhex(answer["signature"]))
-        (tx_id,) = await self.chain.submit([encode_envelope(body, signatures)])
-        return self.chain.kept.outcome(*self.chain.kept.locate(tx_id)).code
-
-    async def check(self, did: bytes, key: Actor, at: str = "north", by: str = "Carla Clerk") -> Any:
-        stated = {"patient": encode_did(did), "key": encode_did(key.key), "evidence": "photo-id", "by": by}
-        return await self.desk(f"{FILES}/checks", at, json=stated)
 
 
 @pytest.fixture

@@ -20,8 +20,8 @@ from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedE
 from node.hospital.records.release.read_messages import DisclosedContent, DisclosureRequest, DisclosureResponse
 from node.hospital.records.release.release_policy import RecordReleasePolicy
 from node.hospital.vault.vault import blob_row_name
-from tests.node.servers.gateway.test_read_and_ingest_cost import OF_SOUTH, SEARCH, blocks_after, file, login, until
 from tests.support.fhir_gateways import LABORATORY, PIA, code_of, observation
+from tests.support.fixtures.read_and_ingest_cost_fixtures import OF_SOUTH, SEARCH, blocks_after, file, login, until
 from tests.support.json_views import audit
 from tests.support.live_node import LiveChain
 from tests.support.small_ledger import Actor, service

@@ -13,9 +13,9 @@ from node.hospital.records.release.key_release import KeyReleaseService
 from node.servers.api.app import create_app
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.incomplete import GAP_EXTENSION, may_omit_refused_record
-from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, result, store
 from tests.support.api_server import services_of
 from tests.support.fhir_gateways import DID, PIA
+from tests.support.fixtures.searching_by_fhir_fixtures import OF_SOUTH, PATIENT, result, store
 from tests.support.governance_ledger import vote_out
 from tests.support.small_ledger import Actor
 

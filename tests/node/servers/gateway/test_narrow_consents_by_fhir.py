@@ -5,8 +5,8 @@ from typing import Any
 import pytest
 
 from caretrace.protocol.consent import Grant, Period
-from tests.node.servers.gateway.test_searching_by_fhir import LETTER, OF_SOUTH, result, search, store, values
 from tests.support.fhir_gateways import DID, PIA, Hospital, code_of
+from tests.support.fixtures.searching_by_fhir_fixtures import LETTER, OF_SOUTH, result, search, store, values
 from tests.support.live_node import LiveChain
 from tests.support.provisions import provision
 from tests.support.sso_hospital import AUDIT

@@ -4,8 +4,8 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.formats.fhir.elements import URI_SYSTEM
-from tests.node.hospital.ehr.test_transfers import BOTH, transfer
 from tests.support.ehr_network import FOR_SOUTH
+from tests.support.fixtures.transfers_fixtures import BOTH, transfer
 from tests.support.sso_hospital import FHIR, LABORATORY
 from tests.support.staff_browsers import Ward
 from tests.support.two_ehrs import ALLERGY, NATIONAL, in_region

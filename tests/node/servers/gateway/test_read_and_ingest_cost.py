@@ -35,16 +35,22 @@ from node.ledger.contracts.entries import ACCESSES, RECORDS
 from node.ledger.execution.includable import select_transactions
 from node.servers.gateway import record as gateway_record
 from node.servers.gateway import token_socket
-from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of, gateway_of, observation
+from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of, gateway_of
+from tests.support.fixtures.read_and_ingest_cost_fixtures import (
+    OF_SOUTH,
+    SEARCH,
+    blocks_after,
+    file,
+    login,
+    result,
+    until,
+)
 from tests.support.live_node import DirectPeers, LiveChain
 from tests.support.patience import PATIENCE_S
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 
 pytestmark = pytest.mark.slow
-
-OF_SOUTH = provision(members=("south",), purposes=("TREAT",))
-SEARCH = f"/Observation?patient.identifier={DID['value']}"
 
 
 @pytest.fixture
@@ -81,41 +87,8 @@ def owed(monkeypatch: pytest.MonkeyPatch) -> list[ReadConfirmationBatcher]:
     return found
 
 
-def result(patient: str, number: int) -> dict[str, Any]:
-    identifier = [{"system": "urn:oid:2.999.2", "value": str(number)}]
-    return observation(
-        patient, identifier=identifier, effectiveDateTime=f"{1990 + number % 30}-01-{1 + number // 30:02}"
-    )
-
-
-async def file(north: Hospital, patient: str, numbers: range) -> list[str]:
-    entries = [{"resource": result(patient, n), "request": {"method": "POST", "url": "Observation"}} for n in numbers]
-    answer = await north.send(
-        LABORATORY, "POST", "", json={"resourceType": "Bundle", "type": "transaction", "entry": entries}
-    )
-    return [each["response"]["location"] for each in answer.json()["entry"]]
-
-
-async def login(hospital: Hospital, **claims: str) -> Callable[[str], Any]:
-    """Return a function that gets a path with one token, whose person is enrolled."""
-    headers = {"authorization": f"Bearer {await hospital.token('ito', **claims)}"}
-    await hospital.send("ito", "GET", f"/Condition?patient.identifier={DID['value']}", headers=headers)
-    return lambda path: hospital.send("ito", "GET", f"/{path.lstrip('/')}", headers=headers)
-
-
-def blocks_after(chain: LiveChain, height: int) -> list[list[str]]:
-    heights = range(height + 1, chain.kept.head.height + 1)
-    return [[each.method.name for each in transactions_at(chain.kept, at)] for at in heights]
-
-
 def requests_in(counts: Counter[str]) -> dict[str, int]:
     return {name: count for name, count in counts.items() if name.startswith(("GET", "POST", "connections"))}
-
-
-async def until(condition: Callable[[], object]) -> None:
-    with trio.fail_after(PATIENCE_S):
-        while not condition():  # noqa: ASYNC110
-            await trio.sleep(0.01)
 
 
 async def test_a_read_takes_one_request_to_the_node_and_one_block(owed, north, south, chain, counts) -> None:

@@ -6,16 +6,17 @@ from decimal import Decimal
 import pytest
 import trio
 
-from caretrace.keys.did import parse_did
-from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.xml_resources import json_of_xml
-from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.search.record_search import RecordSearchService
-from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, coded, pages, result, search, store
 from tests.support.clinical_files import ALLERGIES, FILES, cda, letter, message
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, code_of
-from tests.support.provisions import provision
+from tests.support.fixtures.search_completeness_fixtures import (
+    deposit,  # noqa: F401
+    exclude,
+    warning_in,
+)
+from tests.support.fixtures.searching_by_fhir_fixtures import OF_SOUTH, PATIENT, coded, pages, result, search, store
 from tests.support.store_damage import damage_row
 
 MEDICINE = {"medicationCodeableConcept": coded("1"), "effectiveDateTime": "2026-01-10", "status": "completed"}
@@ -45,20 +46,6 @@ def permitted(chain):
     chain.grant(PIA, OF_SOUTH)
 
 
-@pytest.fixture
-def deposit(nodes):
-    """Store a content as it is, as earlier releases did. Return the id of its record."""
-
-    async def take(content, *categories):
-        async def pieces():
-            yield content if isinstance(content, bytes) else json.dumps(content).encode()
-
-        about = RecordMetadata(patient=parse_did(DID["value"]), categories=categories)
-        return IdKind.RECORD.id((await nodes["north"].deposits.upload(pieces(), about)).record)
-
-    return take
-
-
 @pytest.fixture(params=["the custodian sorts", "the custodian does not"])
 def any_custodian(request, monkeypatch):
     async def silent(*_):
@@ -66,16 +53,6 @@ def any_custodian(request, monkeypatch):
 
     if request.param.endswith("not"):
         monkeypatch.setattr(RecordSearchService, "_of_peer", silent)
-
-
-def exclude(chain, **criteria):
-    assert chain.do("consent.exclude", Exclude(provision("deny", **criteria), emergency=False), [PIA]).code == "ok"
-
-
-def warning_in(found):
-    (outcome,) = (each for each in found if each["resourceType"] == "OperationOutcome")
-    assert {(each["severity"], each["code"]) for each in outcome["issue"]} == {("warning", "incomplete")}
-    return json.dumps(outcome)
 
 
 async def test_each_type_of_clinical_fact_is_found_by_code_and_date_and_read(north, south):

@@ -13,8 +13,8 @@ from node.hospital.records.search.record_search import RecordSearchService
 from node.hospital.records.store import search_index
 from node.hospital.records.store.held_records import HeldRecords
 from node.hospital.vault.rows import INDEX
-from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, coded, pages, result, search, store
 from tests.support.fhir_gateways import DID, PIA
+from tests.support.fixtures.searching_by_fhir_fixtures import OF_SOUTH, PATIENT, coded, pages, result, search, store
 from tests.support.hospitals import erasures_of
 from tests.support.live_node import MemberNode
 from tests.support.provisions import provision

@@ -1,6 +1,5 @@
 """Clinicians of south search the records that north holds: real token sockets, a real ledger, every answer valid R4."""
 
-from base64 import b64encode
 from typing import Any
 
 import pytest
@@ -17,78 +16,25 @@ from node.hospital.records.search.record_search import (
 )
 from node.ledger.contracts.entries import PEOPLE
 from node.servers.gateway import searches
-from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of, observation
+from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of
+from tests.support.fixtures.searching_by_fhir_fixtures import (
+    LETTER,
+    LOINC,
+    OF_SOUTH,
+    PATIENT,
+    TERMS,
+    VITAL,
+    coded,
+    pages,
+    result,
+    search,
+    store,
+    trail,
+    values,
+)
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
-from tests.support.sso_hospital import AUDIT, FHIR
-
-LOINC = "http://loinc.org"
-TERMS = "http://terminology.hl7.org/CodeSystem/"
-OF_SOUTH = provision(members=("south",), purposes=("TREAT",))
-PATIENT = {"identifier": DID}
-VITAL = [{"coding": [{"system": f"{TERMS}observation-category", "code": "vital-signs"}]}]
-LETTER = {
-    "resourceType": "DocumentReference",
-    "status": "current",
-    "docStatus": "final",
-    "type": {"coding": [{"system": LOINC, "code": "18842-5", "display": "Discharge summary"}]},
-    "subject": PATIENT,
-    "date": "2025-11-03T10:00:00Z",
-    "author": [{"display": "Dr. Test Author"}],
-    "description": "Letter about the hip operation",
-    "content": [
-        {
-            "attachment": {
-                "contentType": "application/pdf",
-                "title": "Discharge letter, orthopaedics",
-                "creation": "2025-11-03",
-                "data": b64encode(b"%PDF-1.4 letter").decode(),
-            }
-        }
-    ],
-}
-
-
-def coded(code: str, system: str = LOINC) -> dict[str, Any]:
-    return {"coding": [{"system": system, "code": code}]}
-
-
-def result(value: int, when: str = "", code: str = "2823-3", **more: Any) -> dict[str, Any]:
-    found = observation("", subject=PATIENT, code=coded(code), effectiveDateTime=when, valueQuantity={"value": value})
-    return found | more
-
-
-async def store(hospital: Hospital, *resources: dict[str, Any]) -> list[str]:
-    """Store resources, and return their ids."""
-    entries = [{"resource": each, "request": {"method": "POST", "url": each["resourceType"]}} for each in resources]
-    bundle = {"resourceType": "Bundle", "type": "transaction", "entry": entries}
-    made = await hospital.ask(LABORATORY, "POST", "", json=bundle)
-    return [entry["response"]["location"].split("/")[1] for entry in made["entry"]]
-
-
-async def pages(hospital: Hospital, kind: str, query: str = "") -> list[list[Any]]:
-    """The resources on each page of a search."""
-    path = f"/{kind}?patient={DID['value']}&{query}"
-    found = []
-    while path:
-        bundle = await hospital.ask("ito", "GET", path)
-        found.append([entry["resource"] for entry in bundle.get("entry", ())])
-        path = "".join(link["url"].removeprefix(FHIR) for link in bundle["link"] if link["relation"] == "next")
-    return found
-
-
-async def search(hospital: Hospital, kind: str, query: str = "") -> list[Any]:
-    return [resource for page in await pages(hospital, kind, query) for resource in page]
-
-
-async def values(hospital: Hospital, query: str = "") -> list[int]:
-    return [each["valueQuantity"]["value"] for each in await search(hospital, "Observation", query)]
-
-
-async def trail(hospital: Hospital) -> str:
-    found = await hospital.send(AUDIT, "GET", f"/AuditEvent?patient.identifier={DID['value']}&action=R&_count=200")
-    assert all(entry["resource"]["outcome"] == "0" for entry in found.json().get("entry", ()))
-    return found.text
+from tests.support.sso_hospital import FHIR
 
 
 def as_older_release(north: MemberNode, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,9 +12,9 @@ import pytest
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.record import RequestErasure
 from node.servers.gateway import record as record_module
-from tests.node.servers.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, coded, result, search, values
 from tests.support.fhir_gateways import LABORATORY, PIA, PROGRAMS, Hospital, code_of
 from tests.support.fhir_profiles import faults
+from tests.support.fixtures.searching_by_fhir_fixtures import OF_SOUTH, PATIENT, coded, result, search, values
 from tests.support.live_node import LiveChain, all_is_done
 from tests.support.sso_hospital import TOKEN_URL, token_form
 

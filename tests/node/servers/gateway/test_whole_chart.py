@@ -10,8 +10,9 @@ from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.fhir.elements import element_type
 from node.formats.fhir.search import TOKENS
 from node.servers.gateway import whole_chart
-from tests.node.servers.gateway.test_search_completeness import deposit, exclude, warning_in  # noqa: F401
-from tests.node.servers.gateway.test_searching_by_fhir import (
+from tests.support.fhir_gateways import DID, LABORATORY, PIA, code_of
+from tests.support.fixtures.search_completeness_fixtures import deposit, exclude, warning_in  # noqa: F401
+from tests.support.fixtures.searching_by_fhir_fixtures import (
     LETTER,
     OF_SOUTH,
     PATIENT,
@@ -23,11 +24,9 @@ from tests.node.servers.gateway.test_searching_by_fhir import (
     store,
     trail,
 )
-from tests.support.fhir_gateways import DID, LABORATORY, PIA, code_of
 from tests.support.small_ledger import Actor
 from tests.support.sso_hospital import FHIR, bearer
 
-# ruff: noqa: F811 - tests name the imported fixture
 ALLERGY = {"resourceType": "AllergyIntolerance", "patient": PATIENT, "code": {"text": "Penicillin <i.v.>"}}
 PACEMAKER = {"resourceType": "Device", "patient": PATIENT, "status": "active", "type": {"text": "Pacemaker"}}
 AIRWAY = {"resourceType": "Flag", "subject": PATIENT, "status": "active", "code": {"text": "Difficult airway"}}

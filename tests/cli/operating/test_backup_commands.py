@@ -1,0 +1,263 @@
+"""Backups from the command line: what its operator sees of them, also where something is wrong."""
+
+import errno
+import json
+import os
+import shutil
+import stat
+from base64 import b64decode
+from pathlib import Path
+
+import pyrage
+import pytest
+
+from caretrace.client.errors import CareTraceError
+from cli.passphrases import CliPassphraseSource
+from node.hospital.vault.folder import PrivateFolder
+from node.hospital.vault.vault import Vault
+from tests.support.fixtures.homes_and_founding_fixtures import founded
+from tests.support.lying_node import flipped
+from tests.support.patience import pause
+from tests.support.program import answer_of, caretrace
+from tests.support.service_user_homes import SERVICE, home_of_service, not_of_service, only_for_root
+
+SEALED = ("--passphrase-file", "secret")
+# A key of backups under that passphrase, with scrypt's work factor 10. A new key takes seconds to seal and to open.
+CHEAP_KEY = b64decode(
+    "YWdlLWVuY3J5cHRpb24ub3JnL3YxCi0+IHNjcnlwdCBQeWE4QWJES1NUM0tvQzZyM1FhbGZnIDEwCjBRWHBwdHIrSU04Tm1lbDJCMXI1cjBRNk1t"
+    "bm1wTU1rd2xuS1VEZENXK28KLS0tIEpLZURzakx4Y3VIY3RzMm9rWmtWeGtVL0pOdzcvK1hUdUZmSnVmUytpK1EKvJkEo+8du8+zJ5iQd7yL4K1D"
+    "Zo5Eso5QJJ8KZlV+xhkwtqxiqy8GDPpnisKktj4r2ZSDfMtEIxl1APSUrGXmi3keQEojK7EuoK8/U5hM0r4oF/3M4OYldGIvWcKARVipNpsaJ/FY"
+    "M1yY0Gc="
+)
+CHEAP_RECIPIENT = "age1d55x24pmkmpccduxuxe7um7l3365jaccyg9kcsz9y2hxq30uw9pqzt7tv6"
+
+
+@pytest.fixture
+def place(tmp_path: Path) -> Path:
+    """A folder with the home of north, in a network that was founded, and the passphrase of a key of backups."""
+    (tmp_path / "north" / "genesis.json").write_bytes(founded(tmp_path).read_bytes())
+    (tmp_path / "secret").write_text("of backups\n")
+    for name in ("vault", "datakeys"):  # As its first start makes them.
+        (tmp_path / "north" / name).mkdir()
+    return tmp_path
+
+
+def new_key(place: Path, protection: tuple[str, ...] = ("--no-passphrase",)) -> str:
+    answer = answer_of(caretrace("backup", "key", "backup.key", *protection, "--json", folder=place))
+    return str(answer["recipient"])
+
+
+def cheap_key(place: Path, content: bytes = CHEAP_KEY) -> str:
+    (place / "backup.key").touch(0o600)
+    (place / "backup.key").write_bytes(content)
+    return CHEAP_RECIPIENT
+
+
+def refused(place: Path, *arguments: str) -> tuple[int, str]:
+    done = caretrace(*arguments, "--json", folder=place)
+    return done.returncode, json.loads(done.stdout)["error"]["code"]
+
+
+def test_the_public_half_of_a_key_of_backups_is_told_again_to_who_can_open_it(place: Path) -> None:
+    recipient = cheap_key(place)
+    show = ("backup", "key", "backup.key", "--show", "--passphrase-file")
+    (place / "wrong").write_text("another\n")
+    (place / "empty.key").touch(0o600)
+
+    told = caretrace(*show, "secret", folder=place)
+
+    assert told.stdout == f"{recipient}\n"
+    assert refused(place, *show, "wrong")[1] == "passphrase.wrong"
+    assert refused(place, "backup", "key", "empty.key", "--show")[1] == "backup.no_key"
+
+
+def test_a_home_is_backed_up_verified_and_restored_by_three_commands(place: Path) -> None:
+    recipient = cheap_key(place)
+    key = ("--key", "backup.key", "--passphrase-file", "secret")
+    (place / "wrong").write_text("something else\n")
+
+    made = answer_of(caretrace("backup", "create", "b", "--to", recipient, "--home", "north", "--json", folder=place))
+    verified = answer_of(caretrace("backup", "verify", "b", *key, "--json", folder=place))
+    wrong = refused(place, "restore", "b", *key[:-1], "wrong", "--home", "other")
+    restored = caretrace("restore", "b", *key, "--home", "other", folder=place)
+
+    assert (made["ok"], made["member"], verified["newest"]) == (True, "north", made["backup"])
+    assert wrong == (1, "passphrase.wrong")
+    assert restored.returncode == 0
+    assert "members rekey --home other" in restored.stdout
+    assert (place / "other" / "config.toml").read_bytes() == (place / "north" / "config.toml").read_bytes()
+
+
+@only_for_root
+def test_root_adds_a_backup_that_the_service_which_makes_them_can_read(place: Path) -> None:
+    recipient = new_key(place)
+    with home_of_service(place / "north") as home:
+        backups = home.with_name("backups")
+        backups.mkdir()
+        os.chown(backups, SERVICE, SERVICE)
+
+        answer_of(
+            caretrace("backup", "create", str(backups), "--to", recipient, "--home", str(home), "--json", folder=place)
+        )
+
+        assert len(list(backups.glob("sets/*"))) == 2
+        assert not_of_service(backups) == []
+
+
+@only_for_root
+def test_root_restores_into_the_empty_folder_of_a_service_and_gives_it_all_files(place: Path) -> None:
+    answer_of(caretrace("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json", folder=place))
+    (place / "other").mkdir()
+    os.chown(place / "other", SERVICE, SERVICE)
+
+    key = ("--key", "backup.key", "--passphrase-file", "secret")
+    restored = answer_of(caretrace("restore", "b", *key, "--home", "other", "--json", folder=place))
+
+    assert (restored["next"]["start"], not_of_service(place / "other")) == ("systemctl enable --now caretrace", [])
+
+
+@pytest.mark.slow
+def test_the_key_of_backups_is_sealed_private_and_never_overwritten(place: Path) -> None:
+    recipient = new_key(place, SEALED)
+    content = (place / "backup.key").read_bytes()
+
+    again = refused(place, "backup", "key", "backup.key", "--passphrase-file", "secret")
+
+    assert content.startswith(b"age-encryption.org/")
+    assert recipient.encode() not in content
+    assert stat.S_IMODE((place / "backup.key").stat().st_mode) == 0o600
+    assert again == (1, "keyfile.exists")
+    assert (place / "backup.key").read_bytes() == content
+    assert caretrace("backup", "key", "backup.key", "--show", *SEALED, folder=place).stdout == f"{recipient}\n"
+
+
+def test_a_key_opens_although_a_busy_moment_made_it_look_too_hard(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    recipient = cheap_key(place)
+    real = pyrage.passphrase.decrypt
+    # For a file with this work factor, the library says what it says of any file in a busy moment.
+    busy = [CHEAP_KEY.replace(b" 10\n", b" 40\n")] * 3
+    monkeypatch.setattr(pyrage.passphrase, "decrypt", lambda data, words: real(busy.pop() if busy else data, words))
+
+    assert caretrace("backup", "key", "backup.key", "--show", *SEALED, folder=place).stdout == f"{recipient}\n"
+    assert not busy
+
+
+def test_a_key_that_is_too_hard_for_this_machine_is_not_blamed_on_the_passphrase(place: Path) -> None:
+    cheap_key(place, CHEAP_KEY.replace(b" 10\n", b" 40\n"))
+
+    assert refused(place, "backup", "key", "backup.key", "--show", *SEALED) == (1, "backup.key_too_hard")
+
+
+def test_what_cannot_be_is_refused_in_words_and_leaves_nothing(place: Path) -> None:
+    recipient = new_key(place)
+    (place / "empty").mkdir()
+    caretrace("backup", "create", "b", "--to", recipient, "--home", "north", folder=place)
+
+    assert refused(place, "backup", "create", "c", "--to", "age1xyz", "--home", "north") == (2, "backup.recipient")
+    assert refused(place, "backup", "create", "c", "--to", recipient, "--home", "none") == (5, "config.not_found")
+    (place / "north" / "genesis.json").rename(place / "genesis.aside")
+    assert refused(place, "backup", "create", "c", "--to", recipient, "--home", "north") == (5, "genesis.not_found")
+    (place / "genesis.aside").rename(place / "north" / "genesis.json")
+    (place / "north" / "vault").rmdir()
+    assert refused(place, "backup", "create", "d", "--to", recipient, "--home", "north") == (3, "vault.unreachable")
+    assert refused(place, "backup", "verify", "empty") == (5, "backup.not_found")
+    assert refused(place, "restore", "b", "--key", "none", "--home", "other") == (5, "file.not_found")
+    organisation = ("--key", "north-organisation.key")
+    assert refused(place, "restore", "b", *organisation, "--home", "other") == (2, "backup.no_key")
+    assert refused(place, "restore", "b", "--set", "../b", "--key", "backup.key", "--home", "other") == (
+        5,
+        "backup.not_found",
+    )
+    assert not (place / "c").exists()
+    assert not (place / "other").exists()
+
+
+def test_no_backup_goes_into_a_home_whose_records_it_would_remove(place: Path) -> None:
+    recipient = new_key(place)
+    other = place / "other"
+    (other / "vault").mkdir(parents=True)
+    (other / "config.toml").write_bytes((place / "north" / "config.toml").read_bytes())
+    (other / "vault" / ("0" * 32)).write_bytes(b"a record")
+
+    for folder in ("other", "north"):
+        assert refused(place, "backup", "create", folder, "--to", recipient, "--home", "north") == (2, "usage")
+
+    assert (other / "vault" / ("0" * 32)).exists()
+
+
+def test_a_damaged_file_of_a_backup_is_copied_again_once_it_is_removed_as_advised(place: Path) -> None:
+    recipient = new_key(place)
+    create = ("backup", "create", "b", "--to", recipient, "--home", "north", "--json")
+    blob, file = Vault(PrivateFolder(place / "north" / "vault")).begin()
+    with file:
+        file.write(b"a record")
+        file.keep()
+    answer_of(caretrace(*create, folder=place))
+    copy = place / "b" / "vault" / blob.hex()
+    copy.write_bytes(flipped(-1)(copy.read_bytes()))
+
+    told = caretrace("backup", "verify", "b", folder=place)
+    copy.unlink()
+    pause(1)  # Each backup is named by its second.
+    again = answer_of(caretrace(*create, folder=place))
+
+    assert told.returncode == 6
+    assert "Remove damaged files from b/vault" in told.stdout
+    assert again["copied"] == 1
+    assert caretrace("backup", "verify", "b", folder=place).returncode == 0
+
+
+def test_keeping_backups_until_a_future_day_removes_none(place: Path) -> None:
+    recipient = new_key(place)
+
+    create = ("backup", "create", "b", "--to", recipient, "--home", "north", "--keep", "2099-01-01")
+
+    assert refused(place, *create) == (2, "usage")
+
+
+def test_restoring_names_records_that_were_lost_before_the_backup(place: Path) -> None:
+    recipient = new_key(place)
+    (place / "north" / "datakeys" / ("0" * 64)).write_bytes(b"sealed")
+    create = ("backup", "create", "b", "--to", recipient, "--home", "north", "--json")
+    answer_of(caretrace(*create, folder=place), 6)
+
+    restore = ("restore", "b", "--key", "backup.key", "--home", "other", "--json")
+    answer = answer_of(caretrace(*restore, folder=place), 6)
+
+    assert [each["name"] for each in answer["damaged"]] == ["1 of 1 records"]
+
+
+def test_a_full_disk_of_backups_is_named_with_what_to_do(place: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    create = ("backup", "create", "b", "--to", new_key(place), "--home", "north", "--json")
+
+    def full(_descriptor: int) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    def refusal(*options: str) -> dict[str, str]:
+        with monkeypatch.context() as patched:
+            patched.setattr(os, "fsync", full)
+            error: dict[str, str] = json.loads(caretrace(*create, *options, folder=place).stdout)["error"]
+        return error
+
+    with_none = refusal()
+    assert not list((place / "b" / "sets").iterdir())
+    answer_of(caretrace(*create, folder=place))
+    sets = place / "b" / "sets"
+    for path in sets.iterdir():
+        path.rename(sets / f"20260101T000000Z{path.suffix}")
+    with_one = refusal("--make-room")
+    for path in list(sets.iterdir()):
+        shutil.copy(path, sets / f"20260102T000000Z{path.suffix}")
+    with_two = refusal()
+
+    assert {each["code"] for each in (with_none, with_one, with_two)} == {"backup.disk_full"}
+    assert with_none["message"].startswith("the disk of b is full")
+    # Only older backups than the newest can make room.
+    assert ["--make-room" in each["hint"] for each in (with_none, with_one, with_two)] == [False, False, True]
+
+
+def test_who_gives_no_passphrase_of_the_node_is_told_the_option_that_takes_it(tmp_path: Path) -> None:
+    with pytest.raises(CareTraceError) as refused:
+        CliPassphraseSource(option="--node-passphrase-file").of("the node's keys")
+
+    assert (refused.value.hint or "").startswith("--node-passphrase-file")

@@ -1,0 +1,63 @@
+"""Who may act for a patient who has died, or who comes of age."""
+
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from caretrace.keys.did import parse_did
+from tests.support.fixtures.claiming_charts_fixtures import Desk
+from tests.support.operated_nodes import operated
+
+
+@pytest.fixture(scope="module")
+def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
+    with operated(tmp_path_factory.mktemp("lives")) as network:
+        network.nodes["north"].registrar.is_on = True
+        made = Desk(network)
+        for name in ("ada", "paul"):
+            made.new_key(name)
+            made(f"patient register --as {name}")
+        yield made
+
+
+def test_after_a_death_the_hospital_ends_a_delegation_and_its_consents_but_no_exclusion(desk: Desk) -> None:
+    ada = desk("patient name 1 --given Ada --family Berg --born 9.2.1941 --patient ada")["patient"]
+    desk("patient delegate --to paul --scope read --scope consent --until 9d --as ada")
+    grant = "consent grant --patient ada --as paul --to south --purpose TREAT"
+    consent = desk(grant)["consent"]
+    exclusion = desk("consent exclude --patient ada --as paul --to east")["exclusion"]
+    end = "patient end-guardianship --patient ada --guardian paul"
+    revoke = f"consent revoke {consent} --as-hospital"
+    assert desk.refusal(end, 4) == desk.refusal(revoke, 4) == "delegation.patient_alive"
+
+    desk.network.nodes["north"].patient_search.names.record_death(parse_did(ada), "yes")
+
+    assert desk.refusal(revoke, 4) == "guardian.rule_stays"
+    assert [each["consent"] for each in desk(end)["still_granted"]] == [consent]
+    desk(revoke)
+    desk.refusal(grant, 4)
+    assert desk.refusal(f"consent end-exclusion {exclusion} --as-hospital", 4) == "guardian.rule_stays"
+
+
+def test_the_desk_does_not_replace_the_key_of_a_patient_who_has_died(desk: Desk) -> None:
+    desk.new_key("eva"), desk.new_key("phone")
+    desk("patient register --as eva")
+    eva = desk("patient name 9 --given Eva --family Roth --born 4.5.1938 --patient eva")["patient"]
+    desk("patient recover set --desk north --as eva")
+
+    desk.network.nodes["north"].patient_search.names.record_death(parse_did(eva), "yes")
+
+    starting = "patient recover desk 9 --new-key phone --seen photo-id --checked-by Carla --yes"
+    assert desk.refusal(starting, 4) == "recovery.patient_died"
+
+
+def test_a_parent_needs_a_court_order_to_act_beyond_the_18th_birthday(desk: Desk) -> None:
+    born = datetime.now(UTC).date() - timedelta(days=18 * 365)
+    desk(f"patient name 2 --given Tim --family Berg --born {born}")
+    child = desk("patient register --without-key 2")["patient"]
+    appoint = f"patient appoint-guardian {child} --guardian paul --scope read --checked-by Carla --yes"
+
+    assert desk.refusal(f"{appoint} --until 365d --seen birth-certificate", 4) == "guardian.of_age"
+    assert desk(f"{appoint} --until 4d --seen birth-certificate")["attested_by"] == ["north"]
+    assert desk(f"{appoint} --until 365d --seen court-order")["attested_by"] == ["north"]

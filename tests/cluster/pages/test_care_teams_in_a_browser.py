@@ -1,0 +1,84 @@
+"""At the web pages a patient makes a care team, lets it read, and changes who belongs to it."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from tests.support.browser import browsing
+from tests.support.fixtures.delegates_in_a_browser_fixtures import NOT_CLOSE, register, sign_in
+from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.running_network import RunningNetwork
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+ENTER = "\ue007"
+
+
+def test_a_care_team_reads_what_the_patient_allows_until_somebody_is_taken_out(network: RunningNetwork) -> None:
+    pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
+    ines = register(network, "ines", "north")
+    ben = network.ask("key", "show", "ben")["did"]
+    record = network.add_record("ines")
+
+    def decision() -> str:
+        network.settle()
+        asked = ("--to", "ben", "--record", record, "--purpose", "TREAT", "--node", "north")
+        return str(network.ask("consent", "check", *asked)["decision"])
+
+    with browsing() as phone:
+        sign_in(phone, pages["north"], network, "ines")
+        phone.press("nav a", "Sharing")
+        phone.press("a", "My care team")
+        phone.see(".none", "You have no care team yet")
+        phone.write("[name=code]", ben)
+        check(phone)
+        phone.press("[data-changes=new] .main")
+        phone.see("#said", "Your team is there")
+        check(phone)
+        phone.press("#grant > button")
+        phone.see(
+            "[data-consent]",
+            "Your care team (A physician at South Hospital) may read your records with all letters and notes",
+        )
+        check(phone)
+        assert decision() == "permit"
+
+        phone.press("a", "My care team")
+        phone.see("[data-team]", "may read your records with all letters and notes")
+        check(phone)
+        phone.press("[data-team] button", "Remove")
+        phone.press("[data-team] .grave")
+        phone.see("#said", "Removed")
+        phone.see(".none", "You have no care team yet")
+        check(phone, NOT_CLOSE)
+    assert decision() == "deny"
+    assert network.ask("consent", "team", "list", "--patient", ines, "--node", "north")["care_teams"] == []
+
+
+def test_what_was_chosen_stays_when_somebody_is_named_by_their_code(network: RunningNetwork) -> None:
+    pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
+    register(network, "ella", "north")
+
+    with browsing() as phone:
+        sign_in(phone, pages["north"], network, "ella")
+        phone.press("nav a", "Sharing")
+        phone.press("#let-in")
+        phone.press("#grant .choice", "Only laboratory results")
+        phone.press("#grant .choice", "A year")
+        phone.press("#grant summary", "by name or code")
+        ben = network.ask("key", "show", "ben")["did"]
+        phone.press("#grant .choice", "West Hospital")
+        phone.write("#by-code [name=code]", f"{ben}{ENTER}")  # As a scanner does.
+        phone.see("#said", "Chosen: A physician at South Hospital")
+        assert "A physician at South Hospital" in phone.see("#grant .choice", f"Code …{ben[-6:]}")
+        check(phone)
+        phone.press("#grant > button")
+        phone.see("[data-consent]", "A physician at South Hospital may read your laboratory results")
+        phone.press("summary", "Give them a name")
+        phone.write(".naming input", "Dr Ben")
+        phone.press(".naming button")
+        phone.see("[data-consent]", "Dr Ben may read your laboratory results")
+
+    (consent,) = network.ask("consent", "list", "--patient", "ella", "--node", "north")["consents"]
+    assert consent["provision"]["categories"] == ["laboratory"]
+    assert datetime.fromisoformat(consent["provision"]["period"]["end"]) > datetime.now(UTC) + timedelta(days=364)

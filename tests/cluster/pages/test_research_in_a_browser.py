@@ -1,0 +1,119 @@
+"""At the web pages a patient answers the questions about research, sees who got her records, and withdraws."""
+
+import pytest
+
+from tests.support.browser import browsing
+from tests.support.fixtures.delegates_in_a_browser_fixtures import register, sign_in
+from tests.support.fixtures.messages_in_a_browser_fixtures import act_for, add_kim_and_her_guardian, pages_of
+from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.research_ledger import rule
+from tests.support.research_participants import crowd
+from tests.support.running_network import running_network
+from tests.support.studies import NAMED_RECORD, appoint_board, approved_on
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("r") / "net"
+    with running_network(folder, "--protocol", "4", is_one_story=True) as running:
+        register(running, "hedda", "north")
+        running.ask("record", "import", str(NAMED_RECORD), "--patient", "hedda", "--node", "north")
+        crowd(running, "north", 5, rule())
+        appoint_board(running)
+        yield running
+
+
+def joined(network):
+    shown = network.ask("consent", "research", "show", "--patient", "hedda", "--node", "north")
+    return {each["study"] for each in shown["studies"]}
+
+
+def open_page(phone):
+    phone.press("nav a", "Sharing")
+    phone.press("a", "Research")
+    phone.see("#research-facts", "may recognise you")
+
+
+def save(phone, said="Your answers are in force"):
+    phone.press("#research .main")
+    phone.see("#said", said)
+
+
+def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network, tmp_path):
+    pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
+    study, for_profit, named = (approved_on(network, more) for more in ("--modifier NPUNCU", "", "--with-names"))
+    exporting = ("study", "export", study, "--out", str(tmp_path), "--as", "ren", "--node", "south")
+
+    with browsing() as phone:
+        # Another hospital's node cannot open her rule, so the page must do it.
+        sign_in(phone, pages["east"], network, "hedda")
+        open_page(phone)
+        phone.see(".none", "You take part in no study")
+        phone.press("label", "Yes, for medical research")
+        phone.press("label", "No, only studies without profit")
+        check(phone)
+        save(phone)
+        phone.see(f"[data-study={study}]", "It has received nothing")
+        assert joined(network) == {study}
+
+        assert network.ask(*exporting)["records"] == 1
+        network.settle()
+        phone.press("nav a", "Activity")
+        phone.see("main", "got your records for a study")
+        open_page(phone)
+        phone.see(f"[data-study={study}] .received", "It has received your records")
+        phone.press("label", "Yes, those too")
+        save(phone)
+        phone.see(f"[data-study={for_profit}]")
+        check(phone)
+
+        for each in (for_profit, study):
+            phone.press(f"#leave-{each}")
+            phone.press(f"#leave-{each}-sure")
+            phone.see(f"[data-study={each}] .left")
+        save(phone)
+        assert joined(network) == {named}
+        answer = network.ask(*exporting)
+        assert (answer["withdrawn_now"], answer["records"]) == (1, 0)
+        lines = network.ask("audit", "patient", "hedda", "--node", "north")["entries"]
+        assert [line.get("study") for line in lines if line["action"] == "withdraw-from-study"] == [None, study]
+
+        network.ask(*f"consent grant --to {named} --purpose HRESCH --with-names --as hedda --node north".split())
+        open_page(phone)
+        phone.see(f"[data-study={named}]", "with your name")
+        phone.press("[name=use][value=none]")
+        save(phone, "No study may use your records by a rule")
+        assert joined(network) == set()
+
+        chosen = [approved_on(network), approved_on(network)]
+        for each in chosen:
+            join(phone, each)
+            phone.see(f"#leave-{each}")
+        phone.see("#research", "one by one")
+        assert joined(network) == set(chosen)
+        exported = network.ask(*f"study export {chosen[0]} --out {tmp_path / 'one'} --as ren --node south".split())
+        assert exported["records"] == 1
+
+
+def join(phone, study):
+    open_page(phone)
+    phone.press("#open-studies summary")
+    check(phone)
+    phone.press(f"#join-{study}")
+    phone.press(f"#join-{study}-sure")
+
+
+def test_a_guardian_consents_to_one_study_for_the_child_alone(network, tmp_path):
+    study = approved_on(network)
+    add_kim_and_her_guardian(network, tmp_path)
+    with browsing() as phone:
+        sign_in(phone, pages_of(network), network, "gerd")
+        act_for(phone, "Person")
+        join(phone, study)
+        phone.see(f"[data-study={study}]", "This study has a consent")
+        check(phone)
+    (consent,) = network.ask("consent", "list", "--patient", "kim", "--node", "north")["consents"]
+    assert (consent["provision"]["studies"], consent["provision"]["categories"]) == ([study], ["laboratory"])
+    assert network.ask("consent", "list", "--patient", "gerd", "--node", "north")["consents"] == []
