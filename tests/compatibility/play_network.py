@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.documented_commands import Reader, commands_of
-from tests.support.fixtures.guides_fixtures import NAMES
 from tests.support.fixtures.recovered_network_fixtures import signed
 from tests.support.fixtures.refused_transactions_fixtures import refused_calls
 from tests.support.fixtures.voted_members_fixtures import decide
 from tests.support.founding import cold_key
+from tests.support.hostile_network import NAMES
 from tests.support.raw_transactions import caller, committed, id_of, refusal_of
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.source_tree import ROOT

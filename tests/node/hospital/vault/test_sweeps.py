@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.keys.keyfile import public_key
-from node.hospital.ehr import visits
+from node.hospital.ehr.stays import visits
 from node.hospital.ehr.stays.history import KEPT_MS, VisitHistory, VisitHistoryStore
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.vault.data_keys import DataKeyStore

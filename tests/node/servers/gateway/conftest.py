@@ -3,7 +3,6 @@ from pathlib import Path
 
 import pytest
 
-from caretrace.protocol.versions import RELEASED
 from testnet.openid_provider import OpenIdProvider
 from tests.support.fhir_gateways import PIA, Hospital, PresentChain, gateway_of
 from tests.support.live_node import LiveChain, MemberNode
@@ -17,8 +16,8 @@ def provider() -> Iterator[OpenIdProvider]:
 
 
 @pytest.fixture
-def chain(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[LiveChain]:
-    live = PresentChain(tmp_path, version=getattr(request, "param", RELEASED))
+def chain(tmp_path: Path, request: pytest.FixtureRequest, protocol_version: int) -> Iterator[LiveChain]:
+    live = PresentChain(tmp_path, version=getattr(request, "param", protocol_version))
     live.register(PIA)
     yield live
     live.close()

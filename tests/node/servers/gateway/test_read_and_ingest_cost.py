@@ -54,6 +54,12 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
+def protocol_version() -> int:
+    """These reads use permits. ``test_disclosures.py`` has those of the released version."""
+    return 2
+
+
+@pytest.fixture
 def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Counts opened seals, connections, and the requests to nodes and to custodians."""
     counted = Counter[str]()
