@@ -21,6 +21,7 @@ from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.fhir.workers import FullSyncWorker, PeriodicSyncWorker, PrioritySyncWorker
 from node.hospital.ehr.gaps import ChartGapExchange
 from node.hospital.ehr.hl7.adt import AdtCleanupWorker, AdtHandler
+from node.hospital.ehr.hl7.describer import MessageDescriber
 from node.hospital.ehr.hl7.inbox import Hl7Inbox
 from node.hospital.ehr.hl7.message_store import Hl7MessageStore
 from node.hospital.ehr.hl7.mismatches import MessageMismatchReview
@@ -133,14 +134,14 @@ class EhrConnector:
         data_keys = ingest.fact_store.data_keys
         self.messages = Hl7MessageStore(settings, ingest, index, self.pulls, progress)
         handler = AdtHandler(context, config, index, self.pulls, progress, self._want, self.messages)
-        self.inbox = inbox = Hl7Inbox(context, data_keys, handler, index.store.registrar, settings.mllp_inbox_mib << 20)
+        describer = MessageDescriber(context, settings, data_keys, handler, is_test_network=home.is_in_test_network)
+        bytes_max = settings.mllp_inbox_mib << 20
+        self.inbox = inbox = Hl7Inbox(context, data_keys, describer, handler, index.store.registrar, bytes_max)
         parked = ParkedMessageWorker(context, inbox, index.store, self.pulls, progress)
         index.on_change = parked.check_mrns
         self.workers += [parked, inbox] if self.system else []
         self.unprocessed = UnprocessedMessageEffects(context, settings, inbox, parked, self.messages, index, self.pulls)
-        self.admissions = receiver = Hl7Receiver(
-            context, settings, data_keys, handler, inbox, progress, is_test_network=home.is_in_test_network
-        )
+        self.admissions = receiver = Hl7Receiver(context, settings, describer, inbox, progress)
         self.listener = MllpListener(settings.mllp_senders, receiver.handle_message, receiver.report_disconnect)
 
     def _connect_index(

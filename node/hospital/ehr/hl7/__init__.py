@@ -3,7 +3,7 @@
 | module | job |
 |---|---|
 | ``mllp`` | reads the frames of a connection |
-| ``receiver`` | checks a message, puts it into the inbox, and acknowledges it |
+| ``receiver`` | has ``describer`` check a message, puts it into the inbox, and acknowledges it |
 | ``inbox`` | carries out, retries and parks messages. ``inbox_store`` has its rows, and ``inbox_queue`` their order |
 | ``parked`` | decides when a parked message is tried again. ``mismatches`` asks the registration desk |
 | ``adt`` | updates the master patient index, and ``visit_tracker`` the visits |

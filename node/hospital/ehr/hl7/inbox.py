@@ -14,6 +14,7 @@ from typing_extensions import override
 
 from node.formats.hl7v2.events import Hl7Event, parse_hl7_event
 from node.hospital.ehr.hl7.adt import AdtHandler
+from node.hospital.ehr.hl7.describer import MessageDescriber
 from node.hospital.ehr.hl7.errors import (
     DISCARDED,
     Hl7MessageError,
@@ -66,6 +67,7 @@ class Hl7Inbox(SingleJobWorker):
         self,
         context: MemberContext,
         data_keys: DataKeyStore,
+        describer: MessageDescriber,
         handler: AdtHandler,
         registrar: PatientRegistrar,
         bytes_max: int,
@@ -74,6 +76,7 @@ class Hl7Inbox(SingleJobWorker):
         super().__init__(context)
         self.store = InboxStore(data_keys)
         self.discarded = DiscardedMessages(data_keys)
+        self._describer = describer
         self._handler = handler
         self._registrar = registrar
         self._bytes_max = bytes_max
@@ -92,10 +95,22 @@ class Hl7Inbox(SingleJobWorker):
     async def _read_entries(self) -> None:
         async with self._changing:
             if not self._is_loaded:
-                for entry in await in_thread(self.store.entries, reads_only=True):
+                for entry in await in_thread(self._read_and_repair):
                     self._queue.put(entry)
                     self._serial = entry.serial
                 self._is_loaded = True
+
+    def _read_and_repair(self) -> list[InboxEntry]:
+        """Return the stored entries. Rebuild the damaged ones from their messages."""
+        entries = self.store.entries()
+        for name, serial, message in self.store.orphans(entries):
+            try:
+                entry = replace(self._describer.describe(message), id=name, serial=serial)
+                entries.append(entry)
+                self.store.update(entry)
+            except (Hl7MessageError, VaultError) as error:
+                log.error("the damaged entry of message %s in the inbox cannot be replaced: %s", name, error.code)
+        return sorted(entries, key=lambda each: each.serial)
 
     async def add(self, entry: InboxEntry, message: bytes) -> None:
         """Sync a message to the disk. A resend of one that is here has it tried again.
@@ -105,7 +120,9 @@ class Hl7Inbox(SingleJobWorker):
         """
         queue = await self.load()
         async with self._changing:
-            if entry.id in queue.entries:
+            if known := queue.entries.get(entry.id):
+                if known.is_parked:  # Its row may be damaged.
+                    await in_thread(self.store.add, known, message)
                 self.retry([entry.id])
                 return
             if len(queue.entries) >= MESSAGES_MAX or queue.size_bytes + entry.size_bytes > self._bytes_max:

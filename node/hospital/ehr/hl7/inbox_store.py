@@ -1,6 +1,7 @@
 """The rows of the HL7 v2 inbox, and of the messages that have left it without being stored. All calls block."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from threading import Lock
 from typing import Literal
 
@@ -8,6 +9,7 @@ from msgspec import Struct
 
 from node.formats.fhir.mrn import normalise_mrn
 from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import DataKeyDamagedError
 from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.table_rules import BY_MRN, Drop, Erase, ForgottenPatient, Import, Keep, Key, Merge, Merger
 from node.hospital.vault.tables import Table, ValueFamily
@@ -130,6 +132,20 @@ class InboxStore:
     def entries(self) -> list[InboxEntry]:
         """Return all entries in the order of their arrival."""
         return sorted(self._entries.values(), key=lambda each: each.serial)
+
+    def orphans(self, intact: Sequence[InboxEntry]) -> Iterator[tuple[str, int, bytes]]:
+        """Yield id, serial and content of each intact message whose entry is not ``intact``."""
+        rows = self._messages.rows
+        count, _ = rows.store.count_after(MESSAGES.name, 0)
+        if count == len(intact):
+            return
+        serials = {each.id.encode(): each.serial for each in intact}
+        serial = 0
+        for _, name in rows.names_written_after(0):
+            serial = serials.get(name, serial + 1)
+            with suppress(DataKeyDamagedError):  # The damage of its entry is logged already.
+                if name not in serials and (message := self._messages.get(name)):
+                    yield name.decode(), serial, message
 
     def message(self, entry: InboxEntry) -> bytes | None:
         """Return the message of an entry; None if it was erased."""

@@ -16,6 +16,8 @@ from node.hospital.member.workers import Worker
 from node.hospital.people.mpi_store import MpiStore
 
 CHECKS_AT_ONCE = 200
+CROWDED_RESCAN_S = 2.0
+"""Messages must expire faster than a busy feed brings them: a full inbox stops it."""
 UNASSIGNED_DAYS = 30
 UNASSIGNED_SHARE_MAX = 0.5
 """Messages without a chart expire after that time, or when the inbox is so full. Many patients never get a chart."""
@@ -59,6 +61,8 @@ class ParkedMessageWorker(Worker[str]):
         if not self._unchecked:
             self._unchecked.extend(each for each in queue.entries if each in queue.parked)
             self._tried_in = {name: each for name, each in self._tried_in.items() if name in queue.entries}
+        if len(self._unchecked) > CHECKS_AT_ONCE and self._inbox.used_share() > UNASSIGNED_SHARE_MAX:
+            self._rescan_within(CROWDED_RESCAN_S)
         return [self._unchecked.popleft() for _ in range(min(CHECKS_AT_ONCE, len(self._unchecked)))]
 
     @override

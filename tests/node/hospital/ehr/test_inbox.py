@@ -7,6 +7,7 @@ import pytest
 
 from node.config import CONVERTED_MESSAGES
 from node.hospital.ehr.hl7 import inbox
+from node.hospital.ehr.hl7 import parked as parked_messages
 from node.hospital.ehr.hl7.inbox_queue import ROUTINE_MAX, InboxQueue
 from node.hospital.ehr.hl7.inbox_store import InboxEntry, MessageFailure
 from node.hospital.ehr.hl7.mllp import DisconnectError
@@ -17,6 +18,7 @@ from tests.support.clinical_files import hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.mock_ehr import SYSTEM
 from tests.support.small_ledger import Actor
+from tests.support.store_damage import damage_row
 from tests.support.two_ehrs import two_ehrs
 
 FEED = {"mllp": "127.0.0.1:2575", "mllp_store": (*CONVERTED_MESSAGES,), "mllp_ack": "received"}
@@ -158,6 +160,47 @@ async def test_an_erasure_or_an_objection_removes_a_patients_messages(town):
     await check_parked(town)
 
     assert (stored(town), await town.town.problems()) == ([], [])
+
+
+def damage(town, table, message):
+    damage_row(town.north.data_keys.store.place, f"{table}-{message.id.encode().hex()}")
+
+
+async def test_a_message_whose_entry_is_damaged_keeps_its_place_and_arrives(town):
+    for hour, value in enumerate((6.8, 6.1, 4.2), 12):
+        await receive(town, oru(("K", value, "P"), hour=hour))
+    before = stored(town)
+    damage(town, "inbox", before[1])
+
+    await town.start(**FEED)
+
+    assert [*(await town.north.source.inbox.load()).entries] == [each.id for each in before]
+    await work(town)
+    assert (await town.search("Observation"), town.north.source.messages.counts["stored"]) == (["K 4.2"], 3)
+
+
+async def test_a_damaged_message_is_a_gap_until_it_is_sent_again(town):
+    await receive(town, oru(POTASSIUM))
+    damage(town, "inboxmessage", *stored(town))
+    await work(town)
+    assert await town.search("Observation") == ["gap"]
+
+    await send(town, oru(POTASSIUM))
+
+    assert await town.search("Observation") == ["K 6.8"]
+
+
+async def test_a_crowded_inbox_goes_through_its_parked_messages_without_the_usual_pause(town, monkeypatch):
+    await send(town, *(oru(POTASSIUM, person=IDA, hour=each) for each in range(10, 14)))
+    await check_parked(town)
+    monkeypatch.setattr(inbox, "MESSAGES_MAX", 4)
+    monkeypatch.setattr(parked_messages, "CHECKS_AT_ONCE", 1)
+    monkeypatch.setattr(parked_messages, "CROWDED_RESCAN_S", 0)
+
+    await check_parked(town)
+    await work(town)
+
+    assert len(stored(town)) == 2
 
 
 @pytest.mark.parametrize("full", ["disk", "inbox"])
