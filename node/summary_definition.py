@@ -35,7 +35,7 @@ TYPES = (
     SummaryType("Device", "devices", "expected"),
     SummaryType("DocumentReference", "notes", "expected", is_in_ips=False),
     SummaryType("MedicationAdministration", "medicines", "expected", is_in_ips=False),
-    SummaryType("Flag", "alerts", "expected"),
+    SummaryType("Flag", "alerts", "optional"),
     SummaryType("ServiceRequest", "alerts", "directives"),
     SummaryType("Consent", "alerts", "directives"),
     SummaryType("DeviceUseStatement", "devices", "optional"),

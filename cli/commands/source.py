@@ -155,7 +155,7 @@ def check_ehr_searches(home: Home, config: Config, mrn: str) -> CommandResult:
         checks += [check_name_and_birth_search(ehr, person.resources[0])] if config.register_without_key else []
     rows = [each._asdict() | {"problem": each.problem and printable(each.problem)} for each in checks]
     failed = sum(bool(each.problem) for each in checks)
-    left_out = [each for each in CHART_TYPES if each not in (*ehr.plan.kinds, *ehr.plan.absent)]
+    left_out = [each for each in (*CHART_TYPES, "Flag") if each not in (*ehr.plan.kinds, *ehr.plan.absent)]
     notes = [f"source.searches leaves out {', '.join(left_out)}; readers are told so"] if left_out else []
     if failed:
         setting = "change source.searches" if config.source.preset else "set source.preset"
@@ -374,8 +374,7 @@ def download_ehr_bulk_export(session: Session, target: Path, group: str, since: 
         is_done = (target / MANIFEST).exists()
         raise usage_error(f"{target} {'has a finished export' if is_done else 'is not empty'}", "name a new folder")
     with _ehr_errors(f"run this again to continue, or remove {target} to start a new export"):
-        kinds = ehr.plan.export_types(ehr.supported_types())
-        moment, count = fetch_export(ehr, BulkExportRequest(group, kinds, since), target, time.sleep)
+        moment, count = fetch_export(ehr, BulkExportRequest(group, ehr.plan.export_types(), since), target, time.sleep)
     command = shlex.join(["caretrace", "source", "import", str(target)])
     note = f"next: {command}\nto export only later changes: --since {printable(moment)}"
     return CommandResult(

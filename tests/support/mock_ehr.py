@@ -203,6 +203,7 @@ class MockEhr:
                 "patient": subject == {"reference": f"Patient/{value}"},
                 "identifier": any(f"{e['system']}|{e['value']}" == value for e in resource.get("identifier", ())),
                 "date": f"ge{resource.get('effectiveDateTime', '')}" >= value[:12],
+                "date:missing": ("effectiveDateTime" not in resource) == (value == "true"),
                 "_lastUpdated": f"ge{resource.get('meta', {}).get('lastUpdated', '')}" >= value,
                 "birthdate": resource.get("birthDate") == value,
                 "family": _has_name(resource, ("family",), value),

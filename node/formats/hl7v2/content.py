@@ -54,7 +54,9 @@ def result_statuses(message: bytes) -> set[str]:
 
 
 def earliest_observation_day(message: bytes) -> date | None:
-    """Return the earliest day in OBR-7 and OBX-14; None if there is none, or one cannot be read."""
+    """Return the earliest day in OBR-7 and OBX-14; None if there is none, an order has none, or one is invalid."""
+    if "" in _fields(message, {b"OBR": _TIME_FIELDS[b"OBR"]}):
+        return None
     try:
         return min((date.fromisoformat(each[:8]) for each in _fields(message, _TIME_FIELDS) if each), default=None)
     except ValueError:

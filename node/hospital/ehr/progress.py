@@ -88,6 +88,7 @@ class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
         additions_ms: the types of which only additions were announced since their last search, each with the earliest
             clinical time of those; 0 if that is not known.
         recheck_ms: when a type is searched once more, because a message may come before its resources.
+        not_permitted: the optional types whose last search the EHR has not permitted.
     """
 
     readings: dict[str, SyncWatermark] = {}
@@ -100,6 +101,7 @@ class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
     failed_ms: dict[str, int] = {}
     additions_ms: dict[str, int] = {}
     recheck_ms: dict[str, int] = {}
+    not_permitted: frozenset[str] = frozenset()
 
     def retry_times_ms(self) -> dict[str, int]:
         """Return when types are searched again. A failed one waits as long as its newest failure has lasted so far."""

@@ -11,7 +11,7 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.search import DATES, DOCUMENT
-from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
+from node.hospital.ehr.gap_messages import FRESH_KINDS, WITH_OPTIONAL_TYPES, SyncCoverageQuery
 from node.hospital.ehr.gaps import ChartCompleteness
 from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.member.batching import run_both
@@ -132,7 +132,7 @@ async def _select_with_gaps(
         partial(
             services.chart_gaps.find,
             patient,
-            SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind,)),
+            SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind, WITH_OPTIONAL_TYPES)),
         ),
         partial(services.record_search.select, request),
     )

@@ -36,7 +36,7 @@ from node.servers.gateway.searches import (
     build_document_reference,
     find_search_page,
 )
-from node.summary_definition import LIST_SECTIONS
+from node.summary_definition import CHART_TYPES, LIST_SECTIONS
 
 RESULTS_MAX = 50
 """A summary has so many of the newest laboratory results, and of the newest Observations, reports and Encounters."""
@@ -116,8 +116,10 @@ class ChartOperationHandlers:
         pages += await run_concurrently([partial(search, kind) for kind in kinds if kind not in _SAFETY_TYPES])
         if dict(pages)["Observation"].next_page:  # A day of vital signs must not displace the laboratory results.
             pages.append(await search("Observation", ("category", "laboratory")))
-        for _, page in pages:
+        for kind, page in pages:
             page.gaps.discard("only_directives")  # A summary has no other orders.
+            if kind not in CHART_TYPES:  # Many hospitals copy none, so each of their summaries would warn.
+                page.gaps.discard("not_copied")
         if not any(page.matches for _, page in pages):
             for _, page in pages:
                 page.raise_if_refused()

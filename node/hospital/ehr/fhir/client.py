@@ -211,6 +211,7 @@ class EhrClient:
         self.base = without_default_port(settings.fhir).rstrip("/")
         self.plan = EhrSearchPlan(settings)
         self.answered_ms = 0
+        self.finds_undated = True
         self.outage = ""
         self._home = home
         self._settings = settings
@@ -299,6 +300,10 @@ class EhrClient:
                 found = self.search(f"{kind}?patient=Patient/{rest}")
         warnings = (describe_missing_scope(self._granted, kind, condition), found.warning)
         return found._replace(warning="; ".join(filter(None, warnings)))
+
+    def lacks_scope(self, kind: str) -> bool:
+        """Tell whether the access token does not cover a search for all of a type."""
+        return bool(describe_missing_scope(self._granted, kind, ""))
 
     def supported_types(self) -> frozenset[str] | None:
         """Return the types in the EHR's CapabilityStatement; None if it gives none that lists patients.

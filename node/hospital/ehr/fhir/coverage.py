@@ -18,6 +18,7 @@ from node.hospital.ehr.fhir.workers import FullSyncWorker, PrioritySyncWorker
 from node.hospital.ehr.gap_messages import (
     FRESH_KINDS,
     REREAD_S,
+    WITH_OPTIONAL_TYPES,
     ChartSyncCoverage,
     CoverageGap,
     SyncCoverageQuery,
@@ -115,8 +116,7 @@ class SyncGapReporter:
             lacks=(
                 *self._gaps(patient, wanted, progress),
                 *gaps_for_types("unreachable" if is_failing else "outdated", old, progress),
-                *gaps_for_types("not_copied", self._unusual_types(query), progress),
-                *gaps_for_types("only_directives", self._filtered_types(query), progress),
+                *self._gaps_of_optional_types(query, progress),
             ),
             read_ms=tuple((kind, each.time_ms) for kind, each in progress.readings.items() if kind in wanted),
             is_rereading=(bool(old) and not is_failing and self.rereads.is_worth_waiting(patient))
@@ -211,10 +211,17 @@ class SyncGapReporter:
     def _unusual_types(self, query: SyncCoverageQuery) -> list[str]:
         """Return the types of a reader's search that the node neither copies, nor expects in every chart."""
         known = (*self._synchroniser.triggers.kinds, *self._ehr.plan.absent, *INLINED_TYPES)
-        return [kind for kind in query.fresh if kind not in known]
+        return [kind for kind in _searched_types(query) if kind not in known]
 
-    def _filtered_types(self, query: SyncCoverageQuery) -> list[str]:
-        return [kind for kind in query.fresh if kind in self._ehr.plan.only_directives]
+    def _gaps_of_optional_types(self, query: SyncCoverageQuery, progress: ChartSyncState) -> list[CoverageGap]:
+        """Return the gaps that only a search for their type shows."""
+        searched = _searched_types(query)
+        refused = [kind for kind in searched if kind in progress.not_permitted]
+        filtered = [kind for kind in searched if kind in self._ehr.plan.only_directives and kind not in refused]
+        return [
+            *gaps_for_types("not_copied", [*self._unusual_types(query), *refused], ChartSyncState()),
+            *gaps_for_types("only_directives", filtered, progress),
+        ]
 
     async def _of_unsynced(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage:
         """Return the coverage of a chart that is not synchronised."""
@@ -304,3 +311,9 @@ class SyncGapReporter:
 
     def _just_now_ms(self) -> int:
         return self._context.wall_ms() - self._settings.fresh_seconds * 1000
+
+
+def _searched_types(query: SyncCoverageQuery) -> list[str]:
+    if WITH_OPTIONAL_TYPES not in query.fresh:
+        return []
+    return [kind for kind in query.fresh if kind != WITH_OPTIONAL_TYPES]

@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 from urllib.parse import parse_qsl
 
 from node.config import EhrSettings
-from node.summary_definition import CHART_TYPES, EHR_SEARCHES
+from node.summary_definition import EHR_SEARCHES
 
 BirthSearch = Literal["birthdate", "given and family", "family", "name"]
 """What a search for a patient states: the birth date alone, or with parts of the name."""
@@ -119,6 +119,7 @@ class EhrSearchPlan:
         kinds: these types.
         absent: the types that this kind of EHR does not have. They are no gap.
         narrowed: the types of which the operator's parameters may leave something out.
+        optional: the types that the operator has not chosen, and that the EHR need not permit.
         only_directives: the types of which only advance directives are copied.
         parameters: what every search adds to its query.
     """
@@ -133,6 +134,7 @@ class EhrSearchPlan:
             if kind not in self.absent:
                 self.conditions.setdefault(kind, []).append(condition)
         self.kinds = [*self.conditions]
+        self.optional = SUPPLEMENTARY_TYPES if settings.searches == EHR_SEARCHES else ()
         self.only_directives = [kind for kind, each in self.conditions.items() if each == [DIRECTIVES]]
         for conditions in self.conditions.values():
             conditions[:] = ["" if each == DIRECTIVES else each for each in conditions]
@@ -159,10 +161,8 @@ class EhrSearchPlan:
         )
         return [*dict.fromkeys(choices)]
 
-    def export_types(self, offered: Collection[str] | None = None) -> list[str]:
-        """Return the types of a Bulk Data export. One type that the EHR does not export may fail all of it."""
-        omitted = {*self.preset.unexported, *self.only_directives}
-        if self._settings.searches == EHR_SEARCHES:
-            omitted |= {*SUPPLEMENTARY_TYPES} - {*CHART_TYPES}.intersection(offered or ())
+    def export_types(self) -> list[str]:
+        """Return the types of a Bulk Data export. One type that the EHR does not permit may fail all of it."""
+        omitted = {*self.preset.unexported, *self.only_directives, *self.optional}
         usual = (each for each in self.kinds if each not in omitted)
         return [*dict.fromkeys(("Patient", *(self._settings.export_types or usual)))]

@@ -33,7 +33,13 @@ def release_former_ids(copies: SyncedResourceIndex, person: EhrPerson) -> None:
     """Rename the entries of a server whose ids are void. The new one may use them for other resources."""
     for name, entry in [*copies.entries.items()]:
         if is_of_former_server(name, copies, person) and has_former_patient(entry, person):
-            copies.entries[f"{resource_type_of(name)}{_FORMER}{entry.record}"] = copies.entries.pop(name)
+            release_id(copies, name)
+
+
+def release_id(copies: SyncedResourceIndex, name: str) -> None:
+    """Give an entry a name that marks it as a former server's."""
+    entry = copies.entries.pop(name)
+    copies.entries[f"{resource_type_of(name)}{_FORMER}{entry.record}"] = entry
 
 
 def recognise_moved_server(copies: SyncedResourceIndex, person: EhrPerson, found: Collection[str]) -> None:

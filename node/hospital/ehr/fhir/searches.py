@@ -26,8 +26,20 @@ def search_resource_type(
     if increment:
         with suppress(EhrRefusedError):
             if not (found := _search(ehr, kind, patient, condition, increment)).warning:
-                return found
+                is_by_date = increment.startswith("date=")
+                return _with_undated(ehr, kind, patient, condition, found) if is_by_date else found
     return _search(ehr, kind, patient, condition, "")
+
+
+def _with_undated(ehr: EhrClient, kind: str, patient: str, condition: str, dated: EhrSearchResult) -> EhrSearchResult:
+    """Add what no search by date finds. An EHR that objects to ``:missing`` is not asked again."""
+    if ehr.finds_undated:
+        with suppress(EhrRefusedError):
+            undated = _search(ehr, kind, patient, condition, "date:missing=true")
+            if undated.has_failed or not undated.warning:
+                return merge_search_results([dated, undated])
+        ehr.finds_undated = False
+    return dated
 
 
 def _search(ehr: EhrClient, kind: str, patient: str, condition: str, increment: str) -> EhrSearchResult:

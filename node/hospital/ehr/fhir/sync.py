@@ -10,6 +10,7 @@ from collections import ChainMap, Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, auto
+from functools import cache
 from typing import TypeVar, TypeVarTuple
 
 import trio
@@ -49,9 +50,18 @@ from node.hospital.ehr.fhir.replaced_server import (
     is_of_former_server,
     recognise_moved_server,
     release_former_ids,
+    release_id,
 )
 from node.hospital.ehr.fhir.searches import search_resource_type
-from node.hospital.ehr.progress import FAILED, RETRY_MS_MIN, WHOLE_CHART, SyncProblem, SyncStateStore, SyncWatermark
+from node.hospital.ehr.progress import (
+    FAILED,
+    RETRY_MS_MIN,
+    WHOLE_CHART,
+    SyncedResource,
+    SyncProblem,
+    SyncStateStore,
+    SyncWatermark,
+)
 from node.hospital.ehr.sync_triggers import ANY_TIME, RequiredFreshness, SyncTriggers, may_add_records, outdated_types
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
@@ -371,6 +381,9 @@ class ChartSynchroniser:
             changed |= {name: found[name] for name in await self._ingester.unreadable(target, found.keys() - changed)}
         await self._ingest(target._replace(may_have_new_id=may_have_new_id), reader, changed, sync_result, {})
         unpaired = missing & may_have_new_id & copies.entries.keys()
+        if unpaired - former:
+            doubtful = {name: unlisted[name] for name in unpaired - former}
+            former |= await run_ehr_request(_never_known, self._ehr, doubtful)
         await self._ingest(
             target, reader, _changed_among(target, await read_missing(unpaired - former)), sync_result, {}
         )
@@ -379,6 +392,9 @@ class ChartSynchroniser:
         for name, record in (await self._ingester.current_records(target, lasting)).items():
             detail = f"only the former FHIR server had it. Enter it in the EHR, or: caretrace record withdraw {record}"
             sync_result.problems.append(self._ingester.problem(name, NOT_MIGRATED, detail))
+        for name in unpaired & former:
+            if not is_of_former_server(name, copies, person):
+                release_id(copies, name)
         return {name: each for name, each in found.items() if name not in changed}
 
     async def _refresh_parts(
@@ -469,9 +485,28 @@ class ChartSynchroniser:
         has_worked = all(each.code == PARTIAL for each in sync_result.problems if each.entry == kind)
         if is_restricted or (has_worked and not increment):
             await self._registrar.protections.learn(target.copies.numbers, {f"restricted {kind}": is_restricted})
+        if kind in self._ehr.plan.optional:
+            await self._record_permission(target, kind, found, sync_result)
         if kind in self._ehr.plan.only_directives:
             return await in_thread(_directives_among, found, target)
         return found
+
+    async def _record_permission(
+        self, target: ChartSyncTarget, kind: str, found: Mapping[str, bytes], sync_result: SyncResult
+    ) -> None:
+        """Drop the problem of an optional type that the EHR does not permit, which every chart would have.
+
+        It stays if the chart has such resources: they may be incomplete or outdated.
+        """
+        problems = [each for each in sync_result.problems if each.entry == kind]
+        is_refused = any(each.code == EhrRefusedError.code or self._ehr.lacks_scope(kind) for each in problems)
+        is_left_out = is_refused and not found and kind not in map(resource_type_of, target.copies.entries)
+        async with self._progress.change(target.patient) as progress:
+            if is_left_out:
+                progress.not_permitted |= {kind}
+                sync_result.problems[:] = [each for each in sync_result.problems if each.entry != kind]
+            else:
+                progress.not_permitted -= {kind}
 
     async def _read_missing(
         self,
@@ -597,6 +632,7 @@ class ChartSynchroniser:
             progress.failed_ms = {}
             progress.additions_ms = {}
             progress.recheck_ms = {}
+            progress.not_permitted = frozenset()
 
 
 def _in_order_of_attempt(resources: Mapping[str, bytes], failed_ms: Mapping[str, int]) -> dict[str, bytes]:
@@ -606,6 +642,22 @@ def _in_order_of_attempt(resources: Mapping[str, bytes], failed_ms: Mapping[str,
     salt = max(failed_ms.values())
     names = sorted(resources, key=lambda name: (resource_type_of(name), resource_digest(f"{salt}{name}".encode())))
     return {name: resources[name] for name in names}
+
+
+def _never_known(ehr: EhrClient, entries: Mapping[str, SyncedResource]) -> set[str]:
+    """Return the entries of a server that was replaced under the same address. This blocks.
+
+    The new one answers 404 for them and for their Patient. A server that has deleted or merged her still knows her.
+    """
+
+    @cache
+    def is_unknown(name: str) -> bool:
+        try:
+            return ehr.read(name, (404,)) is None
+        except EhrRefusedError:
+            return False
+
+    return {name for name, each in entries.items() if is_unknown(f"Patient/{each.patient}") and is_unknown(name)}
 
 
 def _directives_among(resources: Mapping[str, bytes], target: ChartSyncTarget) -> dict[str, bytes]:

@@ -15,12 +15,14 @@ from caretrace.protocol.people import ChooseMember, Delegate
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.ehr import gaps
 from node.hospital.ehr.fhir import refresh
-from node.hospital.ehr.gap_messages import SyncCoverageQuery
+from node.hospital.ehr.fhir.presets import SUPPLEMENTARY_TYPES
+from node.hospital.ehr.gap_messages import WITH_OPTIONAL_TYPES, SyncCoverageQuery
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.app import create_app
 from node.servers.gateway.incomplete import COPY_EXTENSION
+from node.summary_definition import CHART_TYPES
 from tests.support.api_server import services_of, until
 from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway
 from tests.support.fhir_gateways import DID, PIA
@@ -186,6 +188,42 @@ async def test_alerts_and_directives_are_copied_and_other_types_are_a_gap_only_i
     await town.refresh()
 
     assert [each["status"] for each in (await town.search("ServiceRequest"))[0]] == ["revoked"]
+
+
+@pytest.mark.parametrize("obstacle", ["refusal", "scope", "searches"])
+async def test_a_hospital_that_copies_no_optional_types_has_a_gap_only_in_their_searches(town, obstacle):
+    if obstacle == "refusal":
+        town.ehr.intercept = lambda path: outcome(403, "no") if path.startswith(SUPPLEMENTARY_TYPES) else None
+    elif obstacle == "scope":
+        town.source.ehr._granted = " ".join(f"system/{each}.read" for each in CHART_TYPES)
+    else:
+        town.start(searches=CHART_TYPES)
+    await copy(town, PENICILLIN)
+
+    query = {"identifier": f"{URI_SYSTEM}|{encode_did(PIA.key)}"}
+    assert "OperationOutcome" not in str(await town.gateway.ask("ito", "GET", "/Patient/$summary", params=query))
+    assert (await lacks(town.south), await town.problems()) == ([], [])
+    assert [await town.search(each) for each in ("Flag", "ServiceRequest")] == [([], ["source.not_copied"])] * 2
+
+
+async def test_alerts_come_once_they_are_permitted_and_are_a_gap_if_that_ends(town):
+    def refuse(path):
+        return outcome(403, "no") if path.startswith("Flag") else None
+
+    town.ehr.intercept = refuse
+    await copy(town, entry("Flag", "f1", "Difficult airway"))
+    found = []
+    for town.ehr.intercept in (lambda _: None, refuse):
+        await town.refresh()
+        found.append(await lacks(town.south, SyncCoverageQuery(fresh=("Flag", WITH_OPTIONAL_TYPES))))
+
+    assert found == [[], [("refused", ["Flag"])]]
+
+
+async def test_the_searches_of_a_summary_at_release_0_8_get_no_gap_for_optional_types(town):
+    await copy(town, PENICILLIN)
+
+    assert await lacks(town.south, SyncCoverageQuery(fresh=("ServiceRequest",))) == []
 
 
 async def test_results_that_arrive_by_mllp_are_no_gap(town):

@@ -43,12 +43,26 @@ async def test_a_change_of_bed_has_only_the_stay_searched(town):
     assert await announce(town, hl7_message("ADT^A02", "PV1|1|I")) == ["Patient", "Encounter"]
 
 
-@pytest.mark.parametrize(("declared", "pages"), [("_lastUpdated", 1), ("date", 1), ("code", 3)])
+@pytest.mark.parametrize(("declared", "pages"), [("_lastUpdated", 1), ("date", 2), ("code", 3)])
 async def test_a_new_result_comes_without_the_old_ones_and_despite_a_cache(town, declared, pages):
     town.ehr.mode.parameters = (declared,)
     add_troponin(town)
 
     assert (await announce(town, RESULT)).count("Observation") == pages
+    assert await town.texts("Observation") == [*OLD, "Troponin"]
+
+
+@pytest.mark.parametrize("takes_modifier", [True, False])
+async def test_a_result_without_a_date_comes_from_an_ehr_that_is_searched_by_date(town, takes_modifier):
+    town.ehr.mode.parameters = ("date",)
+    undated = entry("Observation", "t", "Troponin")
+    del undated["effectiveDateTime"]
+    town.ehr.put(undated)
+    if not takes_modifier:
+        town.ehr.intercept = lambda path: outcome(400, "unknown modifier") if "missing" in path else None
+
+    await announce(town, RESULT if takes_modifier else RESULT + b"\rOBR|2||8|T")
+
     assert await town.texts("Observation") == [*OLD, "Troponin"]
 
 

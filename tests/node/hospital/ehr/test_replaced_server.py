@@ -62,9 +62,10 @@ async def test_each_entry_keeps_its_record_and_follows_later_changes(town, own_i
     assert await town.texts(ALLERGY) == ["Latex gloves"]
 
 
-async def test_what_was_not_migrated_stays_and_a_prescription_is_a_gap_until_it_arrives(town):
+@pytest.mark.parametrize("host", ["localhost", "127.0.0.1"], ids=["a new address", "the address stays"])
+async def test_what_was_not_migrated_stays_and_a_prescription_is_a_gap_until_it_arrives(town, host):
     migrated = chart("x", "ab")
-    await replace_server(town, "x", migrated[:3])
+    await replace_server(town, "x", migrated[:3], host)
     found, codes = await town.search(MEDICINE)
     assert (len(found), codes, await town.texts("Observation")) == (1, ["source.refused"], ["Potassium", "Sodium"])
 
