@@ -33,7 +33,7 @@ SIGNED_OUT = "/?out"
 TEST_STATE = "test."
 """The beginning of the ``state`` of ``caretrace login test``, whose code the gateway leaves alone."""
 NOT_REUSABLE = "login.not_reusable"
-"""The provider's session is too old, or not that of the user whom a link from the EHR names."""
+"""The provider's session is too old, signed out here, or not that of the user whom a link from the EHR names."""
 SESSION_S_MAX = 14 * 3600
 _IN_HEADER = "client_secret_basic"
 _IN_BODY = "client_secret_post"
@@ -159,8 +159,7 @@ class OpenIdClient:
             logged_in_s = claims.logged_in_s
         except TokenError as error:
             raise TokenError("login.id_token", f"the provider sent no usable ID token: {error}") from None
-        earliest_s = attempt.began_s - SESSION_S_MAX if attempt.user_digest else attempt.began_s
-        is_old = logged_in_s is not None and logged_in_s + LEEWAY_S < earliest_s
+        is_old = logged_in_s is not None and logged_in_s + LEEWAY_S < attempt.began_s
         for is_wrong, claim in (
             (claims.iss != self.issuer, "iss"),
             (not audience_matches((self.pages.client_id,), claims.aud), "aud"),
@@ -170,18 +169,18 @@ class OpenIdClient:
         ):
             if is_wrong:
                 raise TokenError("login.id_token", f"the ID token does not belong to this login ({claim})")
-        if attempt.user_digest and (is_old or not self._is_of_user(payload, attempt.user_digest)):
+        if attempt.user_digest and not self._may_reuse(attempt, payload, logged_in_s):
             await self.revoke(tokens.refresh_token)
             raise TokenError(NOT_REUSABLE, "the provider's session is another user's, or too old")
         return tokens
 
-    def _is_of_user(self, id_token_payload: bytes, user_digest: str) -> bool:
+    def _may_reuse(self, attempt: PendingLogin, id_token_payload: bytes, logged_in_s: int | None) -> bool:
         claim = self.pages.launch_user_claim
         user = decode_claims(id_token_payload, dict[str, Any]).get(claim)
-        if not isinstance(user, str):
-            log.warning("the ID token has no text in the claim %r, which gateway.launch_user_claim names", claim)
+        if not isinstance(user, str) or logged_in_s is None:
+            log.warning("gateway.launch_user_claim needs the claims %r and auth_time in the ID token", claim)
             return False
-        return _digest_user_name(user) == user_digest
+        return _digest_user_name(user) == attempt.user_digest and attempt.began_s <= logged_in_s + SESSION_S_MAX
 
     def select_credential(self, tokens: OpenIdTokens) -> LoginCredential:
         """Return the token for the node: the access token if it is a JWT for the gateway, and else the ID token."""

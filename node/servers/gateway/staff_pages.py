@@ -95,6 +95,8 @@ class StaffPagesMiddleware(Authenticator):
         self._client_secret = client_secret
         self._client: OpenIdClient | None = None
         self._sessions: dict[str, _Session] = {}
+        # When people signed out, by person and time of login. Their sessions at the provider may go on.
+        self._signed_out_s: dict[tuple[str, int | None], int] = {}
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle one request."""
@@ -182,6 +184,9 @@ class StaffPagesMiddleware(Authenticator):
         try:
             tokens = await client.redeem(attempt, request.query_params, self._now_s())
             who = await self._who(client, tokens)
+            if attempt.user_digest and (who.person, who.logged_in_s) in self._signed_out_s:
+                await client.revoke(tokens.refresh_token)
+                raise TokenError(NOT_REUSABLE, "the person has signed out since this login")
         except (ProblemError, ProviderError, TokenError) as error:
             response = RedirectResponse("/login", 303) if error.code == NOT_REUSABLE else self._failed(request, error)
         else:
@@ -265,10 +270,18 @@ class StaffPagesMiddleware(Authenticator):
                 log.warning("gateway.provider_logout is set, but the provider's session could not be ended: %s", error)
         response = json_response(answer)
         del self._sessions[_session_id(request, client)]
+        if client.pages.launch_user_claim and "locked" not in request.query_params:
+            self._forbid_reuse(session.who)
         self.events.write("logout", request.scope)
         _set_cookie(response, client, "session", "", "Strict", 0)
         response.background = BackgroundTask(client.revoke, session.tokens.refresh_token)
         return response
+
+    def _forbid_reuse(self, who: StaffLogin) -> None:
+        """Attack: after a sign-out, the next person at this PC types a link with the previous one's user name."""
+        oldest_s = self._now_s() - SESSION_S_MAX
+        self._signed_out_s = {login: at_s for login, at_s in self._signed_out_s.items() if at_s >= oldest_s}
+        self._signed_out_s[who.person, who.logged_in_s] = self._now_s()
 
     @route("GET /v1/genesis", reveals=DisclosureLevel.NETWORK, anybody=True)
     @route("GET /v1/epochs", reveals=DisclosureLevel.NETWORK, anybody=True)

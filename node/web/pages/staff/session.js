@@ -68,8 +68,8 @@ function showName(who) {
     h('button', { id: 'sign-out', onclick: signOut }, words('me.signOut'))));
 }
 
-const tell = (who, method) =>
-  fetch('/session', { method, headers: { 'caretrace-person': who.person }, keepalive: true }).catch(() => null);
+const tell = (who, method, query = '') =>
+  fetch(`/session${query}`, { method, headers: { 'caretrace-person': who.person }, keepalive: true }).catch(() => null);
 
 async function onRefused(who, { code }) {
   if (code === 'session.ended') await leave(who, '/?locked');
@@ -85,7 +85,7 @@ function watch(who) {
   async function tick() {
     if (isLeaving) return;
     if (isIdle()) {
-      await leave(who, '/?locked', tell(who, 'DELETE'));
+      await leave(who, '/?locked', tell(who, 'DELETE', '?locked'));
     } else if (!isReported) {
       isReported = true;
       tabs.postMessage({ person: who.person, usedAt });

@@ -57,3 +57,22 @@ async def test_the_page_knows_the_origins_as_browsers_write_them(ward):
         page = await (await ward.pc()).browser.get("/")
 
     assert 'data-launch-origins="https://ehr.south.example"' in page.text
+
+
+async def test_a_session_of_unknown_age_is_not_reused(ward):
+    ward.provider.id_claims = {"upn": "k.ito", "auth_time": None}
+    async with ward.running(launch_user_claim="upn"):
+        assert await (await ward.pc()).log_in("ito", path="/login?user=k.ito") == "/login"
+
+
+@pytest.mark.parametrize(("ending", "address"), [("/session?locked", "/"), ("/session", "/login")])
+async def test_a_link_passes_the_idle_lock_but_no_sign_out(ward, ending, address):
+    async with ward.running(launch_user_claim="upn"):
+        pc, _ = await follow_link(ward, "k.ito")
+        logged_in_s = pc.who["logged_in_s"]
+        await pc.send("DELETE", ending)
+
+        _, with_same_login = await follow_link(ward, "k.ito", int(ward.provider.now_s()) - logged_in_s)
+        _, with_new_login = await follow_link(ward, "k.ito", 0)
+
+    assert (with_same_login, with_new_login) == (address, "/")
