@@ -5,6 +5,7 @@ from functools import partial
 from typing import Any, Literal
 
 from node.formats.fhir.elements import values_at
+from node.formats.fhir.extensions import LIST, OMITTED
 from node.summary_definition import ONGOING_STAY_STATUSES, STAY_CLASSES
 
 Relevance = Literal["paperwork", "lasting"]
@@ -70,7 +71,9 @@ def _is_lasting(kind: str, resource: dict[str, Any]) -> bool:
             is_stay = any(each.upper() in STAY_CLASSES for each in texts("class.code", "class.display"))
             return is_stay and bool(texts("status") & {*ONGOING_STAY_STATUSES, "finished"})
         case "MedicationRequest" | "MedicationStatement":
-            return bool(texts("status") & {"active", "on-hold"})
+            # Without all its entries, a list would seem to omit some.
+            is_listed = LIST in texts("meta.extension.url") and OMITTED not in texts("extension.url")
+            return bool(texts("status") & {"active", "on-hold"}) or (is_listed and "unknown" in texts("status"))
         case "Condition":
             # Many systems never end the diagnosis of a visit.
             return holds and texts("category.coding.code") != {"encounter-diagnosis"}

@@ -78,6 +78,10 @@ class SummaryEntry(NamedTuple):
         classes = {each.upper() for each in self.texts("class.code", "class.display")}
         return not classes.isdisjoint(STAY_CLASSES) and not self.texts("status") & {"planned", "cancelled"}
 
+    def has_ended(self, now_ms: int) -> bool:
+        """Tell whether a stay is over."""
+        return "finished" in self.texts("status") or StatedDate.read(self.resource, "period.end").last_ms < now_ms
+
     def texts(self, *paths: str) -> set[str]:
         """Return the values at some paths."""
         return {str(each) for path in paths for each in values_at(self.resource, path)}

@@ -91,7 +91,7 @@ class _Medicine:
     def _why_past_ward_order(self, stays: Sequence[SummaryEntry]) -> str:
         entry = self.entry
         stay = next(filter(entry.names_stay, stays), None) or next(filter(self._is_during, stays), None)
-        if stay and ("finished" in stay.texts("status") or _end_of(stay).last_ms < self._now_ms):
+        if stay and stay.has_ended(self._now_ms):
             return f"During the stay of {stay.date.day or '…'} to {_end_of(stay).day or '…'}"
         is_stale = not (stay and _goes_on(stay)) and entry.date.last_ms < self._now_ms - WARD_ORDER_DAYS * _DAY_MS
         is_administered = self.first_list and self.first_list.kind == "administered"
@@ -173,15 +173,18 @@ def _is_restarted(stop: _Medicine, current: Sequence[_Medicine]) -> bool:
 
 
 def _mark_other_strengths(rows: Sequence[SummaryRow]) -> None:
-    """Let current medicines name each other if their names agree up to the strength."""
+    """Let current medicines name each other if their names agree up to the strength.
+
+    One that a newer list lacks casts no doubt on the others, but names them: the list may only spell it differently.
+    """
     by_substance = defaultdict[str, list[SummaryRow]](list)
     for row in rows:
         entry = row.entries[0]
-        is_unlisted = any(each.startswith(_UNLISTED) for each in row.remarks)
-        if row.is_current and not is_unlisted and not entry.resource.get("doNotPerform"):
+        if row.is_current and not entry.resource.get("doNotPerform"):
             by_substance[_FROM_STRENGTH.sub("", entry.title.lower())].append(row)
     for same in by_substance.values():
-        titles = sorted({row.entries[0].title.lower() for row in same})
+        listed = (row for row in same if not any(each.startswith(_UNLISTED) for each in row.remarks))
+        titles = sorted({row.entries[0].title.lower() for row in listed})
         for row in same:
             row.remarks += [f"Also current: {each}" for each in titles if each != row.entries[0].title.lower()]
 
@@ -193,7 +196,8 @@ def _doubts(medicine: _Medicine, same_product: Sequence[_Medicine], lists: Seque
     elif medicine.products:
         listing = {each.entry.sender for each in same_product if each.is_listed}
         newer = (each for each in lists if medicine.date.is_before(each.date))
-        yield from (f"{_UNLISTED} {each.name}" for each in newer if each.sender not in listing)
+        # An exclusion may hide it from that list. The words are the same without one, or they would reveal it.
+        yield from (f"{_UNLISTED} {each.name}, as far as it is shared" for each in newer if each.sender not in listing)
     for other in same_product:
         hospital = other.entry.hospital
         is_elsewhere = hospital != medicine.entry.hospital

@@ -58,11 +58,14 @@ def _is_result(entry: SummaryEntry) -> bool:
 
 
 _PAST_PROBLEMS = _IpsSection("History of past problems", "11348-0", "problems", _is_past)
+_PROBLEMS = _IpsSection("Problem list", "11450-4", "problems", lambda each: not _is_past(each))
+_STAY_DIAGNOSES = _PROBLEMS._replace(title="Diagnoses of past stays", code="11535-2")
 _SECTIONS = (
     _IpsSection("Alerts", "104605-1", "alerts", only_types=("Flag",)),
     _IpsSection("Allergies and intolerances", "48765-2", "allergies"),
     _IpsSection("Medication summary", "10160-0", "medicines"),
-    _IpsSection("Problem list", "11450-4", "problems", lambda each: not _is_past(each)),
+    _PROBLEMS,
+    _STAY_DIAGNOSES,
     _IpsSection("Hospital stays", "46240-8", "stays", lambda each: each.is_stay),
     _IpsSection("Advance directives", "42348-3", "alerts", _is_directive, ("Consent", "ServiceRequest")),
     _IpsSection("Medical devices", "46264-8", "devices"),
@@ -84,6 +87,7 @@ def build_sections(
 
     ``notices`` say, by resource type, what a section may lack. Some records of the types in ``unread`` were refused.
     """
+    past_stays = [each for each in entries if each.is_stay and each.has_ended(now_ms)]
     for section in _SECTIONS:
         kinds = section.kinds
         own = [each for each in entries if each.kind in kinds and section.takes(each)]
@@ -91,7 +95,13 @@ def build_sections(
             rows = build_medicine_rows(own, entries, now_ms, is_partial=any(each in unread for each in kinds))
         else:
             rows = _build_rows(own, entries)
-        is_list = section.part_of in LIST_SECTIONS and section is not _PAST_PROBLEMS
+        if section is _PROBLEMS:
+            rows = [row for row in rows if not _is_only_of_stays(row, past_stays)]
+        elif section is _STAY_DIAGNOSES:
+            rows = [row for row in rows if _is_only_of_stays(row, past_stays)]
+            if not rows:
+                continue
+        is_list = section.part_of in LIST_SECTIONS and section not in (_PAST_PROBLEMS, _STAY_DIAGNOSES)
         markup = format_rows(rows)
         if is_list:
             markup += "".join(map(format_excerpt, _newest_narratives(section.part_of, entries)))
@@ -115,6 +125,16 @@ def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry]) -> l
             row.entries[0] = first._replace(title=_STAY_TITLES.get(first.title, first.title))
             row.remarks = [*dict.fromkeys(each.title for each in diagnoses if each.names_stay(first))]
     return rows
+
+
+def _is_only_of_stays(row: SummaryRow, stays: Sequence[SummaryEntry]) -> bool:
+    """Tell whether nobody says if a diagnosis goes on after its stay: it may be a sepsis, or a diabetes."""
+    return all(
+        "encounter-diagnosis" in each.texts("category.coding.code")
+        and not each.texts("clinicalStatus.coding.code")
+        and any(map(each.names_stay, stays))
+        for each in row.entries
+    )
 
 
 def _holds(entry: SummaryEntry) -> bool:

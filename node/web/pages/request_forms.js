@@ -7,11 +7,15 @@ import { get, getAll, nowS } from '../js/node.js';
 import { sealWords } from '../js/seals.js';
 import { loadMoreWords, loadWordsOf, time, words } from '../words/words.js';
 import { askToErase, eraseRecords, mayErase } from './close_file.js';
+import { otherChartLines } from './own_charts.js';
 import { loadStyle } from './styles.js';
 import { html, omitted } from './template.js';
-import { ask, choice, doing, say, troubleWords } from './view.js';
+import { ask, choice, doing, h, say, troubleWords } from './view.js';
+
+/** @typedef {import('./whole_record.js').RecordFile} RecordFile */
 
 const CORRECTIONS_SINCE = 1;
+const PROVISION_RECORDS_MAX = 64;
 const ABOUT_MAX = 200;
 /** How long the erasure of an allergy, alert or implant waits if the hospital does not agree. */
 export const REVIEW_DAYS = 7;
@@ -127,14 +131,15 @@ export async function askForCorrection(here, record, title) {
  * @param {any} here
  * @param {string} record
  * @param {string} title
- * @param {import('./summary/contents.js').OpenRecord} content
+ * @param {RecordFile} file
  */
-export async function askForErasure(here, record, title, content) {
+export async function askForErasure(here, record, title, file) {
   const { me, names } = here;
+  const [content] = file.contents([file.listed.get(record)]);
   const [{ present_custodian: hospital }, isPermitted] = await Promise.all([get(me, `/v1/records/${record}`), mayErase(here)]);
   if (!isPermitted) return askHospitalToErase(here, hospital, record, title, words('requesting.mayNotErase'));
   const { isSafetyCritical } = await import('./summary/summary.js');
-  if (isSafetyCritical(content, new Date(nowS() * 1000).toISOString())) return offerAlternatives(here, hospital, record, title);
+  if (isSafetyCritical(content, new Date(nowS() * 1000).toISOString())) return offerAlternatives(file, hospital, record, title);
   const isDerived = list(content.resource?.meta?.tag).some((tag) => tag?.system === 'urn:caretrace:derived');
   return showForm(here, words('requesting.erasure'), html`
     <p class="subject">${title}</p>
@@ -162,21 +167,40 @@ export async function eraseVersions(here, record) {
 }
 
 /**
+ * Exclude a record and its repeats. Return what may still show the same fact, in sentences.
+ * @param {RecordFile} file
+ * @param {string} record
+ */
+async function hideFact(file, record) {
+  const { me, network, patient } = file.here;
+  const { withRepeats } = await import('./summary/repeats.js');
+  const otherCharts = await otherChartLines(file.here);
+  // A repeat may be among the records that are not open yet.
+  const failed = await file.open(await file.list(file.listed.get(record).category), h('div'));
+  const ids = withRepeats(record, file.contents(file.opened), new Date(nowS() * 1000).toISOString()).map((each) => rawId(LETTERS.record, each));
+  while (ids.length) {
+    const denied = provision({ effect: 'deny', records: ids.splice(0, PROVISION_RECORDS_MAX) });
+    await commit(me, network, 'consent.exclude', { provision: denied, emergency: false, patient: patient === me.did ? null : parseDid(patient), dated: null });
+  }
+  return failed.length ? [words('requesting.hiddenPartly'), ...otherCharts] : otherCharts;
+}
+
+/**
  * Most people who want to erase an allergy, alert or implant want it corrected or unseen. Neither can harm them in an emergency.
- * @param {any} here
+ * @param {RecordFile} file
  * @param {string} hospital
  * @param {string} record
  * @param {string} title
  */
-function offerAlternatives(here, hospital, record, title) {
-  const { me, network, patient, names } = here;
+function offerAlternatives(file, hospital, record, title) {
+  const { here } = file;
+  const { names } = here;
   const hide = doing(async () => {
     say(words('app.signing'));
-    const denied = provision({ effect: 'deny', records: [rawId(LETTERS.record, record)] });
-    await commit(me, network, 'consent.exclude', { provision: denied, emergency: false, patient: patient === me.did ? null : parseDid(patient), dated: null });
+    const warnings = await hideFact(file, record);
     closeDialog();
     await here.go('allowed');
-    say(words('requesting.hidden'));
+    say([words('requesting.hidden'), ...warnings].join(' '), warnings.length > 0);
   });
   const review = () => askHospitalToErase(here, hospital, record, title, words('requesting.review', { hospital: names.hospital(hospital), days: REVIEW_DAYS }));
   closeDialog();

@@ -103,7 +103,7 @@ function requestButtons(file, record, title) {
   const opening = (/** @type {'askForCorrection' | 'askForErasure'} */ form) => doing(async () => {
     const forms = await import('./request_forms.js');
     await forms.prepare();
-    await forms[form](here, record, title, file.contents([file.listed.get(record)])[0]);
+    await forms[form](here, record, title, file);
   });
   return [h('button', { class: 'correct wide', onclick: opening('askForCorrection') }, words('records.correct')),
     h('button', { class: 'erase wide', onclick: opening('askForErasure') }, words('records.erase'))];

@@ -7,6 +7,7 @@ from datetime import datetime
 import pytest
 
 from node.formats.analysis.identity_keys import title_of
+from node.formats.fhir.relevance import clinical_relevance_of
 from node.formats.summary.entries import SummaryEntry
 from node.formats.summary.sections import build_sections
 from node.formats.xml_tree import parse_xml
@@ -41,6 +42,34 @@ def test_the_entries_are_the_current_facts_in_any_order_of_arrival(case):
         cells = [[cell.text or "" for cell in row] for row in rows[: len(section.get("entry", ()))]]
         found = [f"{row[0]}: {row[-1]}{' (doubted)' if DOUBT.match(row[1]) else ''}" for row in cells]
         assert sorted(found) == case["current"]
+
+
+def records_of(name):
+    return next(case["records"] for case in VECTORS["cases"] if case["name"].startswith(name))
+
+
+def test_the_diagnosis_of_a_past_stay_is_an_entry_of_its_own_section():
+    section = summarise(records_of("the diagnosis of a past stay"))["11535-2"]
+
+    assert len(section["entry"]) == 1
+    assert "Sepsis" in section["text"]["div"]
+
+
+def test_a_medicine_that_a_list_spells_differently_names_that_entry():
+    older, listed, _ = records_of("a prescription after the list")
+    renamed = older | {"resource": older["resource"] | {"medicationCodeableConcept": {"text": "Apixaban 5 mg"}}}
+
+    text = summarise([renamed, listed])[CODES["medicines"]]["text"]["div"]
+
+    assert "as far as it is shared; Also current: apixaban<" in text
+
+
+def test_a_chart_opens_a_listed_medicine_of_unknown_status_however_old_it_is():
+    records = records_of("the sender's newer list omits")
+    omitted, listed = (each["resource"] | {"status": "unknown"} for each in records)
+
+    assert clinical_relevance_of(listed) == "lasting"
+    assert not clinical_relevance_of(omitted)
 
 
 def with_one_wrong_element(value):

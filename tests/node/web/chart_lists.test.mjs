@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
 import { openChart, sightOf } from './chart_page.mjs';
+import { withRepeats } from '../../../node/web/pages/summary/repeats.js';
 import { summarise } from '../../../node/web/pages/summary/summary.js';
 
 // `$summary` passes the same vectors, in test_summary_vectors.py.
@@ -43,7 +44,7 @@ test('the chart begins with the last stay elsewhere, its letter, and what became
     south({ ...STAY, status: 'in-progress', period: { start: '2026-12-25' } }),
   ]);
   assert.equal(sightOf(page.all('.panel')[0]).text, 'Inpatient at North, 10 Dec 2026 to 17 Dec 2026 Urosepsis Discharge summary She recovered. '
-    + 'New Apixaban 5 mg Changed Metoprolol 25 mg before: Metoprolol 50 mg No longer listed Warfarin 5 mg');
+    + 'New Apixaban 5 mg Changed Metoprolol 25 mg before: Metoprolol 50 mg No longer listed Warfarin 5 mg as far as the list is shared');
 });
 
 test('no medicine is called new if nothing is known of the time before the stay', async () => {
@@ -120,4 +121,29 @@ test('a newer imaging report does not fold an older one with the same code', asy
   const impression = (valueString, effectiveDateTime) => north(result('Impression', '19005-8', { category: [coded('imaging')], valueString, effectiveDateTime }));
   const { entries } = await seen([impression('Lung nodule', BEFORE), impression('Normal wrist', DISCHARGE)]);
   assert.deepEqual(entries.map(({ amount }) => amount), ['Normal wrist', 'Lung nodule']);
+});
+
+test('a second strength is new, and does not replace the one that goes on', async () => {
+  const { text } = await seen([STAY, listed('Warfarin 5 mg', BEFORE), listed('Warfarin 1 mg', DISCHARGE)].map(north));
+  assert.match(text, /New Warfarin 1 mg/);
+});
+
+test('the diagnosis of a past stay is in sight, after the current problems', async () => {
+  const sepsis = { resourceType: 'Condition', code: { text: 'Sepsis' }, category: [coded('encounter-diagnosis')], encounter: VISIT };
+  const { text } = await seen([STAY, sepsis, { resourceType: 'Condition', code: { text: 'Asthma' } }].map(north));
+  assert.match(text, /Asthma .* Diagnoses of past stays Sepsis/);
+});
+
+test('a dose that is a row of a table loses only the cells that the line repeats', async () => {
+  const amountOf = async (text, value) => (await seen([north(listed('', BEFORE, {
+    medicationCodeableConcept: { text: 'Torsemide', ...coded('198371') }, dosageInstruction: [{ text, doseAndRate: [{ doseQuantity: { value } }] }],
+  }))])).entries[0].amount;
+  assert.equal(await amountOf('RxNorm: 198371; Medication: torsemide; Dose: 20 MG; Status: Active', 20), 'Dose: 20 MG');
+  assert.equal(await amountOf('Drug: Demadex; Dose: 20 MG; Status: Held', 40), 'Drug: Demadex; Dose: 20 MG; Status: Held (40 (no unit stated))');
+});
+
+test('the repeats of an allergy are those with its name, with or without a reaction', () => {
+  const allergy = (record, text, more) => ({ record, hospital: 'North', resource: { resourceType: 'AllergyIntolerance', code: { text }, ...more } });
+  const records = [allergy('message', 'LATEX'), allergy('letter', 'Latex allergy', { reaction: [{ description: 'Rash' }] }), allergy('other', 'Penicillin')];
+  assert.deepEqual(withRepeats('message', records, VECTORS.now), ['message', 'letter']);
 });

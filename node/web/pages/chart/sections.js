@@ -84,14 +84,26 @@ export function sectionOf(contents, section) {
   const title = words(contents.isPlain && hasWords(`plain.section.${id}`) ? `plain.section.${id}` : `chart.section.${id}`);
   const layout = id === 'questionnaires' ? 'results' : id;
   const isRow = (/** @type {import('./contents.js').Line} */ { passage, isDenial }) => layout in COLUMNS && passage === undefined && !isDenial;
-  const body = html`${gapsOf(contents, section)}${remarks}${tablesOf(contents, lines.filter(isRow), layout)}${linesOf(contents, lines.filter((line) => !isRow(line)), id)}${
+  const body = html`${gapsOf(contents, section)}${remarks}${tablesOf(contents, lines.filter(isRow), layout)}${listsOf(contents, lines.filter((line) => !isRow(line)), id)}${
     narrativeLinks(contents, section)}${restOf(contents, section)}${olderOf(contents, lacks, id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}`;
   if (!contents.isPlain || !globalThis.matchMedia?.('(max-width: 40rem)').matches) return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
   // On a phone, a patient's sections are a menu. What is dangerous or recalled stays in sight.
-  const count = lines.filter(({ group, isDenial }) => !['stopped', 'omitted', 'ward', 'admission'].includes(group) && !isDenial).length;
+  const count = lines.filter(({ group, isDenial }) => !['stopped', 'omitted', 'ward', 'admission', 'pastStay'].includes(group) && !isDenial).length;
   const urgent = [...lines.filter(({ mark }) => mark === 'danger').map((line) => line.title), ...id === 'medicines' ? contents.recalls.recalls.map(formatRecall) : []];
   return html`<details class="panel group menu-item" data-section=${id}><summary><h2>${title}</h2><span class="note">${count || ''}${count && lacks.older ? '+' : ''}</span>${
     urgent.length ? html`<small>${[...new Set(urgent)].join(' · ')}</small>` : omitted}</summary>${body}</details>`;
+}
+
+/**
+ * The lines that are in no table. The diagnoses of past stays have a heading of their own.
+ * @param {Contents} contents
+ * @param {Section['lines']} lines
+ * @param {string} id
+ */
+function listsOf(contents, lines, id) {
+  const past = lines.filter(({ group }) => group === 'pastStay');
+  return html`${linesOf(contents, lines.filter(({ group }) => group !== 'pastStay'), id)}${
+    past.length ? html`<div data-group="pastStay"><h3>${words('chart.group.pastStay')}</h3>${linesOf(contents, past, id)}</div>` : omitted}`;
 }
 
 /**

@@ -11,8 +11,9 @@ const KINDS = ['new', 'changed', 'stopped', 'unlisted'];
 const COURSE_LETTERS_MAX = 400;
 
 /** @type {(contents: Contents, change: Change) => unknown} */
-const changeOf = (contents, { title, value, before, records }) => html`<dd><strong>${recordOpener(contents, title, records)}</strong> <span class="dose">${value}</span>${
-  before ? html` <span class="note">${words('chart.before', { others: before })}</span>` : omitted}</dd>`;
+const changeOf = (contents, { title, value, before, isInferred, records }) => html`<dd><strong>${recordOpener(contents, title, records)}</strong> <span class="dose">${value}</span>${
+  before ? html` <span class="note">${words('chart.before', { others: before })}</span>` : omitted}${
+  isInferred ? html` <span class="note">${words('chart.asShared')}</span>` : omitted}</dd>`;
 
 /** @param {string} text */
 function courseOf(text) {

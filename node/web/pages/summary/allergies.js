@@ -13,7 +13,7 @@ const ALLERGY_WORDS = /allerg(y|ies|ien?)\b|allergic (to|reaction)|anaphyla|hype
 // ICD-10: an allergy in the history, and anaphylaxis.
 const ALLERGY_CODES = /^(Z88|Z91\.?0|T78\.?[0-24]|T88\.?6)/;
 
-const allergen = (name) => name.toLowerCase().replace(/^(allergy|intolerance|hypersensitivity|allergic reaction) (to|caused by) /, '')
+export const allergen = (name) => name.toLowerCase().replace(/^(allergy|intolerance|hypersensitivity|allergic reaction) (to|caused by) /, '')
   .replace(/^allergie gegen /, '').replace(/[ -]?(allergy|allergie|intolerance|hypersensitivity)$/, '').replace(/s$/, '');
 const endOf = ({ resource }) => endAmong(resource, 'resolved', 'inactive');
 const saysNone = ({ resource }) => isDenial(resource.code) && !list(resource.reaction).some((each) => named(each?.substance));

@@ -2,13 +2,14 @@
 import { words } from '../../words/words.js';
 import { isDerived } from './derived.js';
 import { Elements, numberWords, quantityWords, rangeWords, ratioWords, unknownNames } from './elements.js';
-import { list, named, numeric, string, unique, wordsIn } from './entries.js';
+import { codes, list, named, numeric, string, unique, wordsIn } from './entries.js';
 import { momentWords, phaseOf, timingWords } from './timing.js';
 
 /** @typedef {import('./elements.js').Fhir} Fhir */
 
 const COUNT_MAX = 2;
 const COUNTED_UNIT = /^\{?(tab(lets?|letten?)?|tbl|cap(sules?)?)\}?$/i;
+const IDENTIFYING_HEADING = /^(medication|medicine|drug|product|name|rxnorm|code|status)[a-z ]*: /;
 const BY_MOUTH = /^(oral( route( of administration)?)?|by mouth|po|c38288)$/i;
 
 /**
@@ -55,7 +56,10 @@ function neededWords(dosage) {
 function instructionWords(dosage) {
   const text = dosage.one('text', string);
   const clauses = text.toLowerCase().replace(/(?<![\d.,])[1-9]\d{3,}(?![\d.,])/g, numberWords).split(/[;,] |(?:^| )= |\b(?:route|instructions): /);
+  // "Dose: 500 MG" says more than a coded 500 without a unit.
+  const statedDose = text.match(/\bDose: (\d+(?:\.\d+)?) [a-z]/i)?.[1];
   const isInText = (/** @type {string} */ part) => clauses.includes(part.toLowerCase().replace(/^1 × (?=every)/, ''))
+    || (statedDose && part === Elements.read({ value: Number(statedDose) }, [], quantityWords))
     || (BY_MOUTH.test(part) && clauses.some((/** @type {string} */ each) => BY_MOUTH.test(each)));
   const parts = unique([
     doseWords(dosage), amountWords(dosage), dosage.inner('timing', timingWords), ...neededWords(dosage),
@@ -80,6 +84,19 @@ function withCountedForm(dosage, resource) {
   if (value !== 1 && name.map(Number).includes(value)) return dosage;
   const form = ['tablet', 'capsule'].find((each) => name.includes(each));
   return form ? { ...dosage, doseAndRate: [{ ...dose, doseQuantity: { ...dose.doseQuantity, unit: words(`dose.unit.${form}`, { count: value }) } }, ...others] } : dosage;
+}
+
+/**
+ * Some documents have a whole row of their table as the instruction. Leave out the cells that repeat the medicine's name, code or status.
+ * @param {any} dosage
+ * @param {Fhir} resource
+ */
+function withoutRepeatedCells(dosage, resource) {
+  if (!isDerived(resource) || !string(dosage?.text)) return dosage;
+  const concept = resource.medicationCodeableConcept;
+  const known = unique([named(concept), ...codes(concept), string(resource.status)]).map((each) => each.toLowerCase());
+  const cells = string(dosage.text).split('; ').filter((cell) => !known.includes(cell.toLowerCase().replace(IDENTIFYING_HEADING, '')));
+  return { ...dosage, text: cells.join('; ') || undefined };
 }
 
 /**
@@ -126,7 +143,7 @@ export const regimenOf = (resource, now) => dosageOf({ dosage: dosagesIn(resourc
 export function dosageOf(resource, now) {
   /** @type {string[]} */
   const unknown = [];
-  const dosages = dosagesIn(resource).map((dosage) => withCountedForm(dosage, resource));
+  const dosages = dosagesIn(resource).map((dosage) => withCountedForm(withoutRepeatedCells(dosage, resource), resource));
   const boundsOf = (/** @type {any} */ dosage) => dosage?.timing?.repeat?.boundsPeriod;
   // Dates say more than the numbers of the steps.
   const hasSteps = unique(dosages.map((each) => numberWords(each?.sequence))).length > 1 && !dosages.every(boundsOf);

@@ -13,7 +13,7 @@ import { namesStay, stayDates, stayTitle } from './stays.js';
 /** @typedef {import('./medicine_lists.js').Medicine} Medicine */
 /** @typedef {import('./stays.js').Stay} Stay */
 /** @typedef {Record<string, any>} Line */
-/** @typedef {{ kind: string, title: string, value: string, before: string, records: string[] }} Change */
+/** @typedef {{ kind: string, title: string, value: string, before: string, isInferred: boolean, records: string[] }} Change */
 
 // A letter is often signed some days after the discharge.
 const LETTER_DELAY_MS = 7 * 86_400_000;
@@ -32,12 +32,17 @@ function wasTakenBefore(medicine, stay) {
   return LISTED.includes(state) || (ENDED.includes(state) && stoppedBy(medicine).until >= stay.at);
 }
 
+/** @type {(a: Medicine, b: Medicine) => boolean} A missing dose is no change. */
+const areSame = (a, b) => a.products.some((/** @type {string} */ each) => b.products.includes(each)) && (a.regimen === b.regimen || !a.regimen || !b.regimen);
+
 /** @type {(kind: string, medicine: Medicine, earlier?: Medicine[]) => Change} */
 const changeOf = (kind, medicine, earlier = []) => ({
   kind,
   title: medicine.title,
   value: ['new', 'changed'].includes(kind) ? medicine.dosage : '',
   before: unique(earlier.map((each) => unique([each.title !== medicine.title && each.title, each.regimen !== medicine.regimen && each.dosage]).join(', '))).join('; '),
+  // Only the list's own hospital knows all of it.
+  isInferred: kind === 'unlisted' && !medicine.omission,
   records: unique([medicine, ...earlier].map(({ record }) => record)),
 });
 
@@ -60,9 +65,10 @@ function medicineChanges(stay, medicines) {
   const begun = after.filter(({ firstStated }) => isAround(firstStated, stay)).flatMap((medicine) => {
     /** @type {Medicine[]} */
     const earlier = relatedBefore(medicine);
-    const isSame = (/** @type {Medicine} */ { products, regimen }) => products.some((/** @type {string} */ each) => medicine.products.includes(each))
-      && (regimen === medicine.regimen || !regimen || !medicine.regimen);
-    if (earlier.length) return earlier.some(isSame) ? [] : [changeOf('changed', medicine, earlier)];
+    if (earlier.some((each) => areSame(each, medicine))) return [];
+    // A second strength does not replace one that goes on.
+    const replaced = earlier.filter((each) => !after.some((other) => areSame(each, other)));
+    if (replaced.length) return [changeOf('changed', medicine, replaced)];
     // Without a start or an earlier list, it may have been taken for years.
     const isNew = medicine.start.when ? !isBefore(medicine.start, stay) : before.length > 0;
     return isNew ? [changeOf('new', medicine)] : [];
@@ -71,7 +77,8 @@ function medicineChanges(stay, medicines) {
   const stopped = gone.filter((each) => each.hospital === stay.hospital && ENDED.includes(each.state) && isAround(stoppedBy(each), stay));
   const unlisted = gone.filter(({ omission, missingFrom }) => [omission, ...missingFrom].some((each) => each?.hospital === stay.hospital && isAround(each, stay)));
   const changes = [...begun, ...stopped.map((each) => changeOf('stopped', each)), ...unlisted.map((each) => changeOf('unlisted', each))];
-  return [...grouped(changes, (/** @type {Change} */ { title, value }) => `${title.toLowerCase()}\n${value}`).values()].map(([first]) => first);
+  return [...grouped(changes, (/** @type {Change} */ { title, value }) => `${title.toLowerCase()}\n${value}`).values()]
+    .map((same) => same.find((/** @type {Change} */ { isInferred }) => !isInferred) ?? same[0]);
 }
 
 /** @type {(diagnosis: Entry) => string} */

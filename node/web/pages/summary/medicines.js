@@ -188,9 +188,10 @@ function conflictWords(entry, other) {
   return other.regimen === entry.regimen ? '' : words('chart.otherDose', { hospital });
 }
 
+/** An exclusion may hide the medicine from that list. The words are the same without one, or they would reveal it. */
 function omissionWords(newerList, related) {
   const instead = unique(related.filter((other) => isOnList(other, newerList)).map(({ title }) => title)).join('; ');
-  return words(instead ? 'chart.listHasInstead' : 'chart.notOnList', { list: listName(newerList), instead });
+  return words(instead ? 'chart.listHasInstead' : 'chart.notOnSharedList', { list: listName(newerList), instead });
 }
 
 function medicineLine(same, related, find, now) {

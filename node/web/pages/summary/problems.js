@@ -67,6 +67,10 @@ function conflictWords(entry, other) {
   return aboutOther(entry, other, words('chart.markedAt', { status: words(`chart.${endOf(other)}`), ...dayAndHospital(other, end) }));
 }
 
+/** Nobody says whether it goes on: it may be a sepsis, or a diabetes. */
+const isOfPastStay = ({ stay, resource }) => stay?.isOver && !codes(resource.clinicalStatus).length
+  && list(resource.category).some((each) => hasCode(each, 'encounter-diagnosis'));
+
 function problemLine(same, related, now) {
   const [newest] = same;
   const [since, recorded] = [started, ({ resource }) => day(resource.recordedDate)].map((dayOf) => same.map(dayOf).filter(Boolean).sort()[0]);
@@ -79,13 +83,15 @@ function problemLine(same, related, now) {
     contradiction && words('chart.activeYetEnded', { day: dayWords(abated(contradiction)) }),
   ]);
   const undated = newest.stay ? words('chart.ofStay', { dates: stayDates(newest.stay) }) : words('chart.undated');
+  const isWarning = isOrder || (isPregnancy && !isStale) || namesAllergy(newest.resource.code);
   return line(same, {
+    group: !isWarning && same.every(isOfPastStay) ? 'pastStay' : '',
     rank: isOrder ? -1 : isPregnancy && !isStale ? 0 : (same.every(({ resource }) => isFinding(resource.code)) ? 2 : 1) + (endOf(newest) || isStale ? 2 : 0),
     title: newest.title,
     // The day of an entry is not the day on which an illness began.
     value: since || recorded ? words(since ? 'chart.since' : 'chart.recorded', { day: dayWords(since || recorded) }) : undated,
     stressed: [words('chart.suspected'), words('chart.resolved'), words('chart.inactive'), ...qualifiersOf(newest.resource.code), ...doubts],
-    isWarning: isOrder || (isPregnancy && !isStale) || namesAllergy(newest.resource.code),
+    isWarning,
     isAllergy: namesAllergy(newest.resource.code),
     mark: isOrder ? 'danger' : doubts.length ? 'check' : '',
     notes: [...remarksOf(newest), ...doubts],
