@@ -107,7 +107,7 @@ def record() -> None:
 @record.command(
     "add", example="caretrace record add result.json --patient pia --category laboratory --date 2026-11-03 --node north"
 )
-@click.argument("path", metavar="FILE", type=INPUT)
+@click.argument("path", metavar="FILE", type=click.Path(path_type=Path, exists=True))
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
 @click.option(
     "--category",
@@ -139,8 +139,11 @@ def add_record(
     category, its year, a commitment, and its encrypted location. It never gets the content.
 
     If the patient has a record with this content, the new one gets its labels. If they have erased it, it is refused.
+
+    FILE may be a folder with a DICOM study. It is stored as a zip archive.
     """
     # Imported late: only adding needs to understand FHIR.
+    from cli.commands.record.dicom_folder import pack_study
     from cli.commands.record.record_import import (
         classification_fields,
         classify_file,
@@ -150,6 +153,8 @@ def add_record(
     from node.formats.analysis.classification import NOT_COMPARED, ClassificationHints
 
     stated = ClassificationHints((parse_category(code),), days, tuple(map(parse_sensitivity, sensitivities)))
+    if path.is_dir():
+        path = click.get_current_context().with_resource(pack_study(path))
     filed = classify_file(path, stated)
     if dry_run:
         return CommandResult(

@@ -147,7 +147,7 @@ class Conversion:
     An excerpt has the content of ``copied_gaps``.
     """
 
-    format: Literal["ccda", "hl7v2"]
+    format: Literal["ccda", "hl7v2", "dicom"]
     sender: str = ""
     issued_s: int = 0
     sent_s: int = 0

@@ -12,6 +12,7 @@ import msgspec
 from node.formats.analysis.classification import classify_resource, coded_categories
 from node.formats.analysis.contents import ParsedFile, starts_like_hl7v2
 from node.formats.conversion.cda import convert_cda
+from node.formats.conversion.dicom_studies import convert_studies, may_have_studies
 from node.formats.conversion.facts import (
     ANY_TYPE,
     EXCERPT_PREFIX,
@@ -104,15 +105,18 @@ def categories_of_facts(conversions: Iterable[Conversion]) -> set[str]:
     return {name for each in resources for name in coded_categories(each)} - {*WRAPPING_CATEGORIES, "genetics"}
 
 
-def is_cda_or_hl7v2(resource: Json) -> bool:
-    """Tell whether ``read_file_as_resource`` has read a CDA document or HL7 v2."""
-    return CDA_ID in resource or (isinstance(resource.get("data"), bytes) and starts_like_hl7v2(resource["data"]))
+def is_original_file(resource: Json) -> bool:
+    """Tell whether ``read_file_as_resource`` has read a CDA document, HL7 v2, or a DICOM study."""
+    data = resource.get("data")
+    if not isinstance(data, bytes):
+        return CDA_ID in resource
+    return bool(convert_studies(data).facts) if may_have_studies(data) else starts_like_hl7v2(data)
 
 
 def is_convertible(content: bytes, resource: Json | None) -> bool:
-    """Tell whether a content is CDA or HL7 v2, or a DocumentReference in JSON with one such attachment."""
+    """Tell whether a content is CDA or HL7 v2, a DocumentReference in JSON with one such attachment, or a study."""
     if resource is None or not may_be_json(content[:64]):
-        return resource is not None and is_cda_or_hl7v2(resource)
+        return resource is not None and is_original_file(resource)
     return bool(find_cda_or_hl7v2_attachment(resource))
 
 
@@ -144,6 +148,8 @@ def convert_cda_or_hl7v2(content: bytes, settings: ConversionSettings = NO_SETTI
 
 
 def _convert(content: bytes, settings: ConversionSettings) -> list[Conversion]:
+    if may_have_studies(content):
+        return [convert_studies(content)]
     if not may_be_json(content[:64]):
         return _convert_file(content, settings)
     wrapper = read_file_as_resource(content) or {}

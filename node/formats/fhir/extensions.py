@@ -1,5 +1,7 @@
 """The extensions and code systems of derived records (docs/spec/conversion.md). They are stored: do not change them."""
 
+DERIVED_SYSTEM = "urn:caretrace:derived"
+"""The sender of records that were converted from C-CDA, HL7 v2 or DICOM, and the system of their tag."""
 SENDER_SYSTEM = "urn:caretrace:sender"
 """A tag whose opaque code is the same for all records of one sender in a chart."""
 EXCERPT_SYSTEM = "urn:caretrace:excerpt"

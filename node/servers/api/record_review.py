@@ -25,7 +25,7 @@ from caretrace.keys.encryption import BlobError, SealError
 from caretrace.operations import record as operations
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.ids import IdKind
-from node.formats.conversion.originals import find_cda_or_hl7v2_attachment, is_cda_or_hl7v2
+from node.formats.conversion.originals import find_cda_or_hl7v2_attachment, is_original_file
 from node.formats.fhir.elements import FhirError
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import RecordConverter
@@ -101,7 +101,8 @@ class ClassificationReviewRoutes:
             try:
                 if reviewed := await in_thread(self._services.classification_reviewer.review, record, unstated):
                     found += await self._found(record, reviewed)
-                    if is_cda_or_hl7v2(reviewed.resource) or find_cda_or_hl7v2_attachment(reviewed.resource):
+                    is_original = await in_thread(is_original_file, reviewed.resource)
+                    if is_original or find_cda_or_hl7v2_attachment(reviewed.resource):
                         originals.append(format_id("record", record))
             except VaultUnreachableError:
                 raise

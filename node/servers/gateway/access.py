@@ -19,9 +19,10 @@ import trio
 from starlette.responses import Response
 
 from caretrace.keys.encryption import BlobError, decrypt_stream
+from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.analysis.unsearchable import ALL_KINDS, possible_embedded_types
 from node.formats.fhir.elements import FhirError, values_at
-from node.formats.fhir.extensions import EXCERPT_SYSTEM
+from node.formats.fhir.extensions import DERIVED_SYSTEM, EXCERPT_SYSTEM
 from node.formats.fhir.file_formats import is_markup, read_file_as_resource
 from node.formats.fhir.r4_conversion import PARTLY_CONVERTED, express_in_r4
 from node.formats.fhir.search import DOCUMENT
@@ -64,6 +65,7 @@ from node.servers.gateway.medicines import (
 from node.servers.gateway.patient_identity import find_matched_charts
 from node.servers.gateway.people import LocalPatient, find_patient
 from node.servers.gateway.requests import (
+    RECORD_ID,
     FhirRequest,
     Json,
     ReferenceRewriter,
@@ -377,9 +379,19 @@ async def _resource_in(request: FhirRequest, content: RecordContent) -> Resource
         if content.large or EXCERPT_SYSTEM not in values_at(found, "category.coding.system"):  # $summary quotes these.
             del attachment["data"]
         attachment["url"] = f"{request.base}/Binary/{content.record.permit.record}"
+    elif {"system": DERIVED_SYSTEM, "code": "dicom"} in values_at(found, "meta.tag"):
+        _link_to_images(found, request.base)
     if content.large:
         content.large.close_unless_in(write_json(found))
     return found
+
+
+def _link_to_images(study: Resource, base: str) -> None:
+    """Give the DocumentReference of a DICOM study the address of its original."""
+    original = str(next(values_at(study, "meta.source"), "")).removeprefix(RECORD_URN)
+    for attachment in values_at(study, "content.attachment"):
+        if isinstance(attachment, dict) and RECORD_ID.fullmatch(original):
+            attachment["url"] = f"{base}/Binary/{original}"
 
 
 def _stored_resource(content: bytes) -> Resource:

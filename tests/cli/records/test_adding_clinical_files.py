@@ -144,6 +144,19 @@ def test_an_import_names_the_format_of_a_file_and_the_command_for_it(shared, fil
     assert "caretrace record add" in result.stderr
 
 
+def test_a_folder_is_added_only_if_it_has_a_study(network, tmp_path):
+    series = tmp_path / "study" / "series"
+    series.mkdir(parents=True)
+    assert "without DICOM files" in add(network, series.parent, "imaging").stderr
+
+    (series / "IM1").write_bytes(dicom(StudyDescription="CT head", StudyDate="20241102"))
+    result = add(network, series.parent, "imaging")
+
+    assert "converted to 1 FHIR record" in result.stderr
+    listed = network.ask("record", "list", *NORTH)["records"]
+    assert [(each["category"], each["year"]) for each in listed[:2]] == [("imaging", 2024)] * 2
+
+
 def test_an_import_says_that_a_document_is_missing_or_cannot_be_read(network):
     bundle = json.loads((FILES / "letter-without-content.json").read_bytes())
     damaged = {"resourceType": "Binary", "id": "b", "data": encoded(cda().encode()[:-9])}

@@ -40,7 +40,7 @@ from node.formats.conversion.originals import (
 )
 from node.formats.conversion.stays import complete_period, encode_period
 from node.formats.fhir.elements import URI_SYSTEM, FhirError
-from node.formats.fhir.extensions import SENDER_SYSTEM
+from node.formats.fhir.extensions import DERIVED_SYSTEM, SENDER_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
 from node.hospital.records.conversion.cache import ConversionCache
 from node.hospital.records.conversion.fact_labels import OriginalTopics, has_context_topics
@@ -78,7 +78,7 @@ from node.hospital.records.store.derivation_table import (
     SourceConversionState,
     read_row_unless_damaged,
 )
-from node.hospital.records.store.record_identity import DERIVED_SYSTEM, DeliveryOptions, Pairing
+from node.hospital.records.store.record_identity import DeliveryOptions, Pairing
 from node.hospital.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.protocol import version_in_force

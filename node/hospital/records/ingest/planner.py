@@ -24,6 +24,7 @@ from node.formats.analysis.identity_keys import (
 )
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.originals import ParsedOriginal, categories_of_facts
+from node.formats.fhir.extensions import DERIVED_SYSTEM
 from node.hospital.records.ingest.chart_view import PLANNED, IngestRecordLookup
 from node.hospital.records.ingest.classification import (
     RecordLabels,
@@ -35,7 +36,6 @@ from node.hospital.records.ingest.fact_store import DeduplicationFactStore, reco
 from node.hospital.records.ingest.lost_records import matching_lost_versions, similar_lost_versions
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.store.record_identity import (
-    DERIVED_SYSTEM,
     DeduplicationDecision,
     DeliveryOptions,
     Pairing,

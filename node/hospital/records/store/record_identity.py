@@ -21,13 +21,12 @@ from node.formats.analysis.identity_keys import (
     ResourceOrigin,
     compare_versions,
 )
+from node.formats.fhir.extensions import DERIVED_SYSTEM
 
 IdentityVerdict = Literal["same", "older", "corrected", "withdrawn", "moved", "different", "nothing", "erased", "ask"]
 """``same`` and ``older`` add no version. ``nothing`` withdraws a resource that never came here."""
 
 OPTIONS_MAX = 8
-DERIVED_SYSTEM = "urn:caretrace:derived"
-"""The sender of records that were converted from C-CDA or HL7 v2, and the system of their tag."""
 _ONE_PER_NUMBER = frozenset(
     {"AllergyIntolerance", "CarePlan", "Composition", "Condition", "Encounter", "EpisodeOfCare"}
 )

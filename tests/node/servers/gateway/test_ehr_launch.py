@@ -67,12 +67,13 @@ async def test_a_session_of_unknown_age_is_not_reused(ward):
 
 @pytest.mark.parametrize(("ending", "address"), [("/session?locked", "/"), ("/session", "/login")])
 async def test_a_link_passes_the_idle_lock_but_no_sign_out(ward, ending, address):
+    now_s = ward.provider.now_s()
+    ward.provider.now_s = lambda: now_s
     async with ward.running(launch_user_claim="upn"):
         pc, _ = await follow_link(ward, "k.ito")
-        logged_in_s = pc.who["logged_in_s"]
         await pc.send("DELETE", ending)
 
-        _, with_same_login = await follow_link(ward, "k.ito", int(ward.provider.now_s()) - logged_in_s)
+        _, with_same_login = await follow_link(ward, "k.ito")
         _, with_new_login = await follow_link(ward, "k.ito", 0)
 
     assert (with_same_login, with_new_login) == (address, "/")

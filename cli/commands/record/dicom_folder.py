@@ -1,0 +1,46 @@
+"""Packs a folder with a DICOM study into one file."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from shutil import copyfileobj
+from tempfile import TemporaryDirectory
+from zipfile import ZIP_DEFLATED, ZipFile
+
+from caretrace.client.errors import usage_error
+from node.formats.fhir.file_formats import BEGINNING_BYTES, RESOURCE_BYTES_MAX, is_dicom
+
+
+@contextmanager
+def pack_study(folder: Path) -> Iterator[Path]:
+    """Yield a temporary zip archive of all files in a folder. The same files give the same archive.
+
+    Raises:
+        CareTraceError: the folder has no DICOM file, or is so large that the node would not check its patient.
+    """
+    paths = sorted(each for each in folder.rglob("*") if each.is_file())
+    if not any(map(_is_dicom_file, paths)):
+        raise usage_error(f"{folder} is a folder without DICOM files", "name one file, or use caretrace record import")
+    with TemporaryDirectory() as temporary:
+        packed = Path(temporary) / f"{folder.resolve().name}.zip"
+        with ZipFile(packed, "w", ZIP_DEFLATED) as archive:
+            for path in paths:
+                name = path.relative_to(folder).as_posix()
+                with path.open("rb") as file, archive.open(name, "w", force_zip64=True) as member:
+                    copyfileobj(file, member)
+                _require_readable_size(packed, folder)
+        _require_readable_size(packed, folder)
+        yield packed
+
+
+def _require_readable_size(packed: Path, folder: Path) -> None:
+    if packed.stat().st_size > RESOURCE_BYTES_MAX:
+        raise usage_error(
+            f"{folder} packs to more than {RESOURCE_BYTES_MAX >> 20} MiB, so its patient and title would not be read",
+            "add each series by itself; or zip the folder, and add that with --date",
+        )
+
+
+def _is_dicom_file(path: Path) -> bool:
+    with path.open("rb") as file:
+        return is_dicom(file.read(BEGINNING_BYTES))
