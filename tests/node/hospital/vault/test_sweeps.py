@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.keys.keyfile import public_key
-from node.hospital.ehr.stays import visits
+from node.hospital.ehr.stays import history
 from node.hospital.ehr.stays.history import KEPT_MS, VisitHistory, VisitHistoryStore
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.vault.data_keys import DataKeyStore
@@ -42,7 +42,7 @@ def test_a_sweep_meets_each_intact_row_of_its_kind_once_despite_restarts(store: 
 def test_old_visits_expire_a_few_at_a_time_and_recent_ones_stay(
     store: CustodyStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(visits, "EXPIRY_CHECKS_AT_ONCE", 2)
+    monkeypatch.setattr(history, "EXPIRY_CHECKS_AT_ONCE", 2)
     histories = VisitHistoryStore(DataKeyStore(store, public_key("sealing", SECRET), [SECRET]))
     histories.store(["a", "b", "c", "d"], VisitHistory(messages={"old": 1}))
     histories.store(["e"], VisitHistory(messages={"recent": 2}))
