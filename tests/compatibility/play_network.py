@@ -11,15 +11,13 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from tests.support.documented_commands import Reader, commands_of
-from tests.support.fixtures.recovered_network_fixtures import signed
-from tests.support.fixtures.refused_transactions_fixtures import refused_calls
-from tests.support.fixtures.voted_members_fixtures import decide
-from tests.support.founding import cold_key
-from tests.support.hostile_network import NAMES
-from tests.support.raw_transactions import caller, committed, id_of, refusal_of
+# These are the modules of 77cfba0. They do not follow later moves.
+from tests.cluster.test_guides import NAMES, ROOT, Reader, commands_of
+from tests.cluster.test_recovered_network import signed
+from tests.cluster.test_refused_calls import refused_calls
+from tests.cluster.test_voted_members import cold_key, decide
+from tests.support.raw_calls import caller, committed, id_of, refusal_of
 from tests.support.running_network import RunningNetwork, running_network, until
-from tests.support.source_tree import ROOT
 
 CONTENT = '{"resourceType": "Observation", "status": "final", "valueString": "stored by 77cfba0"}'
 LOG = logging.getLogger("play")
@@ -128,7 +126,7 @@ def main() -> None:
     folder = Path(sys.argv[1])
     kept = Path(sys.argv[2])
     (folder / "scripts").symlink_to(ROOT / "scripts")
-    with running_network(folder / "caretrace-testnet", "--protocol", "3") as network:
+    with running_network(folder / "caretrace-testnet") as network:
         play = Play(network)
         for part in (play.read_guides, play.act, play.be_refused, play.change_members, play.take_along, play.remember):
             part()

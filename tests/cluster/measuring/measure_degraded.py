@@ -1,6 +1,6 @@
 """How much of a network's throughput remains when one of its four nodes is dead.
 
-    python -m tests.cluster.degraded --seconds 20 --rounds 3
+    python -m tests.cluster.measuring.measure_degraded --seconds 20 --rounds 3
 
 The same load, as much as it takes, on all four nodes and then, one killed, on the other three; by turns, for a ledger
 grows slower as it grows, and other work on the machine comes and goes. It exits 1 where less than 80 % remains.
@@ -24,7 +24,7 @@ SHARE_MIN = 0.8
 
 def main(arguments: list[str]) -> int:
     """Measure both; returns the exit code."""
-    parser = argparse.ArgumentParser(prog="python -m tests.cluster.degraded", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m tests.cluster.measuring.measure_degraded", description=__doc__)
     parser.add_argument("--seconds", type=float, default=20.0, help="how long each load lasts")
     parser.add_argument("--rounds", type=int, default=3, help="how often both are measured")
     parser.add_argument("--signers", type=int, default=1000, help="patients who sign")
