@@ -135,6 +135,8 @@ def read_ledger_size(node: ClusterNode) -> dict[str, int]:
 
 def measure_gateways(program: Program) -> Iterator[tuple[str, Json]]:
     """Yield the metrics of each case on a new network. The network also tells the program's protocol version."""
+    if {*program.cases} <= {*PILOT_CASES}:
+        return
     with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
         try:
             program.run_command("testnet", "up", "--dir", folder, "--relay", "--gateway", "--no-people")
@@ -157,23 +159,24 @@ def measure_ledger(program: Program) -> Iterator[tuple[str, Json]]:
             yield case, metrics | metrics["latency_ms"]
 
 
-def measure_pilot(program: Program) -> Iterator[tuple[str, Json]]:
-    """This tree creates each network, and runs the EHR: release 0.8.0 has no ``--pilot``."""
-    for case in (each for each in PILOT_CASES if each in program.cases):
-        with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
-            cluster = create_network(Path(folder), 4, None, is_relayed=True, has_gateways=True, is_pilot=True)
-            configure_pilot(cluster, has_patients=False)
-            for node in cluster.places:
-                remove_unknown_settings(node.home / "config.toml", program)
-            try:
-                only_the_ehr = replace(cluster, places=(), provider="")
-                start_gateways(only_the_ehr)
-                await_hospital_systems(only_the_ehr)
-                program.run_command("testnet", "up", "--dir", folder)
-                complete_pilot(cluster, lambda _: None)
-                yield case, run_pilot_case(case, cluster, PILOT_OPTIONS, program.run_command)
-            finally:
-                stop_network(cluster)
+def measure_pilot(case: str, program: Program) -> Iterator[tuple[str, Json]]:
+    """This tree creates the network, and runs the EHR: release 0.8.0 has no ``--pilot``."""
+    if case not in program.cases:
+        return
+    with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
+        cluster = create_network(Path(folder), 4, None, is_relayed=True, has_gateways=True, is_pilot=True)
+        configure_pilot(cluster, has_patients=False)
+        for node in cluster.places:
+            remove_unknown_settings(node.home / "config.toml", program)
+        try:
+            only_the_ehr = replace(cluster, places=(), provider="")
+            start_gateways(only_the_ehr)
+            await_hospital_systems(only_the_ehr)
+            program.run_command("testnet", "up", "--dir", folder)
+            complete_pilot(cluster, lambda _: None)
+            yield case, run_pilot_case(case, cluster, PILOT_OPTIONS, program.run_command)
+        finally:
+            stop_network(cluster)
 
 
 def remove_unknown_settings(file: Path, program: Program) -> None:
@@ -190,8 +193,9 @@ def measure_programs(programs: Sequence[Program], runs: int, limit_s: float) -> 
     """Measure by turns, and save each result at once. Return whether all runs have succeeded in time."""
     began_s = time.monotonic()
     is_complete = True
-    took_s = dict.fromkeys((measure_gateways, measure_ledger, measure_pilot), 0.0)
-    for run, measure in [(run, measure) for run in range(runs) for measure in took_s]:
+    steps = [measure_gateways, measure_ledger, *(partial(measure_pilot, case) for case in PILOT_CASES)]
+    took_s = dict.fromkeys(steps, 0.0)
+    for run, measure in [(run, measure) for run in range(runs) for measure in steps]:
         if (step_began_s := time.monotonic()) + took_s[measure] > began_s + limit_s:
             print(f"a part of run {run + 1} is left out for lack of time; raise --minutes", file=sys.stderr)
             is_complete = False
@@ -283,7 +287,7 @@ def main() -> None:
     parser.add_argument(
         "--case", action="append", choices=(*CASES, *PILOT_CASES), help="measure only this, and change no page"
     )
-    parser.add_argument("--pilot", action="store_true", help="measure the cases of the reference pilot instead")
+    parser.add_argument("--pilot", action="store_true", help="measure peak, feed and growth instead")
     options = parser.parse_args()
     if options.beside and not (options.beside / ".venv/bin/caretrace").exists():
         parser.error(f"{options.beside} is not installed; run its scripts/setup first")
@@ -302,6 +306,8 @@ def main() -> None:
         print(f"{format_figures(own, other, figures)}\n\n{hardware}\nAll metrics are in {RUNS_FILE}.")
         if own.runs and not options.case:
             write_pages(own, hardware, ROOT)
+    if any(own.list_values("peak", "violations")):
+        sys.exit(f"measure: the network has violated a rule under load; see the rules in {RUNS_FILE}")
     sys.exit(0 if is_complete else 1)
 
 

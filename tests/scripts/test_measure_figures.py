@@ -7,6 +7,7 @@ import pytest
 
 from scripts import measure_figures
 from scripts.measure_figures import BEGIN, END, Program, format_figures, measure_programs, write_pages
+from testnet.pilot_bench.cases import PILOT_CASES
 from tests.support.source_tree import ROOT
 
 
@@ -39,3 +40,23 @@ def test_a_failed_run_is_reported_and_loses_no_result(tmp_path: Path, monkeypatc
 
     assert "| 10 ms | 10; 10 | 40 ms | 25% |" in format_figures(own, other)
     assert json.loads((tmp_path / "runs.json").read_text())["old"] == {"read": [{"p50_ms": 40}] * 2}
+
+
+def test_a_failed_case_of_the_pilot_leaves_the_figures_of_the_others(tmp_path, monkeypatch):
+    def fail_at_the_peak(case, _program):
+        if case == "peak":
+            raise OSError("a node has ended")
+        yield case, {each.metric: 7 for each in measure_figures.PILOT_FIGURES}
+
+    monkeypatch.setattr(measure_figures, "measure_pilot", fail_at_the_peak)
+    monkeypatch.setattr(measure_figures, "RUNS_FILE", tmp_path / "runs.json")
+    page = tmp_path / "docs/performance.md"
+    page.parent.mkdir()
+    page.write_text((ROOT / "docs/performance.md").read_text())
+    own = Program(ROOT, PILOT_CASES)
+
+    assert not measure_programs([own], runs=1, limit_s=600)
+    write_pages(own, "2 cores", tmp_path)
+
+    assert "| `peak` | not measured |" in page.read_text()
+    assert "| `growth` | 7 MiB |" in page.read_text()
