@@ -61,9 +61,9 @@ class ConvertingTown:
         await self.settle()
         return made
 
-    async def resources(self, kind, did=PIA.key):
+    async def resources(self, kind, did=PIA.key, filters=()):
         """The matches of a search, and its OperationOutcomes."""
-        query = {"patient.identifier": f"{URI_SYSTEM}|{encode_did(did)}", "_count": 200}
+        query = {"patient.identifier": f"{URI_SYSTEM}|{encode_did(did)}", "_count": 200} | dict(filters)
         bundle = await self.town.gateway.ask("ito", "GET", f"/{kind}", params=query)
         found = [each["resource"] for each in bundle.get("entry", ())]
         return [each for each in found if "issue" not in each], [each for each in found if "issue" in each]

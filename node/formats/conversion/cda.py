@@ -120,10 +120,11 @@ class _DocumentMapper:
             found.add_gap("the narrative lists more than the entries", *kind.types)
         title = {"coding": [build_coding("LN", code)], "text": " ".join(map(render_text, section.findall("title")))}
         if kind in _NARRATIVES and text:
-            is_opaque = any(each.needs_all_labels for each in found.facts[fact_count:])
+            facts = tuple(found.facts[fact_count:])
             narrative = self._add_narrative(_NARRATIVES[kind], title, (kind.category,), text)
             narrative.topics = topics
-            narrative.inherits_labels = is_opaque
+            narrative.inherits_labels = any(each.needs_all_labels for each in facts)
+            narrative.quotes = facts
         elif code == _HOSPITAL_COURSE:
             self._add_narrative("hospital-course", title, ("note", "document"), text).inherits_labels = True
         gaps = {*found.gaps[gap_count:]}
@@ -132,9 +133,10 @@ class _DocumentMapper:
             listed.facts += found.facts[fact_count:]
             listed.is_converted &= not (gaps or section.get("nullFlavor") or section.findall("component"))
         if kind and any(each.type in DERIVED_TYPES for each in gaps):
-            # It quotes nothing, so that each reader of the section's facts may have it.
             advice = "Open the original document, or ask its hospital."
-            found.facts.append(build_gap_excerpt(gaps, title, (kind.category,), advice, self._written))
+            notice = build_gap_excerpt(gaps, title, (kind.category,), advice, self._written)
+            notice.is_gap_notice = True
+            found.facts.append(notice)
 
     def _complete_facts(self, statement: MappedStatement, matching: PassageMatching, section_code: str) -> None:
         """Add what only a statement's passage and section say."""

@@ -29,7 +29,9 @@ _FREQUENCY = re.compile(
     r"|(?:(?P<count>once|twice|(?:one|two|three|four|[1-9])(?= times? ))(?: times?)? )?"
     r"(?:(?P<day>daily|(?:a|per|every) day)|weekly|(?:a|per|every) week))\b"
 )
-_OTHER_SCHEDULE = re.compile(r"\b(times?|x|[0-9]x|every|other|and|or|then|meals|divided|max\w*|exceed|up to|thrice)\b")
+_OTHER_SCHEDULE = re.compile(
+    r"\b(times?|x|[0-9]x|every|other|and|or|then|meals|divided|max\w*|exceed|up to|twice|thrice|total|bi)\b"
+)
 _HOURS = {"h": 1, "d": 24, "wk": 168}
 _DENIAL = re.compile(r"\b(no|not|none|non|never|den(y|ies|ied)|negative|ruled|refuted|without|tolerat\w+)\b")
 

@@ -19,6 +19,8 @@ _NAME_HEADING = re.compile(
     re.IGNORECASE,
 )
 _STEM = re.compile(r"[^,:;(\[]*?(?= [0-9]|[,:;(\[]|\Z)")
+_CODE = re.compile(r"\b(?:[0-9]{5,18}|[A-Z][0-9]{2}\.[0-9A-Z]{1,4}|[0-9]{3,6}-[0-9])(?![\w-])")
+"""A code among words. A shorter number may be a year or a dose."""
 _CANDIDATES_MAX = 16
 """A name that more passages have identifies none of them. Comparing them all would take quadratic time."""
 
@@ -129,6 +131,7 @@ class PassageMatching:
             keys = {("id", each.get("ID", "")) for each in passage.element.iter()}
             keys |= {("name", each.casefold()) for each in passage.cells}
             keys |= {("stem", name_stem(each)) for each in passage.cells}
+            keys |= {("code", code) for each in passage.cells for code in _CODE.findall(each)}
             for key in keys:
                 self._index[key] += [passage] if key[1] else []
         self._matches = {statement: self._find(statement, its) for statement, its in names.items()}
@@ -138,7 +141,7 @@ class PassageMatching:
 
     def _find(self, statement: Element, names: Sequence[str]) -> list[Passage]:
         links = [each.get("value", "").strip().removeprefix("#") for each in statement.iter("reference")]
-        ways = {"id": links, "name": [*map(str.casefold, names)], "stem": [*map(name_stem, names)]}
+        ways = {"id": links, "name": [*map(str.casefold, names)], "stem": [*map(name_stem, names)], "code": [*names]}
         for way, keys in ways.items():
             candidates = (self._index.get((way, key), []) for key in keys)
             if found := [passage for each in candidates if len(each) <= _CANDIDATES_MAX for passage in each]:

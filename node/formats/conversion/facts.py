@@ -14,6 +14,8 @@ DERIVED_TYPES = (
 )
 EXCERPT_PREFIX = "excerpt-"
 """Begins the resource id of an excerpt."""
+GAP_NOTICE_PREFIX = f"{EXCERPT_PREFIX}gap-"
+DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
 FACTS_MAX = 10_000
 ANY_TYPE = "*"
 """The type of a gap that may hold facts of every type."""
@@ -62,6 +64,8 @@ class _FactContext:
         topics: the labels and categories that its entry, passage, section or order give it.
         inherits_labels: it may reveal any topic of its original.
         is_excerpt: it is a part of the original's text, and may repeat other facts.
+        quotes: the facts that an excerpt is known to repeat.
+        is_gap_notice: it is an excerpt that quotes nothing, so each reader of its section's facts may have it.
         stay: it is the stay of its original, as an ``event`` such as an admission or as a mere ``update`` states it.
     """
 
@@ -69,6 +73,8 @@ class _FactContext:
     topics: frozenset[str] = frozenset()
     inherits_labels: bool = False
     is_excerpt: bool = False
+    quotes: tuple["ClinicalFact", ...] = ()
+    is_gap_notice: bool = False
     stay: Literal["", "event", "update"] = ""
 
 

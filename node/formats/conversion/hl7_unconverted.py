@@ -27,6 +27,8 @@ _LAST_FIELDS = {"ORC": 9, "RXA": 22, "RXE": 39, "RXG": 24, "RXO": 31, "RXD": 29}
 """Later fields have addresses, such as the one to deliver to."""
 _OMITTED_FIELDS = {"RXA": (11,), "RXD": (13,), "RXE": (8,), "RXG": (11,), "RXO": (8,), "IAM": (14, 15)}
 """A location that may be the patient's home, and the relative who has reported an allergy."""
+_PERSONAL_TYPES = ("AD", "XAD", "PN", "XPN", "TN", "XTN", "CK", "CX")
+"""The types of an OBX whose value is an address, a name, a telephone number or an identifier."""
 
 
 def copy_unconverted_segments(segments: Sequence[Hl7Segment], found: Conversion) -> None:
@@ -50,7 +52,8 @@ def _has_file(segment: Hl7Segment) -> bool:
 
 
 def _format_segment(segment: Hl7Segment) -> str:
-    omitted = (5,) if _has_file(segment) else _OMITTED_FIELDS.get(segment.name, ())
+    is_personal = segment.name == "OBX" and segment.code(2) in _PERSONAL_TYPES
+    omitted = (5,) if is_personal or _has_file(segment) else _OMITTED_FIELDS.get(segment.name, ())
     fields = segment.all_texts()[: _LAST_FIELDS.get(segment.name)]
     line = "|".join("" if number in omitted else each for number, each in enumerate(fields, 1))
     return "\n".join((f"{segment.name}|{line}".rstrip("|"), *segment.comments))

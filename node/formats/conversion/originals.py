@@ -17,6 +17,7 @@ from node.formats.conversion.facts import (
     ANY_TYPE,
     EXCERPT_PREFIX,
     FACTS_MAX,
+    GAP_NOTICE_PREFIX,
     ClinicalFact,
     ClinicalFactStatus,
     Conversion,
@@ -39,8 +40,6 @@ from node.formats.xml_tree import local_name, parse_xml
 if TYPE_CHECKING:
     from node.formats.hl7v2.parser import Hl7Message
 
-REPETITIONS_MAX = 50_000
-_FACT_SEGMENTS = ("AL1", "DG1", "IAM", "OBR", "OBX", "PR1", "PRB", "RXA", "RXE")
 CONVERTED_BYTES_MAX = 128 << 20
 """Attack: each of thousands of results repeats a huge field of its order."""
 PARSED_BYTES_MAX = 1 << 20
@@ -174,14 +173,10 @@ def _convert_file(content: bytes, settings: ConversionSettings) -> list[Conversi
 
 
 def _parse_messages(text: str) -> list["Hl7Message"]:
-    """Count first: that takes milliseconds, and converting too many segments would take many seconds."""
-    from node.formats.hl7v2.parser import Hl7Message, split_messages
+    from node.formats.hl7v2.parser import Hl7Message, require_size_limits, split_messages
 
     messages = split_messages(text)
-    if sum(each.count(f"\r{name}") for each in messages for name in _FACT_SEGMENTS) > FACTS_MAX:
-        raise ValueError(f"it has more than {FACTS_MAX} clinical segments")
-    if sum(each.count(each[5:6]) for each in messages) > REPETITIONS_MAX:
-        raise ValueError(f"it has more than {REPETITIONS_MAX} repetitions of fields")
+    require_size_limits(messages)
     return [*map(Hl7Message, messages)]
 
 
@@ -217,4 +212,6 @@ def assign_fact_ids(conversion: Conversion, scope: str) -> Iterator[tuple[Clinic
             if fact.key and fact.stage >= ClinicalFactStatus.CORRECTED:
                 conversion.add_gap("a correction fits several entries, so the earlier ones stay", fact.type)
         prefix = EXCERPT_PREFIX if fact.is_excerpt else ""
+        if fact.is_gap_notice:
+            prefix = GAP_NOTICE_PREFIX
         yield fact, prefix + blake2b(name, digest_size=16).hexdigest()

@@ -92,8 +92,12 @@ def map_cda_stay(document: Element, *, is_discharge_summary: bool) -> ClinicalFa
     codes = (read_attribute(encounter, path, "code") for path in ("code", "code/translation"))
     stay_class = next((each for each in codes if each in _CDA_CLASSES), "IMP" if is_discharge_summary else "")
     resource = _build_encounter(number, stay_class, "unknown", start, end)
-    # The ADT feed knows better, so a document counts as of the stay's end, or else before all messages.
-    return ClinicalFact(resource, ("stay", number, start.value[:10]), issued_s=end.seconds or 1, stay="event")
+    # The ADT feed knows better: some summaries end a running stay with their own time. So only a discharge summary
+    # counts as of the end. Other documents count in minutes, which keeps their order but puts them before all messages.
+    issued_s = 1
+    if end.value:
+        issued_s = end.seconds if is_discharge_summary else end.seconds // 60
+    return ClinicalFact(resource, ("stay", number, start.value[:10]), issued_s=issued_s, stay="event")
 
 
 def _first_known(time: Hl7Time, otherwise: Hl7Time) -> Hl7Time:

@@ -21,6 +21,9 @@ Json = dict[str, Any]
 FieldReader = Callable[[int], Iterator[list[str]]]
 """Yields the components of each repetition of one segment's field."""
 
+CLINICAL_SEGMENTS_MAX = 10_000
+REPETITIONS_MAX = 50_000
+_CLINICAL_SEGMENTS = ("AL1", "DG1", "IAM", "OBR", "OBX", "PR1", "PRB", "RXA", "RXE")
 _LINE_END = re.compile(r"[\r\n\x0b\x1c]+")
 _ENVELOPE = ("FHS", "BHS", "BTS", "FTS")
 # Segments about people, places and insurances. Their words say nothing about the patient's health.
@@ -88,6 +91,14 @@ def split_messages(text: str) -> list[str]:
     return [*map("".join, messages)]
 
 
+def require_size_limits(messages: Sequence[str]) -> None:
+    """Raise a ValueError if some messages together are too large. Counting takes milliseconds, and parsing seconds."""
+    if sum(each.count(f"\r{name}") for each in messages for name in _CLINICAL_SEGMENTS) > CLINICAL_SEGMENTS_MAX:
+        raise ValueError(f"HL7 version 2 with more than {CLINICAL_SEGMENTS_MAX} clinical segments")
+    if sum(each.count(each[5:6]) for each in messages) > REPETITIONS_MAX:
+        raise ValueError(f"HL7 version 2 with more than {REPETITIONS_MAX} repetitions of fields")
+
+
 @contextmanager
 def translate_parser_errors() -> Iterator[None]:
     """Raise a ValueError if an ``Hl7Message`` cannot be read."""
@@ -101,6 +112,7 @@ class Hl7Message:
     """One parsed HL7 v2 message."""
 
     def __init__(self, text: str) -> None:
+        require_size_limits([text])
         self._segments = defaultdict[str, list[hl7.Segment]](list)
         self._in_order = hl7.parse(text)
         for segment in self._in_order:

@@ -42,6 +42,7 @@ from node.hospital.backup.encryption import encrypt_to_file
 from node.hospital.backup.retention import expired_backup_sets, sets_to_thin_out
 from node.hospital.backup.sets import (
     OLD_KEY_FILE,
+    SET_SCHEMA_BY_STORE_VERSION,
     TIME_FORMAT,
     BackupError,
     BackupFolder,
@@ -80,14 +81,13 @@ from node.hospital.vault.inventory import (
     read_record_ids,
 )
 from node.hospital.vault.mounts import MARKER, mount_guards
-from node.hospital.vault.rows import shared_lock
+from node.hospital.vault.rows import has_row, shared_lock
 from node.hospital.vault.small_files import move_restored_files
 from node.hospital.vault.store import CustodyStore
 from node.hospital.vault.store_files import (
     StoreFiles,
     StorePaths,
     count_data_keys_and_blob_rows,
-    has_row,
     is_store_unused,
 )
 from node.hospital.vault.tombstones import FILE as TOMBSTONES
@@ -213,9 +213,7 @@ def _write_set(
         blobs=blobs,
     )
     if stored:
-        content = replace(content, schema="caretrace.backup-set/2", store=stored.copy)
-        if stored.has_derived_records:
-            content = replace(content, schema="caretrace.backup-set/3")
+        content = replace(content, schema=SET_SCHEMA_BY_STORE_VERSION[stored.schema_version], store=stored.copy)
         copied = copied + stored.copied
         damaged = damaged | stored.damaged
     damaged |= {archive_name_to_home_path(entry): why for entry, why in gaps.items()}

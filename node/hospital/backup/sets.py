@@ -44,6 +44,7 @@ LOG_PREFIX = "own_log."
 """A set has the access log's files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse another folder."""
 OLD_KEY_FILE = "encryption.pub"
 """In an adopted set: the old member's public encryption key, by which the node checks whose set it is."""
+SET_SCHEMA_BY_STORE_VERSION = {0: "caretrace.backup-set/2", 1: "caretrace.backup-set/3", 2: "caretrace.backup-set/4"}
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
 _DESCRIPTION = re.compile(r"\A([0-9]{8}T[0-9]{6}Z)\.json\Z")
 _SEQUENCE_FILE = re.compile(r"\A([0-9]{8}T[0-9]{6}Z)\.seq([0-9]+)\Z")
@@ -99,13 +100,13 @@ class BackupSetManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     """One set: its member, the checksum of its encrypted (``sealed``) archive, and the length of each ciphertext.
 
     ``vault`` is empty, or names the bucket that has the large ciphertexts. Then this folder has none of them. A set
-    with a ``store`` has the second schema, which releases up to 0.5.0 refuse. One with derived records has the
-    third, which 0.7.0 refuses.
+    with a ``store`` has the second schema, which releases up to 0.5.0 refuse. The later ones stop
+    the releases that would refuse the store itself.
     """
 
-    schema: Literal["caretrace.backup-set/1", "caretrace.backup-set/2", "caretrace.backup-set/3"] = (
-        "caretrace.backup-set/1"
-    )
+    schema: Literal[
+        "caretrace.backup-set/1", "caretrace.backup-set/2", "caretrace.backup-set/3", "caretrace.backup-set/4"
+    ] = "caretrace.backup-set/1"
     member: MemberName
     chain_id: _Digest
     sealed_bytes: _Size

@@ -38,9 +38,9 @@ from node.hospital.backup.sets import (
 )
 from node.hospital.vault.errors import RowDamagedError
 from node.hospital.vault.folder import shred_files
+from node.hospital.vault.release_guard import required_schema_version
 from node.hospital.vault.rows import (
     BLOB,
-    DERIVED_MARK,
     FIRST_SLOT,
     KEY_BYTES,
     NAMES_KEY,
@@ -59,7 +59,6 @@ from node.hospital.vault.store_files import (
     StoreFiles,
     StorePaths,
     bind_database_to_key_file,
-    has_row,
     key_slots_to_shred,
     open_or_create_database,
     read_store_metadata,
@@ -85,7 +84,7 @@ class StoreBackupResult(NamedTuple):
     copy: StoreCopyManifest
     copied: int
     damaged: dict[str, str]
-    has_derived_records: bool
+    schema_version: int
 
 
 def back_up_custody_store(
@@ -119,7 +118,7 @@ def back_up_custody_store(
                 rows.find_unlisted(dead)
                 cache = UnchangedChunkCache(database, chunk_slots, _join_recipients(recipients), {*copied})
                 records, blobs = cache.count_records(rows.last)
-                has_derived_records = has_row(database, files.keys, DERIVED_MARK)
+                schema_version = required_schema_version(database, files.keys)
             pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, known=copied, skipped=cache.skipped)
         rows.check_keys(pieces)
     copy = StoreCopyManifest(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)
@@ -129,7 +128,7 @@ def back_up_custody_store(
         with suppress(sqlite3.Error, OSError), SCHEMA.transaction(paths.database) as database:
             _record_set(database, copy)
             cache.save(database, [piece.content for piece in pieces])
-    return StoreBackupResult(copy, rows.blobs, rows.damaged, has_derived_records)
+    return StoreBackupResult(copy, rows.blobs, rows.damaged, schema_version)
 
 
 def _set_to_continue(

@@ -7,6 +7,7 @@ erasure overwrites these 32 bytes.
 import fcntl
 import os
 import re
+import sqlite3
 import struct
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -34,7 +35,7 @@ SCHEMA = FileSchema(
     pragmas=("wal_autocheckpoint = 8192", "cache_size = -16384", "secure_delete = FAST"),
     # With 4 KiB, a page has room for only one record of a usual size.
     page_bytes=8192,
-    marked_version=1,
+    marked_version=2,
 )
 
 # --- Names and rows ---------------------------------------------------------------------------------------------------
@@ -52,8 +53,6 @@ NAME = re.compile(r"\A(?:[a-z]{1,16}-[0-9a-f]{2,96}|[0-9a-f]{64}(?:\.pending)?|n
 """Matches the name of a row. Up to release 0.5.0, each row was a file with this name."""
 NAMES_KEY = "names.key"
 """The row with the key under which names from other systems are hashed. It is never replaced."""
-DERIVED_MARK = "derived-00"
-"""The row that says that the store has had derived records. Its database then has ``SCHEMA.marked_version``."""
 TAG_BYTES = 18
 _NONCE_BYTES = 12
 
@@ -246,3 +245,9 @@ def shared_lock(path: Path) -> Iterator[None]:
         yield
     finally:
         os.close(descriptor)
+
+
+def has_row(database: sqlite3.Connection, keys: RowKeyFile, name: str) -> bool:
+    """Tell whether a row exists, without decrypting it."""
+    tag = row_lookup_tag(keys.index_key, name)
+    return bool(database.execute("SELECT 1 FROM items WHERE tag = ?", (tag,)).fetchall())

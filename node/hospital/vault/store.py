@@ -30,9 +30,9 @@ from node.hospital.vault.errors import (
     VaultUnreachableError,
 )
 from node.hospital.vault.folder import shred_files
+from node.hospital.vault.release_guard import may_change_schema_version, update_schema_version
 from node.hospital.vault.rows import (
     BLOB,
-    DERIVED_MARK,
     NAME,
     RowKeyFile,
     decrypt_row,
@@ -46,7 +46,6 @@ from node.hospital.vault.store_files import (
     REPAIR,
     StoreFiles,
     StorePaths,
-    bump_version_if_derived_records,
     is_store_unused,
     key_slots_to_shred,
     open_store_accepting_loss,
@@ -678,8 +677,8 @@ def _commit(
             database.executemany("INSERT OR IGNORE INTO dead VALUES (?)", old)
             database.executemany("DELETE FROM items WHERE slot = ?", old)
         database.executemany("INSERT INTO items VALUES (?, ?, ?)", rows)
-        if DERIVED_MARK in changes:
-            bump_version_if_derived_records(database, keys)
+        if may_change_schema_version(changes):
+            update_schema_version(database, keys)
         commits = read_store_metadata(database, "commits") + 1
         if sync:
             write_store_metadata(database, "commits", commits)

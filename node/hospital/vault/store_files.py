@@ -21,10 +21,10 @@ from node.hospital.vault.errors import (
 )
 from node.hospital.vault.folder import shred_files, translate_disk_errors
 from node.hospital.vault.mounts import MARKER, MARKER_TEXT, ROW_KEYS, UNPACKED_KEYS, MountGuard, mount_guards
+from node.hospital.vault.release_guard import update_schema_version
 from node.hospital.vault.rows import (
     BLOB,
     DATABASE,
-    DERIVED_MARK,
     ERASING,
     FIRST_SLOT,
     NO_KEY,
@@ -34,7 +34,6 @@ from node.hospital.vault.rows import (
     decrypt_row,
     lookup_tag_range,
     new_key_file_header,
-    row_lookup_tag,
 )
 from storage.files import make_folder, sync_folder
 from storage.sqlite import is_corruption_error
@@ -132,19 +131,6 @@ def write_store_metadata(database: sqlite3.Connection, name: str, value: int | s
     database.execute("INSERT OR REPLACE INTO notes VALUES (?, ?)", (name, value))
 
 
-def has_row(database: sqlite3.Connection, keys: RowKeyFile, name: str) -> bool:
-    """Tell whether a row exists, without decrypting it."""
-    return bool(
-        database.execute("SELECT 1 FROM items WHERE tag = ?", (row_lookup_tag(keys.index_key, name),)).fetchall()
-    )
-
-
-def bump_version_if_derived_records(database: sqlite3.Connection, keys: RowKeyFile) -> None:
-    """Make release 0.7.0 refuse a store with derived records. It would serve the facts of excluded documents."""
-    if has_row(database, keys, DERIVED_MARK):
-        database.execute(f"PRAGMA user_version = {SCHEMA.marked_version}")
-
-
 def key_slots_to_shred(database: sqlite3.Connection, keys: RowKeyFile) -> list[int]:
     """Return the slots whose keys must be overwritten. A damaged number must not destroy the key of another row."""
     query = "SELECT slot FROM dead WHERE slot >= ? AND slot < ? AND slot NOT IN (SELECT slot FROM items)"
@@ -174,7 +160,7 @@ def bind_database_to_key_file(database: sqlite3.Connection, keys: RowKeyFile) ->
     with database:
         for name, value in (("identity", keys.identity), ("commits", commits), ("overwritten", 0)):
             write_store_metadata(database, name, value)
-        bump_version_if_derived_records(database, keys)
+        update_schema_version(database, keys)
     keys.write_commit_count(commits)
     keys.sync()
 

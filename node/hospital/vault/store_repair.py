@@ -13,6 +13,7 @@ from typing import Any
 from nacl.utils import random
 
 from node.hospital.vault.errors import DatabaseDamagedError, RowDamagedError
+from node.hospital.vault.release_guard import update_schema_version
 from node.hospital.vault.rows import (
     FIRST_SLOT,
     NAMES_KEY,
@@ -23,7 +24,7 @@ from node.hospital.vault.rows import (
     decrypt_row,
     row_lookup_tag,
 )
-from node.hospital.vault.store_files import StorePaths, bump_version_if_derived_records, write_store_metadata
+from node.hospital.vault.store_files import StorePaths, write_store_metadata
 from storage.sqlite import is_corruption_error
 
 # --- Checking that a row is absent ------------------------------------------------------------------------------------
@@ -90,7 +91,7 @@ def rebuild_database(paths: StorePaths) -> None:
             new.execute("PRAGMA journal_mode = OFF")
             with new:
                 _Salvage(old, new, keys).run()
-                bump_version_if_derived_records(new, keys)
+                update_schema_version(new, keys)
             new.backup(old)
     finally:
         _remove(path)

@@ -17,6 +17,7 @@ from caretrace.protocol.access import READS_MAX
 from caretrace.protocol.codes import CATEGORIES
 from node.formats.analysis.classification import is_entered_in_error
 from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.extensions import OMITTED
 from node.formats.fhir.search import ADDED, DATES, DOCUMENT, LETTERS, TOKENS, DateFilterAndSort, search_dates_of
 from node.hospital.sso.schemas import (
     CANDIDATES_MAX,
@@ -208,6 +209,7 @@ class ChartSearchScan:
             token_search_filter(search.get(name), *paths) for name, paths in tokens.items()
         )
         self._hides_withdrawn = kind != DOCUMENT and not search.all(*_ASK_FOR_WITHDRAWN)
+        self._hides_ended_denials = self._hides_withdrawn and not search.all("clinical-status")
         self._request = CandidateRequest(
             patient=patient.patient,
             kind=kind,
@@ -315,7 +317,15 @@ class ChartSearchScan:
             return None
         if self._hides_withdrawn and is_entered_in_error(resource):
             return None
+        if self._hides_ended_denials and _is_ended_denial(resource):
+            return None
         return candidate.position if candidate.is_placed else self._timing.position(dates), candidate.record
+
+
+def _is_ended_denial(resource: Resource) -> bool:
+    """Tell whether it is a "no known allergy" that its sender's next list omits. It must not stand beside that list."""
+    is_omitted = OMITTED in values_at(resource, "extension.url")
+    return is_omitted and "inactive" in values_at(resource, "clinicalStatus.coding.code")
 
 
 async def _searched_patients(request: FhirRequest) -> dict[LocalPatient, dict[str, str]]:

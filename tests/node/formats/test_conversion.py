@@ -8,11 +8,12 @@ from base64 import b64decode
 import pytest
 
 from node.config import EhrSettings
-from node.formats.analysis.classification import find_context_topics
+from node.formats.analysis.classification import classify_resource, find_context_topics
 from node.formats.conversion.facts import ClinicalFactStatus
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.fhir.extensions import EXCERPT_SYSTEM
+from node.formats.fhir.file_formats import read_file_as_resource
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, letter, oru
 from tests.support.r4_schema import faults
 
@@ -647,8 +648,30 @@ def test_a_pregnancy_test_is_about_pregnancy_but_a_drug_warning_is_not():
 )
 def test_an_oversized_message_is_refused_before_it_is_parsed(monkeypatch, body):
     monkeypatch.delattr("hl7.parse")
+    content = hl7_message("ORU^R01", body)
 
-    assert "it has more than" in convert_cda_or_hl7v2(hl7_message("ORU^R01", body))[0].gaps[0].why
+    assert "with more than" in convert_cda_or_hl7v2(content)[0].gaps[0].why
+    assert "with more than" in str(classify_resource(read_file_as_resource(content), None, 2026).guesses)
+
+
+def test_bare_codes_take_the_items_that_mention_them_and_are_not_matched_by_their_order():
+    items = ("Gout", "Hypertension [I10.0]", "Atrial fibrillation (49436004)", "Asthma")
+    text = f"<text><list>{''.join(f'<item>{each}</item>' for each in items)}</list></text>"
+    codes = ("49436004", "I10.0", "195967001", "90560007")
+    entries = (observation(f'<value code="{each}" codeSystem="2.999.9"/>') for each in codes)
+
+    found = convert(ccd((PROBLEMS, text, *entries)))
+
+    assert [each["code"].get("text") for each in found] == [items[2], items[1], None, None]
+
+
+@pytest.mark.parametrize("directions", ["twice-daily", "twice in a day", "total daily dose 2 tablets"])
+def test_other_words_for_twice_daily_contradict_no_schedule(directions):
+    entry = cda_medicine("A", every('<period value="12" unit="h"/>'))
+
+    (found,) = convert(ccd((MEDICINES, table_of(("A", directions)), entry)))
+
+    assert (found["dosage"][0]["timing"]["repeat"]["period"], found.get("extension")) == (12, None)
 
 
 def test_a_narrative_has_each_passage_on_a_line_and_loses_no_heading():

@@ -4,6 +4,7 @@ import { readFileSync } from 'node:fs';
 import test from 'node:test';
 import { openChart, sightOf } from './chart_page.mjs';
 import { withRepeats } from '../../../node/web/pages/summary/repeats.js';
+import { eventsOf } from '../../../node/web/pages/summary/events.js';
 import { summarise } from '../../../node/web/pages/summary/summary.js';
 
 // `$summary` passes the same vectors, in test_summary_vectors.py.
@@ -146,4 +147,12 @@ test('the repeats of an allergy are those with its name, with or without a react
   const allergy = (record, text, more) => ({ record, hospital: 'North', resource: { resourceType: 'AllergyIntolerance', code: { text }, ...more } });
   const records = [allergy('message', 'LATEX'), allergy('letter', 'Latex allergy', { reaction: [{ description: 'Rash' }] }), allergy('other', 'Penicillin')];
   assert.deepEqual(withRepeats('message', records, VECTORS.now), ['message', 'letter']);
+});
+
+test('a stay that an encounters section repeats is one event, but an emergency visit of that day stays apart', () => {
+  const meta = { tag: coded('ccda', 'urn:caretrace:derived').coding };
+  const visit = (code, text) => ({ ...STAY, identifier: undefined, class: { code }, reasonCode: [{ text }] });
+  const entries = [STAY, visit('UNK', 'Fever'), visit('EMER', 'Fall')]
+    .map((each, place) => ({ type: 'Encounter', hospital: 'North', record: `r${place}`, when: each.period.start, resource: { ...each, meta } }));
+  assert.deepEqual(eventsOf(entries).map(({ record, notes }) => [record, ...notes]), [['r0', 'Fever'], ['r2', 'Fall']]);
 });

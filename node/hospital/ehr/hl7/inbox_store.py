@@ -10,6 +10,7 @@ from msgspec import Struct
 from node.formats.fhir.mrn import normalise_mrn
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
+from node.hospital.vault.release_guard import INBOX
 from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.table_rules import BY_MRN, Drop, Erase, ForgottenPatient, Import, Keep, Key, Merge, Merger
 from node.hospital.vault.tables import Table, ValueFamily
@@ -90,7 +91,7 @@ def _adopt_as_gaps(merger: Merger) -> None:
 
 _BY_MESSAGE = Key[bytes]("digest of a message")
 ENTRIES = Table(
-    "inbox",
+    INBOX,
     _BY_MESSAGE,
     InboxEntry,
     content="the MRNs and the state of an HL7 v2 message that is not carried out yet",

@@ -3,6 +3,7 @@
 Planning compares the table with the chart, so it can be repeated after any interruption. It blocks on the disk.
 """
 
+import dataclasses
 import logging
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -22,6 +23,7 @@ from node.formats.analysis.identity_keys import (
     new_content_hasher,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.conversion.disputes import DISPUTED_RESULT, build_dispute_excerpt
 from node.formats.conversion.facts import (
     UNKNOWN_ORDER,
     ClinicalFact,
@@ -200,6 +202,7 @@ class ConversionPlanner:
         row.is_done = False
         row.gaps = []
         row.copied_gaps = set()
+        row.quoted = {}
         with self._components.fact_store.data_keys.store.cached_reads():
             for name in sorted(row.facts):
                 self._open_history(name, "")
@@ -214,6 +217,8 @@ class ConversionPlanner:
             self._enter_conversion(conversion, names, scope)
             row.gaps += sorted({*conversion.gaps} - {UNKNOWN_ORDER})
             row.copied_gaps |= conversion.copied_gaps
+        for conversion, names in named:
+            self._enter_disputes(conversion, names, scope)
         # A report is delivered after the results that it refers to.
         for history in sorted(self._histories.values(), key=lambda each: each.name.startswith("DiagnosticReport")):
             resolution = resolve_fact_statements(history.statements)
@@ -392,8 +397,10 @@ class ConversionPlanner:
             delivery = self._build_delivery(conversion, fact, names)
             if not self._chart.named(names[fact]) or self._earlier_gaps & {_OTHER_TIME, _OTHER_PRODUCT}:
                 conversion.gaps += self._find_conflict(fact, delivery.facts, sender, taken)
+            if fact.quotes:
+                self._plan.converted.quoted[history.name] = [names[each] for each in fact.quotes]
             # Unconverted segments are as strict as their whole message.
-            if not (fact.is_excerpt and conversion.format == "hl7v2"):
+            if fact.quotes or not (fact.is_excerpt and conversion.format == "hl7v2"):
                 self._plan.contexts.setdefault(history.name, []).append(delivery.about)
             statement = self._build_statement(conversion, fact, delivery.facts)
             if fact.stage == ClinicalFactStatus.PRELIMINARY and self._is_confirmed(history, statement):
@@ -405,6 +412,23 @@ class ConversionPlanner:
             self._contents[history.name, statement.content] = delivery
             if fact.results and fact.key and fact.has_content and conversion.format == "hl7v2":
                 self._end_partial_reports([names[each] for each in fact.results], statement, sender, taken)
+
+    def _enter_disputes(self, conversion: Conversion, names: dict[ClinicalFact, str], scope: str) -> None:
+        """State an excerpt for each disputed result of a message, because other hospitals do not get the message."""
+        results = [each for each in conversion.facts if each.type == "Observation" and conversion.format == "hl7v2"]
+        resolutions = {each: resolve_fact_statements(self._histories[names[each]].statements) for each in results}
+        disputed = [each for each in results if self._newest in resolutions[each].disputed]
+        excerpts = list[ClinicalFact]()
+        for fact in disputed:
+            document = self._chart.document(self._chart.named(names[fact]))
+            if fact.has_content and not (document and document.is_erased):
+                categories, labels = self._classify(parse_resource(encode_resource(fact.resource)))
+                excerpts.append(build_dispute_excerpt(fact, categories, labels))
+        if excerpts:
+            quoting = dataclasses.replace(conversion, facts=excerpts)
+            self._enter_conversion(quoting, names | self._name_facts(quoting, scope), scope)
+            if len(excerpts) == len(disputed):
+                self._plan.converted.copied_gaps.add(DISPUTED_RESULT)
 
     def _find_conflict(
         self, fact: ClinicalFact, keys: DeduplicationKeys, sender: str, taken: set[str]
@@ -625,6 +649,11 @@ class ConversionPlanner:
             self._row_of(each).outdated.add(name)
         for each in now.misfiled:
             self._row_of(each).misfiled.add(name)
+        statements = self._histories[name].statements
+        if name.startswith("Observation/") and len({each.value for each in statements}) > 1:
+            # Their excerpts begin and end with the dispute. One that is not done was interrupted.
+            unfinished = {each.original for each in statements if not self._row_of(each.original).is_done}
+            self._convert_again((before.disputed ^ now.disputed) | unfinished)
 
     def _reconcile(self, history: ClinicalFactHistory, resolution: FactResolution) -> None:
         """Plan what makes a fact's record show the statement that counts."""

@@ -12,6 +12,8 @@ from node.hospital.records.store.derivation_table import (
     DerivationTable,
     SourceConversionState,
     is_erasure_requested,
+    is_excerpt_name,
+    is_gap_notice_name,
     iter_chart_versions,
 )
 from node.hospital.records.store.held_records import OffLedgerRecordFactsReader, explicitly_denied_record_ids
@@ -111,16 +113,17 @@ class DerivedRestrictionReader:
         if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
             return DerivedRecordRestrictions(through_originals=(linked,))
         through = list[RecordFacts]()
-        is_excerpt = kind == "DocumentReference" and self._table.is_excerpt(record)
+        name = self._table.name_of(record) if kind == "DocumentReference" else ""
         of_text = NO_LIMITS
         for original in kept or own:
             if (known := self._known(original)) and (entry := RECORDS.get(self._state, original)):
                 widened = self._through_original(record, kind, linked, original, known)
-                if is_excerpt:
+                if is_excerpt_name(name) and not is_gap_notice_name(name):
                     # It may repeat a fact that the patient has excluded or erased, and has the days of all facts.
                     of_text = max(of_text, self.limits_of(original, entry, known))
                     together = tuple(dict.fromkeys((*widened.together, *known.together)))
                     widened = replace(widened, together=together, days=merge_record_facts((facts, known)).days)
+                    widened = self._with_quoted_labels(widened, name, original)
                 through.append(widened)
         is_for_patient_only = of_text.is_for_patient_only or not kept
         return DerivedRecordRestrictions(
@@ -130,6 +133,16 @@ class DerivedRestrictionReader:
             is_text=kind == "DocumentReference",
         )
 
+    def _with_quoted_labels(self, excerpt: RecordFacts, name: str, original: bytes) -> RecordFacts:
+        """Add the labels of the facts that an excerpt repeats. A person or another original may have set them."""
+        row = self._converted(load_versions(self._state, original)[0]) or SourceConversionState()
+        for first in filter(None, map(row.records.get, row.quoted.get(name, ()))):
+            newest = load_versions(self._state, first)[-1]
+            entry = RECORDS.get(self._state, newest)
+            if entry and entry.tags and (known := self._known(newest)):
+                excerpt = _add_labels(excerpt, known)
+        return excerpt
+
     def _through_original(
         self, record: bytes, kind: str, own: RecordFacts, original: bytes, known: RecordFacts
     ) -> RecordFacts:
@@ -137,8 +150,7 @@ class DerivedRestrictionReader:
         versions = load_versions(self._state, original)
         row = self._converted(versions[0])
         if row and row.version == original == versions[-1] and load_versions(self._state, record)[0] in row.independent:
-            only_labels = replace(known, categories=own.categories, days=own.days)
-            return own if row.frees_allergies else _widen(own, only_labels, set())
+            return own if row.frees_allergies else _add_labels(own, known)
         return _widen(own, known, self._incidental_categories(record, kind, original, known) - {*own.categories})
 
     def _incidental_categories(self, record: bytes, kind: str, original: bytes, known: RecordFacts) -> set[str]:
@@ -162,6 +174,10 @@ class DerivedRestrictionReader:
         versions = load_versions(self._state, original)
         converted = self._converted(versions[0])
         return converted is not None and converted.frees_allergies and converted.version == versions[-1]
+
+
+def _add_labels(own: RecordFacts, other: RecordFacts) -> RecordFacts:
+    return _widen(own, replace(other, categories=own.categories, days=own.days), set())
 
 
 def _widen(own: RecordFacts, original: RecordFacts, incidental: set[str]) -> RecordFacts:

@@ -26,6 +26,7 @@ from node.hospital.records.store.derivation_table import (
     DerivationTable,
     SourceConversionState,
     is_excerpt_name,
+    is_gap_notice_name,
     read_row_unless_damaged,
     resource_type_of_fact,
 )
@@ -116,8 +117,15 @@ class ConversionStatusReader:
             return True
         row = self._find(record) if fields.kind in TYPES_OF_ORIGINALS else None
         if row is None or not (row.is_done and row.version == record):
-            return kind in fields.unsearched
+            return kind in fields.unsearched and not self._repeats_named_gap(record)
         return kind in self._unconverted_types(row, (kind,))
+
+    def _repeats_named_gap(self, record: bytes) -> bool:
+        """Tell whether a record is only the notice of a gap, and the reader gets the original that has the facts."""
+        if not is_gap_notice_name(read_row_unless_damaged(self._table.name_of, record) or ""):
+            return False
+        _, originals = self._table.originals_of(record)
+        return any(RECORDS.get(self._state, each) and not self._refusal(each) for each in originals)
 
     def is_orphan(self, record: bytes) -> bool:
         """Tell whether a record is refused because its rows are lost or unfinished. A search must not hide that."""

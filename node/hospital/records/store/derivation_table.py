@@ -17,12 +17,12 @@ import msgspec
 from caretrace.keys.encryption import SealError
 from caretrace.protocol.declaring import StateReader
 from node.formats.analysis.identity_keys import DeduplicationKeys
-from node.formats.conversion.facts import EXCERPT_PREFIX, ConversionGap
+from node.formats.conversion.facts import DISPUTED, EXCERPT_PREFIX, GAP_NOTICE_PREFIX, ConversionGap
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
-from node.hospital.vault.rows import DERIVED_MARK
+from node.hospital.vault.release_guard import DERIVED_MARK, EXCERPT_MARK
 from node.hospital.vault.table_rules import BY_RECORD, NO_NAMES, PART_OF_RECORD, Import, Key, Merger, With
 from node.hospital.vault.tables import MARK, Table, ValueFamily
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
@@ -33,8 +33,6 @@ log = logging.getLogger("caretrace.custody")
 
 T = TypeVar("T")
 Row = TypeVar("Row")
-
-_DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
 
 
 class ConversionRoleFlags(IntFlag):
@@ -74,6 +72,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         beside_genetics: the facts of a genetic original whose context is not genetic. Only release 0.8.0 wrote it.
         copied_gaps: those of a message whose segments an excerpt has.
         independent: the records that have the labels and categories of their context, and are released by their own.
+        quoted: the facts that each narrative or disputed result repeats.
     """
 
     version: bytes = b""
@@ -89,6 +88,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     beside_genetics: set[str] = set()
     copied_gaps: set[ConversionGap] = set()
     independent: set[bytes] = set()
+    quoted: dict[str, list[str]] = {}
 
     @property
     def is_fully_derived(self) -> bool:
@@ -97,7 +97,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
 
     def all_gaps(self) -> list[ConversionGap]:
         """Return the gaps of the conversion, and those of open contradictions."""
-        return sorted({*self.gaps, *(ConversionGap(resource_type_of_fact(each), _DISPUTED) for each in self.disputed)})
+        return sorted({*self.gaps, *(ConversionGap(resource_type_of_fact(each), DISPUTED) for each in self.disputed)})
 
 
 def resource_type_of_fact(name: str) -> str:
@@ -108,6 +108,11 @@ def resource_type_of_fact(name: str) -> str:
 def is_excerpt_name(name: str) -> bool:
     """Tell whether ``Type/id`` names a part of an original's text."""
     return name.startswith(f"DocumentReference/{EXCERPT_PREFIX}")
+
+
+def is_gap_notice_name(name: str) -> bool:
+    """Tell whether ``Type/id`` names an excerpt that has only the reasons of some gaps."""
+    return name.startswith(f"DocumentReference/{GAP_NOTICE_PREFIX}")
 
 
 def is_erasure_requested(state: StateReader, version: bytes) -> bool:
@@ -158,15 +163,17 @@ class DerivationTable:
     def store_history(self, *histories: ClinicalFactHistory) -> None:
         """Replace the statements about some facts."""
         if histories:
-            self._mark_store()
+            self._mark_store(DERIVED_MARK)
+        if any(is_excerpt_name(each.name) for each in histories):
+            self._mark_store(EXCERPT_MARK)
         for history in histories:
             HISTORIES.open(self._data_keys).put(self._data_keys.digest(history.name), history)
 
-    def _mark_store(self) -> None:
+    def _mark_store(self, row: str) -> None:
         with suppress(RowDamagedError):
-            if self._data_keys.store.get(DERIVED_MARK):
+            if self._data_keys.store.get(row):
                 return
-        _STORE_MARK.open(self._data_keys).put(b"\x00", MARK)
+        _STORE_MARK.open(self._data_keys).put(bytes.fromhex(row.partition("-")[2]), MARK)
 
     def originals_of(self, version: bytes) -> tuple[str, list[bytes]]:
         """Return a derived version's type, and the versions of originals that state it, the last to arrive first."""
@@ -179,10 +186,10 @@ class DerivationTable:
         found = found or [each for each in history.statements if keys.withdrawn and each.content]
         return keys.type, [*dict.fromkeys(each.original for each in reversed(found))]
 
-    def is_excerpt(self, version: bytes) -> bool:
-        """Tell whether a derived version is a part of its original's text."""
+    def name_of(self, version: bytes) -> str:
+        """Return a derived version's ``Type/id``; empty for any other record."""
         _, history = self._find_fact(version)
-        return history is not None and is_excerpt_name(history.name)
+        return history.name if history else ""
 
     def _find_fact(self, version: bytes) -> tuple[DeduplicationKeys | None, ClinicalFactHistory | None]:
         stored = FACTS.open(self._data_keys).get_or_fail(version)
@@ -281,9 +288,9 @@ _TOMBSTONES = ValueFamily(
 )
 _STORE_MARK = Table(
     "derived",
-    Key[bytes]("`00`"),
+    Key[bytes]("`00`, `01`"),
     bytes,
-    content="says that the store has had derived records",
+    content="says that the store has had derived records, or excerpts",
     on_damage="rebuild",
     at_merger=With("conversion of"),
     at_forget=NO_NAMES,

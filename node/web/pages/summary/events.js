@@ -6,7 +6,7 @@ import { finder, grouped, instant, isWithdrawn, list, named, statusWords, string
 import { reasonsOf } from './last_stay.js';
 import { withoutEnvelopes } from './notes.js';
 import { isOperation, isRoutine } from './procedures.js';
-import { stayClass } from './stays.js';
+import { repeatedStays, stayClass } from './stays.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {'stay' | 'visit' | 'operation' | 'procedure' | 'letter'} Kind */
@@ -49,17 +49,23 @@ export function eventsOf(entries) {
   const find = finder(entries);
   /** @type {Entry[]} */
   const distinct = withoutEnvelopes(entries);
-  return distinct.filter((entry) => !isWithdrawn(entry) && !NEVER_HAPPENED.includes(entry.resource.status)).flatMap((entry) => {
+  const happened = distinct.filter((entry) => !isWithdrawn(entry) && !NEVER_HAPPENED.includes(entry.resource.status));
+  const repeats = repeatedStays(happened);
+  /** @type {(stay: Entry) => string[]} The types and reasons that only its repeats have. */
+  const detailsOf = (stay) => [...repeats].filter(([, its]) => its === stay)
+    .flatMap(([{ resource }]) => [...list(resource.type), ...list(resource.reasonCode)].map(named));
+  return happened.filter((entry) => !repeats.has(entry)).flatMap((entry) => {
     const { resource, type, when, hospital, record } = entry;
     const title = named({ text: readable(resource).title });
     const kind = kindOf(entry, title);
     if (!kind) return [];
     const end = string((resource.period ?? resource.performedPeriod)?.end);
     const status = AS_EXPECTED.includes(resource.status) ? '' : statusWords(resource.status);
+    const reasons = kind === 'stay' ? [...reasonsOf(entry, entries, find), ...detailsOf(entry)] : list(resource.reasonCode).map(named);
     return [{
       kind, hospital, record, title: title && title !== type ? title : words(`timeline.kind.${kind}`),
       start: instant(when) ? when : '', end: instant(end) > instant(when) ? end : '', goesOn: resource.status === 'in-progress' && !end,
-      notes: unique([...kind === 'stay' ? reasonsOf(entry, entries, find) : list(resource.reasonCode).map(named), status, unknownWords([entry])]),
+      notes: unique([...reasons, status, unknownWords([entry])]),
     }];
   }).sort((a, b) => Number(!a.start) - Number(!b.start) || instant(b.start) - instant(a.start));
 }

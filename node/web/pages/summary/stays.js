@@ -2,6 +2,7 @@
 import { ONGOING_STAY_STATUSES, STAY_CLASSES } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { dated, isBefore } from './dates.js';
+import { isDerived } from './derived.js';
 import { alike, dayWords, inOrderOfAge, line, list, string, unique } from './entries.js';
 import { phaseOf } from './timing.js';
 
@@ -16,13 +17,31 @@ const CLASSES = new Map(Object.entries(STAY_CLASSES));
 export const stayClass = ({ class: stated }) => [stated?.code, stated?.display].map((each) => CLASSES.get(string(each).toUpperCase())).find(Boolean);
 
 /**
+ * Return the entries of C-CDA encounter sections that repeat a numbered stay, each with that stay.
+ * @param {Entry[]} entries
+ * @returns {Map<Entry, Entry>}
+ */
+export function repeatedStays(entries) {
+  const encounters = entries.filter(({ type, resource }) => type === 'Encounter' && isDerived(resource) && resource.period?.start);
+  const keyOf = (/** @type {Entry} */ { hospital, resource }) => `${hospital} ${string(resource.period.start).slice(0, 10)}`;
+  const numbered = new Map(encounters.filter(({ resource }) => resource.identifier && stayClass(resource)).map((each) => [keyOf(each), each]));
+  const repeats = new Map();
+  for (const entry of encounters.filter(({ resource }) => !resource.identifier)) {
+    const stay = numbered.get(keyOf(entry));
+    if (stay && ['UNK', stay.resource.class.code].includes(entry.resource.class?.code)) repeats.set(entry, stay);
+  }
+  return repeats;
+}
+
+/**
  * Return the stays that have begun, the newest first.
  * @param {Entry[]} encounters
  * @returns {Stay[]}
  */
 export function staysOf(encounters) {
   const begun = encounters.filter(({ resource }) => stayClass(resource) && !['planned', 'cancelled', 'entered-in-error'].includes(resource.status));
-  return begun.sort(inOrderOfAge).map((entry) => {
+  const repeats = repeatedStays(begun);
+  return begun.filter((each) => !repeats.has(each)).sort(inOrderOfAge).map((entry) => {
     const { resource, now } = entry;
     const isOver = resource.status === 'finished' || phaseOf(resource.period, now) < 0;
     const goesOn = !isOver && ONGOING_STAY_STATUSES.includes(resource.status);

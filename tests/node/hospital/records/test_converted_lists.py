@@ -152,11 +152,12 @@ async def test_an_omitted_allergy_stays_active_with_a_note_and_an_omitted_denial
     found = await valid(town, "AllergyIntolerance")
 
     assert {each["code"]["text"]: (each["clinicalStatus"]["coding"][0]["code"], *notes_of(each)) for each in found} == {
-        "No known allergy": ("inactive", "Not on the list of 2026-03-02."),
         "Penicillin": ("active", "Not on the list of 2026-03-03."),
         "Codeine": ("active",),
         "Latex": ("active",),
     }
+    (denial,), _ = await town.resources("AllergyIntolerance", filters={"clinical-status": "inactive"})
+    assert (denial["code"]["text"], *notes_of(denial)) == ("No known allergy", "Not on the list of 2026-03-02.")
 
 
 def report(hour, status, *lines):
@@ -205,13 +206,17 @@ async def test_a_stay_is_one_encounter_that_follows_its_messages(town):
 
 @slow
 @pytest.mark.parametrize("order", [1, -1])
-async def test_an_admission_and_its_discharge_summary_are_one_stay(town, order):
+@pytest.mark.parametrize(
+    ("code", "expected"),
+    [("18842-5", ("finished", "2026-03-01", "2026-03-03")), ("34133-9", ("in-progress", "2026-03-01"))],
+)
+async def test_an_admission_and_a_summary_are_one_stay_which_only_a_discharge_summary_ends(town, order, code, expected):
     period = '<effectiveTime><low value="20260301"/><high value="20260303"/></effectiveTime>'
     stay = f'<componentOf><encompassingEncounter><id extension="V1"/>{period}</encompassingEncounter></componentOf>'
-    for each in [adt("A01", 1), ccd(header=f'<code code="18842-5"/>{stay}', day="20260304")][::order]:
+    for each in [adt("A01", 1), ccd(header=f'<code code="{code}"/>{stay}', day="20260304")][::order]:
         await town.ingest(each)
 
-    assert await stays(town) == [("finished", "2026-03-01", "2026-03-03")]
+    assert await stays(town) == [expected]
 
 
 @slow

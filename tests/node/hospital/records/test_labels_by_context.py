@@ -1,10 +1,19 @@
 """A derived record is withheld for its own content and context. None reveals an excluded topic, and no gap is lost."""
 
+import re
+from unittest.mock import patch
+
 import pytest
 
+from caretrace.protocol.ids import IdKind
 from node.config import EhrSettings
 from node.formats.conversion.settings import ConversionSettings
 from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.corrections.withdrawal import withdraw_record
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
+from node.hospital.records.ingest.executor import IngestExecutor
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.ledger.contracts.entries import RECORDS
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
@@ -80,20 +89,6 @@ async def test_a_stay_is_found_without_its_excluded_reason_unless_its_ward_revea
     assert (len(found), gaps, "HIV" in await readable_texts(town)) == (count, [], False)
 
 
-@pytest.mark.parametrize("is_erased", [False, True])
-async def test_a_narrative_is_withheld_once_the_patient_has_excluded_or_erased_one_of_its_facts(town, is_erased):
-    await town.ingest(ccd(("10160-0", narrative("Ramipril", "Dapsone"), RAMIPRIL, cda_medicine("Dapsone"))))
-    record = await town.record_of(MEDICINE, "Dapsone")
-    assert "Ramipril\nDapsone" in await readable_texts(town)
-
-    if is_erased:
-        await town.erase(record)
-    else:
-        town.exclude(records=(record,))
-
-    assert ("Dapsone" in await readable_texts(town), await town.search(MEDICINE)) == (False, ["Ramipril"])
-
-
 async def test_a_category_that_only_a_person_can_have_known_covers_all_facts(town):
     await town.ingest(ccd(("10160-0", RAMIPRIL)), categories=("genetics",))
     assert await town.search(MEDICINE) == ["Ramipril"]
@@ -135,11 +130,15 @@ async def test_a_fact_of_an_earlier_release_stays_as_strict_as_its_original_unti
 
 async def test_another_hospital_gets_the_unconverted_clinical_segments_of_a_message_and_no_others(town):
     private = ("NTE|1||Lives in a shelter", "NK1|1|Sommer^Max", "IN1|1|Sommer", "ZPI|Sommer")
-    await town.ingest(hl7_message("OUL^R22", *private, "OBX|1|NM|K||6.9", "NTE|1||Haemolysed"))
+    await town.ingest(
+        hl7_message("OUL^R22", *private, "OBX|1|NM|K||6.9", "NTE|1||Haemolysed", "OBX|2|XAD|Home||4 Elm Road")
+    )
 
     texts = await readable_texts(town)
 
-    assert texts == "Not converted: messages of this type are not converted.\nOBX|1|NM|K||6.9\nHaemolysed"
+    assert (
+        texts == "Not converted: messages of this type are not converted.\nOBX|1|NM|K||6.9\nHaemolysed\nOBX|2|XAD|Home"
+    )
     assert await town.search("Observation") == ["gap"]
 
 
@@ -151,3 +150,69 @@ async def test_a_label_that_the_node_would_no_longer_guess_does_not_spread_to_an
     await RecordConverter(town.north.filing).convert(original, again=True)
 
     assert (await town.search("AllergyIntolerance"), await town.search("Observation")) == (["Heparin"], [])
+
+
+async def hide(town, record, how):
+    if how == "erased":
+        await town.erase(record)
+    elif how == "excluded":
+        town.exclude(records=(record,))
+    else:
+        chart = IngestRecordLookup(town.north.filing.fact_store, PIA.key)
+        about = RecordMetadata(patient=PIA.key, categories=(), sensitivities=("HIV",))
+        await IngestExecutor(town.north.filing).register_again(chart, IdKind.RECORD.id(record), about)
+        await town.settle()
+
+
+@pytest.mark.parametrize("how", ["excluded", "erased", "labelled"])
+async def test_a_hidden_fact_closes_its_narrative_but_no_gap(town, how):
+    medicines = ("10160-0", narrative("Ramipril", "Dapsone"), RAMIPRIL, cda_medicine("Dapsone"))
+    await town.ingest(ccd(medicines, ("48765-2", cda_allergy("")), PRIVATE))
+    assert "Ramipril\nDapsone" in await readable_texts(town)
+
+    await hide(town, await town.record_of(MEDICINE, "Dapsone"), how)
+
+    assert "Dapsone" not in await readable_texts(town)
+    assert (await town.search(MEDICINE), await town.search("AllergyIntolerance")) == (["Ramipril"], ["gap"])
+
+
+@pytest.mark.parametrize("how", ["excluded", "erased", "labelled"])
+async def test_a_hidden_fact_without_an_id_stays_hidden_when_a_new_release_maps_it_otherwise(town, how):
+    entries = (cda_medicine(each).replace('<id root="m"/>', "") for each in ("Ramipril", "Dapsone"))
+    with patch("node.formats.conversion.cda.with_medicine_category", lambda medicine, *_: medicine):
+        original = await town.ingest(ccd(("10160-0", narrative("Ramipril", "Dapsone"), *entries), PRIVATE))
+    await hide(town, await town.record_of(MEDICINE, "Dapsone"), how)
+
+    converted = await RecordConverter(town.north.filing).convert(original, again=True)
+
+    assert any(each.type == MEDICINE for each in converted.gaps) == (how != "labelled")
+    assert (await town.search(MEDICINE), "Dapsone" in await readable_texts(town)) == (["Ramipril"], False)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_disputed_result_is_quoted_without_its_private_neighbour_until_it_is_corrected(town, order):
+    messages = [oru(("K", value, "F"), ("HIV", value, "F"), hour=hour) for value, hour in ((4.1, 10), (6.9, 11))]
+    for each in messages[::order]:
+        await town.ingest(each)
+
+    texts = await readable_texts(town)
+    assert (await town.search("Observation"), "K: 6.9 mmol/L" in texts, "HIV" in texts) == (
+        ["K 4.1", "gap"],
+        True,
+        False,
+    )
+
+    await town.ingest(oru(("K", 6.9, "C")))
+    assert await town.search("Observation") == ["K 6.9"]
+
+
+async def test_a_gap_is_named_once_and_ends_with_its_document(town):
+    original = await town.ingest(ccd(("48765-2", cda_allergy(""))))
+
+    _, gaps = await town.resources("AllergyIntolerance")
+    assert {*re.findall(r"Binary/([\w-]+)", str(gaps))} == {IdKind.RECORD.id(original)}
+
+    entry = RECORDS.get(town.chain.kept.state, original)
+    await withdraw_record(town.north.filing, original, entry, "Carla", is_misfiled=False)
+    await town.settle()
+    assert await town.search("AllergyIntolerance") == []

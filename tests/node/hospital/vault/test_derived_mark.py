@@ -1,4 +1,4 @@
-"""Release 0.7.0 refuses a store with derived records and its backups, and no others."""
+"""Older releases refuse the stores whose rows they would not respect, and their backups, and no others."""
 
 import subprocess
 from contextlib import closing
@@ -6,8 +6,11 @@ from contextlib import closing
 import pytest
 
 from node.home import Home
+from node.hospital.backup.sets import BackupFolder
+from node.hospital.ehr.hl7.inbox_store import InboxEntry, InboxStore
 from node.hospital.records.store.derivation_table import ClinicalFactHistory, DerivationTable
 from node.hospital.vault.errors import VaultError
+from node.hospital.vault.rows import SCHEMA
 from node.hospital.vault.store_repair import rebuild_database
 from node.runtime.vaults import downgrade_store_to_files
 from tests.support.backup_home import Hospital
@@ -57,3 +60,29 @@ def test_the_mark_survives_a_restore_and_a_repair_and_stops_only_the_old_release
         assert DerivationTable(repaired).find_history(history.name) == history
     with pytest.raises(VaultError, match="derived records"):
         downgrade_store_to_files(north.home, {}, ())
+
+
+def schema_version(data_keys):
+    with closing(SCHEMA.open_read_only(data_keys.store.place.database)) as database:
+        return database.execute("PRAGMA user_version").fetchone()[0]
+
+
+def test_a_store_is_too_new_for_release_0_8_while_a_message_waits_and_once_it_has_an_excerpt(tmp_path):
+    north = Hospital(tmp_path)
+    entry = InboxEntry(id="1", content="1", received_ms=0, size_bytes=3, kind="ADT", event="A01", control_id="1")
+    with closing(north.book), closing(north.store):
+        keys = north.data_keys(north.home)
+        inbox = InboxStore(keys)
+        for fact, version in (("Observation/1", 1), ("DocumentReference/excerpt-1", 2)):
+            DerivationTable(keys).store_history(ClinicalFactHistory(fact, "sender"))
+            assert schema_version(keys) == version
+            inbox.add(entry, b"MSH")
+            assert schema_version(keys) == 2
+            inbox.remove(entry)
+            assert schema_version(keys) == version
+        backup = north.back_up().name
+
+    north.restore(backup, home := Home(tmp_path / "restored"))
+
+    assert BackupFolder(tmp_path / "backups").load(backup).schema == "caretrace.backup-set/4"
+    assert schema_version(north.data_keys(home)) == 2

@@ -1,0 +1,38 @@
+"""Makes older releases refuse a store, and its backups, if they would serve what must stay closed."""
+
+import sqlite3
+from collections.abc import Iterable
+
+from node.hospital.vault.rows import RowKeyFile, has_row, lookup_tag_range, row_kind
+
+DERIVED_MARK = "derived-00"
+"""The store has had derived records. Release 0.7.0 would serve the facts of excluded documents."""
+EXCERPT_MARK = "derived-01"
+"""The store has had excerpts. Release 0.8.0 would serve a narrative with an excluded or erased fact."""
+INBOX = "inbox"
+"""The kind of the waiting HL7 v2 messages. Release 0.8.0 would ignore their protections and their gaps."""
+
+# Release 0.7.0 knows schema version 0, and 0.8.0 knows 1. The highest one here is ``SCHEMA.marked_version``.
+_VERSION_BY_ROW = {DERIVED_MARK: 1, EXCERPT_MARK: 2}
+_VERSION_BY_KIND = {INBOX: 2}
+
+
+def required_schema_version(database: sqlite3.Connection, keys: RowKeyFile) -> int:
+    """Return the lowest schema version whose releases respect all rows. This decrypts none."""
+    versions = [version for name, version in _VERSION_BY_ROW.items() if has_row(database, keys, name)]
+    for kind, version in _VERSION_BY_KIND.items():
+        if database.execute("SELECT 1 FROM items WHERE tag > ? AND tag < ? LIMIT 1", lookup_tag_range(kind)).fetchall():
+            versions.append(version)
+    return max(versions, default=0)
+
+
+def may_change_schema_version(names: Iterable[str]) -> bool:
+    """Tell whether adding or removing some rows needs ``update_schema_version``."""
+    return any(name in _VERSION_BY_ROW or row_kind(name) in _VERSION_BY_KIND for name in names)
+
+
+def update_schema_version(database: sqlite3.Connection, keys: RowKeyFile) -> None:
+    """Give a database its required version, in the current transaction. An emptied inbox lowers it again."""
+    version = required_schema_version(database, keys)
+    if database.execute("PRAGMA user_version").fetchall() != [(version,)]:
+        database.execute(f"PRAGMA user_version = {version}")
