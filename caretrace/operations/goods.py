@@ -117,11 +117,15 @@ class Issue(Packs, frozen=True, kw_only=True):
 
 
 class Implant(Single, frozen=True, kw_only=True):
-    """An implanted device, and the patient's DID. With ``serial_unknown``, only its lot is stored, off the ledger."""
+    """An implanted device, and the patient's DID. With ``serial_unknown``, only its lot is stored, off the ledger.
+
+    ``past`` says that the patient already has an ``unverified`` device, so that no recall or expiry refuses it.
+    """
 
     patient: _Text
     serial_unknown: bool = False
     unverified: bool = False
+    past: bool = False
 
 
 class TakeBack(Single, frozen=True, kw_only=True):

@@ -25,6 +25,9 @@ TEXT_CHARS_MAX = 1 << 20
 _SEPARATORS = re.compile(r"[,;|\r\n]")
 _DASHES = dict.fromkeys(map(ord, "\u2010\u2011\u2012\u2013\u2212"), "-")
 _EXPIRY = re.compile(r"[0-9]{1,2}[./-]20[0-9]{2}")
+_SPREADSHEET_ERROR = re.compile(r"#\S+[!?]|#N/?[AV]|#{2,}|Err:[0-9]+")
+_RANGE = re.compile(r"([A-Za-z]+|[0-9A-Za-z]{3})[0-9A-Za-z]*[0-9][A-Za-z]?(?:[-/]|\.{2,3})\1[0-9A-Za-z]+")
+"""Two lots that begin alike, such as ``A17-A19`` or ``230415/230416``."""
 _FORMATTED = re.compile(r"[0-9]+[.,]00?|[0-9]{1,3}(?:[.,'\s][0-9]{3})+")
 
 
@@ -118,7 +121,7 @@ def _read_table(rows: list[list[str]], gtin: str) -> LotList:
             found.other_products.append(product)
             continue
         lots = [lot for meaning, cell in cells if meaning == "lot" for lot in _lots_in(cell, is_cell=True)]
-        if not lots:
+        if not lots and "total" not in map(column_meaning, row):
             raise LotListError("lots.not_a_lot", " ".join(row))
         found.lots.extend(lots)
     return found
@@ -135,9 +138,12 @@ def _lots_in(text: str, *, is_cell: bool) -> Iterator[str]:
     """Yield the lots in a line such as ``Lots: A17, A18 A19``."""
     if ROUNDED.fullmatch(text) or (is_cell and (DATED.fullmatch(text) or _FORMATTED.fullmatch(text))):
         raise LotListError("lots.damaged", text)
-    title, colon, rest = text.partition(":")
-    for part in _SEPARATORS.split(rest if colon and column_meaning(title) == "lot" else text):
-        words = [word.strip("#.") for word in clean_cell(part).split()]
+    if _SPREADSHEET_ERROR.fullmatch(text):
+        raise LotListError("lots.damaged", text)
+    for part in _SEPARATORS.split(text):
+        title, colon, rest = part.partition(":")
+        lots = rest if colon and column_meaning(title) == "lot" else part
+        words = [word.strip("#.") for word in clean_cell(lots).split()]
         for word in words:
             if not word or (word.isalpha() and column_meaning(word) == "lot"):
                 continue
@@ -146,6 +152,9 @@ def _lots_in(text: str, *, is_cell: bool) -> Iterator[str]:
             if is_prose or word.lower() in (*NOTHING, "all") or _EXPIRY.fullmatch(word):
                 raise LotListError("lots.not_a_lot", part.strip())
             try:
-                yield gs1.lot(word)
+                lot = gs1.lot(word)
             except gs1.Gs1Error:
                 raise LotListError("lots.not_a_lot", word) from None
+            if _RANGE.fullmatch(lot):
+                raise LotListError("lots.not_a_lot", lot)
+            yield lot

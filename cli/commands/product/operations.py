@@ -449,9 +449,10 @@ def resolve_quarantine(session: Session, quarantine_id: str, finding: str) -> Co
 )
 @click.option("--serial-unknown", is_flag=True, help="The device has a serial number, but nobody knows it.")
 @_unverified
+@click.option("--past", is_flag=True, help="With --unverified: the patient has the device already.")
 @with_transaction_session
 def record_implant(
-    session: Session, pack: PackIdentifier, who: str, serial_unknown: bool, unverified: bool
+    session: Session, pack: PackIdentifier, who: str, serial_unknown: bool, unverified: bool, past: bool
 ) -> CommandResult:
     """Record which patient has a device, so that a recall finds the patient.
 
@@ -459,13 +460,15 @@ def record_implant(
     If the devices of a lot have no serial numbers, the lot is enough. With --serial-unknown, this node records only the
     lot, and each recall in it lists the patient. When the device is taken out, use product return.
 
-    An --unverified device is recorded even if it is recalled or expired. If it has no lot, its serial number counts as
-    its lot. For patients without a key, see the setting implants_without_key.
+    An --unverified device that is recalled or expired is recorded only with --past. If it has no lot, its serial number
+    counts as its lot. For patients without a key, see the setting implants_without_key.
     """
     if serial_unknown and pack.serial is not None:
         raise usage_error("--serial-unknown conflicts with the given serial number", "leave --serial-unknown out")
+    if past and not unverified:
+        raise usage_error("--past is for devices whose manufacturer is no member", "add --unverified")
     patient = find_did(session, who)
-    options = {"serial_unknown": serial_unknown or None, "unverified": unverified or None}
+    options = {"serial_unknown": serial_unknown or None, "unverified": unverified or None, "past": past or None}
     recorded = run_operation(session, "implant", pack._asdict() | {"patient": patient} | options)
     if not unverified:
         return recorded

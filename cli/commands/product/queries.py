@@ -395,6 +395,8 @@ def _verdict_output(
     to_do = _TO_DO.get(verdict.answer or "") or _TO_DO.get(verdict.verdict)
     if isinstance(verdict, answers.PackVerdict) and verdict.reason == "decommissioned":
         to_do = _TAKEN_OUT
+    if verdict.verdict in ("unknown", "not-covered") and verdict.answer in ("recalled", "expired"):
+        to_do = f"it is {verdict.answer}: {to_do}"  # The ledger's verdict does not say so.
     rest = {name: value for name, value in fields.items() if name not in _NOT_SHOWN | {"verdict"}}
     text = format_fields([("verdict", verdict.verdict), ("what to do", to_do), *rest.items(), ("proven", proven)])
     advice = f" {to_do[0].upper()}{to_do[1:].rstrip('.')}." if to_do else ""

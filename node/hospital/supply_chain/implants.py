@@ -280,7 +280,7 @@ class ImplantRegistry:
             for each in self._stock_store.implants.lot_implants(patient)
             if self._is_own(each.hospital)
         )
-        unverified = await in_thread(self._unverified.packs.implants, patient, reads_only=True)
+        unverified = await in_thread(self._unverified.implants_of, patient, reads_only=True)
         by_lot += tuple(
             LotOnlyImplant(each.gtin, each.lot, each.time_ms) for each in unverified if not each.followed_from
         )
@@ -351,16 +351,28 @@ class ImplantRegistry:
             if not is_complete:
                 raise RowDamagedError("damage hides recalls of unverified packs; run caretrace vault verify --backup")
             packs = [pack for lot in lots for pack in lot.packs if pack.is_implant]
+        elif patient is None:
+            packs = self._unverified.packs.implants(None)
         else:
-            packs = self._unverified.packs.implants(patient)
+            packs = self._unverified.implants_of(patient)
         recall_of = cache(self._unverified.recall_of)
-        for each in map(self._as_implant, packs):
+        for pack in packs:
+            each = self._as_implant(pack)
             recall = recall_of(each.gtin, each.lot)
             named = recall.names(each.serial) if recall else ""
             level = recall.level if recall and named else None
             line = self._show(each, level, is_certain=named == "recalled", is_possible=named == "possibly")
             if named or not recalled:
-                yield replace(line, unverified=True)
+                yield replace(line, patient=self.name_recipient(pack), unverified=True)
+
+    def name_recipient(self, pack: UnverifiedPack) -> str | None:
+        """Return the current DID of the patient with an unverified implant; None if this member may not know it."""
+        patient = self._unverified.patient_of(pack)
+        decision = self._decide(patient, self._context.member)
+        if decision.reason == "excluded":
+            return None
+        is_permitted = decision.is_permitted or self.may_name(pack.patient, is_own_implant=not pack.followed_from)
+        return encode_did(patient) if is_permitted else None
 
     def _as_implant(self, pack: UnverifiedPack) -> Implant:
         return Implant(

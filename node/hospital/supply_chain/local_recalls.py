@@ -132,12 +132,24 @@ class UnverifiedRecallFinder:
 
     def patient_of(self, pack: UnverifiedPack) -> bytes:
         """Return whom to tell about a pack. A patient without a key was named by an MRN, which may have moved."""
-        if was_registered_without_key(self._ledger.state, pack.patient):
+        return self._current_chart(pack.patient)
+
+    def charts_of(self, patient: bytes) -> list[bytes]:
+        """Return the charts under which a patient's packs are stored: her own, and those that her MRNs have left."""
+        former = (chart for _, chart in self._mrn_index.former_charts(patient))
+        return [*dict.fromkeys((patient, *(each for each in former if self._current_chart(each) == patient)))]
+
+    def implants_of(self, patient: bytes) -> list[UnverifiedPack]:
+        """Return a patient's unverified implants, also from before her MRNs have moved."""
+        return [pack for chart in self.charts_of(patient) for pack in self.packs.implants(chart)]
+
+    def _current_chart(self, chart: bytes) -> bytes:
+        if was_registered_without_key(self._ledger.state, chart):
             try:
-                return self._mrn_index.current_chart(pack.patient)
+                return self._mrn_index.current_chart(chart)
             except VaultError as error:
                 log.error("a recall names a chart whose MRNs cannot be read: %s", error)
-        return pack.patient
+        return chart
 
     def recall_of(self, gtin: str, lot: str) -> LotRecall | None:
         """Return how a lot is recalled; None if no pack of it is."""

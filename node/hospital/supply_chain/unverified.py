@@ -114,20 +114,26 @@ class UnverifiedDispensingService:
             new = [replace(self._new(each), patient=patient, ward=ward, pharmacist=pharmacist) for each in labels]
             return self._packs.add(new)
 
-    def implant(self, label: PackLabel, patient: bytes) -> None:
-        """Record that a patient has a device. That is a fact, so no recall or expiry prevents it.
+    def implant(self, label: PackLabel, patient: bytes, *, is_past: bool = False) -> None:
+        """Record that a patient gets a device. A past implantation is a fact, so no recall or expiry prevents it.
 
         Raises:
-            SupplyChainError: a patient has got this serial number before.
+            SupplyChainError: the device must not be used, or a patient has got this serial number before.
         """
         # Some devices, such as pacemakers, have no lot. Their recalls list serial numbers in its place.
         with self._packs.changing:
             given = self.find(label)
             label = label._replace(lot=label.lot or (given.lot if given else label.serial))
+            if given and not label.expiry:
+                label = label._replace(expiry=given.expiry)
             if given and (given.patient or given.is_returned):
                 raise _refusal(label, "dispensed")
             if not label.lot:
                 raise _refusal(label, "lot-needed")
+            if not is_past and (obstacle := self.obstacle(label, None)):
+                error = _refusal(label, obstacle)
+                error.hint = "do not implant it. If the patient has it already, record that with --past"
+                raise error
             implant = replace(self._new(label), patient=patient, is_implant=True)
             # The pharmacy may have issued it to the operating theatre.
             self._packs.add([implant], replacing=[given] if given else [])
@@ -147,10 +153,11 @@ class UnverifiedDispensingService:
     def given_to(self, label: PackLabel, *, patient: bytes = b"", ward: str = "") -> list[UnverifiedPack]:
         """Return the packs of a lot, without serial numbers, that a patient or a ward has. The newest comes first."""
         packs = reversed(self._packs.of_lot(label.gtin, label.lot or ""))
+        charts = self._recalls.charts_of(patient) if patient else [b""]
         return [
             each
             for each in packs
-            if (each.patient, each.ward) == (patient, ward) and not (each.serial or each.is_returned)
+            if each.patient in charts and each.ward == ward and not (each.serial or each.is_returned)
         ]
 
     def undo(self, label: PackLabel, packs: Sequence[UnverifiedPack | None]) -> None:

@@ -32,7 +32,7 @@ class UnverifiedRecipients:
                 continue
             if pack.ward:
                 wards.add(pack.ward)
-            elif not pack.is_implant or self._implants.may_name(pack.patient, is_own_implant=not pack.followed_from):
+            elif not pack.is_implant or self._implants.name_recipient(pack):
                 (certain if involvement == "recalled" else possible).add(encode_did(self.finder.patient_of(pack)))
         shown.patients = sorted(certain | possible)
         shown.possibly = sorted(possible - certain)

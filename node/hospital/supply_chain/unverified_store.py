@@ -55,8 +55,8 @@ class StoredLot(NamedTuple):
 
 
 def normalise_lot(lot: str) -> str:
-    """Return a lot without what notices and spreadsheets write differently: case, separators and leading zeros."""
-    return re.sub(r"[-_./]", "", lot.upper()).lstrip("0")
+    """Return a lot without what notices and spreadsheets write differently: case, punctuation and leading zeros."""
+    return re.sub(r"[^0-9A-Z]", "", lot.upper()).lstrip("0")
 
 
 class UnverifiedPackStore:

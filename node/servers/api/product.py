@@ -43,8 +43,10 @@ from caretrace.operations.product import ImplantSource, ProductTable
 from caretrace.protocol import gs1
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product import lot_id
+from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.stock import Pack
+from node.hospital.supply_chain.unverified import PackLabel
 from node.hospital.supply_chain.verification import ScanVerdict, decide_verdict, is_made_by_a_member
 from node.ledger.views.product import show_lot, show_prefix_owners_and_regulators
 from node.ledger.views.rendering import format_id, format_time_ms
@@ -176,6 +178,7 @@ class ProductRoutes:
             shown.holder = self._member
             if query.get("history") == "true":
                 shown.history = await trio.to_thread.run_sync(self._trade.trace.of, unit)
+        shown.answer = await self._answer(verdict, PackLabel(pack.gtin, pack.lot, pack.serial, pack.expiry), request)
         shown.height = self._ledger.head.header.height
         shown.data = _gs1_data(verdict)
         shown.verification_timestamp = format_time_ms(self._wall_ms())
@@ -205,9 +208,21 @@ class ProductRoutes:
             expiry=shown.expiry if shown else None,
             maker=shown.maker if shown else None,
             verdict="genuine" if verdict.colour == "green" else verdict.code,
-            answer=verdict.code,
+            answer=await self._answer(verdict, PackLabel(pack.gtin, pack.lot, expiry=exp), request),
             proof=self._trade.verification.lot_proof(pack.gtin, pack.lot).hex(),
         )
+
+    async def _answer(self, verdict: ScanVerdict, label: PackLabel, request: Request) -> str:
+        """Add what this node knows against an unverified pack. Only its staff learn that it was dispensed here."""
+        if verdict.code != "not-covered":
+            return verdict.code
+        unverified = self._trade.unverified
+
+        def find_obstacle() -> str:
+            return unverified.obstacle(label, unverified.find(label) if _is_insider(request) else None)
+
+        obstacle = await translate_supply_chain_errors(in_thread(find_obstacle, reads_only=True))
+        return verdict.code if obstacle in ("", "lot-needed") else obstacle
 
     def _is_in_hand(self, request: Request) -> bool:
         """Tell whether the pack is at this member. Patients, outside staff and GS1 messages only check a serial."""

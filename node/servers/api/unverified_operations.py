@@ -66,7 +66,7 @@ def _dispense(operation: goods.Dispense | goods.Implant | goods.Issue, trade: Su
     patient = parse_did_param(operation.patient, "patient")
     if isinstance(operation, goods.Implant):
         trade.implants.require_permission_to_record(patient)
-        trade.unverified.implant(labels[0], patient)
+        trade.unverified.implant(labels[0], patient, is_past=operation.past)
     else:
         trade.unverified.dispense(labels, patient=patient)
 

@@ -3,7 +3,9 @@
 import pytest
 import trio
 
-from caretrace.keys.did import encode_did
+from caretrace.client.errors import Exit
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.protocol.consent import Exclude
 from caretrace.protocol.members import AssignPrefix
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.people.mrn_index import ChangeAttribution
@@ -72,7 +74,7 @@ def test_a_recall_is_counted_before_anybody_is_told_and_can_be_undone_and_entere
     product(network, f"dispense {TO_PIA} --serial 1")
     product(network, f"issue {OF_LOT} --quantity 3 --ward ICU --unverified")
     product(network, f"undo {OF_LOT} --quantity 1 --ward ICU")
-    (tmp_path / "lots.csv").write_text("Batch;Expiry\na17;06/2028\nZ9;06/2028\n")
+    (tmp_path / "lots.csv").write_text("Batch;Expiry\na17*;06/2028\nZ9;06/2028\n")
     recall = f"recall --local --gtin {GTIN} --lots {tmp_path}/lots.csv --reference D-17 --name Valsartan"
 
     counted = product(network, f"{recall} --dry-run")
@@ -91,13 +93,17 @@ def test_a_recall_is_counted_before_anybody_is_told_and_can_be_undone_and_entere
     product(network, f"dispense {TO_PIA} --serial 2")
 
 
-def test_a_recalled_implant_is_recorded_followed_with_a_consent_and_taken_out(network):
+def test_a_recalled_implant_is_recorded_only_as_past_and_is_followed_with_a_consent_and_taken_out(network):
     assert product(network, f"implant {TO_PIA} --serial 1", 4)["code"] == "product.no_consent"
     network.chain.grant(PIA, provision(members=("north", "south"), actions=("share",), purposes=("PATSFTY",)))
     product(network, f"issue {OF_LOT} --serial 1 --ward Theatre --unverified")
     product(network, f"{RECALL} --serial 1 --yes")
 
-    assert product(network, f"implant {TO_PIA} --serial 1")["has_recalled_implant"]
+    recalled = product(network, f"implant {TO_PIA} --serial 1", 4)
+    expired = product(network, f"implant {TO_PIA} --serial 2 --expiry 2020-01-31", 4)
+    assert (recalled["code"], expired["code"]) == ("product.recalled", "product.expired")
+    assert "--past" in recalled["hint"]
+    assert product(network, f"implant {TO_PIA} --serial 1 --past")["has_recalled_implant"]
 
     assert [kind for kind, *_ in notices(network)] == ["recall"]
     for _ in range(2):
@@ -119,6 +125,8 @@ def test_a_setting_permits_implants_for_patients_without_a_key_but_not_sharing_t
     product(network, implant)
 
     assert [each["patient"] for each in product(network, "implants")["implants"]] == [keyless]
+    north = network.nodes["north"].trade.implants
+    assert trio.run(north.on_notes_request, "south", parse_did(keyless)) == b""
     assert product(network, f"follow --patient {keyless} --from north", 4, "south")["code"] == "product.no_consent"
     assert product(network, f"implant {TO_PIA} --serial 2", 4)["code"] == "product.no_consent"
 
@@ -143,3 +151,29 @@ def test_a_recall_follows_an_mrn_that_has_moved_to_the_patients_own_chart(networ
     product(network, f"{RECALL} --yes")
 
     assert notices(network) == [("recall", f"GTIN {GTIN}", LOT)]
+
+
+def test_an_implant_follows_a_moved_mrn_and_obeys_an_exclusion_in_its_new_chart(network):
+    north = network.nodes["north"]
+    north.trade.implants.tracks_without_key = True
+    product(network, f"implant {OF_LOT} --patient {register_without_key(network)} --unverified")
+    trio.run(north.patient_numbers.link, PIA.key, ["urn:north|1"], ChangeAttribution(1, "desk", ""))
+    product(network, f"{RECALL} --yes")
+
+    for option in ("--recalled", f"--patient {DID}"):
+        assert [each["patient"] for each in product(network, f"implants {option}")["implants"]] == [DID]
+    excluded = provision(effect="deny", members=("north",))
+    assert network.chain.do("consent.exclude", Exclude(excluded, False), [PIA]).code == "ok"
+    assert product(network, f"lot {OF_LOT}")["here"]["patients"] == []
+    product(network, f"return {OF_LOT} --patient {DID}")
+    assert product(network, "implants")["implants"] == []
+
+
+@pytest.mark.parametrize("pack", [OF_LOT, f"{OF_LOT} --serial 1"])
+def test_verify_names_a_recall_that_was_entered_here(network, pack):
+    assert product(network, f"verify {pack}", Exit.UNVERIFIED)["answer"] == "not-covered"
+
+    product(network, f"{RECALL} --yes")
+
+    assert product(network, f"verify {pack}", Exit.UNVERIFIED)["answer"] == "recalled"
+    assert "is recalled" in network.run(*f"product verify {pack} --node north".split()).stdout
