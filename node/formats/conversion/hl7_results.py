@@ -20,6 +20,7 @@ from node.formats.conversion.datatypes import (
 from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, Json, UnconvertibleError
 from node.formats.conversion.hl7_values import Hl7Segment, find_segment, find_segment_topics, group_segments
 from node.formats.conversion.settings import ConversionSettings
+from node.formats.conversion.stays import refer_to_stay
 from node.formats.fhir.extensions import ISOLATE
 from node.formats.hl7v2.parser import decode_encapsulated_data
 from node.formats.text_extraction import PDF
@@ -65,8 +66,9 @@ def map_results(segments: Sequence[Hl7Segment], conversion: Conversion, settings
     """Add the results of all orders, and those that belong to none."""
     organisms = dict[tuple[str, str], str]()
     category = settings.category_of_sender(segments[0].value(3) or segments[0].value(3, 2))
+    visit = find_segment(segments, "PV1").value(19)
     for group in group_segments(segments, "OBR"):
-        _OrderMapper(group, conversion, organisms, settings, category).map()
+        _OrderMapper(group, conversion, organisms, settings, category).map(visit)
 
 
 def find_test_labels(segments: Iterable[Hl7Segment], settings: ConversionSettings) -> frozenset[str]:
@@ -134,7 +136,7 @@ class _OrderMapper:
         self._specimen, self._specimen_note = _describe_specimens(order, [each for each in group if each.name == "SPM"])
         self._issued_s = order.time(22).seconds
 
-    def map(self) -> None:
+    def map(self, visit: str) -> None:
         facts = list[ClinicalFact]()
         for lines in self._results():
             is_file = lines[0].code(2) in ("ED", "RP")
@@ -143,7 +145,7 @@ class _OrderMapper:
                 facts[-1].topics = find_test_labels(lines, self._settings)
         if self._order.name:
             with self._found.gap_on_failure("DiagnosticReport"):
-                facts.append(self._map_report(tuple(each for each in facts if each.type == "Observation")))
+                facts.append(self._map_report(tuple(each for each in facts if each.type == "Observation"), visit))
             topics = self._find_order_topics()
             for each in facts:
                 each.topics |= topics
@@ -282,7 +284,7 @@ class _OrderMapper:
         has_specimen = self._specimen or self._parent or self._order.text(14) or self._order.text(15)
         return "laboratory" if self._order.name and (has_specimen or is_analysed) else ""
 
-    def _map_report(self, results: tuple[ClinicalFact, ...]) -> ClinicalFact:
+    def _map_report(self, results: tuple[ClinicalFact, ...], visit: str) -> ClinicalFact:
         order = self._order
         status, stage = _REPORT_STATUSES.get(order.code(25), _UNKNOWN)
         if results and not any(each.has_content for each in results):
@@ -297,6 +299,7 @@ class _OrderMapper:
                 build_hl7_concept("v2-0074", section) if category_of_code(section) else self._category(self._test)
             ],
             "code": require_concept(self._test),
+            "encounter": refer_to_stay(visit),
             "effectiveDateTime": self._time.value,
             "conclusion": "\n".join(order.comments).strip(),
         }

@@ -69,7 +69,9 @@ def _subject(fact: StatedFact) -> Hashable:
 
 
 def _results(extract: Resource) -> Resource:
-    return {name: each for name, each in extract.items() if name.startswith(("value", "component", "conclusion"))}
+    """A summary may omit a value's flag. But without a value, the flag is the result, such as "resistant"."""
+    values = {name: each for name, each in extract.items() if name.startswith(("value", "component", "conclusion"))}
+    return values or {name: each for name, each in extract.items() if name == "interpretation"}
 
 
 def _frozen(value: object) -> Hashable:
@@ -86,5 +88,5 @@ def _preference(fact: StatedFact) -> tuple[bool, bool, int]:
 def _is_text_of_report(fact: StatedFact, reports: set[Hashable]) -> bool:
     """HL7 v2 sends a report's text as a result. Without the text, that only repeats the report."""
     extract = fact.extract
-    is_empty = extract["resourceType"] == "Observation" and not (_results(extract) or "interpretation" in extract)
+    is_empty = extract["resourceType"] == "Observation" and not _results(extract)
     return bool(fact.original) and is_empty and _subject(fact) in reports

@@ -170,9 +170,13 @@ class StudyRecordReader:
     ) -> bool:
         """Tell whether a record is an original with unconverted facts that the study might get."""
         table = self._held.derivations
-        if ConversionRoleFlags.ORIGINAL not in table.role_of(entry) or not _is_current(state, record, entry):
+        role = table.role_of(entry)
+        if ConversionRoleFlags.DERIVED in role or not _is_current(state, record, entry):
             return False
         row = read_row_unless_damaged(table.find_original, load_versions(state, record)[0])
+        # An original of release 0.7.0 has no role.
+        if row is None and ConversionRoleFlags.ORIGINAL not in role:
+            return False
         lacking = (
             {each.type for each in row.all_gaps()} if row and row.is_done and row.version == record else {ANY_TYPE}
         )

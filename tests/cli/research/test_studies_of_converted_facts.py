@@ -7,6 +7,7 @@ from datetime import datetime
 import pytest
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from node.hospital.records.store.derivation_table import SourceConversionState
@@ -15,7 +16,7 @@ from testnet.histories import codes
 from testnet.histories.ccda import summary_document
 from testnet.histories.fhir import transaction_bundle, visit_updates
 from testnet.histories.generator import generate_history
-from testnet.histories.hl7 import visit_messages
+from testnet.histories.hl7 import result_message, visit_messages
 from testnet.histories.model import NORTH, ZONE
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
@@ -24,9 +25,6 @@ from tests.support.studies import LOINC, Studies, concept, result
 pytestmark = pytest.mark.slow
 
 EVERYTHING = " ".join(f"--category {each}" for each in ("allergy", "condition", "note", "imaging", "medication"))
-OWN_COLUMNS = ("patient", "id", "hospital", "visit")
-UNSTATED = dict.fromkeys(TYPES, ()) | {"MedicationRequest": ("status",)}
-"""No message ends a ward order, and a list that omits a medicine does not say that it was stopped."""
 
 
 class TwoRoutes(Studies):
@@ -54,7 +52,7 @@ class TwoRoutes(Studies):
     def send_as_fhir(self):
         updates = (each for visit in self.visits for some in visit_updates(self.history, visit) for each in some)
         newest = {(each["resourceType"], each["id"]): each for each in updates}
-        bundle = json.dumps(transaction_bundle(newest.values()))
+        bundle = json.dumps(transaction_bundle([*newest.values(), *spelled_out(newest.values())]))
         self.send(self.patient("by FHIR", "east"), "bundle.json", bundle.encode())
 
     def export(self, terms):
@@ -83,15 +81,16 @@ def test_a_study_gets_the_same_rows_by_both_routes_and_no_identifier_or_text(net
     manifest = study.export(f"{EVERYTHING} --dates exact")
 
     assert manifest["incomplete"] == []
-    for kind, unstated in UNSTATED.items():
-        converted, as_fhir = (
-            sorted([value for name, value in row.items() if name not in (*OWN_COLUMNS, *unstated)] for row in rows)
-            for rows in (comparable(study, "north", kind), study.rows("east", kind))
-        )
-        assert converted == as_fhir, kind
-    for hospital in ("north", "east"):
-        visits = {row["id"] for row in study.rows(hospital, "Encounter")}
-        assert {row["visit"] for row in study.rows(hospital, *TYPES)} - {""} == visits != set()
+    converted = comparable_rows(study, "north")
+    as_fhir = comparable_rows(study, "east")
+    for row in (each for each in converted if each["type"] == "MedicationRequest"):
+        if row["visit"] and row not in as_fhir:
+            assert row["status"] == "active", "no message ends a ward order"
+            row["status"] = "completed"
+        elif not row["visit"] and row["status"] in ("unknown", "completed"):
+            row["status"] = "stopped"  # A list only omits it, or gives its last day.
+    assert sorted(converted, key=str) == sorted(as_fhir, key=str)
+    assert {row["type"] for row in converted if row["visit"]} >= {"Condition", "DiagnosticReport"}
     person = study.history.person
     exported = "".join(each.read_text() for each in study.out.iterdir() if each.is_file())
     identifiers = (person.given, person.family, person.mrns[NORTH], person.national_id, person.phone, str(person.born))
@@ -100,10 +99,67 @@ def test_a_study_gets_the_same_rows_by_both_routes_and_no_identifier_or_text(net
     assert [each for each in identifiers if each in exported] + [each for each in texts if each in facts] == []
 
 
-def comparable(study, hospital, kind):
-    """Leave out what only the messages have: a visit's diagnosis as a Condition, and an antibiogram's own report."""
-    rows = (row for row in study.rows(hospital, kind) if not (kind == "Condition" and row["visit"]))
-    return [row for row in rows if row["code"] != f"loinc:{codes.SUSCEPTIBILITY_PANEL.code}"]
+def comparable_rows(study, hospital):
+    """Return the rows without their pseudonyms. A visit is named by its date."""
+    dates = {"": ""} | {row["id"]: row["date"] for row in study.rows(hospital, "Encounter")}
+    return [
+        row | {"type": kind, "patient": "", "id": "", "hospital": "", "visit": dates[row["visit"]]}
+        for kind in TYPES
+        for row in study.rows(hospital, kind)
+    ]
+
+
+def spelled_out(resources):
+    """Yield what this EHR keeps inside other resources, and HL7 v2 apart: a visit's diagnosis, and an antibiogram."""
+    for each in resources:
+        if each["resourceType"] == "Encounter":
+            yield {
+                "resourceType": "Condition",
+                "id": each["id"],
+                "subject": each["subject"],
+                "category": [
+                    concept("http://terminology.hl7.org/CodeSystem/condition-category", "encounter-diagnosis")
+                ],
+                "code": each["reasonCode"][0],
+                "encounter": {"reference": f"Encounter/{each['id']}"},
+            }
+        if tested := each.get("hasMember"):
+            report = next(whole for whole in resources if tested[0] in whole.get("result", ()))
+            panel = concept(LOINC, codes.SUSCEPTIBILITY_PANEL.code)
+            yield report | {"id": f"{report['id']}S", "code": panel, "result": tested}
+
+
+@pytest.mark.parametrize("custodian", ["north", "south"], ids=["another hospital", "the researcher's hospital"])
+def test_a_study_with_names_gets_facts_but_no_original_narrative_or_segments(network, custodian, tmp_path):
+    studies = Studies(network)
+    study = studies.approved("--with-names " + " ".join(f"--category {each}" for each in CATEGORIES))
+    history = generate_history(1, datetime.now(ZONE).date(), (NORTH,))
+    visit = history.visits[0]
+    (tmp_path / "a.xml").write_text(summary_document(history.person, visit))
+    (tmp_path / "b.hl7").write_text(result_message(history.person, visit, visit.reports[0]) + "\rRXD|1|X^Tea\r")
+
+    def ask(words):
+        return network.ask(*words.split(), "--node", custodian)
+
+    network.ask("key", "new", "pia", "--no-passphrase")
+    ask("patient register --as pia")
+    ask(f"consent grant --to {study} --purpose HRESCH --with-names --as pia")
+    for name in ("a.xml", "b.hl7"):
+        ask(f"record import {tmp_path / name} --patient pia --confirm {history.person.mrns[NORTH]}")
+
+    read = set()
+    refusals = []
+    for each in ask("record list --patient pia")["records"]:
+        out = tmp_path / each["record"]
+        done = network.run(*f"record get {each['record']} --study {study} --out {out} --as ren --node south".split())
+        if out.exists():
+            read.add(json.loads(out.read_text())["resourceType"])
+        else:
+            refusals.append(done.stderr)
+
+    assert {"Observation", "MedicationRequest"} <= read <= {*TYPES, "Flag"}
+    # Both originals, the unconverted segment, and three narratives.
+    assert sum("cannot be de-identified" in each for each in refusals) >= 6, refusals
 
 
 def test_converted_facts_meet_criteria_and_obey_an_exclusion_of_their_original(network):

@@ -30,19 +30,21 @@ class RawMessageDetector:
         self._held = held
         self._is_message = BoundedCache[bytes, bool](_CACHED_MAX)
 
-    def refusal_for_others(self, state: StateReader, record: bytes, entry: RecordEntry, facts: RecordFacts) -> str:
-        """Return the code with which other hospitals are refused a version; empty if it is no message."""
+    def refusal_for_others(
+        self, state: StateReader, record: bytes, entry: RecordEntry, facts: RecordFacts
+    ) -> str | None:
+        """Return the code with which other hospitals are refused an original; empty for C-CDA, None for no original."""
         try:
             details = self._held.data_keys.describe(record, entry.pointer, entry.commitment).details
         except SealError:
-            return ""  # Its holders decide.
+            return None  # Its holders decide.
         has_role = details & ConversionRoleFlags.ORIGINAL.value
         # An original of release 0.7.0 has no role, but is linked to its derived records.
         if details & ConversionRoleFlags.DERIVED.value or not (has_role or facts.together):
-            return ""
+            return None
         row = self._held.derivations.find_original(load_versions(state, record)[0])
         if row is None and not has_role:
-            return ""
+            return None
         code = RAW_MESSAGE if row and row.is_fully_derived else NOT_CONVERTED
         if row and row.version == record and row.is_message is not None:
             return code if row.is_message else ""

@@ -79,6 +79,7 @@ DERIVED = "derived"
 IN_DOUBT = "record.in_doubt"
 SILENT = frozenset({DENIED, MISFILED, ERASED, RAW_MESSAGE})
 """The refusals that a response need not mention. After any other, it is incomplete."""
+_NOT_FOR_STUDIES = "study.no_view"
 _COPYING = ("share", "read")
 _DAMAGE = (RowDamagedError, DataKeyDamagedError)
 
@@ -106,6 +107,7 @@ class RecordReleasePolicy:
         protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
         is_for_patient_only, through_originals, is_text: as in ``DerivedRecordRestrictions``.
+        is_original: it is a C-CDA document or an HL7 v2 message, which not even a study with names gets.
         closed_to_others: the code of the reason why only the patient and the custodian's staff get it.
     """
 
@@ -120,6 +122,7 @@ class RecordReleasePolicy:
     is_for_patient_only: bool = False
     through_originals: tuple[RecordFacts, ...] = ()
     is_text: bool = False
+    is_original: bool = False
     closed_to_others: str = ""
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
@@ -128,8 +131,6 @@ class RecordReleasePolicy:
             return self.closed
         if self.is_for_patient_only and permit.requester != self.entry.patient:
             return ERASED
-        if permit.study and self.is_text:
-            return DENIED
         if self.through_originals:
             return self._by_any_original(lambda each: each.for_permit(state, permit, time_ms))
         return self._for_reader(state, permit, time_ms)
@@ -154,7 +155,11 @@ class RecordReleasePolicy:
             return self._in_related_charts(state, partial(self._hides_from_delegate, state, permit, time_ms // 1000))
         about = (permit.requester, permit.purpose, time_ms // 1000, permit.study)
         is_excluded = partial(self._excludes_reader, state, *about, _ground_of(permit))
-        return self._in_related_charts(state, is_excluded) or self.for_staff_of(state, permit.member)
+        if code := self._in_related_charts(state, is_excluded):
+            return code
+        if permit.study and (self.is_original or self.is_text):
+            return _NOT_FOR_STUDIES
+        return self.for_staff_of(state, permit.member)
 
     def for_staff_of(self, state: StateReader, member: str) -> str:
         """Decide only whether the record may leave for a member's staff at all."""
@@ -462,7 +467,7 @@ class ReleasePolicyFactory:
             chart_facts = facts_of_chart(entry.patient)
             limits = derivations.limits_of(record, entry, facts)
             closed = limits.refusal_code or self._why_closed(record, entry, chart_facts)
-            closed_to_others = self._messages.refusal_for_others(state, record, entry, facts) if is_held else ""
+            closed_to_others = self._messages.refusal_for_others(state, record, entry, facts) if is_held else None
         except _DAMAGE as error:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
             chart_facts = _OPEN_CHART
@@ -473,7 +478,8 @@ class ReleasePolicyFactory:
             entry=entry,
             known=facts,
             closed=closed,
-            closed_to_others=closed_to_others,
+            closed_to_others=closed_to_others or "",
+            is_original=closed_to_others is not None,
             is_for_patient_only=limits.is_for_patient_only,
             through_originals=limits.through_originals,
             is_text=limits.is_text,
