@@ -18,6 +18,7 @@ _ADVICE = {
     "unclaimed": "{member} has another chart of yours, without a key. Ask its desk to merge it, or to let you claim it",
     "claimed": "{member} has another chart of yours, with its own key. Link both with caretrace patient link",
     "linked": "{member} has a linked chart whose key is not in this wallet. Repeat the command with that key",
+    "not_requested": "{member} has a linked chart of yours. To cover it too, add --linked",
     "elsewhere": "your linked chart at {member} is read through the node of {member}. Repeat the command there",
     "emptied": "{member} keeps blocked copies of the records of a merged duplicate. Ask its privacy officer",
 }
@@ -56,13 +57,23 @@ def readable_here(session: Session, account: PatientAccount) -> PatientAccount:
     """Return an account for reading records, which each key does only through the node of its own hospital."""
     here = PatientAccount([], [*account.uncovered])
     for key in account.linked_keys:
-        did = encode_did(key.did)
-        member = session.present_name(session.asking_as(did).member_of(did))
-        if member == session.status.member:
+        chart = _chart_of(session, key, "elsewhere")
+        if chart.member == session.status.member:
             here.linked_keys.append(key)
         else:
-            here.uncovered.append(OwnChart(member=member, patient=did, status="elsewhere"))
+            here.uncovered.append(chart)
     return here
+
+
+def without_linked(session: Session, account: PatientAccount) -> PatientAccount:
+    """Return an account for an action that was requested for only one chart."""
+    linked = (_chart_of(session, each, "not_requested") for each in account.linked_keys)
+    return PatientAccount([], [*linked, *account.uncovered])
+
+
+def _chart_of(session: Session, key: Key, status: str) -> OwnChart:
+    did = encode_did(key.did)
+    return OwnChart(member=session.present_name(session.asking_as(did).member_of(did)), patient=did, status=status)
 
 
 def name_other_charts(session: Session, account: PatientAccount, gaps: list[RecordGap]) -> list[RecordGap]:

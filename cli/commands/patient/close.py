@@ -9,7 +9,7 @@ from caretrace.answers.record import Record
 from caretrace.client.errors import usage_error
 from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import call_operation, fetch_person, find_signer_and_patient
-from caretrace.client.own_charts import PatientAccount, describe_uncovered, find_account
+from caretrace.client.own_charts import PatientAccount, describe_uncovered, find_account, without_linked
 from caretrace.client.record_lists import list_records
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -35,15 +35,18 @@ _AT_ONCE = 50
 @click.command("close", cls=CliCommand, example="caretrace patient close --as pia --node north")
 @click.option("--as", "who", metavar="NAME", help="Who signs: the patient, or a guardian.  [the only key]")
 @click.option("--patient", metavar="PATIENT", help="The patient, if a guardian signs.  [the signer]")
+@click.option("--linked", "with_linked", is_flag=True, help="Also erase the charts that you have linked with it.")
 @click.option("--yes", is_flag=True, help="Do not ask. Nobody can undo an erasure.")
 @with_signing_session
-def close_chart_and_request_erasure(session: Session, who: str | None, patient: str | None, yes: bool) -> CommandResult:
+def close_chart_and_request_erasure(
+    session: Session, who: str | None, patient: str | None, with_linked: bool, yes: bool
+) -> CommandResult:
     """Close a patient's whole file, and ask for the erasure of all its records.
 
     An exclusion keeps everybody out, also in emergencies, and hospitals copy nothing more from their own systems. A
     hospital may have to keep a record by law, and keeps its own systems as they are. The trail stays on the ledger.
 
-    This covers the charts that you have linked, if the wallet has their keys. It names your other charts, which stay.
+    It names your other charts, whose records stay. --linked needs their keys in the wallet.
 
     If the command is interrupted, run it again. consent end-exclusion opens the file for new records.
     """
@@ -51,11 +54,16 @@ def close_chart_and_request_erasure(session: Session, who: str | None, patient: 
     if ward:
         _require_guardian(session, did, key)
     account = PatientAccount([], []) if ward else find_account(session, key)
+    if not with_linked:
+        account = without_linked(session, account)
     linked = [(session.asking_as(encode_did(each.did)), each, encode_did(each.did)) for each in account.linked_keys]
     if not yes:
         told = {"patient": session.wallet.shown(did), "records to erase": len(_unerased(session, did))}
         told |= {f"records of the linked {each.name}": len(_unerased(asking, other)) for asking, each, other in linked}
-        confirm_cosigning(told, "Close this file, also for emergencies, and erase its records? Nobody can undo that")
+        if account.uncovered:
+            told["not erased"] = printable("; ".join(map(describe_uncovered, account.uncovered)))
+        what = "these files" if linked else "this file"
+        confirm_cosigning(told, f"Close {what}, also for emergencies, and erase the records? Nobody can undo that")
     fields = _close_chart(session, key, did, ward)
     others = [_close_chart(*each, None) for each in linked]
     count = sum(len(each["erasures"]) for each in (fields, *others))

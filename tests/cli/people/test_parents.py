@@ -96,7 +96,7 @@ def test_an_objector_claims_her_file_and_closes_it_in_one_step_that_can_be_repea
     assert desk(f"consent show {done['exclusion']}")["emergency"]
 
 
-def test_export_and_erasure_cover_a_linked_chart(desk: Desk, tmp_path: Path) -> None:
+def test_an_export_covers_a_linked_chart_and_an_erasure_does_so_on_request(desk: Desk, tmp_path: Path) -> None:
     for name in ("lea", "lea-again"):
         desk.new_key(name)
         desk(f"patient register --as {name}")
@@ -104,8 +104,10 @@ def test_export_and_erasure_cover_a_linked_chart(desk: Desk, tmp_path: Path) -> 
     record = desk.add_record("lea-again")
 
     exported = desk(f"patient export --as lea --out {tmp_path}")
-    closed = desk("patient close --as lea --yes")
+    alone = desk("patient close --as lea --yes")
+    closed = desk("patient close --as lea --yes --linked")
 
+    assert [(each["member"], each["status"]) for each in alone["not_erased"]] == [("north", "not_requested")]
     assert [each.stem for each in tmp_path.glob("other-charts/*/records/*")] == [record]
     assert (exported["linked"][0]["trail_complete"], exported["unproved_charts"]) == (True, [])
     assert ([each["erasures"] for each in closed["linked"]], "not_erased" in closed) == ([[record]], False)

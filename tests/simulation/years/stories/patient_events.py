@@ -194,7 +194,7 @@ async def erase(s: Scene) -> None:
 @event(when=lambda s: is_adult_with_key(s) or (s.key and version_in_force(s.town.network.state) >= 5))
 async def close_file(s: Scene) -> None:
     """{s.person} closes the whole file, and has it erased"""
-    closed = await s.choose(f"patient close --patient {s.key.did} --yes")
+    closed = await s.choose(f"patient close --patient {s.key.did} --linked --yes")
     # A file that is already closed keeps its one exclusion.
     linked = {each["patient"]: each["exclusion"] for each in closed.get("linked", ())}
     s.person.exclusions = [each for each in s.person.exclusions if each.id != closed["exclusion"]]
