@@ -30,6 +30,7 @@ from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.person import BY_MERGE
+from node.ledger.contracts.entries import CUSTODIANS, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed_patient
 
 TASKS_SHOWN = 100
@@ -220,9 +221,18 @@ class IdentityReviewWorklist:
 
     async def _move_records(self, duplicate: bytes, survivor: bytes, mrn: str, by: str) -> None:
         cause = ChangeAttribution(self._context.wall_ms(), by, "the desk has merged a duplicate chart")
-        if refused := await self._moves.empty_duplicate(duplicate, survivor, cause):
-            review = mpi.MrnReview("not_moved", mrn, tuple(refused))
-            await self._index.apply(mpi.MrnReviewChanged(mrn, review, is_open=True))
+        await self._moves.empty_duplicate(duplicate, survivor, mrn, cause)
+
+    def _may_move_records(self, duplicate: bytes, survivor: bytes) -> bool:
+        """A move cannot be undone, ends a hold, and leaves other hospitals' records where no reader would look."""
+        state = self._context.state
+        member = self._context.member
+        return (
+            is_unclaimed_patient(state, duplicate)
+            and may_add_records(state, survivor, member, self._context.wall_ms())
+            and all(is_member_or_successor(member, each, state) for each in CUSTODIANS.get(state, duplicate))
+            and not any(map(self._store.is_held, (duplicate, survivor)))
+        )
 
     def _link_tasks(self, by: str) -> Iterator[_Task]:
         for chart, link in self._index.relations.links_to_review():
@@ -257,9 +267,8 @@ class IdentityReviewWorklist:
         if not first.mrn or (link.is_suspected_duplicate and link.chart in self._index.person_of(chart).same):
             return None
         kind = _kind_of(link, is_local=bool(second.mrn))
-        context = self._context
-        if kind == "move" and not may_add_records(context.state, chart, context.member, context.wall_ms()):
-            kind = "matched"  # She has closed her chart, or left this hospital.
+        if kind == "move" and second.mrn and not self._may_move_records(link.chart, chart):
+            kind = "matched"
         decide = partial(self._index.link_charts, chart, link.chart, by=by)
         actions: dict[Decision, Callable[[], Awaitable[object]]] = {}
         if kind == "move":

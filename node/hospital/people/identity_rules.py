@@ -177,6 +177,10 @@ def grade_match(
     """
     traits = compare_traits(one, other)
     conflicts = conflicting_traits(one, other)
+    # Two hospitals often spell a middle name differently. Twins are told apart by the identifier, or by the desk.
+    if "given name" in conflicts and name_tokens(one.given)[0] == name_tokens(other.given)[0]:
+        conflicts.remove("given name")
+    has_given_name = "given name" in traits and "given name" not in conflicts
     if has_mrn:
         traits["MRN"] = True
     if is_confirmed:
@@ -184,7 +188,7 @@ def grade_match(
         return MatchResult("match" if is_waived else "possible", traits)
     has_identifier = has_mrn or traits.get("national identifier", False)
     has_birth = one.birth_date == other.birth_date and one.birth_date.count("-") == 2
-    if has_identifier and has_birth and traits.get("given name") and not conflicts:
+    if has_identifier and has_birth and has_given_name and not conflicts:
         return MatchResult("match", traits)
-    has_name = bool(traits.get("given name") and traits.get("family name"))
+    has_name = has_given_name and traits.get("family name", False)
     return MatchResult("possible" if has_name + has_birth + has_identifier >= 2 else None, traits)

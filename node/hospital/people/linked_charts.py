@@ -100,9 +100,9 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         announced: those of them whose hospital has learned of the move.
         graded: the links of the master patient index, oldest first. Each is stored under both of its charts.
         to_ask, discovered_at: the hospitals that must compare the chart, and those that have done so once.
-        discovered_ms: when the last round of discovery was complete.
         too_old: those of them whose release could not compare it.
         revision: counts the requests for that, so that an outdated response settles none.
+        discovered_ms: when the partners that know no chart were last asked.
         extended_to: only release 0.8.0 used it, for its treatments on matched charts.
         follows_restore: it was registered while ``lost_mrns`` listed patients.
     """

@@ -148,25 +148,28 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
                 await self.store_link(chart, link)
 
     async def refresh(self, chart: bytes) -> None:
-        """Ask the ``overdue_partners`` for a reader, who waits only briefly. The rest is done in the background."""
+        """Ask the overdue partners for a reader, who waits only briefly. The rest is done in the background."""
         lock = self._refresh_locks.setdefault(chart, trio.Lock())
         with trio.move_on_after(READER_WAIT_S):
             async with lock:
                 relations = await in_thread(self._relations.relations, chart, reads_only=True)
-                members = self.overdue_partners(relations) - relations.to_ask
+                members = self._overdue_partners(relations) - relations.to_ask
                 if members and await self._traits_of(chart):
                     try:
                         await self._mark_to_ask(chart, members)
+                        asked = partial(replace, discovered_ms=self._context.wall_ms())
+                        await in_thread(self._relations.change, chart, asked)
                         await self._update_chart(chart, set())
                     finally:
                         self.enqueue(chart)
 
-    def overdue_partners(self, relations: StoredChartRelations) -> set[str]:
+    def _overdue_partners(self, relations: StoredChartRelations) -> set[str]:
         """Return the partners that knew no chart of a patient, and have not been asked for a while."""
         is_recent = 0 <= self._context.wall_ms() - relations.discovered_ms < REDISCOVERY_MS
-        return set() if is_recent else self._partners_without_chart(relations)
+        return set() if is_recent else self.partners_without_chart(relations)
 
-    def _partners_without_chart(self, relations: StoredChartRelations) -> set[str]:
+    def partners_without_chart(self, relations: StoredChartRelations) -> set[str]:
+        """Return the partners that knew no chart of a patient when they last answered."""
         state = self._context.state
         links = (each for each in relations.graded if each.grade in ("match", "possible"))
         knowing = {sponsor_of_chart(state, each.chart) for each in links}
@@ -220,8 +223,10 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         """Store a link, have the members keep its restrictions, and tell this hospital's patient of it."""
         state = self._context.state
         member = self._context.member
-        for pair in await in_thread(self._relations.set_link, state, chart, link):
-            await self._tombstones.record_possible_match(*pair)
+        # A reader or the desk may stop waiting here, and ``set_link`` returns each pair only once.
+        with trio.CancelScope(shield=True):
+            for pair in await in_thread(self._relations.set_link, state, chart, link):
+                await self._tombstones.record_possible_match(*pair)
         self._treatments.enqueue(chart, link.chart)
         if link.grade in ("match", "possible") and not link.is_suspected_duplicate:
             for own, other in ((chart, link.chart), (link.chart, chart)):
@@ -297,7 +302,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             to_ask = frozenset(left) if now.revision == relations.revision else now.to_ask
             answered = asked - {*left}
             too_old = (now.too_old - answered) | (answered & self._outdated)
-            if answered and self._partners_without_chart(now) <= answered:
+            if answered and self.partners_without_chart(now) <= answered:
                 now = replace(now, discovered_ms=self._context.wall_ms())
             return replace(now, to_ask=to_ask, discovered_at=now.discovered_at | answered, too_old=too_old)
 

@@ -127,7 +127,7 @@ class MatchedChartFinder:
         is_treated = bool(mrns) and self._index.treatments.current(chart) is not None
         unanswered = relations.to_ask - relations.discovered_at
         if is_treated:
-            unanswered |= relations.to_ask & self._index.discovery.overdue_partners(relations)
+            unanswered |= relations.to_ask & self._index.discovery.partners_without_chart(relations)
         causes = {
             "identity": is_reviewed or len(matches) < len(person.same),
             "possible_match": not is_own and bool(person.possible),

@@ -7,6 +7,7 @@ import trio
 from caretrace.answers.patient_names import MoveProgress
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.member.threads import in_thread
+from node.hospital.people.mpi import MrnReview, MrnReviewChanged
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.corrections.misfiled import MrnMover, MrnMoveRequest
 
@@ -32,21 +33,24 @@ class MrnMoveService:
                     if source != await self._mover.owner(mrn):
                         await self._index.follow_move([mrn], source, target)
 
-    async def empty_duplicate(self, duplicate: bytes, survivor: bytes, cause: ChangeAttribution) -> list[str]:
-        """Move all MRNs and records of a merged chart. Return the records that cannot be moved.
+    async def empty_duplicate(self, duplicate: bytes, survivor: bytes, mrn: str, cause: ChangeAttribution) -> None:
+        """Move a merged chart's MRNs and records. Records that cannot move become a task for the survivor's ``mrn``.
 
         Both charts stay matched until the last record has moved. So after a crash, readers miss nothing, and the desk
         still has its task.
         """
         async with self._moving:
             mrns = await in_thread(self._present_and_former_mrns, duplicate, survivor)
-            request = MrnMoveRequest(numbers=tuple(mrns), only=False, records=(), all=True, dry_run=False)
+            request = MrnMoveRequest(
+                numbers=tuple(mrns), only=False, records=(), all=True, dry_run=False, source=duplicate
+            )
             pages = [await self._move_some(request, survivor, cause)]
             while pages[-1].left:
                 pages.append(await self._move_some(request, survivor, cause))
-            refused = [*dict.fromkeys(each.record for page in pages for each in page.refused)]
+            if refused := dict.fromkeys(each.record for page in pages for each in page.refused):
+                review = MrnReview("not_moved", mrn, tuple(refused))
+                await self._index.apply(MrnReviewChanged(mrn, review, is_open=True))
             await self._index.follow_move(mrns, duplicate, survivor)
-        return refused
 
     def _present_and_former_mrns(self, duplicate: bytes, survivor: bytes) -> list[str]:
         """Return a duplicate's MRNs, with those that have moved to the survivor already. This blocks."""

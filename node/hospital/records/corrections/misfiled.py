@@ -475,6 +475,7 @@ class MrnMoveRequest(msgspec.Struct, frozen=True, kw_only=True):
         only: leave the other MRNs that came with them.
         records: undecided records that move too; with ``all``, every one.
         dry_run: only decide.
+        source: take records only from this chart, and from none that had the MRNs before it.
     """
 
     numbers: tuple[str, ...]
@@ -482,6 +483,7 @@ class MrnMoveRequest(msgspec.Struct, frozen=True, kw_only=True):
     records: tuple[str, ...]
     all: bool
     dry_run: bool
+    source: bytes | None = None
 
 
 class _MovePlan(NamedTuple):
@@ -558,12 +560,15 @@ class MrnMover:
 
     def _moving_mrns(self, request: MrnMoveRequest, wrong: Sequence[str], target: bytes) -> list[str]:
         """Return the ``wrong`` MRNs last. As long as they are wrong, a repeated request finds the others."""
-        sources = self._sources(request.numbers, target) if request.all and not request.only else ()
+        sources = self._sources(request, target) if request.all and not request.only else ()
         mrns = [*(each for source in sources for each in self._mrn_index.renumberings(request.numbers, source)), *wrong]
         return [*self._mrn_index.companions(mrns, only_ids=request.only), *mrns]
 
-    def _sources(self, mrns: Sequence[str], target: bytes) -> list[bytes]:
-        """Return the other charts that have or had these MRNs."""
+    def _sources(self, request: MrnMoveRequest, target: bytes) -> list[bytes]:
+        """Return the other charts that have or had the MRNs."""
+        if request.source:
+            return [request.source]
+        mrns = request.numbers
         former = {each.source for mrn in mrns for each in self._mrn_index.moves(mrn)}
         return sorted(former.union(filter(None, map(self._mrn_index.owner, mrns))) - {target})
 
@@ -608,7 +613,7 @@ class MrnMover:
         """Sort the records of everybody who had these MRNs wrongly. ``mrns`` are about to move."""
         known = self._mrn_index
         plan = _MovePlan([], [], [])
-        for source in self._sources(request.numbers, target):
+        for source in self._sources(request, target):
             gone = [each for each in known.mrns_of(target) if source in {m.source for m in known.moves(each)}]
             kept = [each for each in known.mrns_of(source) if each not in mrns]
             plan.kept_mrns.extend(kept)

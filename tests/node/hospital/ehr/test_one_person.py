@@ -1,12 +1,15 @@
 """One person has several charts: they are found, merged and separated again, and no reader misses one silently."""
 
 import pytest
+from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.consent import CLOSING, Exclude
 from caretrace.protocol.own_log import log_fetch_grant_signing_bytes
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.signatures import sign
 from node.hospital.ehr.identity import discovery
+from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.vault.errors import VaultUnreachableError
 from tests.support.small_ledger import Actor
@@ -44,6 +47,23 @@ async def test_a_report_that_a_partner_writes_during_the_stay_is_found(north, so
 
     assert await north.see("101", DIAGNOSIS) != [], "the report, or a gap while it is being copied"
     assert await north.see("101", DIAGNOSIS) == ["Carcinoma"]
+
+
+@in_region
+async def test_while_one_partner_is_offline_not_every_read_asks_the_others_again(north, monkeypatch):
+    monkeypatch.setattr(discovery, "READER_WAIT_S", 600)
+    north.start(discovery_partners=("south", "east"))
+    await north.admit("101", "Ada Berg")
+    await north.region.settle()
+    store = north.node.source.index.relations
+    chart = north.chart("101")
+    store.change(chart, lambda now: replace(now, discovered_at=frozenset({"south", "east"}), discovered_ms=0))
+    requests = store.relations(chart).revision
+
+    for _ in range(3):
+        assert await north.see("101") == ["source.matching"]
+
+    assert store.relations(chart).revision == requests + 1
 
 
 @pytest.mark.parametrize("merged_by", ["desk", "A40", "FHIR"])
@@ -113,6 +133,54 @@ async def test_the_desk_moves_a_merged_duplicates_records_into_her_account(north
     assert (north.chart("102"), await north.tasks(), await south.tasks()) == (ada.key, [], [])
     own = await north.desk(f"/v1/patient-files/own?patient={encode_did(ada.key)}")
     assert {each["member"]: each["status"] for each in own["charts"]} == {"north": "emptied", "south": "unclaimed"}
+
+
+async def merge_into_account(site):
+    ada = await site.register_with_key("101", "Ada Berg")
+    await site.admit("102", "Ada Berg", allergy="Latex")
+    await site.region.settle()
+    await site.merge("102", "101")
+    return ada
+
+
+@in_region
+async def test_no_records_move_while_the_duplicates_mrn_is_on_hold(north):
+    await merge_into_account(north)
+    north.put_patient("102", "Bruno Klee", "1971-05-06")
+
+    await north.report("A08", "102")
+
+    assert [each["kind"] for each in await north.tasks()] == ["overlay"]
+
+
+@in_region
+async def test_records_move_into_a_closed_chart_so_that_she_can_erase_them(north):
+    ada = await merge_into_account(north)
+    assert north.region.chain.do("consent.exclude", Exclude(CLOSING, True), [ada], "north").code == "ok"
+
+    await north.decide("move", "same")
+
+    assert (north.chart("102"), await north.tasks()) == (ada.key, [])
+
+
+@in_region
+async def test_a_move_takes_nothing_from_the_patient_who_once_had_the_duplicates_mrn(north, monkeypatch):
+    with monkeypatch.context() as earlier:
+        earlier.setattr(RecordProvenance, "keep_delivery", lambda *_: None)
+        await north.admit("103", "Bruno Klee", allergy="Peanut")
+        await north.region.settle()
+    await merge_into_account(north)
+    mistyped = f"{north.system}|999"
+    await north.node.patient_numbers.link(north.chart("103"), [mistyped])
+    moved = await north.desk(
+        "/v1/patient-numbers/moves", numbers=[mistyped], patient=encode_did(north.chart("102")), reason="mistyped"
+    )
+    assert moved["undecided"]
+
+    await north.decide("move", "same")
+
+    assert "Peanut" not in await north.see("101")
+    assert await north.see("103") == ["Peanut"]
 
 
 @in_region

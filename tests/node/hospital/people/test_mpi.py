@@ -152,3 +152,10 @@ def test_a_merge_that_arrives_after_its_unlink_changes_nothing():
 )
 def test_a_match_between_hospitals_needs_an_identifier_or_the_desk(other, evidence, grade):
     assert grade_match(person(f"{IDA},x1"), person(other), **evidence).grade == grade
+
+
+@pytest.mark.parametrize(("national_id", "grade"), [("x1", "match"), ("", "possible"), ("x2", "possible")])
+def test_another_middle_name_at_a_second_hospital_hides_no_chart(national_id, grade):
+    found = grade_match(person("Ida Ann,Alt,1991-02-01,x1"), person(f"Ida Anne,Alt,1991-02-01,{national_id}"))
+
+    assert (found.grade, found.traits["given name"]) == (grade, False)
