@@ -84,6 +84,8 @@ class PatientMatch(Struct, kw_only=True):
     address: str | None
     exact: bool
     sex: Omittable[str] = UNSET
+    held: Omittable[bool] = UNSET
+    """In a search by MRN: the EHR has reported another person under it."""
 
 
 class PatientDeath(Struct, kw_only=True):

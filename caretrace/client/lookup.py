@@ -63,11 +63,11 @@ def find_did(session: Session, name_or_did: str) -> str:
         raise CareTraceError(error.code, detail, exit_code=error.exit_code, hint=error.hint) from None
 
 
-def find_did_by_mrn(session: Session, mrn: str, by: str = "") -> str | None:
+def find_did_by_mrn(session: Session, mrn: str, by: str = "", *, may_be_held: bool = False) -> str | None:
     """Return the chart with an MRN, as ``[SYSTEM|]VALUE``. The hospital logs this as a search of the person ``by``.
 
     Raises:
-        CareTraceError: several patients have this MRN, or the caller may not search.
+        CareTraceError: several patients have this MRN, it is on hold, or the caller may not search.
     """
     from caretrace.operations.patient_names import FIND_PATIENTS, NameSearch
 
@@ -76,6 +76,9 @@ def find_did_by_mrn(session: Session, mrn: str, by: str = "") -> str | None:
     if len(dids) > 1:
         detail = f"{len(dids)} registered patients have the MRN {mrn}"
         raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="write it as SYSTEM|VALUE")
+    if not may_be_held and any(each.held for each in found):
+        detail = f"the EHR has reported another person under the MRN {mrn}"
+        raise CareTraceError("patient.unconfirmed", detail, hint="the desk decides that: caretrace patient worklist")
     return dids[0] if dids else None
 
 
@@ -83,7 +86,7 @@ def _find_by_mrn_if_permitted(session: Session, mrn: str) -> str | None:
     try:
         return find_did_by_mrn(session, mrn)
     except CareTraceError as error:
-        if error.code == "patient.unknown" or error.exit_code == Exit.UNREACHABLE:
+        if error.code in ("patient.unknown", "patient.unconfirmed") or error.exit_code == Exit.UNREACHABLE:
             raise
         return None
 

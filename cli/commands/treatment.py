@@ -42,7 +42,7 @@ from cli.times import END, MOMENT
 from cli.writing import submit_payload
 
 _PROVISION: Form[Provision] = Form(Provision, 1 << 16)
-_patient = click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
+_patient = click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
 
 
 @click.group(cls=CommandGroup)

@@ -242,7 +242,7 @@ def _end(
 
 
 @consent.command("list", example="caretrace consent list --patient pia --node north")
-@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
+@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
 @with_read_only_session
 @scoped_to_member
 def list_consents(session: Session, who: str) -> CommandResult:
@@ -477,7 +477,7 @@ def _change_team(
 
 
 @team.command("list", example="caretrace consent team list --patient pia --node north")
-@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
+@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
 @with_read_only_session
 @scoped_to_member
 def list_teams(session: Session, who: str) -> CommandResult:

@@ -123,7 +123,7 @@ def find_chart(session: Session, did_or_mrn: str) -> PatientFile:
     if is_did(did_or_mrn):
         did: str | None = find_did(session, did_or_mrn)
     else:
-        did = find_did_by_mrn(session, did_or_mrn, current_os_user_name())
+        did = find_did_by_mrn(session, did_or_mrn, current_os_user_name(), may_be_held=True)
     if did is None:
         detail = f"no registered patients have the MRN {did_or_mrn}"
         raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="caretrace patient find")

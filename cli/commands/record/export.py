@@ -38,7 +38,7 @@ from cli.summary import StatusMark, Summary, format_count
     example="caretrace record export --patient pia --category laboratory --purpose TREAT --as ben --out results "
     "--node south",
 )
-@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
+@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
 @click.option("--category", "categories", metavar="CODE", multiple=True, help="Only these records.  [all]")
 @click.option("--purpose", "code", metavar="CODE", help="Purpose of use, such as TREAT.  [PATRQT for your own records]")
 @click.option("--case", "case_id", metavar="CASE", help="In this emergency, which you have opened.")

@@ -108,7 +108,7 @@ def record() -> None:
     "add", example="caretrace record add result.json --patient pia --category laboratory --date 2026-11-03 --node north"
 )
 @click.argument("path", metavar="FILE", type=click.Path(path_type=Path, exists=True))
-@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
+@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
 @click.option(
     "--category",
     "code",
@@ -197,7 +197,7 @@ def _with_conversion(session: Session, added: CommandResult, made: FiledRecord, 
     example="caretrace record list --patient pia --node north\n"
     "caretrace record list --patient pia --linked --node north",
 )
-@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
+@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
 @click.option("--linked", is_flag=True, help="Also those of other DIDs that the patient has told this hospital of.")
 @with_read_only_session
 def list_records(session: Session, who: str, linked: bool) -> CommandResult:

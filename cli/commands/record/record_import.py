@@ -123,7 +123,7 @@ class _Sending(NamedTuple):
     "caretrace record import bundle.json --patient pia --node north",
 )
 @click.argument("path", metavar="BUNDLE", type=click.Path(path_type=Path, exists=True))
-@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
+@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
 @click.option("--confirm", metavar="MRN", help="The patient's MRN or id in the file: confirms who they are.")
 @click.option("--dry-run", is_flag=True, help="Show how each record would be classified; store nothing.")
 @click.option("--system", metavar="NAME", help="The system or program that made the file.  [import]")

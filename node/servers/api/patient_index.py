@@ -590,7 +590,12 @@ class PatientNameRoutes:
                 found, silent = await self._search.find(query, who, everywhere=search.everywhere)
         except PatientSearchError as error:
             raise ProblemError(400, error.code, str(error), field=error.field) from None
-        return PatientMatches(patients=[_show_match(each) for each in found], unanswered=silent)
+        shown = [_show_match(each) for each in found]
+        if query.number and not search.everywhere:
+            for match, patient in zip(found, shown, strict=True):
+                if match.did and await in_thread(self._services.ehr.index.store.is_held, match.did, reads_only=True):
+                    patient.held = True
+        return PatientMatches(patients=shown, unanswered=silent)
 
     @route(
         "POST /v1/patient-names/show",

@@ -30,6 +30,7 @@ export async function show(here) {
   if (argument.startsWith('did:')) return recordsOf(here, argument, isFromEhr);
   const { patients } = await post(me, '/v1/patient-names/find', { number: argument });
   const exact = patients.filter((each) => each.exact);
+  if (exact.some((each) => each.held)) return choosing(here, words('chart.mrnHeld', { mrn: argument }));
   if (exact.length === 1 && exact[0].patient) return recordsOf(here, exact[0].patient, isFromEhr);
   return choosing(here, words(exact.length > 1 ? 'chart.mrnAmbiguous' : 'chart.mrnUnknown', { mrn: argument }));
 }

@@ -3,6 +3,7 @@ export default {
   'chart.title': 'Übersicht',
   'chart.open': 'Übersicht öffnen',
   'chart.mrnUnknown': 'CareTrace hat in diesem Krankenhaus keine Akte mit der Patientennummer {mrn}. Andere Krankenhäuser kennen vielleicht den Namen.',
+  'chart.mrnHeld': 'Das KIS hat unter der Patientennummer {mrn} eine andere Person gemeldet. Suchen Sie mit Name und Geburtsdatum, oder fragen Sie die Aufnahme.',
   'chart.mrnAmbiguous': 'Mehrere Personen haben die Patientennummer {mrn}. Suchen Sie mit Name und Geburtsdatum.',
   'chart.opens': { one: 'Allergien, Medikamente, Diagnosen, Befunde und Notizen. Dafür wird {count} Eintrag gelesen.', other: 'Allergien, Medikamente, Diagnosen, Befunde und Notizen. Dafür werden bis zu {count} Einträge gelesen.' },
   'chart.incomplete': 'Diese Übersicht ist unvollständig.',

@@ -3,6 +3,7 @@ export default {
   'chart.title': 'Summary',
   'chart.open': 'Open the summary',
   'chart.mrnUnknown': 'CareTrace has no chart with the MRN {mrn} at this hospital. Other hospitals may know the patient by name.',
+  'chart.mrnHeld': 'The EHR has reported another person under the MRN {mrn}. Search with name and birth date, or ask the registration desk.',
   'chart.mrnAmbiguous': 'Several patients have the MRN {mrn}. Search with name and birth date.',
   'chart.opens': { one: 'Allergies, medicines, problems, results and notes. This reads {count} record.', other: 'Allergies, medicines, problems, results and notes. This reads up to {count} records.' },
   'chart.incomplete': 'This summary is incomplete.',

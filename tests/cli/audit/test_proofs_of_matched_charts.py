@@ -16,6 +16,7 @@ from caretrace.keys.did import parse_did
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.ids import IdKind
 from node.hospital.people.linked_charts import ChartLink
+from node.hospital.people.mpi_store import MpiStore
 from tests.cli.conftest import enrol
 from tests.support.audit_trail_ledger import holder
 from tests.support.fixtures.claiming_charts_fixtures import Desk
@@ -92,6 +93,21 @@ def test_a_command_takes_an_mrn_in_place_of_a_did(charts: Charts) -> None:
     assert charts.desk("patient show 2", "south")["did"] == charts.matched
     assert charts.desk("record list --patient 002") == charts.desk(f"record list --patient {charts.merged}")
     assert charts.desk.refusal("record list --patient n404", Exit.NOT_FOUND) == "name.not_found"
+
+
+def test_an_mrn_on_hold_names_no_chart_to_read_or_write(charts: Charts, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(MpiStore, "is_held", lambda _, chart: chart == parse_did(charts.merged))
+
+    assert charts.desk.refusal("record list --patient 2", 1) == "patient.unconfirmed"
+    assert charts.desk(f"record list --patient {charts.merged}")["records"]
+
+
+def test_a_consent_names_the_charts_that_it_does_not_cover(charts: Charts) -> None:
+    granted = charts.desk.network.run(
+        "consent", "grant", "--as", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north"
+    )
+
+    assert "does not cover your other chart at south" in granted.stderr
 
 
 def test_with_the_whole_ledger_every_chart_is_proved(charts: Charts) -> None:

@@ -64,6 +64,12 @@ test('the desk gives nobody a second file, or the file of somebody else', () => 
   assert.equal(outcome('a', true, 'a', 'claim'), 'claim');
 });
 
+test('a second hospital confirms a recovery only for the account that is matched with its chart', () => {
+  const confirm = (did) => taskFor({ patient: 'a' }, { unclaimed: true, accounts_to_recover: ['b'] }, { did, task: 'confirmRecovery' });
+  assert.equal(confirm('b'), 'confirmRecovery');
+  assert.throws(() => confirm('c'), { code: 'visitor.other_person' });
+});
+
 test('a parent acts until the 18th birthday, and for an adult the clerk must choose a day', () => {
   const days = ['2020-03-01', '2020-02-29', '2008-12-27', '1950-02-03', '2020', null].map((born) => dayOfAge(born, '2026-12-27'));
   assert.deepEqual(days, ['2038-03-01', '2038-03-01', '', '', '', '']);
