@@ -32,6 +32,10 @@ _FREQUENCY = re.compile(
 _OTHER_SCHEDULE = re.compile(
     r"\b(times?|x|[0-9]x|every|other|and|or|then|meals|divided|max\w*|exceed|up to|twice|thrice|total|bi)\b"
 )
+_BEDTIME = re.compile(r"\b(at bedtime|nightly|qhs)\b")
+_DAYTIME = re.compile(
+    r"\b(morning|(after)?noon|evening|breakfast|lunch|dinner|supper|q?(am|pm|ac)|hours?|repeat)\b|[&+]"
+)
 _HOURS = {"h": 1, "d": 24, "wk": 168}
 _DENIAL = re.compile(r"\b(no|not|none|non|never|den(y|ies|ied)|negative|ruled|refuted|without|tolerat\w+)\b")
 
@@ -111,10 +115,14 @@ def _contradicts_dose(dose: Json, words: str) -> bool:
 
 def _contradicts_period(repeat: Json, words: str) -> bool:
     written = {*map(_hours_between_doses, _FREQUENCY.finditer(words))}
-    is_plain = len(written) == 1 and not _OTHER_SCHEDULE.search(_FREQUENCY.sub("", words))
-    if not is_plain or "periodMax" in repeat or repeat["periodUnit"] not in _HOURS:
+    if _OTHER_SCHEDULE.search(_FREQUENCY.sub("", words)) or repeat["periodUnit"] not in _HOURS:
         return False
-    coded = float(repeat["period"] * _HOURS[repeat["periodUnit"]] / repeat["frequency"])
+    longest = repeat.get("periodMax", repeat["period"])
+    coded = float(longest * _HOURS[repeat["periodUnit"]] / repeat["frequency"])
+    if not written and _BEDTIME.search(words) and not _DAYTIME.search(words):
+        return coded < _HOURS["d"]
+    if len(written) != 1 or "periodMax" in repeat:
+        return False
     return abs(coded - written.pop()) > coded / 20
 
 

@@ -665,7 +665,9 @@ def test_bare_codes_take_the_items_that_mention_them_and_are_not_matched_by_thei
     assert [each["code"].get("text") for each in found] == [items[2], items[1], None, None]
 
 
-@pytest.mark.parametrize("directions", ["twice-daily", "twice in a day", "total daily dose 2 tablets"])
+@pytest.mark.parametrize(
+    "directions", ["twice-daily", "twice in a day", "total daily dose 2 tablets", "1 at noon, 1 at bedtime"]
+)
 def test_other_words_for_twice_daily_contradict_no_schedule(directions):
     entry = cda_medicine("A", every('<period value="12" unit="h"/>'))
 
@@ -682,3 +684,11 @@ def test_a_narrative_has_each_passage_on_a_line_and_loses_no_heading():
 
     lines = b64decode(narrative["content"][0]["attachment"]["data"]).decode().splitlines()
     assert lines == ["Name: A; Details: daily", "Stopped | Why", "B", "Ask", "again"]
+
+
+def test_a_medicine_for_bedtime_is_not_given_a_coded_schedule_of_every_few_hours():
+    entry = cda_medicine("A", every('<period><low value="4" unit="h"/><high value="6" unit="h"/></period>'))
+
+    (found,) = convert(ccd((MEDICINES, table_of(("A", "AT BEDTIME")), entry)))
+
+    assert ("timing" in found["dosage"][0], found["extension"][0]["valueCode"]) == (False, "frequency")
