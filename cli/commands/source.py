@@ -215,7 +215,12 @@ def show_ehr_sync_status(session: Session) -> CommandResult:
         sentence = waits
     else:
         sentence = "No EHR is connected by FHIR."
-    mark = StatusMark.BAD if found.outage else StatusMark.WARNING if found.problems else None
+    if found.outage:
+        mark = StatusMark.BAD
+    elif found.problems:
+        mark = StatusMark.WARNING
+    else:
+        mark = None
     return CommandResult(
         msgspec.to_builtins(found), format_fields(pairs), "", Exit.ERROR if found.outage else Exit.OK
     ).with_heading(sentence, mark)

@@ -26,7 +26,7 @@ def test_its_calls_are_carried_out_and_the_node_tells_it_so(
         done = subprocess.run(command, env=os.environ | places, capture_output=True, timeout=PATIENCE_S, check=False)
         return json.loads(done.stdout)
 
-    with operated(folder) as network:
+    with operated(folder, version=0) as network:
         old("key", "new", "pia", "--no-passphrase")
         old("patient", "register", "--as", "pia", "--node", "north")
         grant = ("consent", "grant", "--patient", "pia", "--to", "south", "--purpose", "TREAT", "--node", "north")

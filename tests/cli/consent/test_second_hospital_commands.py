@@ -18,8 +18,8 @@ AS_NAN = ("--as", "nan", "--node", "north")
 
 
 @pytest.fixture
-def network(tmp_path: Path) -> Iterator[Operated]:
-    with operated(tmp_path) as running:
+def network(tmp_path: Path, protocol_version: int) -> Iterator[Operated]:
+    with operated(tmp_path, version=protocol_version) as running:
         enrol(running)
         running.ask("key", "new", "nan", "--kind", "practitioner", "--no-passphrase")
         running.ask("practitioner", "enrol", "nan", "--role", "nurse", "--node", "north")
@@ -82,8 +82,9 @@ def test_a_member_that_was_voted_to_treat_nobody_opens_no_emergency(network: Ope
     assert network.refusal(*OF_BEN, exit_code=4)["code"] == "emergency.member_not_treating"
 
 
-def test_before_version_3_the_new_commands_say_which_version_they_need(shared: Operated) -> None:
-    refused = shared.refusal("access", "vouch", "0" * 12, "--as", "ben", "--node", "south", exit_code=1)
+@pytest.mark.parametrize("protocol_version", [2])
+def test_before_version_3_the_new_commands_say_which_version_they_need(network: Operated) -> None:
+    refused = network.refusal("access", "vouch", "0" * 12, "--as", "ben", "--node", "south", exit_code=1)
 
     assert refused["code"] == "tx.method_unknown"
 

@@ -62,6 +62,7 @@ def test_a_change_that_is_proposed_twice_leads_to_the_open_proposal(network: Ope
     assert all(each["proposal"] in each["error"]["hint"] for each in again)
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_who_proposes_an_upgrade_is_told_when_it_begins_and_whom_it_leaves_behind(
     network: Operated, keys: Path
 ) -> None:
@@ -82,6 +83,7 @@ def test_who_proposes_an_upgrade_is_told_when_it_begins_and_whom_it_leaves_behin
     assert (voted.exit_code, "Left behind by protocol version 1" in voted.stderr) == (0, True)
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_another_member_that_proposes_the_same_upgrade_is_led_to_the_first_proposal(
     network: Operated, keys: Path
 ) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.running_network import RunningNetwork
+from tests.support.tour_visitor import TourClient
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -50,11 +51,15 @@ def test_the_demo_tells_its_story_on_labelled_bundles_and_what_it_keeps_is_remov
     process = network.begin("demo", "--input", str(bundles), "--keep", "--verbose", more={"TMPDIR": str(place)})
     out, told = process.communicate(timeout=300)
     printed = "\n".join(line for line in out.splitlines() if line.startswith("  "))
-    followed = subprocess.run(
-        ["bash", "-c", printed], env=network.environment, capture_output=True, text=True, timeout=300, check=False
-    )
+    try:
+        assert process.returncode == 0, told
+        chapters = TourClient(out.split()[1]).finish("week")["chapters"]
+    finally:
+        followed = subprocess.run(
+            ["bash", "-c", printed], env=network.environment, capture_output=True, text=True, timeout=300, check=False
+        )
 
-    assert process.returncode == 0, told
+    assert [each["failure"] for each in chapters.values() if each["failure"]] == []
     assert out.split()[0] == "Open"
     assert out.split()[1].startswith("http://localhost:")
     assert (followed.returncode, followed.stderr) == (0, "")

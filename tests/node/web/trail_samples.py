@@ -128,7 +128,7 @@ def events_of_patients(union: Any = Event) -> dict[str, str]:
 def trail_samples(folder: Path) -> dict[str, Any]:
     """Return the answers at several moments of two networks."""
     new = Glass(path=folder / "new")
-    old = Council(path=folder / "old", version=0)
+    old = Council(path=folder / "old", version=2)
     try:
         return busy_week(new) | upgraded(old) | disclosed(folder / "disclosed") | {"events": events_of_patients()}
     finally:

@@ -434,7 +434,7 @@ async def test_before_the_ledger_registers_several_together_a_transaction_is_add
     tmp_path: Path, provider: OpenIdProvider
 ) -> None:
     (tmp_path / "old").mkdir()
-    chain = PresentChain(tmp_path / "old", version=0)
+    chain = PresentChain(tmp_path / "old", version=1)
     chain.register(PIA)
     height = chain.kept.head.header.height
     async with gateway_of(MemberNode("north", tmp_path / "north", chain), chain, provider, tmp_path) as north:
