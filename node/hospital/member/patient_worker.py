@@ -84,6 +84,7 @@ class PersistentPatientWorker(Worker[bytes]):
         self._data_keys = data_keys
         self._start_height = context.ledger.head.height
         self._stored: set[bytes] = set()
+        self._finished_count = 0  # Jobs that have left ``_stored``, but are still in its row.
         self._storing = trio.Lock()
         self._position: _Position | None = None
 
@@ -108,7 +109,7 @@ class PersistentPatientWorker(Worker[bytes]):
             if first <= (last_unread := await self._read(first, min(last, ledger.head.height), patients)):
                 unread.append((first, last_unread))
         position = _Position(ledger.head.height, tuple(unread[-RANGES_MAX:]))
-        await self._store({*self.pending, *patients})
+        await self._store({*self.pending, *patients}, finished=set())
         if position != stored:
             await in_thread(positions.put, self.stored_as, position)
         self._position = position
@@ -118,7 +119,7 @@ class PersistentPatientWorker(Worker[bytes]):
     async def work(self, keys: Sequence[bytes]) -> set[bytes]:
         """Call ``work_for``, and store the unfinished patients."""
         unfinished = {*await self.work_for(keys)}
-        await self._store(unfinished, tried=keys)
+        await self._store(unfinished, finished={*keys} - unfinished - self._fresh)
         return unfinished
 
     async def _read(self, first: int, last: int, patients: set[bytes]) -> int:
@@ -141,9 +142,13 @@ class PersistentPatientWorker(Worker[bytes]):
             )
         return patients
 
-    async def _store(self, unfinished: set[bytes], tried: Sequence[bytes] = ()) -> None:
+    async def _store(self, unfinished: set[bytes], finished: set[bytes]) -> None:
+        """Write the row if it lacks a job, or half of it is finished. A start may repeat jobs, which does no harm."""
         async with self._storing:
-            patients = self._stored - {*tried} | unfinished
-            if patients != self._stored:
+            self._finished_count += len(finished & self._stored)
+            self._stored -= finished
+            if not unfinished <= self._stored or self._finished_count >= max(len(self._stored), 1):
+                patients = self._stored | unfinished
                 await in_thread(self._queue.open(self._data_keys).put, ONLY, sorted(patients))
                 self._stored = patients
+                self._finished_count = 0

@@ -65,7 +65,7 @@ class RowFollowingWorker(PersistentPatientWorker):
         return self._stored
 
     async def _store_jobs(self, patients: Iterable[bytes]) -> None:
-        await self._store({*self._stored, *patients})
+        await self._store({*patients}, finished=set())
 
     def _rewind_if_outdated(self) -> None:
         assert self._position is not None, "the missed blocks were read"

@@ -80,8 +80,12 @@ class AccessDecisionCache(Generic[T]):
         if key in self._decisions:
             return self._decisions[key]
         decision = decide_alone()
-        # A holder decides in a thread. A block may have brought a rule meanwhile that names just this record.
-        if not self._is_holder or all(self._load_criteria(chart) == self._criteria[chart] for chart in charts):
+        # A holder decides in a thread. Meanwhile a block may have named, corrected or erased just this record.
+        is_outdated = self._is_holder and (
+            any(self._load_criteria(chart) != self._criteria[chart] for chart in charts)
+            or self._classify(record, entry, facts, charts) != record_class
+        )
+        if not is_outdated:
             self._decisions[key] = decision
         return decision
 

@@ -84,7 +84,8 @@ class CopyAndErasureRoutes:
             raise ProblemError(409, "access.not_custodian", detail)
         if not known.is_erased(raw):
             raise ProblemError(409, "record.not_erased", "the patient has not asked for the erasure of this record")
-        async with self._services.ingest_locks.wait(entry.patient):
+        locks = self._services.ingest_locks
+        async with locks.converting(entry.patient), locks.wait(entry.patient):
             await in_thread(RecordConverter(self._services.ingest_components).forget_original, raw, entry.patient)
             await in_thread(known.forget, raw, entry.patient)
         log.info("removed the digests of record %s at its patient's request", raw.hex())

@@ -86,6 +86,12 @@ class SearchGaps:
             error = ProblemError(503, "custodian.unreachable", detail, hint="try again", retry_after_s=RETRY_AFTER_S)
             self._refusal = self._refusal or error
 
+    def add_expired_snapshot(self, member: str) -> None:
+        """Say that a page shows a newer chart than the pages before it. ``member`` is the reader's hospital."""
+        gap = RecordGap(member=member, cause="unknown", types=[])
+        detail = "this link is old, so records that have changed since may be missing or repeated. Search again"
+        self._issues["search.old_link", member] = _Issue(gap, detail)
+
     def discard(self, cause: str) -> None:
         """Drop the gaps with a cause that does not matter to this response."""
         self._issues = {key: each for key, each in self._issues.items() if key[0] != f"source.{cause}"}

@@ -58,8 +58,8 @@ from node.servers.gateway.requests import (
 
 LOOK_S = 10.0
 """How long a search reads records before it returns a page that is not full."""
-NEXT_LINK_S = 3600
-"""How long the link to the next page works. An old one would show what has been corrected since."""
+SNAPSHOT_S = 3600
+"""How long the link to the next page keeps its snapshot. An old one would show what has been corrected since."""
 _US_CORE_CATEGORIES = "http://hl7.org/fhir/us/core/CodeSystem/us-core-documentreference-category"
 _PAGE = re.compile(
     rf"(?P<position>-?\d{{1,16}})_(?P<record>{RECORD_ID.pattern})(_(?P<height>\d{{1,16}})_(?P<until_s>\d{{1,12}}))?",
@@ -121,8 +121,10 @@ async def find_search_page(
     # Ids name at most a page of records, but possibly of several patients.
     wants_all = is_unpaged or search.wants_total or bool(search.get("_id"))
     now_s = request.now_ms // 1000
-    after, height = _read_page(search.page, now_s)
-    result = SearchResult(SearchGaps(request.kind), height)
+    after, height, is_expired = _read_page(search.page, now_s)
+    result = SearchResult(SearchGaps(request.kind), 0 if is_expired else height)
+    if is_expired:
+        result.gaps.add_expired_snapshot(request.configuration.member)
     for scan in scans:
         await (scan.run(result, None, None) if wants_all else scan.run(result, after, search.length))
     is_whole = wants_all or not (after or result.next_rank)
@@ -138,7 +140,7 @@ async def find_search_page(
     following = shown[-1][0] if shown and len(later) > len(shown) else result.next_rank
     return SearchPage(
         matches=[resource for _, resource in shown],
-        next_page="_".join(map(str, (*following, result.height, now_s + NEXT_LINK_S))) if following else "",
+        next_page="_".join(map(str, (*following, result.height, now_s + SNAPSHOT_S))) if following else "",
         total=len(result.matches) if is_whole and result.gaps.is_counted else None,
         gaps=result.gaps,
         custodians=result.custodians,
@@ -359,16 +361,18 @@ def _is_listed_above(candidate: Candidate, height: int) -> bool:
     return candidate.entry is not None and 0 < height < candidate.entry.height
 
 
-def _read_page(text: str, now_s: int) -> tuple[Rank | None, int]:
-    """Return the rank after which a page begins, and the height of its snapshot. Links of release 0.8.0 have none."""
+def _read_page(text: str, now_s: int) -> tuple[Rank | None, int, bool]:
+    """Return the rank after which a page begins, the height of its snapshot, and whether that has expired.
+
+    Links of release 0.8.0 have no snapshot.
+    """
     if not text:
-        return None, 0
+        return None, 0, False
     found = _PAGE.fullmatch(text)
     if found is None:
         raise ProblemError(400, "request.invalid", "page must come from the previous page's next link", field="page")
-    if found["until_s"] and int(found["until_s"]) < now_s:
-        raise ProblemError(410, "request.invalid", "this next link has expired", field="page", hint="search again")
-    return (int(found["position"]), found["record"]), int(found["height"] or 0)
+    is_expired = int(found["until_s"] or now_s) < now_s
+    return (int(found["position"]), found["record"]), int(found["height"] or 0), is_expired
 
 
 def build_document_reference(

@@ -4,16 +4,21 @@ import threading
 
 import pytest
 import trio
+from msgspec.msgpack import decode
+from nacl.signing import SigningKey
 
 from caretrace.protocol.codec import encode
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import forget_preimage
 from node.hospital.member import priorities
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import RecordConverter
-from node.hospital.records.ingest import fact_store
+from node.hospital.records.ingest import fact_store, request
 from node.hospital.records.store import identity_index, part_links
 from node.hospital.records.store.held_records import WHOLES
 from node.hospital.records.store.part_links import load_whole_part_links, store_whole_part_links
+from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import ccd, cda_allergy, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
@@ -74,6 +79,35 @@ async def test_during_a_long_conversion_her_messages_are_stored_and_those_of_oth
         nursery.cancel_scope.cancel()
 
     assert (await town.search("AllergyIntolerance"), await town.search("Observation")) == (["Heparin"], ["T0 1"])
+
+
+async def test_a_backlog_of_conversions_is_not_written_again_after_each_one(town, monkeypatch):
+    conversions = town.workers.pop()
+    conversions.pending |= {each.to_bytes(32): 0 for each in range(64)}
+    backlog = [*await conversions.pending_jobs()]
+    written = []
+    monkeypatch.setattr(town.north.data_keys, "put_value", lambda _, value: written.append(len(decode(value))))
+
+    for each in backlog:
+        await conversions.work([each])
+
+    assert written == [32, 16, 8, 4, 2, 1, 0]
+
+
+async def test_forgetting_an_original_waits_for_a_conversion_that_could_store_its_digests_again(town, monkeypatch):
+    await town.erase(original := await town.ingest(panel("F", 1)))
+    services = services_of(town.north, town.chain)
+    signature = SigningKey(PIA.seed).sign(forget_preimage(services.custodian.chain_id, original)).signature
+    monkeypatch.setattr(request, "TURN_WAIT_S", 0.05)
+
+    async with operating(services, town.north.folder / "a.sock") as client, services.ingest_locks.converting(PIA.key):
+        response = await client.post(
+            f"/v1/records/{IdKind.RECORD.id(original)}/forget",
+            content=encode(signature),
+            headers={"content-type": "application/msgpack"},
+        )
+
+    assert response.json()["code"] == "http.busy"
 
 
 @pytest.mark.parametrize(

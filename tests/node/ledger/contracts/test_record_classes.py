@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 from caretrace.protocol.access import DiscloseRecords, RequestReads
-from caretrace.protocol.record import Kinds
+from caretrace.protocol.record import Kinds, RequestErasure
 from node.ledger.contracts.entries import ACCESSES, RECORDS
 from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import KINDS
@@ -97,3 +97,20 @@ def test_a_grant_for_one_record_that_arrives_during_a_request_does_not_open_its_
     codes = [classes.decide(each, RECORDS.get(state, each), check).code for each, check in checks.items()]
 
     assert codes == ["ok", "consent.denied"]
+
+
+def test_an_erasure_during_the_decision_about_a_record_does_not_close_its_class() -> None:
+    story = Story()
+    records = (story.record, story.add_record("laboratory"))
+    story.grant(provision(**FOR_SOUTH))
+    state = NewestState(story)
+    classes = AccessDecisionCache[str](state, story.ben.key, story.pia.key, story.time_s, is_holder=True)
+
+    def decide(record: bytes) -> str:
+        if record == story.record:
+            story.do("record.request_erasure", RequestErasure(record), [story.pia])
+        return predict_access_decision(state, story.ben.key, record, "TREAT", story.time_s).code
+
+    codes = [classes.decide(each, RECORDS.get(state, each), partial(decide, each)) for each in records]
+
+    assert codes == ["record.erased", "ok"]

@@ -6,13 +6,14 @@ import pytest
 from msgspec.structs import replace
 
 from caretrace.protocol.codec import encode
+from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.record import HoldRecord
+from caretrace.protocol.record import HoldRecord, RequestErasure
 from caretrace.protocol.versions import RELEASED
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.records.search.record_search import SEARCH_SERVICE
 from node.servers.gateway import searches
-from tests.support.fhir_gateways import DID, LABORATORY, PIA, code_of, observation
+from tests.support.fhir_gateways import DID, LABORATORY, PIA, observation
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
 from tests.support.sso_hospital import AUDIT, FHIR
@@ -61,6 +62,18 @@ async def test_corrections_that_move_results_between_pages_neither_drop_nor_repe
 
     assert (first, await page(south, following)) == ([4, 3], ([2, 1], ""))
     assert await page(south, RESULTS) == ([10, 3, 2, 40], "")
+
+
+@pytest.mark.parametrize("method", ["consent.exclude", "record.request_erasure"])
+async def test_the_next_page_lacks_what_the_patient_has_closed_since_the_first(south, chain, ids, method):
+    await page(south, RESULTS)
+    _, following = await page(south, f"{RESULTS}&_count=2")
+    record = IdKind.RECORD.parse(ids[1])
+    exclusion = Exclude(provision("deny", records=(record,)), emergency=False)
+
+    assert chain.do(method, exclusion if method == "consent.exclude" else RequestErasure(record), [PIA]).code == "ok"
+
+    assert await page(south, following) == ([1], "")
 
 
 @pytest.mark.parametrize("custodian", ["this release", "0.8.0"])
@@ -125,9 +138,10 @@ async def test_records_with_copies_are_paged_with_a_gap_while_their_custodian_so
     assert (first, await page(south, following)) == ([3, 2, "gap"], ([1, "gap"], ""))
 
 
-async def test_a_next_link_expires_and_one_without_a_snapshot_still_works(south, ids, monkeypatch):
-    monkeypatch.setattr(searches, "NEXT_LINK_S", -1)
+async def test_an_old_next_link_shows_corrections_with_a_gap_and_one_of_0_8_works(north, south, ids, monkeypatch):
+    monkeypatch.setattr(searches, "SNAPSHOT_S", -1)
     _, following = await page(south, f"{RESULTS}&_count=2")
+    await put(north, "a", 10, 1)
 
-    assert code_of(await south.ask("ito", "GET", following, 410)) == "request.invalid"
-    assert await page(south, following.rsplit("_", 2)[0]) == ([2, 1], "")
+    assert await page(south, following) == ([2, 10, "gap"], "")
+    assert await page(south, following.rsplit("_", 2)[0]) == ([2, 10], "")
