@@ -28,6 +28,8 @@ VERSION_4 = "e06513fe"
 """The last program that knows no more than protocol version 4: release 0.6.0."""
 VERSION_5 = "014c2814"
 """The last program that knows no more than protocol version 5: release 0.7.0."""
+RELEASE_0_8 = "53679ba9"
+"""Release 0.8.0. It knows protocol version 6."""
 COMMITS = {
     VERSION_0: "77cfba0e92bca8d1bb9028284cd93a01c87f7a30",
     VERSION_1: "cfeebc1ae8c856768b24d04a1221b677c4d68e71",
@@ -35,6 +37,7 @@ COMMITS = {
     VERSION_3: "fcc617413093b6f4ef84a7d3d292fe58e27f748d",
     VERSION_4: "e06513fe1ce59ac7a74cbcdc2b35d3ac7a3aa939",
     VERSION_5: "014c2814ed50863f55a8f9fb8f4cf405110f0258",
+    RELEASE_0_8: "53679ba90de4f4dff3cbf73811046d987fff0ff2",
 }
 
 

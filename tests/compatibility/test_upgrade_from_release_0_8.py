@@ -1,0 +1,165 @@
+"""A network of release 0.8.0 upgrades node by node, while two hospitals treat one patient and send HL7 v2."""
+
+import os
+import signal
+import time
+from contextlib import closing
+from dataclasses import dataclass, field, replace
+from itertools import count
+
+import pytest
+import tomlkit
+
+from node.home import Home
+from testnet.chart_page import ChartPageClient
+from testnet.cluster import await_gateways, choose_ports, gateway_pid, physician_token, read_metrics, start_gateways
+from testnet.demo_runner import DemoRunner
+from testnet.demo_transfer import send_by_mllp, vote_for_treatment_based_access
+from testnet.fhir_client import FhirClient
+from tests.support.past_release import RELEASE_0_8, past_release
+from tests.support.running_network import RunningNetwork, installed_program, running_network, until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+ALLERGIES = {"north": "Penicillin", "south": "Latex"}
+MRNS = {"north": "4711", "south": "90210"}
+NATIONAL = "2.999.9"
+SERIALS = count(1)
+
+
+def hl7_time(time_s: float) -> str:
+    return time.strftime("%Y%m%d%H%M%S+0000", time.gmtime(time_s))
+
+
+@dataclass
+class Hospital:
+    """A hospital's feed and its physician. ``results`` are the current values that it has sent, by order."""
+
+    network: RunningNetwork
+    name: str
+    port: int = 0
+    chart: str = ""
+    results: dict[int, int] = field(default_factory=dict)
+    admitted_s: float = field(default_factory=lambda: time.time() - 3600)
+
+    def connect_feed(self) -> None:
+        self.port = choose_ports(1, None)[0]
+        path = Home(self.network.place(self.name).home).config_file
+        settings = tomlkit.parse(path.read_text())
+        settings.update(
+            patient_number_system=f"urn:{self.name}",
+            register_without_key=True,
+            national_identifier_system=f"urn:oid:{NATIONAL}",
+            discovery_partners=[*MRNS.keys() - {self.name}],
+            source={"mllp": f"127.0.0.1:{self.port}", "mllp_authority": self.name, "mllp_store": ["ADT", "ORU"]},
+        )
+        path.write_text(tomlkit.dumps(settings))
+        self.network.restart(self.name)
+
+    def send(self, kind: str, *segments: str) -> None:
+        header = f"MSH|^~\\&|EHR|{self.name}|CT|{self.name}|{hl7_time(time.time())}||{kind}|{next(SERIALS)}|P|2.5"
+        person = f"PID|1||{MRNS[self.name]}^^^{self.name}^MR~V800405^^^&{NATIONAL}&ISO^NI||Lind^Vera||19800405|F"
+        assert b"MSA|AA" in (ack := send_by_mllp(self.port, "\r".join((header, person, *segments)).encode())), ack
+
+    def send_adt(self, event: str) -> None:
+        visit = f"PV1|1|I{'|' * 17}V-{self.name}{'|' * 25}{hl7_time(self.admitted_s)}"
+        self.send(f"ADT^{event}", visit, f"AL1|1|DA|^{ALLERGIES[self.name]}")
+
+    def send_result(self, order: int) -> None:
+        """Send an order's result, or correct it."""
+        status = "C" if order in self.results else "F"
+        self.results[order] = next(SERIALS)
+        times = f"{hl7_time(self.admitted_s + 60 * order)}{'|' * 15}{hl7_time(time.time())}"
+        self.send(
+            "ORU^R01",
+            f"OBR|1||{self.name}-{order}|1988-5^CRP^LN|||{times}||CH|{status}",
+            f"OBX|1|NM|1988-5^CRP^LN||{self.results[order]}|mg/L|||||{status}",
+        )
+
+    def ask(self, *arguments: str) -> dict:
+        return self.network.ask(*arguments, "--node", self.name)
+
+    def physician(self) -> closing[FhirClient]:
+        place = self.network.place(self.name)
+        return closing(FhirClient(f"http://{place.gateway}/fhir", physician_token(self.network.cluster, place, 0)))
+
+    def search(self, kind: str) -> list[dict]:
+        """Return the matches on all pages, which must name no gap."""
+        with self.physician() as client:
+            pages = [*client.pages(f"/{kind}?patient.identifier={self.chart}&_count=4")]
+        found = [each["resource"] for page in pages for each in page.get("entry", ())]
+        assert not [each for each in found if each["resourceType"] != kind]
+        return found
+
+
+def wait_until_idle(network: RunningNetwork) -> None:
+    def is_idle(name: str) -> bool:
+        is_connected = all(peer["connected"] for peer in network.status(name)["peers"])
+        return is_connected and not read_metrics(network.place(name))['work_pending{follower="conversions"}']
+
+    until(lambda: network.is_level() and all(map(is_idle, MRNS)) and network.is_level(), every_s=0.3)
+
+
+def upgrade_gateway(network: RunningNetwork, name: str) -> None:
+    os.kill(gateway_pid(network.cluster, network.place(name)), signal.SIGKILL)
+    until(lambda: start_gateways(network.cluster))
+    await_gateways(network.cluster)
+
+
+def read_in_both_directions(north: Hospital, south: Hospital) -> None:
+    wait_until_idle(north.network)
+    for reader, other in ((north, south), (south, north)):
+        values = [each["valueQuantity"]["value"] for each in reader.search("Observation")]
+        assert sorted(values) == sorted((*north.results.values(), *south.results.values()))
+        assert len(reader.search("DiagnosticReport")) == len(values)
+        allergies = [each["code"]["text"] for each in reader.search("AllergyIntolerance")]
+        assert sorted(allergies) == sorted(ALLERGIES.values())
+        with reader.physician() as client:
+            (patient,) = client.matches(f"/Patient?identifier={reader.chart}")
+            for operation in ("$summary", "$everything"):
+                bundle = str(client.ask(f"/Patient/{patient['id']}/{operation}"))
+                assert ALLERGIES[other.name] in bundle
+                assert "OperationOutcome" not in bundle
+        pages = ChartPageClient(f"http://{reader.network.place(reader.name).gateway}")
+        assert pages.load_first_screen(other.chart)
+
+
+def send_and_read(north: Hospital, south: Hospital) -> None:
+    """Each hospital repeats the allergy, corrects its last result, and adds one."""
+    for each in (north, south):
+        each.send_adt("A08")
+        each.send_result(len(each.results))
+        each.send_result(len(each.results) + 1)
+    read_in_both_directions(north, south)
+
+
+def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("u") / "net"
+    options = ("--no-people", "--gateway", "--protocol", "6")
+    with running_network(folder, *options, program=past_release(RELEASE_0_8).program) as old:
+        new = replace(old, program=installed_program())
+        hospitals = [Hospital(old, name) for name in MRNS]
+        vote_for_treatment_based_access(DemoRunner(folder), old.cluster)
+        for each in hospitals:
+            each.connect_feed()
+        wait_until_idle(old)
+        for each in hospitals:
+            each.send_adt("A01")
+            each.send_result(1)
+            each.chart = each.ask("patient", "find", MRNS[each.name])["patients"][0]["patient"]
+        read_in_both_directions(*hospitals)
+
+        for name in MRNS:
+            new.restart(name)
+            read_in_both_directions(*hospitals)
+            send_and_read(*hospitals)
+            upgrade_gateway(new, name)
+            read_in_both_directions(*hospitals)
+        assert old.ask("ledger", "verify", "--node", "west")["ok"]
+        new.restart("east", "west")
+        send_and_read(*hospitals)
+
+        for each in hospitals:
+            assert each.ask("vault", "verify")["ok"]
+            assert not each.ask("patient", "worklist")["tasks"]
+            assert "Traceback" not in new.log(each.name)
