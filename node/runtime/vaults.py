@@ -24,7 +24,7 @@ from node.hospital.vault.folder import BlobFolder
 from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
 from node.hospital.vault.migration import unpack_store_to_files
 from node.hospital.vault.mounts import MountedFolder, mount_guards
-from node.hospital.vault.release_guard import DERIVED_MARK, INBOX
+from node.hospital.vault.release_guard import DERIVED_MARK, INBOX, LINK_PAGE_MARK
 from node.hospital.vault.rows import DATABASE
 from node.hospital.vault.store import CustodyStore
 from node.hospital.vault.store_files import STORE, StorePaths
@@ -105,12 +105,14 @@ def downgrade_store_to_files(home: Home, environment: Mapping[str, str], encrypt
     Raises:
         HomeInUseError: the node runs.
         RegistrationsPendingError: the ledger has not decided about all accepted records.
-        VaultError: a row is damaged, a disk is full or missing, or the home has derived records or an inbox.
+        VaultError: a row is damaged, a disk is full or missing, or earlier releases would misread the store.
     """
     config = load_config(home, environment)
     with lock_home(home), closing(CustodyStore(StorePaths.of(home, config))) as store:
         if store.get(DERIVED_MARK):
             raise VaultError("this home has derived records, and earlier releases would serve them despite exclusions")
+        if store.get(LINK_PAGE_MARK):
+            raise VaultError("this home has long charts, and earlier releases would serve results of excluded reports")
         if any(store.items(INBOX)):
             raise VaultError("earlier releases would ignore the waiting HL7 v2 messages; see caretrace source inbox")
         if count := len([*store.items(PENDING_REGISTRATIONS.name)]):

@@ -86,7 +86,7 @@ class Hospital:
     def search(self, kind: str) -> list[dict]:
         """Return the matches on all pages, which must name no gap."""
         with self.physician() as client:
-            pages = [*client.pages(f"/{kind}?patient.identifier={self.chart}&_count=4")]
+            pages = [*client.pages(f"/{kind}?patient.identifier={self.chart}&_count=3")]
         found = [each["resource"] for page in pages for each in page.get("entry", ())]
         assert not [each for each in found if each["resourceType"] != kind]
         return found
@@ -152,9 +152,8 @@ def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(tmp_pat
         for name in MRNS:
             new.restart(name)
             read_in_both_directions(*hospitals)
-            send_and_read(*hospitals)
             upgrade_gateway(new, name)
-            read_in_both_directions(*hospitals)
+            send_and_read(*hospitals)
         assert old.ask("ledger", "verify", "--node", "west")["ok"]
         new.restart("east", "west")
         send_and_read(*hospitals)

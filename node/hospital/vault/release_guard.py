@@ -9,11 +9,13 @@ DERIVED_MARK = "derived-00"
 """The store has had derived records. Release 0.7.0 would serve the facts of excluded documents."""
 EXCERPT_MARK = "derived-01"
 """The store has had excerpts. Release 0.8.0 would serve a narrative with an excluded or erased fact."""
+LINK_PAGE_MARK = "derived-02"
+"""The store has pages of links. Release 0.8.0 reads none, and would serve a document with an erased fact."""
 INBOX = "inbox"
 """The kind of the waiting HL7 v2 messages. Release 0.8.0 would ignore their protections and their gaps."""
 
 # Release 0.7.0 knows schema version 0, and 0.8.0 knows 1. The highest one here is ``SCHEMA.marked_version``.
-_VERSION_BY_ROW = {DERIVED_MARK: 1, EXCERPT_MARK: 2}
+_VERSION_BY_ROW = {DERIVED_MARK: 1, EXCERPT_MARK: 2, LINK_PAGE_MARK: 2}
 _VERSION_BY_KIND = {INBOX: 2}
 
 

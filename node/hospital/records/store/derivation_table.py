@@ -128,6 +128,14 @@ def iter_chart_versions(state: StateReader, patient: bytes) -> Iterator[bytes]:
     return (version for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), sys.maxsize))
 
 
+def mark_store(data_keys: DataKeyStore, row: str) -> None:
+    """Store one of the marks of ``release_guard``, unless it is there. This blocks."""
+    with suppress(RowDamagedError):
+        if data_keys.store.get(row):
+            return
+    _STORE_MARK.open(data_keys).put(bytes.fromhex(row.partition("-")[2]), MARK)
+
+
 class DerivationTable:
     """One member's table. All methods block on the disk, and raise ``DataKeyDamagedError`` for a damaged row."""
 
@@ -163,17 +171,11 @@ class DerivationTable:
     def store_history(self, *histories: ClinicalFactHistory) -> None:
         """Replace the statements about some facts."""
         if histories:
-            self._mark_store(DERIVED_MARK)
+            mark_store(self._data_keys, DERIVED_MARK)
         if any(is_excerpt_name(each.name) for each in histories):
-            self._mark_store(EXCERPT_MARK)
+            mark_store(self._data_keys, EXCERPT_MARK)
         for history in histories:
             HISTORIES.open(self._data_keys).put(self._data_keys.digest(history.name), history)
-
-    def _mark_store(self, row: str) -> None:
-        with suppress(RowDamagedError):
-            if self._data_keys.store.get(row):
-                return
-        _STORE_MARK.open(self._data_keys).put(bytes.fromhex(row.partition("-")[2]), MARK)
 
     def originals_of(self, version: bytes) -> tuple[str, list[bytes]]:
         """Return a derived version's type, and the versions of originals that state it, the last to arrive first."""
@@ -288,9 +290,9 @@ _TOMBSTONES = ValueFamily(
 )
 _STORE_MARK = Table(
     "derived",
-    Key[bytes]("`00`, `01`"),
+    Key[bytes]("`00` to `02`"),
     bytes,
-    content="says that the store has had derived records, or excerpts",
+    content="says that the store has had derived records, excerpts, or pages of links",
     on_damage="rebuild",
     at_merger=With("conversion of"),
     at_forget=NO_NAMES,

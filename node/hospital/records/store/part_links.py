@@ -12,9 +12,11 @@ from threading import Lock
 from nacl.utils import random
 
 from caretrace.protocol.declaring import StateReader
+from node.hospital.records.store.derivation_table import mark_store
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
 from node.hospital.vault.lru_cache import BoundedCache
+from node.hospital.vault.release_guard import LINK_PAGE_MARK
 from node.hospital.vault.table_rules import BY_PATIENT, Import, Keep, Key, Merger
 from node.hospital.vault.tables import ValueFamily
 from node.ledger.contracts.record_state import load_versions
@@ -27,14 +29,9 @@ Link = tuple[bytes, bytes]
 PAGE_LINKS = 256
 CACHED_LINKS_MAX = 150_000
 _SOME_LOST: Link = (bytes(32), bytes(32))
-"""Takes the place of links that were damaged.
-
-A row that names a page always has it, for release 0.8.0. That reads no pages, and so withholds what they might link.
-"""
+"""Takes the place of links that were damaged."""
 _PAGE = b"\xff" * 32
 """Stands for the whole in a pair that names a page."""
-_LOST_PAGE: Link = (_PAGE, bytes(32))
-"""Takes the place of damaged links in a row that names a page."""
 _WRITING = Lock()
 
 
@@ -77,7 +74,7 @@ class _LinkGraph:
         self.is_complete = True
 
     def add_row(self, row: tuple[Link, ...]) -> None:
-        self.is_complete &= (_LOST_PAGE if _pages_named_in(row) else _SOME_LOST) not in row
+        self.is_complete &= _SOME_LOST not in row
         self.count += len(row)
         for whole, part in row:
             if whole not in (_PAGE, _SOME_LOST[0]):
@@ -161,13 +158,12 @@ def store_whole_part_links(data_keys: DataKeyStore, patient: bytes, links: Itera
         known = _links_from(data_keys, stored)
         if not (new := {each for each in links if each not in known}):
             return
-        if _SOME_LOST in new and _pages_named_in(stored):
-            new.add(_LOST_PAGE)
         row = tuple(sorted({*stored, *new}))
         if len(row) >= PAGE_LINKS:
             page = random(32)
             LINK_PAGES.open(data_keys).put(page, row)
-            row = (_SOME_LOST, (_PAGE, page))
+            mark_store(data_keys, LINK_PAGE_MARK)
+            row = ((_PAGE, page),)
         NEWEST_LINKS.open(data_keys).put(patient, row)
         data_keys.patients_with_copies.touch(patient)
 
@@ -180,13 +176,13 @@ def _read_row(table: ValueFamily[bytes, tuple[Link, ...]], data_keys: DataKeySto
         return (_SOME_LOST,)
 
 
-def _pages_named_in(row: Iterable[Link]) -> tuple[bytes, ...]:
-    """Return one page or none, unless some are lost, or release 0.8.0 has merged the rows of two members."""
-    return tuple(page for mark, page in row if mark == _PAGE)
+def _page_named_in(row: Iterable[Link]) -> bytes:
+    """Return the id of the page before a row; empty if there is none."""
+    return next((page for mark, page in row if mark == _PAGE), b"")
 
 
 def _links_from(data_keys: DataKeyStore, row: tuple[Link, ...]) -> WholePartLinks:
-    return WholePartLinks(_graph_of_row(row), _graph_of_pages(data_keys, _pages_named_in(row)))
+    return WholePartLinks(_graph_of_row(row), _graph_of_pages(data_keys, _page_named_in(row)))
 
 
 @lru_cache(maxsize=32)
@@ -196,22 +192,21 @@ def _graph_of_row(row: tuple[Link, ...]) -> _LinkGraph:
     return graph
 
 
-_page_graphs = BoundedCache[tuple[bytes, ...], _LinkGraph](CACHED_LINKS_MAX)
-"""The links of some pages and of all before them. Ids are random, so the stores of one process can share this."""
+_page_graphs = BoundedCache[bytes, _LinkGraph](CACHED_LINKS_MAX)
+"""The links of a page and of all before it. Ids are random, so the stores of one process can share this."""
 
 
-def _graph_of_pages(data_keys: DataKeyStore, newest: tuple[bytes, ...]) -> _LinkGraph:
+def _graph_of_pages(data_keys: DataKeyStore, newest: bytes) -> _LinkGraph:
     """Read pages back to one whose graph is in memory, and extend that."""
     if not newest:
         return _LinkGraph()
     graph = _page_graphs.get(newest)
     rows = list[tuple[Link, ...]]()
-    pages = newest
-    while pages and graph is None:
-        read = [_read_row(LINK_PAGES, data_keys, each) or (_SOME_LOST,) for each in pages]
-        rows += read
-        pages = tuple(page for row in read for page in _pages_named_in(row))
-        graph = _page_graphs.pop(pages)
+    page = newest
+    while page and graph is None:
+        rows.append(_read_row(LINK_PAGES, data_keys, page) or (_SOME_LOST,))
+        page = _page_named_in(rows[-1])
+        graph = _page_graphs.pop(page)
     graph = graph or _LinkGraph()
     for row in rows:
         graph.add_row(row)

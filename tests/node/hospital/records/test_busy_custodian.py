@@ -164,8 +164,6 @@ async def test_links_of_an_earlier_release_stay_and_no_new_one_rewrites_them(tow
 
     assert load_whole_part_links(keys, PIA.key).all == numbered_links(range(3000))
     assert max(len(WHOLES.decode(each)) for each in written) < part_links.PAGE_LINKS + 20
-    # Release 0.8.0 reads only this row. It must not take it for all links.
-    assert LOST in WHOLES.decode(keys.get_value(NEWEST_LINKS))
 
 
 @pytest.mark.parametrize("loss", ["a page", "before the first page", "at a predecessor"])

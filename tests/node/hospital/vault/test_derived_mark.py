@@ -9,6 +9,7 @@ from node.home import Home
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.ehr.hl7.inbox_store import InboxEntry, InboxStore
 from node.hospital.records.store.derivation_table import ClinicalFactHistory, DerivationTable
+from node.hospital.records.store.part_links import PAGE_LINKS, store_whole_part_links
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.rows import SCHEMA
 from node.hospital.vault.store_repair import rebuild_database
@@ -86,3 +87,16 @@ def test_a_store_is_too_new_for_release_0_8_while_a_message_waits_and_once_it_ha
 
     assert BackupFolder(tmp_path / "backups").load(backup).schema == "caretrace.backup-set/4"
     assert schema_version(north.data_keys(home)) == 2
+
+
+def test_a_store_is_too_new_for_release_0_8_once_it_has_a_page_of_links(tmp_path):
+    north = Hospital(tmp_path)
+    links = [(b"w" * 32, each.to_bytes(32)) for each in range(PAGE_LINKS)]
+    with closing(north.book), closing(north.store):
+        keys = north.data_keys(north.home)
+        for added, version in ((links[1:], 0), (links[:1], 2)):
+            store_whole_part_links(keys, b"p" * 32, added)
+            assert schema_version(keys) == version
+
+    with pytest.raises(VaultError, match="long charts"):
+        downgrade_store_to_files(north.home, {}, ())
