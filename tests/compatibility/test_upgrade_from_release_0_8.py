@@ -3,7 +3,7 @@
 import os
 import signal
 import time
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
 from itertools import count
 
@@ -100,9 +100,9 @@ def wait_until_idle(network: RunningNetwork) -> None:
     until(lambda: network.is_level() and all(map(is_idle, MRNS)) and network.is_level(), every_s=0.3)
 
 
-def upgrade_gateway(network: RunningNetwork, name: str) -> None:
+def upgrade_gateway(network: RunningNetwork, name: str, processes: ExitStack) -> None:
     os.kill(gateway_pid(network.cluster, network.place(name)), signal.SIGKILL)
-    until(lambda: start_gateways(network.cluster))
+    until(lambda: [processes.enter_context(each) for each in start_gateways(network.cluster)])
     await_gateways(network.cluster)
 
 
@@ -136,7 +136,7 @@ def send_and_read(north: Hospital, south: Hospital) -> None:
 def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(tmp_path_factory):
     folder = tmp_path_factory.mktemp("u") / "net"
     options = ("--no-people", "--gateway", "--protocol", "6")
-    with running_network(folder, *options, program=past_release(RELEASE_0_8).program) as old:
+    with ExitStack() as processes, running_network(folder, *options, program=past_release(RELEASE_0_8).program) as old:
         new = replace(old, program=installed_program())
         hospitals = [Hospital(old, name) for name in MRNS]
         vote_for_treatment_based_access(DemoRunner(folder), old.cluster)
@@ -152,7 +152,7 @@ def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(tmp_pat
         for name in MRNS:
             new.restart(name)
             read_in_both_directions(*hospitals)
-            upgrade_gateway(new, name)
+            upgrade_gateway(new, name, processes)
             send_and_read(*hospitals)
         assert old.ask("ledger", "verify", "--node", "west")["ok"]
         new.restart("east", "west")
