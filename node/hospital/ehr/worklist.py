@@ -186,7 +186,7 @@ class IdentityReviewWorklist:
                 close = partial(index.apply, mpi.MrnReviewChanged(entry.mrn, review, is_open=False))
                 merge = partial(self._merge_linked, entry, other, review, by)
                 yield _Task(
-                    kind=review.kind,
+                    kind="not_moved" if review.follows_move else review.kind,
                     first=entry,
                     second=other,
                     records=review.records,

@@ -40,9 +40,11 @@ class SuspectedOverlayHold(Struct, frozen=True):
 class MrnReview(Struct, frozen=True):
     """The desk must check an MRN together with an ``other`` one. ``records`` were withdrawn, and must be sent again."""
 
-    kind: Literal["unmerge", "account", "link", "not_moved"]
+    kind: Literal["unmerge", "account", "link"]
     other: str
     records: tuple[str, ...] = ()
+    follows_move: bool = False
+    """The desk's merge could not move the records. It is no ``kind``, because release 0.8.0 reads no other."""
 
 
 class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -5,6 +5,7 @@ from collections.abc import Callable
 import trio
 
 from caretrace.answers.patient_names import MoveProgress
+from node.formats.fhir.patient_matching import preferred_mrn
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mpi import MrnReview, MrnReviewChanged
@@ -48,7 +49,7 @@ class MrnMoveService:
             while pages[-1].left:
                 pages.append(await self._move_some(request, survivor, cause))
             if refused := dict.fromkeys(each.record for page in pages for each in page.refused):
-                review = MrnReview("not_moved", mrn, tuple(refused))
+                review = MrnReview("account", preferred_mrn(mrns), tuple(refused), follows_move=True)
                 await self._index.apply(MrnReviewChanged(mrn, review, is_open=True))
             await self._index.follow_move(mrns, duplicate, survivor)
 

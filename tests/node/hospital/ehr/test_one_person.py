@@ -11,6 +11,7 @@ from caretrace.protocol.signatures import sign
 from node.hospital.ehr.identity import discovery
 from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.corrections.misfiled import MrnMover
+from node.hospital.records.ingest.planner import IngestError, IngestErrorKind
 from node.hospital.vault.errors import VaultUnreachableError
 from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import DIAGNOSIS, HIV, WORKLIST, in_region
@@ -151,6 +152,24 @@ async def test_no_records_move_while_the_duplicates_mrn_is_on_hold(north):
     await north.report("A08", "102")
 
     assert [each["kind"] for each in await north.tasks()] == ["overlay"]
+
+
+@in_region
+async def test_each_move_lists_the_records_that_it_could_not_take(north, monkeypatch):
+    async def refuse(*_):
+        raise IngestError(IngestErrorKind.UNKNOWN, "record.not_held", "it is lost")
+
+    monkeypatch.setattr(MrnMover, "_move_record", refuse)
+    await merge_into_account(north)
+    await north.admit("103", "Unknown Female", "", allergy="Peanut")
+    await north.region.settle()
+    await north.merge("103", "101")
+
+    for _ in range(2):
+        await decide_on_card(north, "101", "move", "same")
+
+    assert [(each["kind"], len(each["records"])) for each in await north.tasks()] == [("not_moved", 1)] * 2
+    assert "source.identity" in await north.see("101")
 
 
 @in_region

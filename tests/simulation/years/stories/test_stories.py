@@ -6,6 +6,7 @@ EHRs, which are ``MockEhr``, and what ``shortcuts`` lists. The test signs the me
 """
 
 import json
+import math
 import os
 import subprocess
 import sys
@@ -92,8 +93,8 @@ def test_a_stay_follows_its_plan_a_protection_and_the_weeks() -> None:
     assert (report.breaches, len(report.steps), report.refusals) == ({}, len(steps), {}), str(report)
 
 
-def last_answer(report: Report, command: str) -> dict:
-    return json.loads([each for each in report.trace if f"$ caretrace {command}" in each][-1].splitlines()[-1])
+def answers(report: Report, command: str) -> list[dict]:
+    return [json.loads(each.splitlines()[-1]) for each in report.trace if f"$ caretrace {command}" in each]
 
 
 MEETINGS = {
@@ -162,14 +163,19 @@ def test_a_restored_mrn_is_held_unless_the_did_proves_its_person(
 
 
 @pytest.mark.slow
-def test_a_study_gets_converted_facts_and_is_told_of_a_merged_chart() -> None:
-    events = "get_key:anna identify_trauma_patient:anna import_hl7_result:anna join_study:anna"
+def test_a_study_is_told_of_a_merged_chart_until_its_records_have_moved(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def ask(s: Scene) -> None:
+        """Everybody asks about {s.person}"""
+        await s.everybody_asks(math.inf)
+
+    monkeypatch.setitem(EVENTS, "ask", Event(ask, bool, 0))
+    events = "get_key:anna identify_trauma_patient:anna import_hl7_result:anna join_study:anna ask:anna"
+
     report = short_story(events, seed=ASKING_AT_THE_END)
 
-    export = last_answer(report, "study export")
-
     assert not report.breaches, str(report)
-    assert {each["cause"] for each in export["incomplete"]} & {"converted", "linked"} == {"linked"}
+    causes = [{gap["cause"] for gap in each["incomplete"]} for each in answers(report, "study export")]
+    assert [each & {"converted", "linked"} for each in (causes[0], causes[-1])] == [{"linked"}, set()]
 
 
 @pytest.mark.slow
@@ -179,7 +185,7 @@ def test_the_reads_of_a_merged_chart_are_listed_for_its_patient_but_not_for_a_gu
 ) -> None:
     report = live(WITH_A_CHILD, [Step(each, person, "south", 1) for each in (event, "identify_trauma_patient")])
 
-    entries = [each for row in last_answer(report, "audit patient")["looks"] for each in row["entries"]]
+    entries = [each for row in answers(report, "audit patient")[-1]["looks"] for each in row["entries"]]
 
     assert not report.breaches, str(report)
     assert len({each["patient"] for each in entries if each.get("served")}) == charts
