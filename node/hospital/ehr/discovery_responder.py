@@ -177,13 +177,16 @@ class DiscoveryResponder:
     ) -> ChartLink | None:
         """Return the link to one of this hospital's charts. A match that stops fitting becomes possible."""
         if decided in ("distinct", "ended"):
-            before = before if not before or before.grade == "distinct" else ChartLink(chart, decided)
+            before = before if not before or before.grade == "distinct" else ChartLink(chart=chart, grade=decided)
             decided = None
         if before and before.grade == "distinct" and (before.by not in ("", BY_MERGE) or not decided):
             return before
         is_confirmed = decided == "match" or bool(before and before.grade == "match" and before.is_confirmed)
         link = ChartLink(
-            chart, "match", by=before.by if before and before.grade == "match" else "", is_confirmed_there=is_confirmed
+            chart=chart,
+            grade="match",
+            by=before.by if before and before.grade == "match" else "",
+            is_confirmed_there=is_confirmed,
         )
         if queried is None or (own := await discoverable_demographics(self._store, chart)) is None:
             return link if is_confirmed else before
@@ -197,7 +200,7 @@ class DiscoveryResponder:
             return link
         if grade is None and (before is None or before.grade == "ended"):
             return before
-        return ChartLink(chart, "possible", traits=link.traits)
+        return ChartLink(chart=chart, grade="possible", traits=link.traits)
 
     def _leave_to_desk(self, links: list[ChartLink], request: DiscoveryRequest) -> list[ChartLink]:
         """Downgrade the matches if several people match, or a chart needs the desk. Merged charts are one person."""
@@ -214,11 +217,11 @@ class DiscoveryResponder:
         for link in (each for each in direct if each.grade == "distinct"):
             for other in merged_group(self._relations, link.chart).keys() & found.keys():
                 if found[other].by == BY_MERGE or found[other].grade == "possible":
-                    found[other] = ChartLink(other, "distinct", by=BY_MERGE)
+                    found[other] = ChartLink(chart=other, grade="distinct", by=BY_MERGE)
         for link in (each for each in direct if each.grade == "match"):
             for other in merged_group(self._relations, link.chart):
                 if may_inherit_match(found.get(other)) and self._may_link(other, asking):
-                    found[other] = ChartLink(other, "match", by=BY_MERGE)
+                    found[other] = ChartLink(chart=other, grade="match", by=BY_MERGE)
         return [*found.values()]
 
     async def _store_link(self, peer: str, asking: bytes, link: ChartLink, before: ChartLink | None, by: str) -> None:

@@ -38,7 +38,11 @@ def find_duplicates(
         is_linked = any(own.link_to(each) for own in group.values() for each in theirs)
         if not is_linked and any(was_registered_without_key(state, each) for each in (chart, other.did)):
             link = ChartLink(
-                other.did, "possible", is_review=True, traits=(*traits.items(),), is_suspected_duplicate=True
+                chart=other.did,
+                grade="possible",
+                is_review=True,
+                traits=(*traits.items(),),
+                is_suspected_duplicate=True,
             )
             links.append(link)
     return links[:DUPLICATES_MAX]

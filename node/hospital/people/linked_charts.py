@@ -28,7 +28,7 @@ from node.ledger.contracts.people import LINKS, was_registered_without_key
 from node.ledger.views.rendering import walk_linked_list
 
 
-class ChartLink(msgspec.Struct, frozen=True, omit_defaults=True):
+class ChartLink(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """How the master patient index relates a chart to another ``chart``.
 
     Attributes:
@@ -142,7 +142,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
 
     def link_to(self, chart: bytes) -> ChartLink | None:
         """Return the index's link to a chart. One that staff have ``separated`` is distinct."""
-        separated = (ChartLink(did, "distinct", cause.by or "operator") for did, cause in self.separated)
+        separated = (ChartLink(chart=did, grade="distinct", by=cause.by or "operator") for did, cause in self.separated)
         return next((each for each in (*self.graded, *separated) if each.chart == chart), None)
 
     def grade_of(self, chart: bytes) -> LinkGrade | None:

@@ -48,7 +48,7 @@ def charts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Charts]:
             network.chain.do("access.request", request, [holder(network, "ben")], "south")
             for each in {"north", name}:
                 network.nodes[each].clearance.relation_store.set_link(
-                    network.chain.kept.state, holder(network, "pia").key, ChartLink(parse_did(did), "match")
+                    network.chain.kept.state, holder(network, "pia").key, ChartLink(chart=parse_did(did), grade="match")
                 )
         yield Charts(desk, *dids)
 

@@ -64,7 +64,7 @@ def test_a_second_hospital_confirms_by_the_name_in_its_own_matched_chart(tmp_pat
         south = network.nodes["south"]
         south.registrar.is_on = True
         desk(f"patient name 12 {named}", "south")
-        link = ChartLink(parse_did(desk("patient register --without-key 12", "south")["patient"]), "match")
+        link = ChartLink(chart=parse_did(desk("patient register --without-key 12", "south")["patient"]), grade="match")
         ChartRelationStore(south.data_keys).set_link(network.chain.kept.state, parse_did(pia), link)
         desk("patient recover set --desk North --as pia")
         desk(f"patient recover desk 7 --new-key phone {CHECKED} --yes")

@@ -360,7 +360,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             is_refused = before is not None and before.grade == "distinct" and bool(before.by)
             if is_refused or found.chart == chart or not is_sponsor_or_custodian(state, member, found.chart):
                 continue
-            kept = before if before and before.grade == found.grade else ChartLink(found.chart, found.grade)
+            kept = before if before and before.grade == found.grade else ChartLink(chart=found.chart, grade=found.grade)
             link = replace(kept, traits=found.traits, is_review=found.grade == "possible")
             await self.store_link(chart, link)
 

@@ -168,7 +168,7 @@ class MasterPatientIndex:
 
     async def link_charts(self, chart: bytes, other: bytes, grade: LinkGrade, by: str = "") -> None:
         """Store how a chart is related to another one, tell its hospital, and adjust the treatments."""
-        link = ChartLink(other, grade, by=by, is_review=grade == "possible")
+        link = ChartLink(chart=other, grade=grade, by=by, is_review=grade == "possible")
         is_local = bool(await in_thread(self.store.mrns_of, other))
         if is_local and grade == "match":
             before = (await in_thread(self.relations.relations, chart)).link_to(other)
@@ -228,10 +228,10 @@ class MasterPatientIndex:
             if chart == other:
                 continue
             if is_merged and may_inherit_match(link):
-                await self._store_link(chart, ChartLink(other, "match", BY_MERGE))
+                await self._store_link(chart, ChartLink(chart=other, grade="match", by=BY_MERGE))
             elif not is_merged and link and _rests_on_merge(link) and not has_direct_match(group.values(), other):
                 # Only this grade ends the exclusions, also at a hospital with release 0.8.0.
-                await self._store_link(chart, ChartLink(other, "distinct", BY_MERGE))
+                await self._store_link(chart, ChartLink(chart=other, grade="distinct", by=BY_MERGE))
 
     async def may_match_shown_code(self, chart: bytes, shown: bytes) -> bool:
         """Tell whether an unclaimed chart can be matched with the DID that its patient shows.
@@ -281,7 +281,7 @@ class MasterPatientIndex:
         for link in sorted(relations.graded, key=lambda each: each.chart == target) if is_empty else ():
             await self._hand_over_link(link, target, is_merge=is_merge)
             is_emptied = is_merge and link.chart == target
-            await self._store_link(source, ChartLink(link.chart, "ended", is_emptied_duplicate=is_emptied))
+            await self._store_link(source, ChartLink(chart=link.chart, grade="ended", is_emptied_duplicate=is_emptied))
         if is_empty:
             await self.discovery.request(source, is_visit=False)
 
@@ -350,7 +350,7 @@ class MasterPatientIndex:
             return chart
         own = await registrar.register_second_chart(mrn, person)
         mrns = await in_thread(self._mrn_index.mrns_of, chart)
-        await self.discovery.store_link(own, ChartLink(chart, "match", by="the registration desk"))
+        await self.discovery.store_link(own, ChartLink(chart=chart, grade="match", by="the registration desk"))
         await in_thread(self.store.names.learn, chart, mrns, person)
         cause = ChangeAttribution(self._context.wall_ms(), "admission", "this hospital writes a chart of its own")
         await self._mrn_index.link(own, mrns, cause)

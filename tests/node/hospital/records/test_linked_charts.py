@@ -191,7 +191,9 @@ async def test_the_patient_is_told_once_of_the_hospital_and_of_nothing_in_its_fi
 async def test_an_older_program_gets_the_reads_of_a_matched_chart_beside_its_proof(town: Town) -> None:
     duplicate = (await town.north.registrar.register(["urn:north|2"], PERSON)).did
     await town.reads(await town.add("allergy", patient=duplicate, at="north"), patient=duplicate, at="north")
-    town.north.clearance.relation_store.set_link(town.chain.kept.state, VERA.key, ChartLink(duplicate, "match"))
+    town.north.clearance.relation_store.set_link(
+        town.chain.kept.state, VERA.key, ChartLink(chart=duplicate, grade="match")
+    )
 
     async with operating(services_of(town.north, town.chain), town.folder / "node.sock") as client:
         del client.headers["user-agent"]
@@ -211,11 +213,11 @@ async def test_a_patients_list_has_the_reads_of_an_unclaimed_chart_only_while_it
         looks = (await town.ask("north", "GET", "/v1/looks", params={"patient": encode_did(VERA.key)}))["looks"]
         return {each["patient"] for each in looks if each["action"] == "read"}
 
-    assert not await charts_read_after(ChartLink(duplicate, "possible"))
-    assert not await charts_read_after(ChartLink(duplicate, "match", is_confirmed_there=True))
-    assert await charts_read_after(ChartLink(duplicate, "match")) == {encode_did(duplicate)}
-    assert not await charts_read_after(ChartLink(duplicate, "distinct"))
-    assert await charts_read_after(ChartLink(town.second, "match")) == {encode_did(town.second)}
+    assert not await charts_read_after(ChartLink(chart=duplicate, grade="possible"))
+    assert not await charts_read_after(ChartLink(chart=duplicate, grade="match", is_confirmed_there=True))
+    assert await charts_read_after(ChartLink(chart=duplicate, grade="match")) == {encode_did(duplicate)}
+    assert not await charts_read_after(ChartLink(chart=duplicate, grade="distinct"))
+    assert await charts_read_after(ChartLink(chart=town.second, grade="match")) == {encode_did(town.second)}
 
 
 async def test_sensitive_records_stay_closed_until_every_hospital_has_answered_once(town: Town) -> None:

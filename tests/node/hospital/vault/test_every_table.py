@@ -99,7 +99,7 @@ class FullHospital(Merger):
             index.apply(index.report_of(MRN, person.resource()))
         relations = north.clearance.relation_store
         relations.add_source(PIA.key, OTHER.key)
-        relations.set_link(self.chain.kept.state, PIA.key, ChartLink(OTHER.key, "possible", is_review=True))
+        relations.set_link(self.chain.kept.state, PIA.key, ChartLink(chart=OTHER.key, grade="possible", is_review=True))
         await north.protections.learn([MRN], {"VIP": True})
         await north.forgetting.record_objection([MRN], "desk", is_withdrawn=False)
         await north.forgetting.forget("log", b"", [f"{SYSTEM}|1"])
