@@ -33,13 +33,18 @@ def exclude(network, *labels):
         network.ask("consent", "exclude", "--sensitivity", label, *NORTH)
 
 
-def can_read(network, record):
+def refusal_of_read(network, record):
     out = str(network.folder / f"{record}.out")
     result = network.run(
         "record", "get", record, "--as", "ben", "--purpose", "TREAT", "--out", out, "--node", "south", "--json"
     )
-    assert result.exit_code == 0 or json.loads(result.stdout)["error"]["code"].startswith("consent."), result.output
-    return result.exit_code == 0
+    return json.loads(result.stdout)["error"]["code"] if result.exit_code else ""
+
+
+def can_read(network, record):
+    code = refusal_of_read(network, record)
+    assert not code or code.startswith("consent."), code
+    return not code
 
 
 def name(network, number, given, born, patient="pia"):
@@ -53,7 +58,9 @@ def test_exclusions_reach_what_lies_in_hl7_dicom_and_xml_with_an_entity(network)
     added = [add(network, FILES / each) for each in ("letter.hl7", "ultrasound.dcm", "labelled-result.xml")]
     added.append(add(network, written(network, message("NTE|1||all is well").encode())))
 
-    assert [can_read(network, record_of(each)) for each in added] == [False, False, False, True]
+    assert [can_read(network, record_of(each)) for each in added[:3]] == [False, False, False]
+    # No exclusion applies to the last one. It stays with its hospital as every message does.
+    assert refusal_of_read(network, record_of(added[3])) in ("record.raw_message", "record.not_converted")
     assert ["label it yourself" in each.stderr for each in added] == [False, True, False, False]
 
 
