@@ -78,7 +78,8 @@ def test_only_the_page_about_upgrading_names_an_older_release() -> None:
     naming = {shown(page) for page in manual if release.search(page.read_text("utf-8"))}
 
     assert newest == tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
-    assert naming == {"CHANGELOG.md", "docs/upgrading.md"}
+    # A measurement names the release that was measured.
+    assert naming - {"docs/performance.md"} == {"CHANGELOG.md", "docs/upgrading.md"}
 
 
 def test_every_section_that_a_message_or_comment_names_is_a_heading_of_its_page() -> None:

@@ -5,7 +5,7 @@ Each service is declared in the file of its subject. Its name and bytes never ch
 
 import logging
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass
 from functools import wraps
 from typing import Any, Generic, TypeVar
 
@@ -56,6 +56,7 @@ class PeerRpcMethod(Generic[Request, Answer]):
     timeout_s: float
     if_malformed: Callable[[DecodeError], Answer] | None = None
     logger: str = "caretrace.custody"
+    _: KW_ONLY
     priority: Priority | None = None
 
     async def request(self, peers: Peers, member: str, request: Request, timeout_s: float | None = None) -> Answer:
