@@ -117,7 +117,7 @@ def _contradicts_period(repeat: Json, words: str) -> bool:
     written = {*map(_hours_between_doses, _FREQUENCY.finditer(words))}
     if _OTHER_SCHEDULE.search(_FREQUENCY.sub("", words)) or repeat["periodUnit"] not in _HOURS:
         return False
-    longest = repeat.get("periodMax", repeat["period"])
+    longest = repeat.get("periodMax") or repeat["period"]
     coded = float(longest * _HOURS[repeat["periodUnit"]] / repeat["frequency"])
     if not written and _BEDTIME.search(words) and not _DAYTIME.search(words):
         return coded < _HOURS["d"]

@@ -593,8 +593,9 @@ class PatientNameRoutes:
         shown = [_show_match(each) for each in found]
         if query.number and not search.everywhere:
             for match, patient in zip(found, shown, strict=True):
-                if match.did and await in_thread(self._services.ehr.index.store.is_held, match.did, reads_only=True):
-                    patient.held = True
+                if match.did:
+                    is_held = await in_thread(self._services.ehr.index.store.is_held, match.did, reads_only=True)
+                    patient.held = is_held or UNSET
         return PatientMatches(patients=shown, unanswered=silent)
 
     @route(

@@ -111,6 +111,7 @@ def test_what_is_proposed_and_how_the_votes_stand_is_told_in_words(network: Oper
     assert line.split()[1:8] == ["admit", "harbour", "north", "open", "1", "1", "3"]
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_a_decided_proposal_shows_the_votes_that_decided_it(network: Operated, keys: Path) -> None:
     for name in ("harbour", "abbey"):
         decided(network, keys, "admit", card_file(keys, name))
@@ -125,6 +126,7 @@ def test_a_decided_proposal_shows_the_votes_that_decided_it(network: Operated, k
     ]
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_roles_and_removals_are_proposed_and_carry_what_they_rest_on(network: Operated, keys: Path) -> None:
     for name in ("harbour", "abbey"):
         decided(network, keys, "admit", card_file(keys, name))

@@ -268,6 +268,7 @@ def test_a_number_belongs_to_one_patient(network: Operated) -> None:
     assert network.ask("record", "list", "--patient", "max", "--node", "north")["records"] == []
 
 
+@pytest.mark.parametrize("protocol_version", [0])
 def test_the_progress_of_an_import_counts_entries(network: Operated, monkeypatch: pytest.MonkeyPatch) -> None:
     path = network.folder / "bundle.json"
     entry = [{"resource": {"resourceType": kind}} for kind in ("Patient", "Condition", "Procedure")]

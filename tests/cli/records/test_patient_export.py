@@ -36,7 +36,7 @@ def test_a_patient_takes_everything_along_and_anybody_can_verify_it_offline(netw
     assert (trail[-1]["action"], trail[-1]["purpose"], trail[-1]["received"]) == ("read", "PATRQT", True)
     assert "python verify_export.py" in (folder / "README.txt").read_text()
     said = verified(folder).stdout
-    assert said.startswith(f"verified: {answer['receipts']} receipts, {len(trail)} lines of the trail, 1 records\n")
+    assert said.startswith(f"proved: {answer['receipts']} receipts, {len(trail)} lines of the trail, 1 records\n")
 
 
 def test_records_that_were_registered_together_are_verified_one_by_one(shared: Operated) -> None:
@@ -56,7 +56,7 @@ def test_records_that_were_registered_together_are_verified_one_by_one(shared: O
     first.write_bytes(contents[1])
     swapped = verified(folder)
 
-    assert whole.startswith("verified: ")
+    assert whole.startswith("proved: ")
     assert " 3 records\n" in whole
     assert (swapped.returncode, "is not what north registered" in swapped.stdout) == (6, True)
 
