@@ -144,7 +144,7 @@ class Site:
     async def decide(self, kind: str, decision: str) -> None:
         """Decide the first task, which must be of a kind."""
         task, *_ = await self.tasks()
-        assert task["kind"] == kind
+        assert task["kind"] == kind, task
         assert isinstance(response := await self.desk(WORKLIST, task=task["task"], decision=decision), dict), response
 
     def chart(self, mrn: str) -> bytes | None:

@@ -22,8 +22,6 @@ def find_duplicates(
         return []
     group = merged_group(relations, chart)
     seen = {*group}
-    states = filter(None, map(index.state_of, index.mrns_of(chart)))
-    decided_in_ehr = {mrn for each in states for mrn in each.linked_s}
     links = []
     for other in (*index.names.by_national_id(person.national_id), *index.names.by_birth_date(person.birth_date)):
         if other.did is None or other.did in seen:
@@ -31,7 +29,10 @@ def find_duplicates(
         grade, traits = grade_match(person, index.real_traits(other.person))
         # The hospital itself has told these two apart.
         is_namesake = False in (traits.get("national identifier"), traits.get("birth order"))
-        if not grade or is_namesake or decided_in_ehr.issuperset(index.mrns_of(other.did)):
+        if not grade or is_namesake:
+            continue
+        # An MRN that had no chart at the EHR's decision has no state, so only the other one remembers it.
+        if _is_decided_in_ehr(index, chart, other.did) or _is_decided_in_ehr(index, other.did, chart):
             continue
         theirs = merged_group(relations, other.did)
         seen.update(theirs)
@@ -46,3 +47,10 @@ def find_duplicates(
             )
             links.append(link)
     return links[:DUPLICATES_MAX]
+
+
+def _is_decided_in_ehr(index: MpiStore, chart: bytes, other: bytes) -> bool:
+    """Tell whether a chart's MRNs remember a merge or an unlink with each MRN of another chart."""
+    states = filter(None, map(index.state_of, index.mrns_of(chart)))
+    decided = {mrn for each in states for mrn in each.linked_s}
+    return decided.issuperset(index.mrns_of(other))

@@ -78,7 +78,8 @@ class Play:
                 case_s=CASE_S,
                 case_review_s=REVIEW_S,
                 open_cases_per_member_max=OPEN_CASES_MAX,
-            )
+            ),
+            version=0,
         )
         self.story.enrol(Actor("eve"), role="nurse")
         self.story.enrol(Actor("fay"), "east")

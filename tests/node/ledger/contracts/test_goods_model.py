@@ -48,7 +48,7 @@ class Play:
     """Plays acts on the real rules and on the model, and compares where every pack is."""
 
     def __init__(self) -> None:
-        self.world = Supply()
+        self.world = Supply(version=0)
         self.series, shelf = self.world.commissioned([str(number) for number in range(PACKS)])
         self.holdings = [shelf]
         self.model = GoodsModel(PACKS, "maker")

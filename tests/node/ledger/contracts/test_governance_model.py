@@ -124,7 +124,7 @@ class Play:
     """Plays acts on the real rules and on the model, one block each, and compares code for code, name for name."""
 
     def __init__(self) -> None:
-        self.council = Council()
+        self.council = Council(version=0)
         self.model = Model()
         self.proposals: list[bytes] = []
 

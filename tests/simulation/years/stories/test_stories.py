@@ -180,7 +180,7 @@ def test_a_study_is_told_of_a_merged_chart_until_its_records_have_moved(monkeypa
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("person", "event", "charts"), [("annie", "get_key", 3), ("tina", "appoint_guardian", 1)])
-def test_the_reads_of_a_merged_chart_are_listed_for_its_patient_but_not_for_a_guardian(
+def test_the_entries_of_a_merged_chart_are_listed_for_its_patient_but_not_for_a_guardian(
     person: str, event: str, charts: int
 ) -> None:
     report = live(WITH_A_CHILD, [Step(each, person, "south", 1) for each in (event, "identify_trauma_patient")])
@@ -188,7 +188,7 @@ def test_the_reads_of_a_merged_chart_are_listed_for_its_patient_but_not_for_a_gu
     entries = [each for row in answers(report, "audit patient")[-1]["looks"] for each in row["entries"]]
 
     assert not report.breaches, str(report)
-    assert len({each["patient"] for each in entries if each.get("served")}) == charts
+    assert len({each["patient"] for each in entries}) == charts
 
 
 @pytest.mark.slow

@@ -12,7 +12,6 @@ from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.members import AssignPrefix
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.transaction import decode_transaction
-from caretrace.protocol.versions import RELEASED
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.supply_chain.epcis.parsing import goods_in_uris
 from node.hospital.supply_chain.stock import Pack
@@ -40,7 +39,7 @@ HELD = {"bizStep": "holding", "disposition": "recalled"}
 
 @pytest.fixture
 def partners(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Partners]:
-    partners = Partners(tmp_path, version=getattr(request, "param", RELEASED))
+    partners = Partners(tmp_path, version=getattr(request, "param", 0))
     yield partners
     partners.close()
 

@@ -33,7 +33,7 @@ async def shipped(partners: Partners) -> None:
 async def told_to_south(partners: Partners) -> None:
     """In version 0, the receiver sends a cancelled shipment back. It gets the terms in the background."""
     north, south = (partners.houses[name].stock_store for name in ("north", "south"))
-    await until(lambda: {*north.shipments()} <= {*south.shipments()})
+    await until(lambda: {*north.shipments.all()} <= {*south.shipments.all()})
 
 
 def test_what_has_arrived_of_a_shipment_is_received(partners: Partners) -> None:
