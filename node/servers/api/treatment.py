@@ -5,9 +5,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime, time, timedelta
 from time import monotonic
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
-from fastapi import Request
+from fastapi import Query, Request
 from msgspec.structs import asdict
 
 from caretrace.answers import treatment as answers
@@ -30,7 +30,7 @@ from node.servers.api.authorization import viewer_of
 from node.servers.api.consent import add_label_names
 from node.servers.api.delegates import caller_if_restricted_delegate
 from node.servers.api.record_ingest import translate_ingest_errors
-from node.servers.api.responses import PatientDid, ProblemError, QueryDid, decode_json, hint_for_code, parse_did_param
+from node.servers.api.responses import ProblemError, QueryDid, decode_json, hint_for_code, parse_did_param
 from node.servers.api.routes import (
     JSON,
     DisclosureLevel,
@@ -87,7 +87,7 @@ class TreatmentRoutes:
         return not is_restricted and authorization.allow_patient_or_consent_delegates(context)
 
     @route(operations.PAST_READS.name, reveals=DisclosureLevel.TRAIL)
-    async def past_reads(self, after: PatientDid = "") -> answers.PastReads:
+    async def past_reads(self, after: Annotated[str, Query(max_length=64)] = "") -> answers.PastReads:
         """The served reads of this member's records, or by its staff, that today's rules refuse; a page at a time."""
         return await in_thread(
             self._find_past_reads, parse_did_param(after, "after") if after else b"", reads_only=True
