@@ -8,14 +8,15 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
-from typing import Any
-
-import hl7
+from typing import TYPE_CHECKING, Any
 
 from node.formats.fhir.file_formats import GZIP, LOCAL_SYSTEM, PARTIAL, deceased_element, hl7_time_to_date
 from node.formats.fhir.patient_matching import is_placeholder_identifier
 from node.formats.text_extraction import PDF, ZIP, decode_text, from_base64
 from node.formats.xml_tree import ELEMENTS_MAX
+
+if TYPE_CHECKING:
+    import hl7  # Loaded at the first message, so that a node without a feed starts sooner.
 
 Json = dict[str, Any]
 FieldReader = Callable[[int], Iterator[list[str]]]
@@ -102,6 +103,8 @@ def require_size_limits(messages: Sequence[str]) -> None:
 @contextmanager
 def translate_parser_errors() -> Iterator[None]:
     """Raise a ValueError if an ``Hl7Message`` cannot be read."""
+    import hl7
+
     try:
         yield
     except (hl7.ParseException, AssertionError, IndexError):
@@ -113,6 +116,8 @@ class Hl7Message:
 
     def __init__(self, text: str) -> None:
         require_size_limits([text])
+        import hl7
+
         self._segments = defaultdict[str, list[hl7.Segment]](list)
         self._in_order = hl7.parse(text)
         for segment in self._in_order:
@@ -171,7 +176,7 @@ class Hl7Message:
                 stated = "Immunization" if is_vaccination and name == "RXA" else kind
                 yield {"resourceType": stated, "code": self._concepts(name, field)}
 
-    def _patient(self, segment: hl7.Segment) -> Json:
+    def _patient(self, segment: "hl7.Segment") -> Json:
         identifiers = (parts for field in (3, 2) for parts in self._field(segment, field) if parts[0])
         return {
             "resourceType": "Patient",
@@ -227,7 +232,7 @@ class Hl7Message:
             for parts in self._field(segment, field_number)
         ]
 
-    def _named(self, name: str) -> list[hl7.Segment]:
+    def _named(self, name: str) -> list["hl7.Segment"]:
         return self._segments.get(name, [])
 
     def all(self, name: str, field_number: int) -> Iterator[list[str]]:
@@ -246,10 +251,10 @@ class Hl7Message:
         """Return the first components of two fields, for each segment with a name."""
         return [(self._value(each, one), self._value(each, other)) for each in self._named(name)]
 
-    def _value(self, segment: hl7.Segment, field_number: int) -> str:
+    def _value(self, segment: "hl7.Segment", field_number: int) -> str:
         return next((parts[0] for parts in self._field(segment, field_number)), "")
 
-    def _field(self, segment: hl7.Segment, field_number: int) -> Iterator[list[str]]:
+    def _field(self, segment: "hl7.Segment", field_number: int) -> Iterator[list[str]]:
         """Yield each repetition of a field as its components: at least six, and the missing ones empty."""
         for repetition in segment[field_number] if field_number < len(segment) else ():
             parts = [repetition] if isinstance(repetition, str) else [str(each) for each in repetition]

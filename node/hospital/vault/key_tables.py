@@ -28,7 +28,7 @@ UNCONFIRMED_DATA_KEYS = Declaration(
     "pending",
     BY_RECORD,
     DataKey,
-    content="the same, as release 0.5.0 left it before the registration",
+    content="the same, as an older release left it before the registration",
     on_damage="fail",
     at_merger=Drop("the keys of accepted records become `record` rows"),
     at_forget=PART_OF_RECORD,

@@ -88,6 +88,7 @@ async def test_a_letters_document_comes_however_its_base64_is_written(south, sto
     assert document.headers["content-length"] == str(len(PDF))
 
 
+@pytest.mark.parametrize("protocol_version", [2])
 async def test_a_file_comes_as_it_is_or_as_a_binary_and_is_confirmed(south, store, chain) -> None:
     record = await store(PDF)
 
