@@ -98,7 +98,10 @@ async def test_a_new_result_with_the_next_first_screen_and_search_takes_no_more_
 
     (short, few), (long, many) = measured
     assert (few, many) == (6 * 3, 26 * 3)  # Each panel is a report with two results.
-    assert long <= short
+    # A panel's records have one date, and so are sorted by their random ids: a page may pass over one more of them.
+    # Work that follows the chart's length would take at least one step for each panel.
+    added_panels = 26 - 6
+    assert {name: steps for name, steps in (long - short).items() if steps >= added_panels} == {}
 
 
 async def test_a_declared_treatment_prepares_the_chart_at_both_hospitals(town):
