@@ -183,7 +183,7 @@ class OperatorAlertMonitor:
         if version >= COUNTED_SINCE and (count := self.older_programs.count(version, now_ms)):
             programs = _counted(count, "program", "programs")
             what = f"{programs} without protocol version {version} sent writes in the last {COUNTED_DAYS} days"
-            alerts.append(Duty("older_programs", what, "have them upgraded: docs/upgrading.md, Programs and version 3"))
+            alerts.append(Duty("older_programs", what, "have them upgraded: docs/compatibility.md, Older programs"))
         return alerts
 
     def backup_age_s(self, now_ms: int) -> float:

@@ -68,7 +68,7 @@ def test_the_contents_of_the_site_name_every_page_once() -> None:
     assert [shown(page) for page in pages if named.count(page) != 1] == []
 
 
-def test_only_the_page_about_upgrading_names_an_older_release() -> None:
+def test_only_the_pages_about_upgrading_name_an_older_release() -> None:
     """Decisions may name the release that forced them, and the generated reference repeats the program's messages."""
     newest, *older = re.findall(r"^## (\d+\.\d+\.\d+)$", (ROOT / "CHANGELOG.md").read_text("utf-8"), re.MULTILINE)
     release = re.compile(rf"(?<![\d.])({'|'.join(map(re.escape, older))})(?!\.?\d)")
@@ -79,7 +79,8 @@ def test_only_the_page_about_upgrading_names_an_older_release() -> None:
 
     assert newest == tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
     # A measurement names the release that was measured.
-    assert naming - {"docs/performance.md"} == {"CHANGELOG.md", "docs/upgrading.md"}
+    naming -= {"docs/performance.md"}
+    assert naming == {"CHANGELOG.md", "docs/upgrading.md", "docs/older-releases.md", "docs/compatibility.md"}
 
 
 def test_every_section_that_a_message_or_comment_names_is_a_heading_of_its_page() -> None:
