@@ -13,6 +13,7 @@ OPERATING = Path(__file__).with_name("operating.md").read_text("utf-8")
 CONTENTS = {
     "Tutorial": ["Start here <self>", "docs/tour", "docs/how-it-works", "docs/guide/README", "docs/glossary"],
     "Guides for operators": [
+        "docs/limits",
         "docs/operating/go-live",
         "docs/operating",
         "docs/upgrading",
@@ -43,8 +44,10 @@ CONTENTS = {
 }
 BELOW = {
     "docs/adr/README": ["[0-9]*", "template"],
+    "docs/contributing": ["testing"],
     "docs/law": ["templates/*"],
     "docs/library": ["../examples/README"],
+    "docs/limits": ["tested"],
     "docs/operating": re.findall(r"\((operating/(?!go-live)[\w-]+)\.md", OPERATING),
     "docs/reference/README": ["*"],
     "docs/security": ["security/*"],
@@ -58,8 +61,8 @@ KINDS = (
     ("docs/(reference/(settings|metrics|command-line)|http|law|security.*|glossary)", "Reference", 0.75),
     ("docs/(reference/.*|templates/.*|older-releases|compatibility)|CHANGELOG", "Reference", 0.55),
     ("docs/spec/.*", "Specification", 0.5),
-    ("docs/(adr/.*|contributing)", "Design", 0.45),
-    ("docs/(architecture|reliability|performance|scaling)", "Design", 0.8),
+    ("docs/(adr/.*|contributing|testing)", "Design", 0.45),
+    ("docs/(architecture|reliability|performance|scaling|tested)", "Design", 0.8),
     (".*", "Guide", 1.0),
 )
 """What the search calls a page, and how much a match in it counts. The first pattern that fits applies."""

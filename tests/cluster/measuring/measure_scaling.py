@@ -2,7 +2,10 @@
 
     python -m tests.cluster.measuring.measure_scaling [--write]
 
-It takes about three minutes. With ``--write`` the tables replace those in docs/scaling.md.
+It takes about three minutes. With ``--write`` its prediction replaces that in docs/scaling.md.
+
+The table of the runs has "predicted / measured" for one node and one transaction. The costs are calculated from the
+figures with †, so only the others test the model. The simulator counts messages without framing, pings and gossip.
 """
 
 import argparse
@@ -19,6 +22,8 @@ from statistics import mean
 import trio
 
 from caretrace.client.http import NodeClient
+from caretrace.protocol.versions import RELEASED
+from scripts.measure_figures import describe_hardware
 from scripts.scaling_model import SIGNATURE, WATCHED_PEERS, Costs, Network, country
 from testnet.bench import (
     BenchPopulation,
@@ -245,8 +250,6 @@ def country_table(costs: Costs) -> str:
             "blocks a second: average, peak": f"{usual.blocks:.1f}, {peak.blocks:.1f}",
             "share of a core at a validator: average, peak": f"{usual.validator_cpu:.0%}, {peak.validator_cpu:.0%}",
             "the same at an observer": f"{usual.observer_cpu:.0%}, {peak.observer_cpu:.0%}",
-            "of that, for idle connections": f"{usual.idle_cpu:.0%}",
-            "processor hours a year at a validator": f"{usual.validator_cpu * 8760:,.0f}",
             "TB a year sent by a validator": f"{sent * YEAR_S / 1e12:.0f}",
             "TB a year received by an observer": f"{(usual.feed + usual.background) * YEAR_S / 1e12:.1f}",
             "Mbit/s sent by the primary at the peak": f"{peak_sent * 8 / 1e6:.0f}",
@@ -256,10 +259,22 @@ def country_table(costs: Costs) -> str:
     return table(heads, rows)
 
 
+def write_prediction(costs: Costs, page: Path) -> None:
+    """Replace the paragraph after each marker."""
+    paragraphs = {
+        "country": country_table(costs),
+        "basis": f"It rests on one run with protocol version {RELEASED}, on {describe_hardware()}\n"
+        f"A node spent {costs.transaction_s * 1e3:.2f} ms on a transaction, {costs.block_s * 1e3:.1f} ms on a block, "
+        f"and {costs.validator_s * 1e3:.2f} ms more on a block for each other validator.",
+    }
+    marked = re.compile(r"(<!-- measure_scaling: (\w+) -->\n)(?:.+\n)*")
+    page.write_text(marked.sub(lambda found: f"{found[1]}{paragraphs[found[2]]}\n", page.read_text()))
+
+
 @interrupting_on_termination()
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--write", action="store_true", help="replace the tables in docs/scaling.md")
+    parser.add_argument("--write", action="store_true", help="replace the prediction in docs/scaling.md")
     is_written = parser.parse_args().write
     runs = {}
     with tempfile.TemporaryDirectory(prefix="caretrace-scaling-") as folder:
@@ -270,16 +285,15 @@ def main() -> None:
     further = trio.run(measure_idle_peers.measure)
     costs = fit(runs[4], runs[10], 1 / machine.verify_per_second_one_core, envelope_bytes, further)
     _tell("simulating 100 nodes")
-    tables = {
-        "costs": costs_table(costs),
-        "runs": check_table(costs, runs),
-        "simulator": ManyMembers(30, 70).run(partial(simulated, costs)),
-        "country": country_table(costs),
-    }
-    sys.stdout.write("\n\n".join(tables.values()) + "\n")
+    tables = [
+        costs_table(costs),
+        check_table(costs, runs),
+        ManyMembers(30, 70).run(partial(simulated, costs)),
+        country_table(costs),
+    ]
+    sys.stdout.write("\n\n".join(tables) + "\n")
     if is_written:
-        marked = re.compile(r"(<!-- measure_scaling: (\w+) -->\n)(?:\|.*\n)*")
-        PAGE.write_text(marked.sub(lambda found: f"{found[1]}{tables[found[2]]}\n", PAGE.read_text()))
+        write_prediction(costs, PAGE)
 
 
 if __name__ == "__main__":
