@@ -94,7 +94,7 @@ class LocalRecallService:
         return self._count(recall)
 
     def patients_of_undone(self) -> set[tuple[bytes, str]]:
-        """Return each patient whom an undone recall may have told, and no other names, with the normalised lot."""
+        """Return each patient, with the normalised lot, whom an undone recall named and no recall in force does."""
         recalls, _ = self._recalls.all()
         packs = (pack for recall in recalls if recall.undone_ms for pack in self._named_packs(recall))
         return {

@@ -26,7 +26,7 @@ from storage.ledger import Ledger
 
 
 class RecallOverview(NamedTuple):
-    """All recalls with their tasks. Unless it ``is_complete``, damage hides some of unverified packs."""
+    """All recalls with their tasks. Unless it ``is_complete``, damage hides some recalls of unverified packs."""
 
     recalls: list[RecallNotice]
     entered: list[EnteredRecall]

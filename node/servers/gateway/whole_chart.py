@@ -39,9 +39,9 @@ from node.servers.gateway.searches import (
 from node.summary_definition import CHART_TYPES, LIST_SECTIONS
 
 RESULTS_MAX = 50
-"""A summary has so many of the newest laboratory results, and of the newest Observations, reports and Encounters."""
+"""How many of the newest laboratory results, Observations, reports and Encounters a summary has, of each."""
 NARRATIVES_MAX = 8
-"""For each list, it looks for the senders' newest narratives among so many."""
+"""How many narratives of each list are read to find each sender's newest."""
 _SAFETY_TYPES = ("AllergyIntolerance", "Flag", "MedicationRequest", "MedicationStatement", "Condition")
 _STAY = "Encounter"
 _CUT_TYPES = ("Observation", "DiagnosticReport", _STAY)

@@ -31,7 +31,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultFullError, VaultUnreachableError
 
 MESSAGES_MAX = 100_000
-"""Their entries are in memory."""
+"""Limits memory: each message has an entry there."""
 RETRY_S = 5.0
 TURN_S = 20.0
 """How long a sender that waits for the commit waits for its patient's earlier messages."""

@@ -13,7 +13,7 @@ from node.hospital.ehr.hl7.inbox_store import InboxEntry
 
 RUNNING_MAX = 16
 ROUTINE_MAX = 12
-"""Results may use so many of the places. The others stay free for admissions."""
+"""How many routine messages, such as results, may run at once. The other places stay free for admissions."""
 
 
 def _queue_names(entry: InboxEntry) -> tuple[str, ...]:

@@ -16,7 +16,7 @@ from node.hospital.vault.table_rules import BY_MRN, Drop, Erase, ForgottenPatien
 from node.hospital.vault.tables import Table, ValueFamily
 
 DISCARDED_MAX = 256
-"""An MRN lists so many discarded messages. Further ones stay a gap even if they are sent again."""
+"""How many discarded messages an MRN lists. Further ones stay a gap even if they are sent again."""
 
 
 class MessageFailure(Struct, frozen=True):

@@ -21,7 +21,7 @@ from node.hospital.people import mpi
 
 _UNLINK = "A37"
 _NEWS_EVERY_S = 3600
-"""Results come by the hundred. Only one in so long is stored as a sign that a stay goes on."""
+"""Results are frequent, so only one in this interval is stored as a sign that a stay goes on."""
 
 
 class MessageSubject(NamedTuple):

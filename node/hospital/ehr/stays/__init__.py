@@ -6,7 +6,7 @@
 | ``visits`` | combines such statements, in any order, into the state of each visit. It is pure |
 | ``history`` | stores the visits by MRN |
 | ``plans`` | registers pre-admitted patients when their date comes |
-| ``desk`` | records the registration desk's word about a visit |
+| ``desk`` | records the registration desk's decision about a visit |
 | ``rules`` | derives the wanted treatment of a chart. It is pure |
 | ``situation`` | loads what ``rules`` need, and stores declarations |
 | ``worker`` | makes the ledger agree |

@@ -11,10 +11,10 @@ from node.hospital.ehr.stays.visits import BEFORE_UPGRADE_MS, ZONES_S, Evidence,
 
 DAY_S = 86_400
 AROUND_PLAN_S = 3 * DAY_S
-"""A pre-admission is open for so long before and after its date."""
+"""How long a pre-admission is open before and after its date."""
 SILENT_S = 21 * DAY_S
 DESK_WAIT_S = 14 * DAY_S
-"""A stay without a message for ``SILENT_S`` is a task for the desk for so long. Then it ends."""
+"""How long the desk has to confirm a stay that has had no message for ``SILENT_S``. Then it ends."""
 _NEGLIGIBLE_S = 3600
 
 

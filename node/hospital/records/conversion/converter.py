@@ -56,7 +56,7 @@ from node.ledger.contracts.record_state import load_versions
 log = logging.getLogger("caretrace.custody")
 
 CONVERSIONS_AT_ONCE = 16
-"""Most of them wait for a block."""
+"""A conversion mostly waits for a block, so many can run at once."""
 LARGE_BYTES = 256 << 10
 """Larger originals are converted two at a time, and give way to the others."""
 

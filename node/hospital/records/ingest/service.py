@@ -83,7 +83,7 @@ from node.ledger.contracts.protocol import version_in_force
 log = logging.getLogger("caretrace.custody")
 
 BACKFILL_ENTRIES = 32
-"""A request with so many entries gives way to single messages."""
+"""From this many entries on, a request gives way to single messages."""
 QUICK_BYTES_MAX = 4096
 SMALL_BYTES_MAX = 4 << 20
 """Larger resources are read one at a time, because each needs many times its size in memory."""

@@ -27,13 +27,13 @@ class OlderHolderFinder(Worker[str]):
         self._older = set[str]()
 
     def warning(self) -> str:
-        """Name them for the operator; empty if there is none."""
+        """Return the operator's warning about members with such a release; empty if there is none."""
         names = ", ".join(sorted(self._older.intersection(self._hospitals())))
         return names and f"until they upgrade, a treatment opens what consents except in the records of: {names}"
 
     @STANDING_DENIALS_SERVICE.handler
     async def on_request(self, _peer: str, _request: bytes) -> bytes:
-        """Respond."""
+        """Send the empty response, which shows that this node enforces standing denials."""
         return b""
 
     @override

@@ -9,7 +9,7 @@ from node.hospital.supply_chain.stock_store.file import StockFile
 
 
 class ProductCatalog:
-    """Reads and writes them in ``book.db``."""
+    """Reads and writes the product names in ``book.db``."""
 
     def __init__(self, file: StockFile) -> None:
         """Use ``StockStore.catalog``."""

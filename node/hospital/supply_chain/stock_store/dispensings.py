@@ -44,7 +44,7 @@ def _handover(row: tuple[Any, ...]) -> PharmacistDispensingAction:
 
 
 class DispensingStore:
-    """Reads and writes them in ``book.db``."""
+    """Reads and writes the dispensed and withdrawn packs in ``book.db``."""
 
     def __init__(self, file: StockFile) -> None:
         """Use ``StockStore.dispensings``."""

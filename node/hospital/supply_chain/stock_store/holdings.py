@@ -13,7 +13,7 @@ log = logging.getLogger("caretrace.trade")
 
 
 class HoldingStore:
-    """Reads and writes them in ``book.db``."""
+    """Reads and writes the places of goods in ``book.db``."""
 
     def __init__(self, file: StockFile) -> None:
         """Use ``StockStore.holdings``."""

@@ -20,7 +20,7 @@ class StoredLotOnlyImplant(NamedTuple):
 
 
 class ImplantStore:
-    """Reads and writes them in ``book.db``."""
+    """Reads and writes the tracked implants in ``book.db``."""
 
     def __init__(self, file: StockFile) -> None:
         """Use ``StockStore.implants``."""

@@ -15,7 +15,7 @@ _SEALED_KEYS = "SELECT CAST(public AS BLOB) AS id, CAST(coalesce(sealed, '') AS 
 
 
 class HolderKeyStore:
-    """Reads and writes them in ``book.db``."""
+    """Reads and writes the holder keys in ``book.db``."""
 
     def __init__(self, file: StockFile, custodian: Custodian) -> None:
         """Use ``StockStore.keys``."""

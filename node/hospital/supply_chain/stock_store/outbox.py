@@ -17,7 +17,7 @@ class OutboxMessage(NamedTuple):
 
 
 class PartnerOutbox:
-    """Reads and writes them in ``book.db``."""
+    """Reads and writes the unsent messages in ``book.db``."""
 
     def __init__(self, file: StockFile) -> None:
         """Use ``StockStore.outbox``."""

@@ -16,7 +16,7 @@ class UnhandledRecallPeriod(NamedTuple):
 
 
 class RecallStore:
-    """Reads and writes them in ``book.db``."""
+    """Reads and writes the tasks and reports of recalls in ``book.db``."""
 
     def __init__(self, file: StockFile) -> None:
         """Use ``StockStore.recalls``."""

@@ -8,7 +8,7 @@ from node.hospital.supply_chain.stock_store.file import StockFile
 
 
 class ShipmentStore:
-    """Reads and writes them in ``book.db``."""
+    """Reads and writes the shipments in ``book.db``."""
 
     def __init__(self, file: StockFile) -> None:
         """Use ``StockStore.shipments``."""
