@@ -8,7 +8,7 @@ A command gets its session from ``options``, calls the library (``caretrace.clie
 
 What users type: ``provisions``, ``times``, ``passphrases``, ``prompts``, ``import_files``.
 What they read: ``summary``, ``layout``, ``progress``, ``transaction_summaries``, ``consent_text``, ``trail_formats``.
-A node on this machine: ``home``, ``running``, ``service``, ``lifecycle``, ``gateway_command``, ``settings_file``,
-``addresses``, ``founding``. ``preflight`` checks what a command would break.
+A node on this machine: ``home``, ``running``, ``service``, ``lifecycle``, ``local_gateway``, ``gateway_command``,
+``environment``, ``settings_file``, ``addresses``, ``founding``. ``preflight`` checks what a command would break.
 Auditors copy ``trail_lines`` and ``offline/``, the verifiers that need no node. ``patients/`` has sample patients.
 """

@@ -7,11 +7,11 @@ from contextlib import suppress
 
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError
-from cli.gateway_command import GatewayCommandOptions
 from cli.home import format_home_option, running_pid
+from cli.local_gateway import LocalGateway
 from cli.preflight import fetch_local_status
 from cli.running import last_node_failure
-from cli.service import BackgroundProcess, SystemdService, home_and_service
+from cli.service import BackgroundProcess, SystemdService, home_and_service, is_in_container
 from node.home import Home, load_config
 
 START_S = 60.0
@@ -23,6 +23,8 @@ def format_restart_command(home: Home) -> str:
     place = format_home_option(home.path)
     if BackgroundProcess.of_node(home).running_arguments() or home_and_service(home.path)[1]:
         return f"caretrace restart {place}"
+    if is_in_container():
+        return "docker compose restart node"
     return f"caretrace stop {place}; caretrace start {place}"
 
 
@@ -34,7 +36,14 @@ def restart_node(home: Home, service: SystemdService | None, arguments: Sequence
     """
     if service:
         pid = running_pid(home)
-        service.restart()
+        earlier = last_node_failure(home)
+        try:
+            service.restart()
+        except CareTraceError:
+            if (ending := last_node_failure(home)) and ending != earlier:
+                raise CareTraceError(ending.code, ending.message, hint=ending.hint) from None
+            if not (pid and running_pid(home) == pid and os.geteuid() == 0):
+                raise
         if pid and running_pid(home) == pid:
             place = format_home_option(home.path)
             detail = f"process {pid} has not restarted, because it runs outside the service {service.name}"
@@ -66,16 +75,16 @@ def await_node(home: Home, service: SystemdService | None, patience_s: float, *,
     raise CareTraceError("service.failed", f"the node in {home.path} has not started", hint=hint)
 
 
-def find_gateway(home: Home, service: SystemdService | None) -> GatewayCommandOptions | None:
+def find_gateway(home: Home, service: SystemdService | None) -> LocalGateway | None:
     """Return the gateway that is set up for a home on this machine; None if there is none."""
     config = load_config(home, os.environ)
     if not config.gateway.url:
         return None
-    gateway = GatewayCommandOptions(home, service, home.gateway_socket(config))
-    return gateway if gateway.service or gateway.script.exists() else None
+    gateway = LocalGateway(home, service, home.gateway_socket(config))
+    return gateway if gateway.is_set_up else None
 
 
-def restart_gateway(gateway: GatewayCommandOptions) -> None:
+def restart_gateway(gateway: LocalGateway) -> None:
     """Start a gateway, after stopping it if it runs, and wait until its port answers.
 
     Raises:

@@ -15,6 +15,7 @@ from caretrace.keys.keyfile import KeyFile, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.merkle.list_tree import IS_COMPILED
 from cli.command import CommandResult
+from cli.environment import warn_of_unknown_variables
 from cli.home import (
     PROVE_APPOINTED,
     load_card,
@@ -48,6 +49,7 @@ def run_node(home: Home, passphrases: CliPassphraseSource, *, heals: bool = True
     Raises:
         CareTraceError: the node cannot run, or failed.
     """
+    warn_of_unknown_variables(os.environ)
     config = load_config(home, os.environ)
     refuse_root_in_others_home(home.path)
     keys = load_key_file(home.key_file)

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -32,8 +33,40 @@ class SystemdService:
 
     def setting(self, start: str) -> str:
         """Return the rest of the last line that begins with ``start``; empty if there is none."""
-        found = re.findall(f"^{re.escape(start)}(.*)", self.unit.replace("\\\n", " "), re.MULTILINE)
-        return found[-1].strip() if found else ""
+        found = self.settings(start)
+        return found[-1] if found else ""
+
+    def settings(self, start: str) -> list[str]:
+        """Return the rest of each line that begins with ``start``."""
+        lines = re.sub(r"(?m)^[ \t]*(\w+)[ \t]*=[ \t]*", r"\1=", self.unit.replace("\\\n", " ")).splitlines()
+        return [line.removeprefix(start).strip() for line in lines if line.startswith(start)]
+
+    def list_setting(self, start: str) -> list[str]:
+        """Return the items of a list. As in systemd, each line adds to it, and an empty one clears it."""
+        items: list[str] = []
+        for line in self.settings(start):
+            with suppress(ValueError):  # systemd too ignores a line with an open quote.
+                items = [*items, *shlex.split(line)] if line else []
+        return items
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """The variables that the unit and its drop-ins set."""
+        assignments = (each.partition("=") for each in self.list_setting("Environment="))
+        return {name: value for name, _, value in assignments}
+
+    def may_write(self, folder: Path) -> bool:
+        """Tell whether the service's sandbox lets it write to a folder outside its home."""
+        allowed = (Path(each.lstrip("-+")).resolve() for each in self.list_setting("ReadWritePaths="))
+        return self.setting("ProtectSystem=") != "strict" or any(map(folder.resolve().is_relative_to, allowed))
+
+    def open_to_network(self) -> None:
+        """Let a service talk to other machines, unless the operator has a list of them.
+
+        The unit cannot allow all addresses itself: that would cancel the lists in existing drop-ins.
+        """
+        if self.settings("IPAddressAllow=") == ["localhost"]:
+            _run("systemctl", "set-property", self.name, "IPAddressAllow=any")
 
     @property
     def passphrase_file(self) -> Path:
@@ -114,6 +147,11 @@ class BackgroundProcess:
     @property
     def _note(self) -> Path:
         return self.pid_file.with_suffix(".started")
+
+
+def is_in_container() -> bool:
+    """Tell whether this runs in the image, where the container engine starts node and gateway."""
+    return os.environ.get("CARETRACE_IMAGE") == "1"
 
 
 def find_installed_service(name: str) -> SystemdService | None:

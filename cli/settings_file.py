@@ -3,11 +3,13 @@
 import tomllib
 from collections.abc import Mapping
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import msgspec
 
 from caretrace.client.errors import CareTraceError
+from caretrace.keys.private_file import write_private
 
 SettingPath = tuple[str, ...]
 """A setting with its tables, such as ``("gateway", "url")``."""
@@ -37,6 +39,14 @@ def with_settings(text: str, values: Mapping[SettingPath, object]) -> str:
             return changed
     names = ", ".join(map(".".join, values))
     raise CareTraceError("config.not_changed", f"cannot change {names} in this config.toml", hint="edit it yourself")
+
+
+def write_if_changed(file: Path, content: bytes) -> bool:
+    """Replace a private file unless it has this content, so that its time is that of its last change."""
+    if file.is_file() and file.read_bytes() == content:
+        return False
+    write_private(file, content, replace=True)
+    return True
 
 
 def _put_setting(table: Any, path: SettingPath, value: object) -> None:

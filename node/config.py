@@ -1,15 +1,13 @@
 """A node's settings: parses and validates ``config.toml``. ``node.home`` reads the file.
 
-An environment variable can override every setting except ``name``, ``reach``, ``gateway``, ``mail``, ``source``
-and ``log_sources``. Its name is ``CARETRACE_`` and the setting in capitals (``CARETRACE_LOG_LEVEL=debug``). Separate a
-list's items with commas.
+An environment variable can override every setting except ``name``: see ``node.variables``.
 """
 
 import ipaddress
 import re
 import tomllib
 from collections.abc import Mapping
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -18,6 +16,7 @@ from caretrace.hosts import is_loopback
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.codes import ROLES, SENSITIVITIES
 from node.summary_definition import EHR_SEARCHES
+from node.variables import apply_variables
 
 ENVIRONMENT_PREFIX = "CARETRACE_"
 REACH_MAX = 256
@@ -25,6 +24,7 @@ _MIB = 1 << 20
 _BUCKET = r"\As3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?\Z"
 _HOST_NAME = re.compile(r"\A[A-Za-z0-9](?:[A-Za-z0-9.-]{0,251}[A-Za-z0-9])?\Z")
 
+_Settings = TypeVar("_Settings", bound=msgspec.Struct)
 Address = Annotated[str, msgspec.Meta(max_length=256)]
 _Addresses = Annotated[tuple[Address, ...], msgspec.Meta(max_length=8)]
 
@@ -353,14 +353,41 @@ def parse_config(data: bytes, environment: Mapping[str, str], file_name: str = "
     Raises:
         ConfigError: it is not TOML, or a setting is unknown or invalid. The message names file and setting.
     """
+    content = parse_toml(data, file_name)
+    _check_misplaced_keys(content, file_name)
+    variables = apply_variables(content, Config, ENVIRONMENT_PREFIX, environment)
+    config = convert_settings(content, Config, file_name, variables)
     try:
-        content = tomllib.loads(data.decode())
+        _check_config(config, file_name)
+    except ConfigError as error:
+        if variable := variables.get(error.field or ""):
+            raise ConfigError(error.code, variable + str(error).removeprefix(file_name), error.field) from None
+        raise
+    return config
+
+
+def parse_toml(data: bytes, file_name: str) -> dict[str, Any]:
+    """Return the content of a file of settings.
+
+    Raises:
+        ConfigError: it is not TOML.
+    """
+    try:
+        return tomllib.loads(data.decode())
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ConfigError("config.damaged", f"{file_name} is not valid TOML: {error}") from None
-    _check_misplaced_keys(content, file_name)
-    overrides = _overrides(environment)
+
+
+def convert_settings(
+    content: Mapping[str, Any], kind: type[_Settings], file_name: str, variables: Mapping[str, str]
+) -> _Settings:
+    """Check the names and types of settings. ``variables`` are those that have set some, by setting.
+
+    Raises:
+        ConfigError: a setting is unknown or invalid. The message names its file or its variable.
+    """
     try:
-        config = msgspec.convert(content | overrides, Config, strict=False)
+        return msgspec.convert(content, kind, strict=False)
     except msgspec.ValidationError as error:
         rule, _, place = str(error).partition(" - at `")
         field = place.rpartition("$.")[2].partition("`")[0].partition("[")[0] or None
@@ -368,8 +395,13 @@ def parse_config(data: bytes, environment: Mapping[str, str], file_name: str = "
             rule = f"write {form}"
         elif rule.startswith("Invalid enum value") and field == "gateway.preset":
             rule = "write entra, adfs or keycloak, or leave it out for any other provider"
-        where = f"{ENVIRONMENT_PREFIX}{field.upper()}" if field in overrides and field else file_name
+        elif rule.startswith("Expected `object`, got `str`"):
+            rule = 'write a table, such as {name = "value"}'
+        where = variables.get(field or "", file_name)
         raise ConfigError("config.invalid", f"{where}: {field + ': ' if field else ''}{rule}", field) from None
+
+
+def _check_config(config: Config, file_name: str) -> None:
     _check_addresses(config, file_name)
     _check_people(config, file_name)
     _check_proxy(config, file_name)
@@ -383,7 +415,6 @@ def parse_config(data: bytes, environment: Mapping[str, str], file_name: str = "
     _check_mail(config.mail, file_name)
     _check_ehr(config, file_name)
     _check_log_sources(config.log_sources, file_name)
-    return config
 
 
 def _check_misplaced_keys(table: Mapping[str, Any], file_name: str, path: tuple[str, ...] = ()) -> None:
@@ -395,20 +426,6 @@ def _check_misplaced_keys(table: Mapping[str, Any], file_name: str, path: tuple[
         elif path and "_" in key and key in Config.__struct_fields__:
             detail = f"{key} is in the table [{'.'.join(path)}]; move it above the first line that begins with ["
             raise ConfigError("config.invalid", f"{file_name}: {detail}", key)
-
-
-_LISTS = ("listen", "advertise", "http_proxies", "watch_certificates", "patient_identifier_systems", "backup_to")
-
-
-def _overrides(environment: Mapping[str, str]) -> dict[str, Any]:
-    found: dict[str, Any] = {}
-    for field in Config.__struct_fields__:
-        text = environment.get(ENVIRONMENT_PREFIX + field.upper())
-        # An environment variable may apply to several nodes. So a node's name, its peers' addresses and its logins can
-        # only be set in its home.
-        if text is not None and field not in ("name", "reach", "log_sources", "gateway", "mail", "source"):
-            found[field] = text.split(",") if field in _LISTS else text
-    return found
 
 
 def _check_addresses(config: Config, file_name: str) -> None:

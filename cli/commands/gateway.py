@@ -1,32 +1,37 @@
 """``caretrace gateway``: the web server for a hospital's staff, patients and systems."""
 
+import os
 from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from caretrace.client.errors import CareTraceError, usage_error
 from cli.command import CliCommand, CommandResult
 from cli.commands.login import client_secret_option, read_client_secret
+from cli.environment import warn_of_unknown_variables
+from cli.gateway_command import option_of
 from cli.options import FOLDER
-from node.config import ConfigError, is_ip_network, parse_host_port
+from cli.prompts import print_status
+from node.config import ConfigError
+from node.gateway_config import BEHIND_PROXY, FILE_VARIABLE, GatewayConfig, parse_gateway_config
 
-_PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
+_EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 @click.command(
     "gateway",
     cls=CliCommand,
-    example="caretrace gateway --socket /run/caretrace-gateway/node.sock --data /var/lib/caretrace-gateway\n"
+    example="caretrace gateway --config ~/.caretrace.gateway/gateway.toml\n"
     "caretrace gateway --socket ~/.caretrace/run/gateway.sock --data ~/gateway --listen 127.0.0.1:8200",
 )
-@click.option(
-    "--socket", metavar="FILE", type=click.Path(path_type=Path), required=True, help="The node's token socket."
-)
-@click.option("--data", metavar="DIR", type=FOLDER, required=True, help="Folder for draft consents.")
-@click.option("--listen", metavar="HOST:PORT", default="127.0.0.1:8120", show_default=True, help="Listen address.")
-@click.option("--certificate", type=_PEM, help="Serve HTTPS with this certificate, followed by its chain.")
-@click.option("--key", type=_PEM, help="Its private key.  [in the certificate's file]")
+@click.option("--config", "file", type=_EXISTING_FILE, help=f"Its settings: gateway.toml.  [${FILE_VARIABLE}]")
+@click.option("--socket", metavar="FILE", type=click.Path(path_type=Path), help="The node's token socket.")
+@click.option("--data", metavar="DIR", type=FOLDER, help="Folder for draft consents.")
+@click.option("--listen", metavar="HOST:PORT", default=BEHIND_PROXY, show_default=True, help="Listen address.")
+@click.option("--certificate", type=_EXISTING_FILE, help="Serve HTTPS with this certificate, followed by its chain.")
+@click.option("--key", type=_EXISTING_FILE, help="Its private key.  [in the certificate's file]")
 @click.option(
     "--proxy",
     "proxies",
@@ -36,9 +41,9 @@ _PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
 )
 @client_secret_option
 @click.option("--atna", metavar="HOST:PORT", help="Also receive ATNA audit messages here, as syslog over TLS.")
-@click.option("--atna-certificate", type=_PEM, help="The gateway's certificate for --atna.")
-@click.option("--atna-key", type=_PEM, help="Its private key.  [in the certificate's file]")
-@click.option("--atna-clients", type=_PEM, help="CAs that issue the senders' client certificates.")
+@click.option("--atna-certificate", type=_EXISTING_FILE, help="The gateway's certificate for --atna.")
+@click.option("--atna-key", type=_EXISTING_FILE, help="Its private key.  [in the certificate's file]")
+@click.option("--atna-clients", type=_EXISTING_FILE, help="CAs that issue the senders' client certificates.")
 @click.option(
     "--log-level",
     type=click.Choice(["debug", "info", "warning", "error"]),
@@ -53,55 +58,50 @@ _PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
     show_default=True,
     help="Format of the log.",
 )
-def run_fhir_gateway(
-    socket: Path,
-    data: Path,
-    listen: str,
-    certificate: Path | None,
-    key: Path | None,
-    proxies: tuple[str, ...],
-    secret_file: Path | None,
-    log_level: str,
-    log_format: str,
-    **atna: Any,
-) -> CommandResult:
+def run_fhir_gateway(file: Path | None, **options: Any) -> CommandResult:
     """Run a FHIR R4 server for the hospital's software, and the pages for its staff.
 
     It holds no keys: with each request it passes the node the caller's access token. Give it a certificate, or put a
     TLS proxy in front of it. The node's setting [gateway] names the address at which clients reach it.
 
-    It reads renewed certificates when their files change, and on SIGHUP.
+    Each option is also a setting of gateway.toml, and a variable such as CARETRACE_GATEWAY_LISTEN. Options come first,
+    then variables. It reads renewed certificates when their files change, and on SIGHUP.
     """
-    place = parse_host_port(listen)
-    if place is None:
-        raise usage_error(f"{listen!r} is not of the form HOST:PORT", "--listen 127.0.0.1:8120")
-    if key and not certificate:
-        raise usage_error("--key requires --certificate", "--certificate FILE --key FILE")
-    if wrong := [each for each in proxies if not is_ip_network(each)]:
-        raise usage_error(f"--proxy: {wrong[0]!r} is not an IP address or a network", "--proxy 10.0.0.0/28")
-    secret = read_client_secret(secret_file)
+    warn_of_unknown_variables(os.environ)
     # Imported late: it loads the HTTP server, which no other command needs.
     from node.runtime import gateway as process
 
+    hint = "check gateway.toml and the options: caretrace gateway --help"
     try:
-        front = process.IngressOptions(certificate, key, proxies)
-        process.run(
-            socket, *place, data, log_level, log_format, client_secret=secret, atna=_atna_settings(**atna), front=front
-        )
+        config = _load_settings(file, _given_settings(options))
+        if problem := config.find_problem():
+            raise usage_error(problem, hint)
+        process.run(config, read_client_secret(Path(config.client_secret) if config.client_secret else None))
     except (ConfigError, process.ListenError) as error:
-        # The gateway has options instead of config.toml.
-        hint = "check the options: caretrace gateway --help" if error.code == "config.invalid" else None
-        raise CareTraceError(error.code, str(error), hint=hint) from None
-    return CommandResult({"socket": str(socket), "data": str(data)})
+        raise CareTraceError(error.code, str(error), hint=hint if isinstance(error, ConfigError) else None) from None
+    return CommandResult({"socket": config.socket, "data": config.data})
 
 
-def _atna_settings(
-    atna: str | None, atna_certificate: Path | None, atna_key: Path | None, atna_clients: Path | None
-) -> tuple[str, int, Path, Path, Path] | None:
-    if not (atna or atna_certificate or atna_key or atna_clients):
-        return None
-    place = parse_host_port(atna or "")
-    if not (place and atna_certificate and atna_clients):
-        hint = "--atna 10.0.0.5:6514 --atna-certificate FILE --atna-key FILE --atna-clients FILE"
-        raise usage_error("ATNA requires an address, a certificate, and the senders' certificate authority", hint)
-    return *place, atna_certificate, atna_key or atna_certificate, atna_clients
+def _given_settings(options: dict[str, Any]) -> dict[str, object]:
+    context = click.get_current_context()
+    given: dict[str, object] = {}
+    for name, value in options.items():
+        if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+            setting = "client_secret" if name == "secret_file" else name
+            given[setting] = str(value) if isinstance(value, Path) else value
+    return given
+
+
+def _load_settings(file: Path | None, given: dict[str, object]) -> GatewayConfig:
+    file = file or Path(os.environ.get(FILE_VARIABLE) or os.devnull)
+    try:
+        data = file.read_bytes()
+    except FileNotFoundError:
+        # The service names its file before setup has written one.
+        print_status(f"note: there is no {file}, so only options and variables apply")
+        data = b""
+    stored = parse_gateway_config(data, file, os.environ, {})
+    for name, value in given.items():
+        if getattr(stored, name) not in (value, getattr(GatewayConfig(), name)):
+            print_status(f"warning: {option_of(name)} overrides the setting {name}")
+    return parse_gateway_config(data, file, os.environ, given)

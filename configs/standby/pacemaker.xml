@@ -81,6 +81,7 @@
 
     <primitive id="node" class="systemd" type="caretrace">
       <operations>
+        <op id="node-start" name="start" interval="0" timeout="1800s"/>
         <op id="node-monitor" name="monitor" interval="10s" timeout="30s"/>
         <op id="node-stop" name="stop" interval="0" timeout="60s"/>
       </operations>
@@ -88,6 +89,7 @@
 
     <primitive id="gateway" class="systemd" type="caretrace-gateway">
       <operations>
+        <op id="gateway-start" name="start" interval="0" timeout="100s"/>
         <op id="gateway-monitor" name="monitor" interval="10s" timeout="30s"/>
         <op id="gateway-stop" name="stop" interval="0" timeout="60s"/>
       </operations>

@@ -8,10 +8,10 @@ import logging
 import signal
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import trio
 from starlette.types import ASGIApp
@@ -19,9 +19,11 @@ from starlette.types import ASGIApp
 from caretrace.hosts import is_loopback
 from caretrace.keys.certificates import CertificateError
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import ConfigError
+from node.config import ConfigError, parse_host_port
+from node.gateway_config import GatewayConfig
 from node.hospital.member.threads import shorten_gil_switch_interval
 from node.runtime.logs import set_up_logs
+from node.runtime.systemd import notify_started
 from node.servers.api.proxies import TrustedProxyMiddleware
 from node.servers.api.server import ListenError, listen_tcp, serve
 from node.servers.gateway.app import create_gateway
@@ -33,53 +35,34 @@ from node.servers.gateway.token_socket import TokenSocketClient
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
-__all__ = ["IngressOptions", "ListenError", "run"]
+__all__ = ["ListenError", "run"]
 
 CONNECTIONS_MAX = 512
 
-AtnaOptions = tuple[str, int, Path, Path, Path]
-"""Host and port for ATNA messages, the gateway's certificate and key, and the senders' CA certificates."""
 Server = Callable[[trio.Event], Awaitable[None]]
 """Works until the event is set, and then finishes what it has begun."""
 
 log = logging.getLogger("caretrace.gateway")
 
 
-class IngressOptions(NamedTuple):
-    """How clients reach the gateway. With a ``certificate`` it uses TLS; with ``proxies`` it serves only these."""
-
-    certificate: Path | None = None
-    key: Path | None = None
-    proxies: Sequence[str] = ()
-
-
-def run(
-    node_socket: Path,
-    host: str,
-    port: int,
-    folder: Path,
-    log_level: str,
-    log_format: str,
-    *,
-    client_secret: str,
-    atna: AtnaOptions | None,
-    front: IngressOptions = IngressOptions(),  # noqa: B008
-) -> None:
+def run(config: GatewayConfig, client_secret: str) -> None:
     """Run a FHIR server on a TCP address until SIGTERM or SIGINT. On SIGHUP, read the certificates again.
 
-    ``node_socket`` is the node's token socket. ``folder`` keeps drafts of consents, and large records while
-    they pass. ``client_secret`` is that of the pages for staff at the OpenID provider, or empty.
+    ``client_secret`` is that of the pages for staff at the OpenID provider, or empty.
 
     Raises:
         ListenError: an address is in use, or does not belong to this machine.
         ConfigError: the files of a certificate cannot be used.
     """
-    set_up_logs(log_level, log_format)
+    set_up_logs(config.log_level, config.log_format)
     shorten_gil_switch_interval()
     # A page has thousands of objects that live until it is sent. Python would search them after each 700.
     gc.set_threshold(50_000)
-    certificate = _certificate("--certificate", front.certificate, front.key) if front.certificate else None
-    if not (certificate or front.proxies or is_loopback(host)):
+    node_socket = Path(config.socket)
+    folder = Path(config.data)
+    host, port = _address(config.listen)
+    certificate = _certificate("--certificate", config.certificate, config.key) if config.certificate else None
+    if not (certificate or config.proxies or is_loopback(host)):
         log.warning("any machine can send tokens unencrypted to %s; use --certificate, or --proxy", host)
     listener = listen_tcp(host, port)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -87,30 +70,36 @@ def run(
 
         async def answer(stop: trio.Event) -> None:
             app: ASGIApp = create_gateway(node_socket, drafts, folder, _wall_ms, client_secret)
-            app = TrustedProxyMiddleware(app, front.proxies) if front.proxies else app
+            app = TrustedProxyMiddleware(app, config.proxies) if config.proxies else app
             log.info("the gateway answers on %s:%d", *listener.getsockname()[:2])
             await serve(app, [listener], stop, connections_max=CONNECTIONS_MAX, certificate=certificate)
 
         servers: list[Server] = [answer]
         certificates = [certificate] if certificate else []
-        if atna:
-            certificates.append(_certificate("--atna", *atna[2:]))
-            servers.append(stack.enter_context(_receiving_atna(atna, certificates[-1], node_socket, folder)))
+        if config.atna:
+            certificates.append(_certificate("--atna", config.atna_certificate, config.atna_key, config.atna_clients))
+            servers.append(stack.enter_context(_receiving_atna(config.atna, certificates[-1], node_socket, folder)))
+        with suppress(OSError):  # A full disk must not keep the gateway from serving reads.
+            config.start_marker.touch()
         trio.run(partial(_run, servers, certificates, node_socket), strict_exception_groups=True)
 
 
-def _certificate(option: str, certificate: Path, key: Path | None, clients: Path | None = None) -> ServerCertificate:
+def _address(text: str) -> tuple[str, int]:
+    place = parse_host_port(text)
+    assert place is not None, "find_problem has checked it"
+    return place
+
+
+def _certificate(option: str, certificate: str, key: str, clients: str = "") -> ServerCertificate:
     try:
-        return ServerCertificate(certificate, key, clients)
+        return ServerCertificate(Path(certificate), Path(key or certificate), Path(clients) if clients else None)
     except CertificateError as error:
         raise ConfigError("config.invalid", f"{option}: {error}") from None
 
 
 @contextmanager
-def _receiving_atna(
-    atna: AtnaOptions, certificate: ServerCertificate, node_socket: Path, folder: Path
-) -> Iterator[Server]:
-    with listen_tcp(*atna[:2]) as listener, closing(AtnaSpool(folder / "atna.db")) as spool:
+def _receiving_atna(address: str, certificate: ServerCertificate, node_socket: Path, folder: Path) -> Iterator[Server]:
+    with listen_tcp(*_address(address)) as listener, closing(AtnaSpool(folder / "atna.db")) as spool:
 
         async def receive(stop: trio.Event) -> None:
             log.info("the gateway receives ATNA messages on %s:%d", *listener.getsockname()[:2])
@@ -128,6 +117,7 @@ async def _run(servers: Sequence[Server], certificates: Sequence[ServerCertifica
         async with trio.open_nursery() as serving:
             for server in servers:
                 serving.start_soon(server, stop)
+            notify_started()
         nursery.cancel_scope.cancel()
     log.info("the gateway has stopped")
 

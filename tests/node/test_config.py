@@ -57,12 +57,12 @@ def test_a_short_config_is_enough(tmp_path: Path) -> None:
 
 
 def test_a_member_may_be_reached_elsewhere_than_the_ledger_says() -> None:
-    config = parse_config(SHORT + b'[reach]\nsouth = ["/ip4/10.8.0.2/tcp/4101"]', {"CARETRACE_REACH": "east"})
+    config = parse_config(SHORT + b'[reach]\nsouth = ["/ip4/10.8.0.2/tcp/4101"]', {})
 
     assert config.reach == {"south": ("/ip4/10.8.0.2/tcp/4101",)}
 
 
-def test_the_environment_overrides_every_setting_but_the_name_and_whom_it_reaches() -> None:
+def test_the_environment_overrides_every_setting_but_the_name() -> None:
     environment = {
         "CARETRACE_LOG_LEVEL": "debug",
         "CARETRACE_RECORD_BYTES_MAX": "1024",

@@ -33,7 +33,7 @@ def install_systemd(root: Path) -> Path:
         (root / "bin" / name).chmod(0o755)
     for name in SERVICES:
         unit = (ROOT / "configs" / f"{name}.service").read_text()
-        (root / f"{name}.service").write_text(re.sub(r"(?<=[ =:])/(?=etc/|var/|run/)", f"{root}/", unit))
+        (root / f"{name}.service").write_text(re.sub(r"(?<=[ =:-])/(?=etc/|var/|run/)", f"{root}/", unit))
     return root / "bin"
 
 

@@ -1,8 +1,8 @@
 """``caretrace setup``: connects a hospital's node with its staff, its login provider and its EHR."""
 
-import sys
-from collections.abc import Callable, Collection
-from dataclasses import asdict
+import time
+from collections.abc import Callable, Mapping
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import click
@@ -13,25 +13,28 @@ from caretrace.keys.certificates import CertificateError
 from caretrace.operations.node import STATUS
 from cli.command import CliCommand, CommandResult
 from cli.commands.doctor import DiagnosticFinding, diagnose_node
+from cli.commands.setup.backups import USUAL_FOLDER, configure_backups
+from cli.commands.setup.restarts import find_restarts
 from cli.commands.setup.steps import (
-    SetupWizard,
     configure_atna_sender,
     configure_ehr,
     configure_gateway_address,
     configure_hl7,
+    configure_patient_identity,
     configure_sso,
 )
+from cli.commands.setup.wizard import SetupWizard
+from cli.environment import warn_of_unknown_variables
 from cli.founding.new_member import await_readiness, session_for_home
 from cli.home import format_home_option, running_pid
 from cli.lifecycle import START_S, restart_gateway, restart_node
 from cli.options import FOLDER, Function, with_options
-from cli.preflight import find_stop_risks, force_option, warn_or_refuse_on_risks
+from cli.preflight import Risk, Severity, find_stop_risks, force_option, warn_or_refuse_on_risks
 from cli.prompts import print_status
-from cli.service import BackgroundProcess, home_and_service
-from cli.session import load_config_in_force
+from cli.service import BackgroundProcess, home_and_service, is_in_container
 from cli.summary import StatusMark, Summary
-from node.config import Config, ConfigError
-from node.running_settings import find_changed_settings
+from node.config import ConfigError
+from node.hospital.backup.sets import BackupError
 
 _PARTS = {
     "address": configure_gateway_address,
@@ -39,7 +42,10 @@ _PARTS = {
     "ehr": configure_ehr,
     "hl7": configure_hl7,
     "audit": configure_atna_sender,
+    "backup": configure_backups,
 }
+_QUORUM_CHECKS = 30
+_QUORUM_CHECK_EVERY_S = 2.0
 _USUAL = ("address", "login", "ehr")
 _MRN_SYSTEM = ("--number-system", "SYSTEM", "The FHIR identifier system of your MRNs.")
 _REGISTRATION = (
@@ -47,6 +53,7 @@ _REGISTRATION = (
     ("--partners", "NAMES", "The hospitals to ask for the chart of each admitted patient."),
     ("--national-system", "URI", "The system of the national patient identifier."),
 )
+_OF_PATIENTS = {name for name, _, _ in (_MRN_SYSTEM, *_REGISTRATION)}
 _OPTIONS = {
     "address": (
         ("--url", "URL", "The address at which staff reach the gateway."),
@@ -54,6 +61,7 @@ _OPTIONS = {
         ("--key", "FILE", "The private key, if it is in another file."),
         ("--key-password-file", "FILE", "File with the password of that key or PFX."),
         ("--listen", "HOST:PORT", "Where the gateway listens.  [all addresses, the port of --url]"),
+        ("--proxy", "ADDRESSES", "Accept requests only from these load balancers, with commas, or none."),
     ),
     "login": (
         ("--issuer", "URL", "The OpenID provider."),
@@ -64,6 +72,8 @@ _OPTIONS = {
         ("--nurse", "ROLE", "Its role for nurses, or none."),
         ("--desk", "ROLE", "Its role for the registration desk, or none."),
         ("--officer", "ROLE", "Its role for privacy officers, or none."),
+        ("--role-claim", "CLAIM", "The claim with these roles, for --unattended.  [the provider's usual one]"),
+        ("--token-minutes", "N", "How long its tokens last, for --unattended.  [the provider's usual time]"),
     ),
     "ehr": (
         ("--ehr", "URL", "The FHIR address of the EHR, or none."),
@@ -92,6 +102,12 @@ _OPTIONS = {
         ("--sender-ca", "FILE", "The CA certificates of all senders."),
         ("--atna", "HOST:PORT", "Where the gateway receives them.  [all addresses, port 6514]"),
     ),
+    "backup": (
+        ("--backup-folder", "DIR", f"Where the node makes backups, or none.  [{USUAL_FOLDER}]"),
+        ("--backup-to", "AGE1…", "The public keys that they are encrypted to, with commas."),
+        ("--backup-key", "FILE", "Or their private key. It is created if the backups have no key yet."),
+        ("--backup-passphrase-file", "FILE", "File with the passphrase of that key."),
+    ),
 }
 
 
@@ -100,42 +116,76 @@ def _answers(function: Function) -> Function:
     return with_options(function, *(click.option(name, metavar=kind, help=text) for name, kind, text in options))
 
 
-@click.command("setup", cls=CliCommand, example="caretrace setup\ncaretrace setup address --certificate renewed.pfx")
-@click.argument("part", metavar="[address|login|ehr|hl7|audit]", type=click.Choice(list(_PARTS)), required=False)
+@click.command(
+    "setup",
+    cls=CliCommand,
+    example="caretrace setup\ncaretrace setup address --certificate renewed.pfx\n"
+    "caretrace setup --unattended --mllp 127.0.0.1:2575 --number-system urn:oid:2.999.1 --backup-to age1…",
+)
+@click.argument("part", metavar="[address|login|ehr|hl7|audit|backup]", type=click.Choice(list(_PARTS)), required=False)
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
+@click.option("--unattended", is_flag=True, help="Ask nothing, and set up each part that has an option.")
 @force_option
 @_answers
-def run_setup_wizard(part: str | None, home: Path | None, force: bool, **options: str | None) -> CommandResult:
-    """Set up the gateway's address, the logins and the EHR; with hl7, an HL7 v2 feed; with audit, a log source.
+def run_setup_wizard(
+    part: str | None, home: Path | None, unattended: bool, force: bool, **options: str | None
+) -> CommandResult:
+    """Set up the gateway's address, the logins and the EHR; or an HL7 v2 feed, a log source, or backups.
 
     The command asks, tests the answers, and saves each part that works. Name one part to change only that. Enter keeps
     a value. At the end it restarts what needs it, and runs doctor. A renewed certificate needs no restart.
     Exit code 8 if a check fails.
+
+    With --unattended, it tries no login, and a repeat changes nothing. If the ledger would halt during a restart, it
+    waits up to a minute for the other members, and then refuses.
     """
-    parts = (part,) if part else _USUAL
-    own = {each for name in parts for each in _OPTIONS[name]}
-    for other in sorted(_PARTS.keys() - parts):
-        foreign = (each for each in _OPTIONS[other] if each not in own)
-        if given := [name for name, _, _ in foreign if options[name[2:].replace("-", "_")] is not None]:
-            raise usage_error(f"{given[0]} belongs to another setup step", f"caretrace setup {other}")
-    run = SetupWizard(*home_and_service(home), options)
-    in_force = load_config_in_force(run.home)
+    parts = _choose_parts(part, options, is_unattended=unattended)
+    run = SetupWizard(*home_and_service(home), options, is_unattended=unattended)
+    warn_of_unknown_variables(run.environment)
     try:
         for name in parts:
             print_status(f"✓ {_until_it_works(_PARTS[name], run)}\n")
-    except (CareTraceError, ConfigError, OSError, KeyboardInterrupt, click.Abort):
+        if _OF_PATIENTS.intersection(run.unused_options):
+            print_status(f"✓ {configure_patient_identity(run)}\n")
+            parts = (*parts, "patients")
+    except (CareTraceError, ConfigError, BackupError, OSError, KeyboardInterrupt, click.Abort):
         if run.has_saved:
             print_status("The parts with a ✓ are saved. They take effect when caretrace setup has finished.")
         raise
-    return _apply(run, _find_restarts(run, parts, in_force), force=force)
+    if run.unused_options:
+        print_status(f"! Not saved, because the other answers leave no use for it: {', '.join(run.unused_options)}")
+    for warning in run.gateway.find_ignored_lines():
+        print_status(f"! {warning}")
+    return _apply(run, find_restarts(run, parts), force=force).with_fields(unused_options=run.unused_options)
+
+
+def _choose_parts(part: str | None, options: Mapping[str, str | None], *, is_unattended: bool) -> tuple[str, ...]:
+    given = {
+        name: {option for option, _, _ in own if options[option[2:].replace("-", "_")] is not None}
+        for name, own in _OPTIONS.items()
+    }
+    if is_unattended and not part:
+        return tuple(name for name in _PARTS if given[name] - _OF_PATIENTS)
+    parts = (part,) if part else _USUAL
+    for other in sorted(_PARTS):
+        if foreign := given[other].difference(*(given[name] for name in parts)):
+            raise usage_error(f"{min(foreign)} belongs to another setup step", f"caretrace setup {other}")
+    return parts
 
 
 def _until_it_works(part: Callable[[SetupWizard], str], run: SetupWizard) -> str:
     while True:
         try:
             return part(run)
-        except (CareTraceError, ConfigError, CertificateError, FileNotFoundError, IsADirectoryError) as error:
-            if not sys.stdin.isatty() or getattr(error, "code", "") in ("setup.no_address", "service.failed"):
+        except (
+            CareTraceError,
+            ConfigError,
+            BackupError,
+            CertificateError,
+            FileNotFoundError,
+            IsADirectoryError,
+        ) as error:
+            if not run.is_interactive or getattr(error, "code", "") in ("setup.no_address", "service.failed"):
                 raise usage_error(str(error)) if isinstance(error, CertificateError) else error from None
             hint = getattr(error, "hint", None)
             print_status(
@@ -143,14 +193,16 @@ def _until_it_works(part: Callable[[SetupWizard], str], run: SetupWizard) -> str
             )
 
 
-def _find_restarts(run: SetupWizard, parts: Collection[str], in_force: Config) -> list[str]:
-    """Return which of "node" and "gateway" must start again. Both read a renewed certificate by themselves."""
-    changed = {each.partition(".")[0] for each in find_changed_settings(in_force, run.config)}
-    # The parts login and ehr also write secrets and CA certificates, which are read at the start.
-    both = changed & {"gateway", "log_sources"} or "login" in parts
-    node = both or {"ehr", "hl7"} & {*parts} or not running_pid(run.home)
-    gateway = run.config.gateway.url and (both or run.gateway.has_changed or not run.gateway.is_listening())
-    return ["node"] * bool(node) + ["gateway"] * bool(gateway)
+def _find_restart_risks(run: SetupWizard, *, force: bool) -> list[Risk]:
+    """Let an unattended run wait for other members that restart, and then refuse it as a person would be refused."""
+    if force or not run.is_unattended:
+        return list(find_stop_risks(run.home))
+    for _ in range(_QUORUM_CHECKS):
+        risks = list(find_stop_risks(run.home))
+        if all(each.severity is Severity.NOTICE for each in risks):
+            return risks
+        time.sleep(_QUORUM_CHECK_EVERY_S)
+    return [replace(each, severity=Severity.WRONG_RESULT) for each in risks]
 
 
 def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResult:
@@ -165,23 +217,25 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
         option = format_home_option(home.path)
         steps = [f"Stop node and gateway: caretrace stop --all {option}"] if running_pid(home) else []
         steps.append(f"Start node and gateway: caretrace start --background {option}")
+        if is_in_container():
+            steps = [f"Apply them: docker compose restart {' '.join(restarts)}"]
         return CommandResult(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
     for process, service in (("node", run.service), ("gateway", run.gateway.service)):
         if service and process in restarts:
             service.enable()
+    if run.gateway.service and "gateway" in restarts:
+        run.gateway.service.open_to_network()
     if "node" in restarts and running_pid(home):
         try:
-            warn_or_refuse_on_risks(find_stop_risks(home), force=force)
+            warn_or_refuse_on_risks(_find_restart_risks(run, force=force), force=force)
         except CareTraceError:
             print_status(
                 f"The settings are saved. To apply them later: caretrace restart --all {format_home_option(home.path)}"
             )
             raise
     print_status(f"Restarting {' and '.join(restarts)}." if restarts else "Nothing needs a restart.")
-    if "node" in restarts:
-        restart_node(home, run.service, arguments)
-        await_readiness(home, START_S)
-    findings = _start_gateway(run) if "gateway" in restarts else []
+    findings = _start_node(run, arguments) if "node" in restarts else []
+    findings += _start_gateway(run) if "gateway" in restarts else []
     findings += diagnose_node(home, lambda: session_for_home(home).node.get(STATUS.path(), Json))
     is_well = all(each.state != "bad" for each in findings)
     found = "\n".join(
@@ -193,6 +247,17 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
     )
     fields["findings"] = [*map(asdict, findings)]
     return CommandResult(fields, summary.text(), exit_code=Exit.OK if is_well else Exit.UNHEALTHY)
+
+
+def _start_node(run: SetupWizard, arguments: list[str]) -> list[DiagnosticFinding]:
+    try:
+        restart_node(run.home, run.service, arguments)
+    except CareTraceError as error:
+        if running_pid(run.home):
+            raise
+        return [DiagnosticFinding("node", "bad", error.message, error.hint or "")]
+    await_readiness(run.home, START_S)
+    return []
 
 
 def _start_gateway(run: SetupWizard) -> list[DiagnosticFinding]:

@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -15,22 +14,20 @@ import click
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.keys.certificate_check import check_certificate
-from caretrace.keys.certificates import CertificateError, read_certificates, read_with_key
+from caretrace.keys.certificates import CertificateError, read_with_key
 from caretrace.keys.private_file import write_private
 from caretrace.keys.server_certificate import ServerCertificate
 from cli.addresses import is_port_open
 from cli.commands.login import prompt_browser_login, read_client_secret
+from cli.commands.setup.wizard import NONE, Changes, SetupWizard
 from cli.commands.source import check_ehr_searches, ensure_ehr_client_keys
-from cli.gateway_command import BEHIND_PROXY, GatewayCommandOptions
-from cli.home import run_as_home_owner
 from cli.passphrases import CliPassphraseSource
-from cli.prompts import ask_yes_or_no, print_status, prompt_user
-from cli.service import SystemdService
-from cli.settings_file import SettingPath, with_settings
-from node.config import CONVERTED_MESSAGES, Config, GatewaySettings, parse_config, parse_host_port, without_default_port
-from node.home import Home, load_config
+from cli.prompts import ask_yes_or_no, print_status
+from cli.settings_file import write_if_changed
+from node.config import CONVERTED_MESSAGES, GatewaySettings, parse_host_port, without_default_port
+from node.gateway_config import BEHIND_PROXY
+from node.home import Home
 
-NONE = "none"
 _PROVIDERS = {"//login.microsoftonline.com/": "entra", "/adfs": "adfs", "/realms/": "keycloak"}
 _DISCOVERY = "/.well-known/openid-configuration"
 _TOKEN_MINUTES_MAX = 120
@@ -38,87 +35,6 @@ _KEYS_FILE = Path("caretrace-jwks.json")
 _ALL_ADDRESSES = "0.0.0.0"  # noqa: S104 - the gateway serves the hospital's network.
 _ATNA_PORT = 6514
 _STAFF = {"physician": "physicians", "nurse": "nurses", "desk": "the registration desk", "officer": "privacy officers"}
-
-Changes = dict[SettingPath, object]
-
-
-class SetupWizard:
-    """One run of ``setup``: the home, its gateway, and the answers that options have given."""
-
-    def __init__(self, home: Home, service: SystemdService | None, options: Mapping[str, str | None]) -> None:
-        """Read the current settings."""
-        self.home = home
-        self.service = service
-        self.config = load_config(home, os.environ)
-        self.gateway = GatewayCommandOptions(home, service, home.gateway_socket(self.config))
-        self.has_saved = False
-        self._options = {f"--{name.replace('_', '-')}": value for name, value in options.items() if value is not None}
-        self._earlier: dict[str, str] = {}
-
-    def option(self, name: str) -> str | None:
-        """Return an option that has no question."""
-        return self._options.get(name)
-
-    def ask_secret(self, question: str, option: str, read: Callable[[Path], str], kept: str = "") -> str:
-        """Return the secret in an option's file the first time, and else ask. Enter keeps the previous one."""
-        given = self._options.pop(option, None)
-        kept = self._earlier.get(option, kept)
-        if given is None:
-            answer = prompt_user(f"{question} (Enter: {'keep it' if kept else NONE})", option, kept, is_secret=True)
-        else:
-            answer = given if given == NONE else read(Path(given))
-        self._earlier[option] = "" if answer == NONE else answer
-        return self._earlier[option]
-
-    def ask(self, question: str, option: str, default: str | None = None) -> str:
-        """Return an option's value the first time, and else ask. The answer ``none`` is returned as empty."""
-        given = self._options.pop(option, None)
-        answer = prompt_user(question, option, self._earlier.get(option, default)) if given is None else given
-        self._earlier[option] = answer
-        return "" if answer.lower() == NONE else answer
-
-    def is_given(self, option: str) -> bool:
-        """Tell whether the command line has an option that no question has used yet."""
-        return self._options.get(option) is not None
-
-    def ask_authority(self, whose: str, option: str, current: str) -> str:
-        """Return the file of a private CA; empty for a public one."""
-        current = current and str(self.home.resolve(current))
-        file = self.ask(f"File of the private authority that certifies {whose}", option, current or NONE)
-        return file and str(Path(file).expanduser().absolute())
-
-    def keep_authority(self, name: str, file: str) -> str:
-        """Copy an authority's certificate to where the services can read it."""
-        return file and str(self.gateway.store_file(name, read_certificates(Path(file)).encode(), is_secret=False))
-
-    def preview_config(self, changes: Changes) -> Config:
-        """Return the settings as they would be.
-
-        Raises:
-            ConfigError: they would be invalid.
-        """
-        return parse_config(self._text(changes), os.environ)
-
-    def save(self, changes: Changes) -> None:
-        """Write changed settings, and the gateway's command."""
-        config = self.preview_config(changes)
-        text = self._text(changes)
-        with run_as_home_owner(self.home.path):
-            write_private(self.home.config_file, text, replace=True)
-        self.config = config
-        self.has_saved = True
-        if config.gateway.url:
-            self.gateway.save()
-
-    def _text(self, changes: Changes) -> bytes:
-        def current(place: SettingPath) -> object:
-            found: Any = self.config
-            for name in place:
-                found = found.get(name) if isinstance(found, dict) else getattr(found, name, None)
-            return found
-
-        new = {place: value for place, value in changes.items() if current(place) != value}
-        return with_settings(self.home.config_file.read_text("utf-8"), new).encode()
 
 
 def _in(table: str, **values: object) -> Changes:
@@ -145,10 +61,10 @@ def _require_address(setup: SetupWizard) -> None:
         raise CareTraceError("setup.no_address", "the gateway has no address yet", hint="caretrace setup address")
 
 
-def _require_free(setup: SetupWizard, option: str, listen: str) -> None:
+def _require_free(option: str, listen: str, current: str) -> None:
     """Refuse a new port on which another program answers. It would later pass for the gateway."""
     place = parse_host_port(listen)
-    own = parse_host_port(setup.gateway.get(option))
+    own = parse_host_port(current)
     if place is None:
         raise usage_error(f"{option} {listen} is not of the form HOST:PORT")
     if not (own and own[1] == place[1]) and is_port_open(*place):
@@ -165,12 +81,12 @@ def configure_gateway_address(setup: SetupWizard) -> str:
         "Address for staff, such as https://fhir.north.example", "--url", setup.config.gateway.url or None
     )
     url = without_default_port((typed if "://" in typed else f"https://{typed}").lower().rstrip("/"))
-    changes = _in("gateway", url=url) | (_in("gateway", socket=gateway.get("--socket")) if gateway.service else {})
+    changes = _in("gateway", url=url) | (_in("gateway", socket=gateway.config.socket) if gateway.service else {})
     setup.preview_config(changes)
     parts = urlsplit(url)
-    had_certificate = bool(gateway.get("--certificate"))
+    had_certificate = bool(gateway.config.certificate)
     question = f"Its certificate, as PEM or PFX ({NONE} if a proxy on this machine serves TLS)"
-    usual = gateway.get("--certificate") or (NONE if setup.config.gateway.url else None)
+    usual = gateway.config.certificate or (NONE if setup.config.gateway.url else None)
     file = setup.ask(question, "--certificate", usual) if parts.scheme == "https" else ""
     pem, found = _certificate(setup, Path(file).expanduser(), parts.hostname) if file else (b"", "")
     try:
@@ -179,12 +95,14 @@ def configure_gateway_address(setup: SetupWizard) -> str:
         raise usage_error(f"{url} has no valid port") from None
     is_same = url == setup.config.gateway.url and had_certificate == bool(file)
     listen = own_port if file or parts.scheme == "http" else BEHIND_PROXY
-    listen = setup.option("--listen") or (is_same and gateway.get("--listen")) or listen
-    _require_free(setup, "--listen", listen)
-    gateway.set("--listen", listen)
-    gateway.set("--certificate", gateway.store_file("gateway-tls.pem", pem, is_secret=True) if file else None)
-    gateway.set("--key", None)
-    setup.save(changes)
+    listen = setup.option("--listen") or (is_same and gateway.is_set_up and gateway.config.listen) or listen
+    # The default address is not the gateway's own before it is set up.
+    _require_free("--listen", listen, gateway.config.listen if gateway.is_set_up else "")
+    proxies = gateway.config.proxies
+    if setup.is_given("--proxy"):
+        proxies = (*setup.ask("Addresses of the load balancers", "--proxy").replace(",", " ").split(),)
+    certificate = gateway.store_file("gateway-tls.pem", pem, is_secret=True) if file else ""
+    setup.save(changes, listen=listen, certificate=certificate, key="", proxies=proxies)
     return f"Staff reach the gateway at {url}. It listens on {listen}{found}."
 
 
@@ -192,7 +110,7 @@ def _certificate(setup: SetupWizard, file: Path, host: str | None) -> tuple[byte
     """Return a certificate with its chain and key as PEM, and what was found about it."""
     pem = read_with_key(
         file,
-        lambda: Path(setup.ask("File with its private key", "--key", setup.gateway.get("--key") or None)).expanduser(),
+        lambda: Path(setup.ask("File with its private key", "--key", setup.gateway.config.key or None)).expanduser(),
         lambda: _password(setup, file),
     )
     with TemporaryDirectory() as folder:
@@ -216,18 +134,56 @@ def _password(setup: SetupWizard, file: Path) -> bytes:
 
 
 def configure_sso(setup: SetupWizard) -> str:
-    """Connect the OpenID provider, with one real login."""
+    """Connect the OpenID provider, with one real login unless the run is unattended."""
     _require_address(setup)
     # Imported late: it loads the library that reads tokens.
+    from node.hospital.sso.tokens import BY_PERSON
     from node.runtime import login_checks
 
     old = setup.config.gateway
     changes = _provider(setup, login_checks.check_issuer)
     print_status(f"The provider needs a client with the redirect address {old.url}/login/back")
     changes |= _in("gateway", client_id=setup.ask("Client id", "--client-id", old.client_id or None))
-    stored = Path(setup.gateway.get("--client-secret"))
+    stored = Path(setup.gateway.config.client_secret)
     kept = read_client_secret(stored if stored.is_file() else None)
     secret = setup.ask_secret("Client secret", "--client-secret", read_client_secret, kept)
+    changes |= _token_options(setup)
+    if setup.is_unattended:
+        is_by_person = setup.preview_config(changes).gateway.role_claim == BY_PERSON
+        changes |= _ask_for_roles(setup, setup.option("--role-claim") or "", (), is_by_person=is_by_person)
+        uses_secret = bool(secret and old.id_token_secret) and changes["gateway", "issuer"] == old.issuer
+    else:
+        uses_secret = _try_login(setup, changes, secret)
+    keep = partial(setup.gateway.store_file, content=f"{secret}\n".encode(), is_secret=True)
+    if uses_secret:
+        print_status(
+            "The provider signs with the client's secret, so the node gets a copy. A signing key there is safer."
+        )
+        changes |= _in("gateway", id_token_secret=keep("id-token-secret", reader=setup.service))
+    changes |= _in("gateway", ca=setup.keep_authority("login-ca.pem", str(changes["gateway", "ca"])))
+    secret_file = keep("client-secret") if secret else ""
+    setup.save(changes, client_secret=secret_file)
+    if setup.is_unattended:
+        option = f" --client-secret {secret_file}" if secret else ""
+        print_status(f"! No login was tried. Let a physician try one: caretrace login test{option}")
+    return f"Staff log in at {setup.config.gateway.issuer}"
+
+
+def _token_options(setup: SetupWizard) -> Changes:
+    """Return what options say about the provider's tokens. A trial login finds it by itself."""
+    changes: Changes = {}
+    if claim := setup.option("--role-claim"):
+        changes |= _in("gateway", role_claim=claim)
+    if minutes := setup.option("--token-minutes"):
+        changes |= _in("gateway", token_minutes=int(minutes) if minutes.isdecimal() else minutes)
+    return changes
+
+
+def _try_login(setup: SetupWizard, changes: Changes, secret: str) -> bool:
+    """Add what a login shows to ``changes``. Return whether the provider signs with the client's secret."""
+    from node.runtime import login_checks
+
+    old = setup.config.gateway
     uses_secret = False
 
     def complete(sample: Any) -> GatewaySettings:
@@ -237,6 +193,8 @@ def configure_sso(setup: SetupWizard) -> str:
         return setup.preview_config(changes).gateway
 
     print_status("Log in once, as a physician.")
+    if not setup.is_interactive:
+        print_status("A script can skip this with --unattended.")
     report = login_checks.check_browser_login(
         setup.home, setup.preview_config(changes).gateway, secret, prompt_browser_login, complete
     )
@@ -248,15 +206,7 @@ def configure_sso(setup: SetupWizard) -> str:
             setup.home, setup.preview_config(changes).gateway, secret, prompt_browser_login, complete
         )
     _report(report.checks)
-    keep = partial(setup.gateway.store_file, content=f"{secret}\n".encode(), is_secret=True)
-    setup.gateway.set("--client-secret", keep("client-secret") if secret else None)
-    if uses_secret:
-        print_status(
-            "The provider signs with the client's secret, so the node gets a copy. A signing key there is safer."
-        )
-        changes |= _in("gateway", id_token_secret=str(keep("id-token-secret", reader=setup.service)))
-    setup.save(changes | _in("gateway", ca=setup.keep_authority("login-ca.pem", str(changes["gateway", "ca"]))))
-    return f"Staff log in at {setup.config.gateway.issuer}"
+    return uses_secret
 
 
 def _provider(setup: SetupWizard, check_issuer: Callable[[Home, GatewaySettings], Sequence[str]]) -> Changes:
@@ -278,7 +228,6 @@ def _provider(setup: SetupWizard, check_issuer: Callable[[Home, GatewaySettings]
 
 def _from_login(setup: SetupWizard, sample: Any) -> Changes:
     """Return the settings that a login shows to be necessary, and ask what its roles mean."""
-    old = setup.config.gateway
     changes = _in("gateway", role_claim=sample.role_claim) if sample.role_claim else {}
     if 0 < sample.token_minutes <= _TOKEN_MINUTES_MAX:
         print_status(f"The provider's tokens last {sample.token_minutes} minutes.")
@@ -290,17 +239,23 @@ def _from_login(setup: SetupWizard, sample: Any) -> Changes:
             "The provider states no roles. Let it send the claim groups, and begin again. Or name each person here."
         )
     print_status(f"Your {'user name' if sample.is_by_person else 'roles'}: {', '.join(sample.roles)}")
+    return changes | _ask_for_roles(setup, sample.role_claim, sample.roles, is_by_person=sample.is_by_person)
+
+
+def _ask_for_roles(setup: SetupWizard, claim: str, of_login: Sequence[str], *, is_by_person: bool) -> Changes:
+    """Ask what the provider's roles mean. ``of_login`` are those of the trial login, if there was one."""
+    old = setup.config.gateway
     # Names from another claim mean nothing here: a user could be called like a group.
-    roles, offices = (old.roles, old.offices) if sample.role_claim in ("", old.role_claim) else ({}, {})
-    assign = partial(_assign_people if sample.is_by_person else _assign_role, setup)
+    roles, offices = (old.roles, old.offices) if claim in ("", old.role_claim) else ({}, {})
+    assign = partial(_assign_people if is_by_person else _assign_role, setup)
     roles = assign(roles, "physician", None)
-    if not any(roles.get(each) == "physician" for each in sample.roles):
-        raise usage_error(f"your login has no role that means physician, only {', '.join(sample.roles)}")
+    if of_login and not any(roles.get(each) == "physician" for each in of_login):
+        raise usage_error(f"your login has no role that means physician, only {', '.join(of_login)}")
     roles = assign(roles, "nurse", NONE)
     offices = assign(assign(offices, "desk", NONE), "officer", NONE)
     # A person gets the first of their roles in this table, and a physician may be in the nurses' group too.
     roles = old.roles if roles == old.roles else dict(sorted(roles.items(), key=lambda each: each[1] != "physician"))
-    return changes | _in("gateway", roles=roles, offices=offices)
+    return _in("gateway", roles=roles, offices=offices)
 
 
 def _assign_role(setup: SetupWizard, old: Mapping[str, str], meaning: str, default: str | None) -> dict[str, str]:
@@ -345,9 +300,7 @@ def configure_ehr(setup: SetupWizard) -> str:
     ca = setup.ask_authority("the EHR", "--ehr-ca", old.ca)
     changes["patient_number_system",] = _ask_for_mrn_system(setup)
     setup.preview_config(changes)
-    write_private(
-        _KEYS_FILE, json.dumps(ensure_ehr_client_keys(setup.home)[0], indent=2).encode() + b"\n", replace=True
-    )
+    write_if_changed(_KEYS_FILE, json.dumps(ensure_ehr_client_keys(setup.home)[0], indent=2).encode() + b"\n")
     print_status(f"Register a client with the public keys in {_KEYS_FILE} at the EHR.")
     changes |= _in("source", ca=ca, client_id=setup.ask("Its client id", "--ehr-client-id", old.client_id or NONE))
     changes |= _ask_about_registration(setup)
@@ -356,7 +309,7 @@ def configure_ehr(setup: SetupWizard) -> str:
     tested = check_ehr_searches(setup.home, setup.preview_config(changes), test_patient)
     print_status("\n".join(filter(None, (click.unstyle(tested.text), tested.note))))
     if tested.exit_code and not (
-        sys.stdin.isatty() and ask_yes_or_no("Save this anyway? Readers are told of the gaps", "")
+        setup.is_interactive and ask_yes_or_no("Save this anyway? Readers are told of the gaps", "")
     ):
         raise CareTraceError("setup.failed", "some searches of the EHR fail", exit_code=Exit.UNHEALTHY)
     setup.save(changes | _in("source", ca=setup.keep_authority("ehr-ca.pem", ca)))
@@ -378,7 +331,8 @@ def configure_hl7(setup: SetupWizard) -> str:
     authority = setup.ask(
         "Their assigning authority in PID-3, such as NORTH", "--mllp-authority", old.mllp_authority or NONE
     )
-    usual = ",".join(old.mllp_store or (() if old.fhir else CONVERTED_MESSAGES)) or NONE
+    keeps_none = old.fhir or (setup.is_unattended and old.mllp != "off")
+    usual = ",".join(old.mllp_store or (() if keeps_none else CONVERTED_MESSAGES)) or NONE
     stored = (*setup.ask("Message types that become records", "--mllp-store", usual).upper().replace(",", " ").split(),)
     changes = _in(
         "source",
@@ -428,6 +382,21 @@ def _ask_for_pairs(setup: SetupWizard, question: str, option: str, old: Mapping[
     return pairs
 
 
+def configure_patient_identity(setup: SetupWizard) -> str:
+    """Save the options about patients that were given without an EHR or a feed. It asks nothing else."""
+    changes: Changes = {}
+    if setup.is_given("--number-system"):
+        changes["patient_number_system",] = _ask_for_mrn_system(setup)
+    if setup.is_given("--without-key"):
+        changes |= _ask_about_registration(setup)
+    if setup.is_given("--partners"):
+        changes |= _ask_for_partners(setup)
+    if setup.is_given("--national-system"):
+        changes |= _ask_for_national_system(setup)
+    setup.save(changes)
+    return f"Saved: {', '.join(path[0] for path in changes)}."
+
+
 def _ask_for_mrn_system(setup: SetupWizard) -> str:
     question = "Identifier system of your MRNs, such as urn:oid:2.999.1"
     return setup.ask(question, "--number-system", setup.config.patient_number_system or None)
@@ -446,16 +415,21 @@ def _ask_about_registration(setup: SetupWizard) -> Changes:
 
 
 def _ask_about_discovery(setup: SetupWizard, earlier: Changes) -> Changes:
-    config = setup.config
-    changes: Changes = {}
     if earlier["register_without_key",] or setup.is_given("--partners") or setup.is_given("--national-system"):
-        question = "Hospitals to ask for the chart of each admitted patient. They learn who was admitted"
-        partners = setup.ask(question, "--partners", ",".join(config.discovery_partners) or NONE)
-        changes["discovery_partners",] = (*partners.lower().replace(",", " ").split(),)
-        question = "System of the national patient identifier"
-        system = config.national_identifier_system
-        changes["national_identifier_system",] = setup.ask(question, "--national-system", system or NONE)
-    return changes
+        return _ask_for_partners(setup) | _ask_for_national_system(setup)
+    return {}
+
+
+def _ask_for_partners(setup: SetupWizard) -> Changes:
+    question = "Hospitals to ask for the chart of each admitted patient. They learn who was admitted"
+    partners = setup.ask(question, "--partners", ",".join(setup.config.discovery_partners) or NONE)
+    return {("discovery_partners",): (*partners.lower().replace(",", " ").split(),)}
+
+
+def _ask_for_national_system(setup: SetupWizard) -> Changes:
+    question = "System of the national patient identifier"
+    system = setup.ask(question, "--national-system", setup.config.national_identifier_system or NONE)
+    return {("national_identifier_system",): system}
 
 
 # --- Audit messages ---------------------------------------------------------------------------------------------------
@@ -465,7 +439,7 @@ def configure_atna_sender(setup: SetupWizard) -> str:
     """Receive the ATNA messages of one more system."""
     _require_address(setup)
     gateway = setup.gateway
-    if not (gateway.get("--atna-certificate") or gateway.get("--certificate")):
+    if not (gateway.config.atna_certificate or gateway.config.certificate):
         raise CareTraceError("setup.no_address", "the gateway has no certificate", hint="caretrace setup address")
     sender = setup.ask("Name in the certificate of the system that sends, such as pacs.north.example", "--sender")
     name = next((name for name, each in setup.config.log_sources.items() if each.client == sender), None)
@@ -474,14 +448,14 @@ def configure_atna_sender(setup: SetupWizard) -> str:
     changes: Changes = {("log_sources", name, "client"): sender}
     setup.preview_config(changes)
     file = setup.ask(
-        "File of the authorities that certify all senders", "--sender-ca", gateway.get("--atna-clients") or None
+        "File of the authorities that certify all senders", "--sender-ca", gateway.config.atna_clients or None
     )
-    listen = setup.option("--atna") or gateway.get("--atna") or f"{_ALL_ADDRESSES}:{_ATNA_PORT}"
+    listen = setup.option("--atna") or gateway.config.atna or f"{_ALL_ADDRESSES}:{_ATNA_PORT}"
     if not file:
         raise usage_error("ATNA requires the senders' certificate authority")
-    _require_free(setup, "--atna", listen)
-    gateway.set("--atna-clients", setup.keep_authority("atna-clients.pem", str(Path(file).expanduser())))
-    gateway.set("--atna", listen)
-    gateway.set("--atna-certificate", gateway.get("--atna-certificate") or gateway.get("--certificate"))
-    setup.save(changes)
+    _require_free("--atna", listen, gateway.config.atna)
+    clients = setup.keep_authority("atna-clients.pem", str(Path(file).expanduser()))
+    certificate = gateway.config.atna_certificate or gateway.config.certificate
+    key = gateway.config.atna_key if gateway.config.atna_certificate else gateway.config.key
+    setup.save(changes, atna=listen, atna_clients=clients, atna_certificate=certificate, atna_key=key)
     return f"The gateway receives the audit messages of {sender} on {listen}."

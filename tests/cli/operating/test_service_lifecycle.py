@@ -1,23 +1,29 @@
 """What ``restart``, ``start --background`` and ``stop`` ask of systemd. No node runs here."""
 
+import os
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from caretrace.client.errors import CareTraceError
 from cli import lifecycle, running, service
 from cli.commands.setup import setup
-from cli.commands.setup.steps import SetupWizard
-from cli.gateway_command import GatewayCommandOptions
+from cli.commands.setup.restarts import find_restarts
+from cli.commands.setup.wizard import SetupWizard
+from cli.local_gateway import LocalGateway
+from cli.preflight import Risk, Severity
 from node.home import Home
+from node.hospital.backup.encryption import create_backup_key
+from node.runtime.settings_watch import ActiveSettings
 from node.runtime.supervision import lock_home
 from tests.support.mock_systemd import install_systemd
 from tests.support.program import answer_of, caretrace
 from tests.support.service_user_homes import only_for_root
 from tests.support.statuses import status_with
 
+FEED = "setup hl7 --mllp 127.0.0.1:2575 --number-system urn:oid:2.999.1"
 RESTARTED = ["systemctl daemon-reload", "systemctl restart caretrace"]
 
 
@@ -87,12 +93,80 @@ def test_a_stopped_node_passes_the_check_but_a_mistyped_home_does_not(machine: M
     assert "node.not_running" in caretrace("stop", "--check", "--home", "nroth", "--json", folder=machine.root).stdout
 
 
-def test_setup_restarts_the_gateway_for_a_sender_that_a_refused_run_has_saved(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(GatewayCommandOptions, "is_listening", lambda _: True)
+@pytest.fixture
+def live(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]:
+    """Node and gateway seem to run with the saved settings. The node has one more variable than the commands."""
+    monkeypatch.setattr(LocalGateway, "is_listening", lambda _: True)
+    monkeypatch.setattr(setup, "diagnose_node", lambda *_: [])
+    monkeypatch.setattr(setup, "find_stop_risks", lambda _: [])
+    monkeypatch.setattr(setup, "_start_node", lambda *_: machine.typed.append("node restarts") or [])
     with machine.home.config_file.open("a") as file:
-        file.write('[gateway]\nurl = "https://fhir.north.example"\n[log_sources.pacs]\nclient = "pacs.north.example"\n')
-    wizard = SetupWizard(*service.home_and_service(machine.home.path), {})
+        file.write('[gateway]\nurl = "https://fhir.north.example"\nca = "login-ca.pem"\n')
+    machine.ask(FEED)
+    machine.typed.clear()
+    with lock_home(machine.home), ActiveSettings(machine.home, {"CARETRACE_LOG_FORMAT": "json"}).published():
+        yield machine
 
-    assert setup._find_restarts(wizard, ["audit"], replace(wizard.config, log_sources={})) == ["node", "gateway"]
+
+def restarts_on(machine: Machine, part: str) -> list[str]:
+    return find_restarts(SetupWizard(*service.home_and_service(machine.home.path), {}), [part])
+
+
+def test_setup_restarts_the_node_only_if_an_answer_differs(live: Machine) -> None:
+    assert (live.ask(FEED)["restarted"], live.typed) == (False, [])
+    assert live.ask(f"{FEED} --time-zone UTC")["restarted"]
+    assert live.typed == ["systemctl enable caretrace", "node restarts"]
+
+
+def test_an_unattended_setup_does_not_halt_the_ledger(live: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(setup, "find_stop_risks", lambda _: [Risk("network.would_stop", Severity.DISRUPTION, "halts")])
+    monkeypatch.setattr(setup, "_QUORUM_CHECK_EVERY_S", 0)
+
+    assert live.ask("setup --unattended --time-zone UTC", 4)["error"]["code"] == "network.would_stop"
+    assert "node restarts" not in live.typed
+    assert live.ask(FEED)["restarted"], "a script without the option is only warned"
+
+
+def test_setup_restarts_the_gateway_for_a_sender_that_a_refused_run_has_saved(live: Machine) -> None:
+    with live.home.config_file.open("a") as file:
+        file.write('[log_sources.pacs]\nclient = "pacs.north.example"\n')
+
+    assert restarts_on(live, "audit") == ["node", "gateway"]
+
+
+@pytest.mark.parametrize(
+    ("file", "start", "restarts"),
+    [
+        ("var/lib/caretrace/login-ca.pem", "var/lib/caretrace/run/node.pid", ["node", "gateway"]),
+        ("etc/caretrace/gateway.toml", "var/lib/caretrace-gateway/started", ["gateway"]),
+    ],
+)
+def test_a_file_that_is_newer_than_its_reader_needs_a_restart(live: Machine, file, start, restarts) -> None:
+    def touch(name: str, time_s: int) -> None:
+        (live.root / name).parent.mkdir(exist_ok=True)
+        (live.root / name).touch()
+        os.utime(live.root / name, (time_s, time_s))
+
+    touch(file, 1)
+    touch(start, 2)
+    assert restarts_on(live, "login") == []
+    touch(file, 3)
+    assert restarts_on(live, "login") == restarts
+
+
+def test_backups_go_only_where_the_service_may_write(live: Machine) -> None:
+    recipient = create_backup_key(live.root / "backup.key", None)
+    (live.root / "var/backups").mkdir()
+    typed = f"setup backup --backup-to {recipient} --backup-folder"
+
+    assert "may not write" in live.ask(f"{typed} elsewhere", 2)["error"]["message"]
+    assert live.ask(f"{typed} var/backups/caretrace")["restarted"]
+
+
+@pytest.mark.parametrize(("own", "opens"), [("", True), ("IPAddressAllow = 10.0.0.0/16", False)])
+def test_the_gateway_is_opened_to_all_addresses_unless_the_operator_lists_some(machine: Machine, own, opens) -> None:
+    unit = (machine.root / "caretrace-gateway.service").read_text()
+
+    service.SystemdService(service.GATEWAY, f"{unit}[Service]\n{own}\n").open_to_network()
+
+    assert machine.typed == ["systemctl set-property caretrace-gateway IPAddressAllow=any"] * opens

@@ -12,9 +12,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, load_pem_private_key, pkcs12
 
 from caretrace.keys.server_certificate import ServerCertificate
+from cli.command import CommandResult
+from cli.commands.setup import setup as setup_command
 from cli.commands.setup import steps as setup_parts
-from cli.service import home_and_service
+from cli.gateway_command import GENERATED_MARK
 from cli.settings_file import with_settings
+from node.hospital.backup.encryption import create_backup_key
 from node.hospital.sso.openid_client import OpenIdClient
 from node.hospital.sso.tokens import TokenError
 from testnet.openid_provider import PAGES_CLIENT, OpenIdProvider
@@ -34,6 +37,7 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A machine without systemd, with a home and a certificate."""
     monkeypatch.setenv("PATH", "")
     monkeypatch.setattr(setup_parts, "is_port_open", lambda _host, port: port == TAKEN_PORT)
+    monkeypatch.setattr("cli.local_gateway.is_port_open", lambda *_: False)
     (tmp_path / "north/keys").mkdir(parents=True)
     (tmp_path / "north/config.toml").write_text(SETTINGS)
     make_certificate(tmp_path, HOST)
@@ -74,7 +78,7 @@ def test_a_pfx_becomes_the_gateways_certificate_and_comments_stay(folder: Path) 
 
     assert (done.returncode, saved(folder)["gateway"]) == (0, {"url": f"https://{HOST}"}), done.stderr
     assert (folder / "north/config.toml").read_text().startswith(SETTINGS)
-    assert "--listen 0.0.0.0:443" in (folder / "north.gateway/start.sh").read_text()
+    assert 'listen = "0.0.0.0:443"' in (folder / "north.gateway/gateway.toml").read_text()
     assert ServerCertificate(folder / "north.gateway/gateway-tls.pem").ends_s()
 
 
@@ -207,27 +211,110 @@ def test_answers_piped_in_the_order_of_release_0_7_0_still_work(folder: Path, fu
     assert (saved(folder)["register_without_key"], saved(folder).get("discovery_partners")) == (True, partners)
 
 
-def test_the_drop_in_serves_port_443_and_keeps_what_another_part_has_set(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("part", ["ehr --ehr none", "hl7 --mllp none", "--unattended"])
+def test_partners_and_the_national_identifier_are_saved_without_an_ehr(folder: Path, part: str) -> None:
+    done = setup(folder, f"{part} --partners south --national-system urn:oid:2.999.9")
+
+    assert done.returncode == 0, done.stderr
+    found = saved(folder)
+    assert (found["discovery_partners"], found["national_identifier_system"]) == (["south"], "urn:oid:2.999.9")
+
+
+def test_an_option_without_a_use_is_named(folder: Path) -> None:
+    assert "no use for it: --vendor" in setup(folder, "ehr --ehr none --vendor epic").stderr
+
+
+def test_one_unattended_run_sets_up_all_parts_and_a_second_writes_nothing(
+    folder: Path, provider: OpenIdProvider
 ) -> None:
+    recipient = create_backup_key(folder / "backup.key", None)
+    (folder / "secret").write_text("of the client")
+    typed = (
+        f"--unattended --certificate front.pem --key front.key --issuer {provider.issuer} --client-id {PAGES_CLIENT} "
+        "--client-secret secret --physician Arzt --role-claim groups --token-minutes 60 --mllp 127.0.0.1:2575 "
+        f"--number-system {SYSTEM} --sender pacs --sender-ca front.pem --backup-folder backups --backup-key backup.key"
+    )
+
+    def versions() -> dict[Path, tuple[int, int]]:
+        return {each: (each.stat().st_ino, each.stat().st_mtime_ns) for each in folder.rglob("*")}
+
+    first = setup(folder, typed)
+    (folder / "backup.key").unlink()
+    before = versions()
+    second = setup(folder, typed)
+
+    assert (first.returncode, second.returncode, versions()) == (0, 0, before), first.stderr + second.stderr
+    assert "Not saved" not in first.stderr
+    assert "/authorize" not in provider.asked
+    found = saved(folder)
+    assert (found["gateway"]["roles"], found["gateway"]["token_minutes"]) == ({"Arzt": "physician"}, 60)
+    assert (found["backup_to"], found["backup_folder"]) == ([recipient], str(folder / "backups"))
+    assert (found["source"]["mllp"], found["log_sources"]) == ("127.0.0.1:2575", {"pacs": {"client": "pacs"}})
+
+
+@pytest.fixture
+def drop_ins(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The folder of the gateway's drop-ins, on a machine whose services are not started."""
     monkeypatch.setenv("PATH", str(install_systemd(folder)))
-    home = (folder / "north").rename(folder / "var/lib/caretrace")
-    pem = str(folder / "front.pem")
-    key = str(folder / "front.key")
-    monkeypatch.setattr(setup_parts, "prompt_user", lambda *_: pytest.fail("each question has its option"))
+    monkeypatch.setattr(setup_command, "_apply", lambda *_, **__: CommandResult({}))
+    (folder / "north").symlink_to((folder / "north").rename(folder / "var/lib/caretrace"))
+    made = folder / "etc/systemd/system/caretrace-gateway.service.d"
+    made.mkdir(parents=True)
+    assert setup(folder, f"address --url {HOST} --certificate front.pem --key front.key").returncode == 0
+    return made
 
-    setup_parts.configure_gateway_address(
-        setup_parts.SetupWizard(*home_and_service(home), {"url": HOST, "certificate": pem, "key": key})
-    )
-    setup_parts.configure_atna_sender(
-        setup_parts.SetupWizard(*home_and_service(home), {"sender": "pacs.north.example", "sender_ca": pem})
-    )
 
-    drop_in = (folder / "etc/systemd/system/caretrace-gateway.service.d/setup.conf").read_text()
-    for line in ("--listen 0.0.0.0:443", "--atna 0.0.0.0:6514", "AmbientCapabilities=CAP_NET_BIND_SERVICE"):
-        assert drop_in.count(line) == 1
+def test_a_services_settings_go_into_its_file_and_no_drop_in_is_written(folder: Path, drop_ins: Path) -> None:
+    assert setup(folder, "audit --sender pacs.north.example --sender-ca front.pem").returncode == 0
+
+    found = tomllib.loads((folder / "etc/caretrace/gateway.toml").read_text())
+    assert (found["listen"], found["atna"], list(drop_ins.iterdir())) == ("0.0.0.0:443", "0.0.0.0:6514", [])
     assert f"chown root:caretrace-gateway {folder}/etc/caretrace/gateway-tls.pem" in (folder / "typed").read_text()
     assert (folder / "etc/caretrace/gateway-tls.pem").stat().st_mode & 0o777 == 0o640
+
+
+def test_a_change_that_the_operators_drop_in_would_override_is_refused(folder: Path, drop_ins: Path) -> None:
+    command = "caretrace gateway --socket s --data d --listen=127.0.0.1:1"
+    (drop_ins / "override.conf").write_text(f"[Service]\nExecStart=\nExecStart={command}\n")
+
+    done = setup(folder, "address --listen 127.0.0.1:2")
+
+    assert (done.returncode, "starts with --listen" in done.stderr) == (2, True)
+
+
+def test_the_drop_in_of_0_8_0_survives_a_renewal_and_loses_only_its_command_later(folder: Path, drop_ins: Path) -> None:
+    file = folder / "etc/caretrace/gateway.toml"
+    file.unlink()
+    usual = f"ExecStart=\nExecStart=caretrace gateway --socket {folder}/node.sock --data {folder}"
+    own = "IPAddressAllow=10.1.0.0/16\nIPAddressAllow=10.2.0.0/16\nEnvironment=TZ=UTC\n"
+    options = f"--listen 127.0.0.1:1 \\\n    --certificate {file.parent}/gateway-tls.pem"
+    old = f"{GENERATED_MARK}[Service]\n{usual} {options}\n{own}"
+    (drop_ins / "setup.conf").write_text(old)
+    (drop_ins / "override.conf").write_text(f"[Service]\n{usual} --proxy 10.1.0.2\n")
+    make_certificate(folder, HOST)
+
+    renewed = setup(folder, "address --certificate front.pem --key front.key")
+    assert (renewed.returncode, (drop_ins / "setup.conf").read_text()) == (0, old)
+    assert "--proxy has no effect" in renewed.stderr
+    moved = setup(folder, "address --listen 127.0.0.1:2")
+
+    assert (moved.returncode, (drop_ins / "setup.conf").read_text()) == (0, f"[Service]\n{own}")
+    assert "--proxy has no effect" not in moved.stderr
+    found = tomllib.loads(file.read_text())
+    assert (found["listen"], found["certificate"]) == ("127.0.0.1:2", f"{file.parent}/gateway-tls.pem")
+
+
+def test_the_start_script_of_0_8_0_hands_its_options_to_the_file(folder: Path) -> None:
+    file = folder / "north.gateway/gateway.toml"
+    file.parent.mkdir()
+    script = file.with_name("start.sh")
+    lock = "echo $$ >gateway.pid\n"
+    script.write_text(f"{GENERATED_MARK}{lock}exec caretrace gateway \\\n    --proxy 10.0.0.2 --proxy 10.0.0.3\n")
+
+    assert setup(folder, f"address --url {HOST} --certificate none --listen 127.0.0.1:2").returncode == 0
+
+    assert script.read_text() == f"{lock}exec caretrace gateway --config {file}\n"
+    assert tomllib.loads(file.read_text())["proxies"] == ["10.0.0.2", "10.0.0.3"]
 
 
 @pytest.mark.parametrize(

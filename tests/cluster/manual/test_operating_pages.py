@@ -102,7 +102,7 @@ def test_every_command_of_a_page_does_in_its_order_what_it_says(machines: Machin
 
 def test_every_page_is_typed_or_needs_another_system() -> None:
     # A provider of logins, an EHR, systemd's journal, a proxy, a load balancer.
-    needing = {"sso.md", "patients-without-a-key.md", "hl7.md", "patient-identity.md"}
+    needing = {"sso.md", "patients-without-a-key.md", "hl7.md", "patient-identity.md", "containers.md"}
     needing |= {"security-events.md", "network.md", "data-centre.md", "standby.md", "patient-pages.md"}
     # A fault, a bucket, or a member to remove.
     needing |= {"repair.md", "reopen.md", "storage.md", "members.md"}

@@ -1,0 +1,79 @@
+"""The step of ``caretrace setup`` that lets the node make its own backups."""
+
+import os
+import shlex
+from pathlib import Path
+
+from caretrace.client.errors import usage_error
+from cli.command import user_name_of_uid
+from cli.commands.setup.wizard import NONE, SetupWizard
+from cli.passphrases import CliPassphraseSource
+from cli.prompts import print_status
+from cli.service import is_in_container
+from node.hospital.backup.encryption import create_backup_key, load_backup_key, parse_recipient
+
+USUAL_FOLDER = "/var/backups/caretrace"
+"""The package and the image create it, and the node's service may write there."""
+
+
+def configure_backups(setup: SetupWizard) -> str:
+    """Choose the folder of the backups, and the key that decrypts them."""
+    current = setup.config.backup_folder and str(setup.home.resolve(setup.config.backup_folder))
+    usual = USUAL_FOLDER if setup.service or is_in_container() else None
+    typed = setup.ask("Folder for backups, on another machine's disk", "--backup-folder", current or usual)
+    if not typed:
+        setup.save({("backup_folder",): ""})
+        return "The node makes no backups."
+    folder = Path(typed).expanduser().absolute()
+    if str(folder) == current:
+        # If it is missing, its disk is not mounted. A new folder would hide that.
+        setting = setup.config.backup_folder
+    else:
+        _prepare_folder(setup, folder)
+        setting = str(folder)
+    setup.save({("backup_folder",): setting, ("backup_to",): _ask_for_recipients(setup, folder)})
+    return f"The node makes a backup in {folder} every {setup.config.backup_minutes} minutes."
+
+
+def _prepare_folder(setup: SetupWizard, folder: Path) -> None:
+    if folder.resolve().is_relative_to(setup.home.path.resolve()):
+        raise usage_error(f"{folder} is in the node's home, and would be lost with it", "name a folder on another disk")
+    if setup.service and not setup.service.may_write(folder):
+        hint = f"mount the disk at {USUAL_FOLDER}, or add ReadWritePaths=-{folder} with: systemctl edit caretrace"
+        raise usage_error(f"the node's service may not write to {folder}", hint)
+    if not folder.parent.is_dir():
+        raise usage_error(f"there is no folder {folder.parent}", "mount its disk")
+    folder.mkdir(mode=0o700, exist_ok=True)
+    owner = setup.home.path.stat()
+    if folder.stat().st_uid == owner.st_uid:
+        return
+    if os.geteuid() or any(each.name != "lost+found" for each in folder.iterdir()):
+        hint = f"name a new folder in it, or: chown -R {user_name_of_uid(owner.st_uid)}: {shlex.quote(str(folder))}"
+        raise usage_error(f"{folder} does not belong to the node's user", hint)
+    os.chown(folder, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
+
+def _ask_for_recipients(setup: SetupWizard, folder: Path) -> tuple[str, ...]:
+    current = setup.config.backup_to
+    if setup.is_given("--backup-to") or not setup.is_given("--backup-key"):
+        question = f"Public keys of the backups, age1… ({NONE} to create a key)"
+        typed = setup.ask(question, "--backup-to", ",".join(current) or NONE)
+        current = tuple(str(parse_recipient(each)) for each in typed.replace(",", " ").split())
+        if current:
+            return current
+    usual = f"{setup.config.name}-backup.key"
+    file = Path(setup.ask("File for the key that decrypts backups", "--backup-key", usual) or usual).expanduser()
+    given = setup.option("--backup-passphrase-file")
+    passphrases = CliPassphraseSource(Path(given) if given else None, "--backup-passphrase-file")
+    if file.exists():
+        recipient = str(load_backup_key(file, lambda: passphrases.of(file.name))[0].to_public())
+        return current if recipient in current else (*current, recipient)
+    if current:
+        # The same script runs again, and the key is offline by now.
+        print_status(f"The backups keep their key, and {file} is not created. For a new one, add --backup-to {NONE}.")
+        return current
+    if any(file.resolve().is_relative_to(each.resolve()) for each in (folder, setup.home.path)):
+        raise usage_error("keep the key of the backups outside the home and the backups", "--backup-key FILE")
+    recipient = create_backup_key(file, passphrases.choose("the key of backups"))
+    print_status(f"! Take {file} off this machine. Without it, no backup can be decrypted.")
+    return (recipient,)
