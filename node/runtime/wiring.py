@@ -383,7 +383,7 @@ class NodeComponents(ReplicaComponents):
         self.stale_keys = ErasedRecordKeyCleaner(context, vault, data_keys, self.copy_consents.rescan)
         self.migration = StoreMigration(context, vault, data_keys)
         self.sampling = VaultScrubber(context, home, restore_marker_file(home), self.held, vault, data_keys)
-        self.gatekeeper.on_failed_read = self.sampling.on_failed_read
+        self.gatekeeper.opener.on_failed_read = self.sampling.on_failed_read
         self.inspection.on_findings = self.sampling.on_findings
         self.copies.on_kept += [self.copy_consents.track_copy, self.sampling.on_recovered]
 

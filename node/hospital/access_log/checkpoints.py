@@ -58,7 +58,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
-from node.hospital.records.release.key_release import RepeatedKeyRelease
+from node.hospital.records.release.servings import RepeatedKeyRelease
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS, PAUSE_MS, LogCheckpointEntry
 from node.ledger.contracts.protocol import version_in_force

@@ -9,7 +9,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.versions import RELEASED
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.release.key_release import KeyReleaseService
+from node.hospital.records.release.permit_checks import PermitChecker
 from node.hospital.records.release.read_messages import RecordKeyRequest, RecordKeysRequest
 from node.hospital.research import single_extracts
 from node.hospital.research.encrypted_extracts import sign_and_encrypt_study_message
@@ -66,8 +66,8 @@ def reading(request, tmp_path_factory):
 @pytest.fixture
 def old_custodian(monkeypatch):
     """Custodians release keys to studies, as 0.5.0 does. tests/compatibility has the real program."""
-    permitted = KeyReleaseService._permitted
-    monkeypatch.setattr(KeyReleaseService, "_permitted", lambda *given, **_: permitted(*given, is_view=True))
+    permitted = PermitChecker.require_permitted
+    monkeypatch.setattr(PermitChecker, "require_permitted", lambda *given, **_: permitted(*given, is_view=True))
 
 
 @pytest.mark.parametrize("version", [0, 1, 2, 3, 4])

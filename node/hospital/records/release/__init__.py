@@ -3,5 +3,6 @@
 * Policy: ``release_policy``, together with ``chart_holds``, ``guardian_limits`` and ``delayed_release``.
 * ``raw_messages`` keeps HL7 v2 messages here. ``past_reads`` and ``older_holders`` find where older releases are laxer.
 * Reads: the reader's ``fetcher`` sends ``read_messages`` to the custodian's ``key_release``.
+  That asks ``permit_checks``, reads through ``record_opener``, and has ``servings`` record the read.
 * Copies: ``copies`` replicates a record to another member. ``copy_consents`` finds those that are no longer permitted.
 """

@@ -19,7 +19,7 @@ from node.hospital.member.batching import SubmissionBarrier, run_concurrently
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, ReleaseRefusedError, to_peer_refusal
 from node.hospital.records.release.expected_permits import simulate_transaction
-from node.hospital.records.release.key_release import KeyReleaseService, PreparedKeyReleases
+from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.records.release.read_messages import (
     CONTENTS_BYTES_MAX,
     DISCLOSE_SERVICE,
@@ -28,6 +28,7 @@ from node.hospital.records.release.read_messages import (
     DisclosureResponse,
     WithheldRecord,
 )
+from node.hospital.records.release.record_opener import PreparedKeyReleases
 from node.ledger.contracts.entries import PEOPLE, is_member_or_successor
 from node.ledger.contracts.rule import ContractError, StateOverlay
 from node.ledger.contracts.signers import load_key_owner
@@ -123,15 +124,15 @@ class DisclosureService:
         # A full page is worth a block. The reader then works on it while this node opens the next one.
         is_full = len(records) == DISCLOSED_MAX
         with nullcontext() if is_full else self._gathering.preparing():
-            opened = await self._releases.open_records(peer, records, draft, room_bytes)
+            opened = await self._releases.opener.open_records(peer, records, draft, room_bytes)
             if opened.withheld:
                 return _withhold({records[access]: error for access, error in opened.withheld.items()})
             if event.case is None and not is_full:
                 await self._gathering.wait(len(records))
-        outcome = await self._releases.commit_envelope(transaction.envelope)
+        outcome = await self._releases.servings.commit_envelope(transaction.envelope)
         if (committed := load_disclosure(context.ledger, transaction.id)) is None:
             return self._explain_refusal(transaction, outcome.code)
-        opened = await self._releases.check_again(peer, opened, committed.permit_writes())
+        opened = await self._releases.opener.check_again(peer, opened, committed.permit_writes())
         return self._release(committed, records, opened)
 
     def _explain_refusal(self, transaction: Transaction, code: str) -> DisclosureResponse:

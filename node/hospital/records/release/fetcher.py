@@ -18,7 +18,8 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import CiphertextChunk, PeerRefusal, PeerUnreachableError, ReleaseRefusedError
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.records.release.disclosures import DisclosureService
-from node.hospital.records.release.key_release import KeyReleaseService, deidentified_only_error
+from node.hospital.records.release.key_release import KeyReleaseService
+from node.hospital.records.release.permit_checks import deidentified_only_error
 from node.hospital.records.release.read_messages import (
     ANNOUNCE_GROUP_SERVICE,
     ANNOUNCE_SERVICE,

@@ -365,7 +365,7 @@ class ReleasePolicyFactory:
     Attributes:
         permit_checks: refusals that need more than ``RecordReleasePolicy`` has, such as a guardian's limits. Each
         raises
-            ``ReleaseRefusedError``. ``KeyReleaseService`` awaits them for each permit.
+            ``ReleaseRefusedError``. ``PermitChecker`` awaits them for each permit.
     """
 
     def __init__(

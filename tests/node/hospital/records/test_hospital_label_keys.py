@@ -7,7 +7,7 @@ import pytest
 import trio
 
 import node.hospital.records.labels.service
-import node.hospital.records.release.key_release
+import node.hospital.records.release.servings
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode, typed_id
 from caretrace.protocol.codes import GENERAL_LABELS, KEYS_MAX, covers, labels_meant, labels_within
@@ -302,7 +302,7 @@ async def test_rules_go_on_when_the_patients_hospital_has_left(ward: Labelling) 
 
 async def test_a_key_leaves_only_after_its_line_is_committed(ward: Labelling, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as no_quorum:
-        no_quorum.setattr(node.hospital.records.release.key_release, "SERVED_TIMEOUT_S", 0)
+        no_quorum.setattr(node.hospital.records.release.servings, "SERVED_TIMEOUT_S", 0)
         no_quorum.setattr(ward.chain, "is_holding", True)
         with pytest.raises(LabelKeyUnavailableError) as refused:
             await ward.add(ward.south, "HIV")

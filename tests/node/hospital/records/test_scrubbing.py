@@ -105,7 +105,7 @@ async def test_a_failed_read_counts_at_once_and_until_the_record_is_back(hospita
     north = hospitals.north
     watch = started(hospitals.north)
     north.inspection.on_findings = watch.on_findings
-    north.gatekeeper.on_failed_read = watch.on_failed_read
+    north.gatekeeper.opener.on_failed_read = watch.on_failed_read
     shutil.copytree(north.folder / "vault", tmp_path / "backup")
     change_record(north, hospitals.record)
 

@@ -76,7 +76,7 @@ async def test_a_page_takes_one_transaction_and_one_decision_before_and_after_it
     decided = []
     decide = RecordReleasePolicy.for_permit
     monkeypatch.setattr(RecordReleasePolicy, "for_permit", lambda *given: decided.append(1) or decide(*given))
-    monkeypatch.setattr("node.hospital.records.release.key_release.SLOW_STORE_RECORDS", 0)
+    monkeypatch.setattr("node.hospital.records.release.record_opener.SLOW_STORE_RECORDS", 0)
     height = chain.kept.head.height
 
     page = await get(f"{SEARCH}&_count=200")

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.custodian import ReleaseRefusedError
-from node.hospital.records.release.key_release import KeyReleaseService
+from node.hospital.records.release.permit_checks import PermitChecker
 from node.servers.api.app import create_app
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.incomplete import GAP_EXTENSION, may_omit_refused_record
@@ -53,7 +53,7 @@ async def test_a_lost_record_makes_a_search_incomplete_and_is_named(north, south
 async def test_a_refusal_that_this_release_does_not_know_is_a_gap(north, south, chain, nodes, monkeypatch):
     kept, refused = await store(north, result(1, "2025-01-01"), result(2, "2025-01-02"))
     chain.grant(PIA, OF_SOUTH)
-    permitted = KeyReleaseService._permitted
+    permitted = PermitChecker.require_permitted
 
     def refuse(*arguments, **options):
         held = permitted(*arguments, **options)
@@ -61,7 +61,7 @@ async def test_a_refusal_that_this_release_does_not_know_is_a_gap(north, south, 
             raise ReleaseRefusedError("record.of_the_future", "a later release refuses it")
         return held
 
-    monkeypatch.setattr(KeyReleaseService, "_permitted", refuse)
+    monkeypatch.setattr(PermitChecker, "require_permitted", refuse)
 
     found, (gap,) = await search(south, "Observation")
     assert (found, gap["cause"], gap["code"], gap["record"]) == ([kept], "unknown", "record.of_the_future", refused)

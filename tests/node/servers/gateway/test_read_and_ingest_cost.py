@@ -63,7 +63,7 @@ def protocol_version() -> int:
 def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Counts opened seals, connections, and the requests to nodes and to custodians."""
     counted = Counter[str]()
-    monkeypatch.setattr(custody, "OPENED_EARLY_S", 10 * PATIENCE_S)
+    monkeypatch.setattr("node.hospital.records.release.record_opener.OPENED_EARLY_S", 10 * PATIENCE_S)
 
     def count(owner: object, name: str, label: Callable[..., str]) -> None:
         original = getattr(owner, name)
@@ -146,7 +146,7 @@ async def test_a_serving_that_comes_before_its_request_is_sent_again(
     order = chain.order
     repeats = []
     monkeypatch.setattr(chain, "order", lambda *transactions: order(*reversed(transactions)))
-    monkeypatch.setattr(nodes["north"].gatekeeper, "_note_repeats", lambda *lines: repeats.append(lines))
+    monkeypatch.setattr(nodes["north"].gatekeeper.servings, "_note_repeats", lambda *lines: repeats.append(lines))
     height = chain.kept.head.height
 
     read = await get(record)
@@ -470,13 +470,13 @@ async def test_a_freeze_while_the_serving_is_agreed_keeps_a_group_shut(
     await file(north, await north.create_patient("N-1"), range(3))
     chain.grant(PIA, OF_SOUTH)
     get = await login(south)
-    serve = nodes["north"].gatekeeper._serve_all
+    serve = nodes["north"].gatekeeper.servings.serve_all
 
     async def with_freeze(accesses: Any) -> Any:
         await nodes["north"].closures.freeze(PIA.key, None)
         return await serve(accesses)
 
-    monkeypatch.setattr(nodes["north"].gatekeeper, "_serve_all", with_freeze)
+    monkeypatch.setattr(nodes["north"].gatekeeper.servings, "serve_all", with_freeze)
 
     assert code_of((await get(SEARCH)).json()) == "file.frozen"
 
@@ -512,7 +512,7 @@ async def test_a_group_is_opened_while_its_request_waits_and_served_before_its_k
         nursery.start_soon(
             gatekeeper.serve_with_request, "south", read_messages.ForwardedReadRequest(request.envelope, height)
         )
-        await until(lambda: gatekeeper._opened_early)
+        await until(lambda: gatekeeper.opener._opened_early)
         chain.order(request)
     announced = blocks_after(chain, height)
     nodes["north"].store.change({"other-00": b"a write that closes nothing"})

@@ -1,0 +1,166 @@
+"""Decides whether a permit lets a record leave this member now: by its own ledger, and by its release policy."""
+
+from collections.abc import Iterable, Sized
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from msgspec.structs import replace as replace_fields
+
+from caretrace.keys.encryption import (
+    Location,
+    sealed_size_bytes,
+)
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.treatment import BY_CLAIM
+from node.hospital.member.context import MemberContext
+from node.hospital.member.custodian import (
+    ReleaseRefusedError,
+)
+from node.hospital.records.release.delayed_release import WAITS, DelayedReleases, format_delay_message
+from node.hospital.records.release.release_classes import cached_release_refusal_code
+from node.hospital.records.release.release_policy import (
+    DENIED,
+    RecordReleasePolicy,
+    ReleasePolicyFactory,
+    refusal_message,
+)
+from node.ledger.contracts.access_decisions import permit_refusal_code
+from node.ledger.contracts.entries import ACCESSES, RECORDS, AccessEntry, RecordEntry, is_member_or_successor
+from node.ledger.contracts.record import must_destroy_copy
+from node.ledger.contracts.record_classes import AccessDecisionCache
+from node.ledger.contracts.record_state import load_holders, serving_members
+from node.ledger.contracts.study_export import may_get_identified_record
+from node.ledger.views.disclosure import StateWithDisclosurePermits
+
+VIEW_ONLY = "study.view_only"
+
+_DENIED_BY_MORE = "the patient's consents do not permit this read (the custodian checks more than the ledger does)"
+
+
+class RecordLocationAndPolicy(NamedTuple):
+    """A record's location in the vault, and its release policy."""
+
+    location: Location
+    policy: RecordReleasePolicy
+
+
+@dataclass(frozen=True, slots=True)
+class PermittedRecord:
+    """A permit, its record, and where this member keeps it."""
+
+    access: AccessEntry
+    record: RecordEntry
+    location: Location
+
+    @property
+    def size_bytes(self) -> int:
+        """The length of the ciphertext when it was written."""
+        return sealed_size_bytes(self.location.size_bytes)
+
+
+DecisionCaches = dict[tuple[bytes, bytes], AccessDecisionCache[str]]
+"""The refusal codes of one request on one state, by reader and patient."""
+
+
+class PermitChecker:
+    """Checks the permits that readers present to one member."""
+
+    def __init__(self, context: MemberContext, release_policies: ReleasePolicyFactory, delays: DelayedReleases) -> None:
+        """``delays`` has the records for which their patient must wait."""
+        self._context = context
+        self._release_policies = release_policies
+        self._delays = delays
+        self._with_disclosures = StateWithDisclosurePermits(context.ledger)
+
+    async def wanted_records(
+        self, peer: str, accesses: Iterable[bytes], state: StateReader
+    ) -> tuple[dict[bytes, bytes], dict[bytes, ReleaseRefusedError]]:
+        """Return, by permit, the records that may be opened, and why the others may not."""
+        records = dict[bytes, bytes]()
+        withheld = dict[bytes, ReleaseRefusedError]()
+        for access in accesses:
+            try:
+                records[access] = (await self.require_wanted(peer, access, state)).record
+            except ReleaseRefusedError as error:
+                withheld[access] = error
+        return records, withheld
+
+    async def require_wanted(self, peer: str, access_id: bytes, state: StateReader) -> AccessEntry:
+        """Return a permit whose record may be opened.
+
+        Raises:
+            ReleaseRefusedError: there is no such permit, the release policy refuses it, or the patient has to wait.
+        """
+        access, record = self._found(peer, access_id, state)
+        for check in self._release_policies.permit_checks:
+            await check(access, record)
+        if until_ms := await self._delays.delay(access.requester, access.record):
+            raise ReleaseRefusedError(WAITS, format_delay_message(record.custodian, until_ms))
+        return access
+
+    def _found(self, peer: str, access_id: bytes, state: StateReader) -> tuple[AccessEntry, RecordEntry]:
+        access = ACCESSES.get(state, access_id) or ACCESSES.get(self._with_disclosures, access_id)
+        # Answer the same for missing permits and for those of other members, so that nobody can find out about them.
+        if access is None or not is_member_or_successor(peer, access.member, state):
+            raise ReleaseRefusedError("access.not_found", "the ledger has no such permit for a reader of this member")
+        record = RECORDS.get(state, access.record)
+        assert record is not None, "a permit is for a registered record"
+        if self._context.member not in serving_members(state, load_holders(state, access.record, record)):
+            raise ReleaseRefusedError("access.not_custodian", "this member does not hold the record")
+        time_s = self._context.ledger.head.header.time_ms // 1000
+        if access.consent == BY_CLAIM:
+            if not is_member_or_successor(self._context.member, access.member, state):
+                raise ReleaseRefusedError(
+                    "access.not_custodian", "for a legal claim, a hospital may read only its own copy"
+                )
+        elif must_destroy_copy(state, self._context.member, access.record, record, time_s):
+            raise ReleaseRefusedError("record.not_held", "the patient has revoked this member's copy")
+        return access, record
+
+    def require_permitted(
+        self,
+        peer: str,
+        access_id: bytes,
+        state: StateReader,
+        place: RecordLocationAndPolicy,
+        classes: DecisionCaches | None = None,
+        *,
+        is_view: bool = False,
+    ) -> PermittedRecord:
+        """Return a permit with its record, if both ``state`` and the record's policy allow the release now.
+
+        Raises:
+            ReleaseRefusedError: one of them does not.
+        """
+        access, record = self._found(peer, access_id, state)
+        now_ms = max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
+
+        def refusal() -> str:
+            return permit_refusal_code(state, access, record, now_ms) or place.policy.for_permit(state, access, now_ms)
+
+        if classes is None or access.study:
+            code = refusal()
+        else:
+            if (pair := (access.requester, record.patient)) not in classes:
+                classes[pair] = AccessDecisionCache(state, *pair, now_ms // 1000, is_holder=True)
+            code = cached_release_refusal_code(classes[pair], place.policy, refusal, replace_fields(access, record=b""))
+        if code and permit_refusal_code(state, access, record, now_ms):
+            raise ReleaseRefusedError(code, "the permit is no longer valid")
+        if code:
+            raise ReleaseRefusedError(code, _DENIED_BY_MORE if code == DENIED else refusal_message(code))
+        known = place.policy.known
+        if access.study and not is_view and not may_get_identified_record(state, access, record, now_ms // 1000, known):
+            raise deidentified_only_error()
+        return PermittedRecord(access, record, place.location)
+
+
+def decision_cache_for(records: Sized) -> DecisionCaches | None:
+    """Return an empty cache of decisions; None for a single record, which is decided faster without one."""
+    return {} if len(records) > 1 else None
+
+
+def deidentified_only_error() -> ReleaseRefusedError:
+    """Return the refusal for a study that requests a record instead of its de-identified view."""
+    return ReleaseRefusedError(
+        VIEW_ONLY, "a study gets only de-identified records, which needs CareTrace 0.6.0 or newer"
+    )
