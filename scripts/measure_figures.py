@@ -1,4 +1,4 @@
-"""Measures the headline figures, and writes their medians into docs/performance.md and README.md.
+"""Measures the figures of docs/performance.md, and writes their medians there. Those of the pilot also go to README.md.
 
 Each program runs its own networks. This tree makes the load at the gateways, so that it is the same for both.
 """
@@ -11,9 +11,10 @@ import signal
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib.metadata import version
@@ -31,6 +32,7 @@ from storage.database import AREAS, STATE, opened_copy
 from testnet.cluster import (
     ClusterNode,
     await_hospital_systems,
+    deferring_signals,
     interrupting_on_termination,
     load_cluster,
     send_signal,
@@ -41,6 +43,7 @@ from testnet.gateway_bench import GatewayBenchmark
 from testnet.machine import describe_machine
 from testnet.pilot.network import complete_pilot, configure_pilot
 from testnet.pilot_bench.cases import PILOT_CASES, PilotOptions, run_pilot_case
+from testnet.pilot_bench.ward import Ward
 
 ROOT = Path(__file__).resolve().parent.parent
 RUNS_FILE = ROOT / "build" / "measurements.json"
@@ -53,7 +56,7 @@ LEDGER_CASES = {
 }
 CASES = (*GATEWAY_CASES, *LEDGER_CASES)
 COMPARED_CASES = ("bulk", "distant", "unpaged", "transactions", *PILOT_CASES)
-PILOT_OPTIONS = PilotOptions(seconds=60, victim=None, results=20_000)
+PILOT_OPTIONS = PilotOptions(seconds=40, victim=None, results=20_000)
 PILOT_BEGIN = "<!-- figures of the pilot -->"
 
 
@@ -69,8 +72,8 @@ class Figure(NamedTuple):
 
 
 FIGURES = (
-    Figure("First screen of a distant chart", "screen", "seconds", "s", is_in_readme=True, baseline="distant"),
-    Figure("All its 750 records, requested at once", "unpaged", "seconds", "s", is_in_readme=True),
+    Figure("First screen of a distant chart", "screen", "seconds", "s", baseline="distant"),
+    Figure("All its 750 records, requested at once", "unpaged", "seconds", "s"),
     Figure("Processor time for each of them", "unpaged", "cpu_ms", "ms"),
     Figure("All its 750 records, in pages of 200", "distant", "seconds", "s"),
     Figure("Processor time for each of them", "distant", "cpu_ms", "ms"),
@@ -79,22 +82,24 @@ FIGURES = (
     Figure("Reading one record", "read", "p50_ms", "ms"),
     Figure("Records ingested in bulk", "bulk", "per_second", "a second"),
     Figure("Processor time for each of them", "bulk", "cpu_ms", "ms"),
-    Figure("Transactions at full load", "transactions", "committed_per_second", "a second", is_in_readme=True),
+    Figure("Transactions at full load", "transactions", "committed_per_second", "a second"),
     Figure("Processor time for each of them", "transactions", "cpu_ms_per_tx", "ms"),
     Figure("From a transaction to its verified receipt", "receipt", "p50", "ms"),
 )
 PILOT_FIGURES = (
-    Figure("A distant chart at the peak, p95", "peak", "chart_p95_s", "s"),
-    Figure("The longest emergency at the peak", "peak", "emergency_longest_s", "s"),
+    Figure("A distant chart in the peak hour", "peak", "chart_p50_s", "s", is_in_readme=True),
+    Figure("A distant chart in the peak hour, p95", "peak", "chart_p95_s", "s", is_in_readme=True),
+    Figure("The slowest break-glass read in the peak hour", "peak", "emergency_longest_s", "s", is_in_readme=True),
     Figure("The custodian's processor time at the peak", "peak", "custodian_cores", "cores"),
     Figure("Searches that got 503 or no response", "peak", "searches_unavailable", "searches"),
     Figure("Violated checks of the history", "peak", "violations", "checks"),
-    Figure("Wait for the ACK of an ORU", "feed", "ack_ms", "ms"),
-    Figure("ORUs stored and converted", "feed", "per_second", "a second"),
+    Figure("Wait for the ACK of an HL7 v2 ORU", "feed", "ack_ms", "ms", is_in_readme=True),
+    Figure("ORUs of ten results, stored and converted", "feed", "per_second", "a second", is_in_readme=True),
     Figure("Ten results become final, against new ones", "feed", "final_ratio", "times"),
     Figure("An ORU at 20,000 results, against 500", "growth", "oru_ratio", "times"),
     Figure("A first screen at 20,000 results, against 500", "growth", "screen_ratio", "times"),
     Figure("The custodian's memory with that chart", "growth", "custodian_mib", "MiB"),
+    Figure("Its first screen after the custodian's restart", "growth", "screen_after_restart_s", "s"),
 )
 
 
@@ -117,6 +122,9 @@ class Program:
 
     def list_values(self, case: str, metric: str) -> list[float]:
         return [run[metric] for run in self.runs.get(case, ()) if run[metric] is not None]
+
+
+Measure = Callable[[Program], Iterator[tuple[str, Json]]]
 
 
 # --- Measuring --------------------------------------------------------------------------------------------------------
@@ -159,24 +167,29 @@ def measure_ledger(program: Program) -> Iterator[tuple[str, Json]]:
             yield case, metrics | metrics["latency_ms"]
 
 
-def measure_pilot(case: str, program: Program) -> Iterator[tuple[str, Json]]:
-    """This tree creates the network, and runs the EHR: release 0.8.0 has no ``--pilot``."""
-    if case not in program.cases:
+def measure_pilot(cases: Sequence[str], program: Program) -> Iterator[tuple[str, Json]]:
+    """Run some cases on one network. This tree creates it, and runs the EHR: release 0.8.0 has no ``--pilot``."""
+    wanted = [each for each in cases if each in program.cases]
+    if not wanted:
         return
     with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
         cluster = create_network(Path(folder), 4, None, is_relayed=True, has_gateways=True, is_pilot=True)
         configure_pilot(cluster, has_patients=False)
-        for node in cluster.places:
-            remove_unknown_settings(node.home / "config.toml", program)
+        if program.checkout != ROOT:
+            for node in cluster.places:
+                remove_unknown_settings(node.home / "config.toml", program)
         try:
             only_the_ehr = replace(cluster, places=(), provider="")
             start_gateways(only_the_ehr)
             await_hospital_systems(only_the_ehr)
             program.run_command("testnet", "up", "--dir", folder)
             complete_pilot(cluster, lambda _: None)
-            yield case, run_pilot_case(case, cluster, PILOT_OPTIONS, program.run_command)
+            ward = Ward(cluster)
+            for case in wanted:
+                yield case, run_pilot_case(case, ward, PILOT_OPTIONS, program.run_command)
         finally:
-            stop_network(cluster)
+            with deferring_signals():
+                stop_network(cluster)
 
 
 def remove_unknown_settings(file: Path, program: Program) -> None:
@@ -189,29 +202,41 @@ def remove_unknown_settings(file: Path, program: Program) -> None:
     file.write_text(settings.as_string())
 
 
-def measure_programs(programs: Sequence[Program], runs: int, limit_s: float) -> bool:
-    """Measure by turns, and save each result at once. Return whether all runs have succeeded in time."""
+def plan_steps(programs: Sequence[Program], runs: int) -> Iterator[tuple[Measure, Program]]:
+    """Yield the most important steps first. A long chart takes minutes to build, so each program gets only one."""
+    own, *others = programs
+    measure_growth = partial(measure_pilot, ("growth",))
+    for run in range(runs):
+        for measure in (measure_gateways, measure_ledger, partial(measure_pilot, ("peak", "feed"))):
+            # The order alternates, so a machine that gets slower does not always burden the same program.
+            for program in programs[:: -1 if run % 2 else 1]:
+                yield measure, program
+        if run == 0:
+            yield measure_growth, own
+    for program in others:
+        yield measure_growth, program
+
+
+def measure_programs(programs: Sequence[Program], runs: int) -> bool:
+    """Measure by turns, and save each result at once. Return whether all runs have succeeded."""
     began_s = time.monotonic()
     is_complete = True
-    steps = [measure_gateways, measure_ledger, *(partial(measure_pilot, case) for case in PILOT_CASES)]
-    took_s = dict.fromkeys(steps, 0.0)
-    for run, measure in [(run, measure) for run in range(runs) for measure in steps]:
-        if (step_began_s := time.monotonic()) + took_s[measure] > began_s + limit_s:
-            print(f"a part of run {run + 1} is left out for lack of time; raise --minutes", file=sys.stderr)
+    for measure, program in plan_steps(programs, runs):
+        try:
+            for case, metrics in measure(program):
+                program.runs.setdefault(case, []).append(metrics)
+                RUNS_FILE.write_text(json.dumps({str(each.checkout): each.runs for each in programs}, indent=1))
+                print(f"{time.monotonic() - began_s:3.0f} s  {program.checkout}: {case}", file=sys.stderr)
+        except Exception:  # noqa: BLE001 - the other runs still count, and the exit code tells
+            traceback.print_exc()
             is_complete = False
-            continue
-        # The order alternates, so a machine that gets slower does not always burden the same program.
-        for program in programs[:: -1 if run % 2 else 1]:
-            try:
-                for case, metrics in measure(program):
-                    program.runs.setdefault(case, []).append(metrics)
-                    RUNS_FILE.write_text(json.dumps({str(each.checkout): each.runs for each in programs}, indent=1))
-                    print(f"{time.monotonic() - began_s:3.0f} s  {program.checkout}: {case}", file=sys.stderr)
-            except Exception:  # noqa: BLE001 - the other runs still count, and the exit code tells
-                traceback.print_exc()
-                is_complete = False
-        took_s[measure] = time.monotonic() - step_began_s
     return is_complete
+
+
+def stop_for_lack_of_time() -> None:
+    """Interrupt the main thread, which stops its network and reports what it has."""
+    print("the remaining runs are left out for lack of time; raise --minutes", file=sys.stderr)
+    os.kill(os.getpid(), signal.SIGTERM)
 
 
 # --- Reporting --------------------------------------------------------------------------------------------------------
@@ -266,12 +291,12 @@ def replace_figures(page: Path, text: str, begin: str = BEGIN) -> None:
 
 def write_pages(own: Program, hardware: str, root: Path) -> None:
     about = f"CareTrace {version('caretrace')} with protocol version {own.protocol}, on {hardware}"
-    if own.cases == PILOT_CASES:
-        table = format_figures(own, figures=PILOT_FIGURES)
-        replace_figures(root / "docs" / "performance.md", f"{table}\n\n{about}", PILOT_BEGIN)
+    page = root / "docs" / "performance.md"
+    if own.cases != PILOT_CASES:
+        replace_figures(page, f"{format_figures(own)}\n\n{about}")
         return
-    replace_figures(root / "docs" / "performance.md", f"{format_figures(own)}\n\n{about}")
-    headlines = [each for each in FIGURES if each.is_in_readme]
+    replace_figures(page, f"{format_figures(own, figures=PILOT_FIGURES)}\n\n{about}", PILOT_BEGIN)
+    headlines = [each for each in PILOT_FIGURES if each.is_in_readme]
     rows = [(each.title, format_median(own.list_values(each.case, each.metric), each.unit)) for each in headlines]
     replace_figures(root / "README.md", format_table(("figure", "median"), rows))
 
@@ -280,10 +305,8 @@ def write_pages(own: Program, hardware: str, root: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/measure", description=__doc__)
     parser.add_argument("--beside", type=Path, metavar="CHECKOUT", help="compare with this checkout, by turns")
-    parser.add_argument("--runs", type=int, default=3, help="runs of each case (3)")
-    parser.add_argument(
-        "--minutes", type=float, help="leave out runs that would end later (10; 14 with --beside; 60 for the pilot)"
-    )
+    parser.add_argument("--runs", type=int, default=3, help="runs of each case but growth (3)")
+    parser.add_argument("--minutes", type=float, help="stop after this time (10; 14 with --beside; 30 for the pilot)")
     parser.add_argument(
         "--case", action="append", choices=(*CASES, *PILOT_CASES), help="measure only this, and change no page"
     )
@@ -296,13 +319,15 @@ def main() -> None:
     other = options.beside and Program(options.beside.resolve(), [each for each in own.cases if each in COMPARED_CASES])
     usual_minutes = 14 if other else 10
     if {*own.cases} & {*PILOT_CASES}:
-        usual_minutes = 60
-    limit_s = 60 * (options.minutes or usual_minutes)
+        usual_minutes = 30
+    time_limit = threading.Timer(60 * (options.minutes or usual_minutes), stop_for_lack_of_time)
     figures = [each for each in FIGURES + PILOT_FIGURES if each.case in own.cases]
     RUNS_FILE.parent.mkdir(exist_ok=True)
     try:
-        is_complete = measure_programs([own, other] if other else [own], options.runs, limit_s)
+        time_limit.start()
+        is_complete = measure_programs([own, other] if other else [own], options.runs)
     finally:
+        time_limit.cancel()
         print(f"{format_figures(own, other, figures)}\n\n{hardware}\nAll metrics are in {RUNS_FILE}.")
         if own.runs and not options.case:
             write_pages(own, hardware, ROOT)

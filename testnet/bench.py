@@ -50,6 +50,7 @@ from testnet.machine import (
 )
 from testnet.pilot.network import complete_pilot
 from testnet.pilot_bench.cases import PILOT_CASES, PilotOptions, format_pilot_rows, run_pilot_case
+from testnet.pilot_bench.ward import Ward
 from testnet.population import (
     BenchPopulation,
     add_records,
@@ -395,7 +396,7 @@ def bench(
             with network(place / case, has_gateways=True, is_relayed=True, is_pilot=True) as cluster:
                 _tell(f"measuring the case {case}")
                 options = PilotOptions(seconds, victim, history)
-                metrics = run_pilot_case(case, cluster, options, DemoRunner(cluster.folder).run)
+                metrics = run_pilot_case(case, Ward(cluster), options, DemoRunner(cluster.folder).run)
                 fields.setdefault(PILOT, {})[case] = metrics
                 fields["divergence"] = fields["divergence"] or _settle(_clients(cluster))
         if TRANSACTIONS in cases and not fields["divergence"]:

@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 
 from caretrace.client.errors import CareTraceError
 from testnet.chart_page import ChartPageClient
-from testnet.cluster import Cluster
 from testnet.gateway_bench import INDEX_SAVED_S
 from testnet.histories.codes import CHEMISTRY
 from testnet.histories.hl7 import result_message
@@ -24,7 +23,7 @@ from testnet.pilot_bench.ward import RESULTS, Inpatient, Ward, facts_of
 from testnet.relay import distant_hospitals
 
 PILOT_CASES = ("peak", "feed", "growth")
-"""Each needs a new network."""
+"""``peak`` and ``growth`` need a new network, because they measure its memory."""
 
 _FED_PATIENTS = 12
 _FED_MESSAGES = 60
@@ -46,14 +45,13 @@ class PilotOptions(NamedTuple):
     results: int
 
 
-def run_pilot_case(case: str, cluster: Cluster, options: PilotOptions, run_command: RunCommand) -> Metrics:
+def run_pilot_case(case: str, ward: Ward, options: PilotOptions, run_command: RunCommand) -> Metrics:
     """Return the metrics of a case."""
-    ward = Ward(cluster)
     if case == "peak":
         return PeakLoad(ward, options.seconds, options.victim, run_command).run()
     with closing(MllpSender(ward.north.mllp)) as sender:
         feed = _SerialFeed(ward, sender)
-        return feed.measure_rate() if case == "feed" else feed.measure_growth(options.results)
+        return feed.measure_rate() if case == "feed" else feed.measure_growth(options.results, run_command)
 
 
 class _SerialFeed:
@@ -79,8 +77,9 @@ class _SerialFeed:
             waits_s = [self._send(*each) for each in burst]
             await_backlogs(ward.cluster)
             took_s = time.monotonic() - began
-            new_ms = self._median_cpu_ms([partial(self._send, *each) for each in preliminary])
-            final_ms = self._median_cpu_ms([partial(self._send, *each) for each in final])
+            idle_ms = self._idle_cpu_ms()
+            new_ms = self._median_cpu_ms([partial(self._send, *each) for each in preliminary], idle_ms)
+            final_ms = self._median_cpu_ms([partial(self._send, *each) for each in final], idle_ms)
         for patient in patients:
             sent = facts_of(*(panel for each, panel in burst + final if each is patient))
             found = [each.fact for each in ward.final_search(patient, physician, RESULTS).delivered]
@@ -94,36 +93,43 @@ class _SerialFeed:
             "final_ratio": round(final_ms / new_ms, 2),
         }
 
-    def measure_growth(self, results: int) -> Metrics:
+    def measure_growth(self, results: int, run_command: RunCommand) -> Metrics:
         """Compare the cost of a message and of a first screen in a short chart and in a long one."""
-        short = self._measure_chart(results // _SHORT_CHART_DIVISOR)
-        long = self._measure_chart(results)
+        ward = self._ward
+        short_stay = ward.new_patient()
+        long_stay = ward.new_patient()
+        short = self._measure_chart(short_stay, results // _SHORT_CHART_DIVISOR)
+        long = self._measure_chart(long_stay, results)
+        custodian_mib = memory_mib(ward.north.pid, "VmRSS")
+        for action in ("kill", "start"):
+            run_command("testnet", action, ward.north.name, "--dir", str(ward.cluster.folder))
+        ward.new_physician(short_stay)  # This waits until South can read again.
+        await_backlogs(ward.cluster)
+        page = ChartPageClient(f"http://{ward.south.gateway}")
+        short["screen_after_restart_s"] = _time_first_screen(page, short_stay)
+        long["screen_after_restart_s"] = _time_first_screen(page, long_stay)
         return {
             "short": short,
             "long": long,
             "oru_ratio": round(long["oru_cpu_ms"] / short["oru_cpu_ms"], 2),
             "screen_ratio": round(long["screen_cpu_ms"] / short["screen_cpu_ms"], 2),
-            "custodian_mib": memory_mib(self._ward.north.pid, "VmRSS"),
+            "custodian_mib": custodian_mib,
+            "screen_after_restart_s": long["screen_after_restart_s"],
         }
 
-    def _measure_chart(self, results: int) -> Metrics:
+    def _measure_chart(self, patient: Inpatient, results: int) -> Metrics:
         ward = self._ward
-        patient = ward.new_patient()
         ward.admit_with_consent(patient)
         panels = [ward.new_panel() for _ in range(results // len(CHEMISTRY))]
         for first in range(0, len(panels), _PANELS_PER_LONG_MESSAGE):
             self._send(patient, *panels[first : first + _PANELS_PER_LONG_MESSAGE])
             await_backlogs(ward.cluster)
         time.sleep(INDEX_SAVED_S)
-        oru_ms = self._median_cpu_ms([partial(self._send, patient, ward.new_panel()) for _ in range(_REPEATS)])
+        idle_ms = self._idle_cpu_ms()
+        oru_ms = self._median_cpu_ms([partial(self._send, patient, ward.new_panel()) for _ in range(_REPEATS)], idle_ms)
         time.sleep(INDEX_SAVED_S)
         page = ChartPageClient(f"http://{ward.south.gateway}")
-
-        def load_screen() -> None:
-            if not page.load_first_screen(patient.did):
-                raise CareTraceError("bench.failed", f"the first screen of {patient.mrn} is empty")
-
-        screen_ms = self._median_cpu_ms([load_screen] * _REPEATS)
+        screen_ms = self._median_cpu_ms([partial(_time_first_screen, page, patient)] * _REPEATS, idle_ms)
         return {"results": len(facts_of(*panels)), "oru_cpu_ms": oru_ms, "screen_cpu_ms": screen_ms}
 
     def _send(self, patient: Inpatient, *panels: Panel) -> float:
@@ -133,9 +139,11 @@ class _SerialFeed:
         self._sender.send(message)
         return time.monotonic() - began
 
-    def _median_cpu_ms(self, operations: list[Callable[[], object]]) -> float:
+    def _idle_cpu_ms(self) -> float:
+        return self._median_gross_cpu_ms([lambda: None] * _IDLE_REPEATS)
+
+    def _median_cpu_ms(self, operations: list[Callable[[], object]], idle_ms: float) -> float:
         """Return the processor time of all nodes and gateways for one operation, with the work that follows it."""
-        idle_ms = self._median_gross_cpu_ms([lambda: None] * _IDLE_REPEATS)
         return round(max(_RESOLUTION_MS, self._median_gross_cpu_ms(operations) - idle_ms), 1)
 
     def _median_gross_cpu_ms(self, operations: list[Callable[[], object]]) -> float:
@@ -148,6 +156,13 @@ class _SerialFeed:
             await_backlogs(cluster)
             used_s.append(sum(cpu_seconds_by_process(cluster).values()) - before_s)
         return statistics.median(used_s) * 1000
+
+
+def _time_first_screen(page: ChartPageClient, patient: Inpatient) -> float:
+    began = time.monotonic()
+    if not page.load_first_screen(patient.did):
+        raise CareTraceError("bench.failed", f"the first screen of {patient.mrn} is empty")
+    return round(time.monotonic() - began, 3)
 
 
 def format_pilot_rows(metrics: dict[str, Metrics]) -> list[tuple[str, str]]:
@@ -163,6 +178,7 @@ def format_pilot_rows(metrics: dict[str, Metrics]) -> list[tuple[str, str]]:
         ("feed", "results become final", "{final_ratio} times the {new_cpu_ms} ms of processor time for new ones"),
         ("growth", "an ORU, long chart", "{oru_ratio}" + in_the_long_chart),
         ("growth", "first screen, long chart", "{screen_ratio}" + in_the_long_chart),
+        ("growth", "the same after a restart", "{screen_after_restart_s} s"),
         ("growth", "the custodian, long chart", "{custodian_mib} MiB"),
     )
     rows = [(name, text.format(**metrics[case])) for case, name, text in templates if case in metrics]

@@ -122,6 +122,7 @@ class PeakLoad:
             "drained_after_s": round(max(0, took_s - self._seconds), 1),
             "custodian_cores": round(cpu_s / self._seconds, 3),
             "custodian_mib": memory_mib(ward.north.pid, "VmHWM"),
+            "chart_p50_s": _quantile(self._times_s["chart"], 0.5),
             "chart_p95_s": _quantile(self._times_s["chart"], 0.95),
             "emergency_longest_s": _quantile(self._times_s["emergency"], 1),
             "ack_p95_s": _quantile(self._times_s["adt"] + self._times_s["oru"], 0.95),

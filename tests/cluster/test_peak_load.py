@@ -4,6 +4,7 @@ import pytest
 
 from caretrace.protocol.versions import RELEASED
 from testnet.pilot_bench.cases import PilotOptions, format_pilot_rows, run_pilot_case
+from testnet.pilot_bench.ward import Ward
 from tests.support.running_network import running_network
 
 pytestmark = pytest.mark.cluster
@@ -11,7 +12,7 @@ pytestmark = pytest.mark.cluster
 
 def measure(folder, case, options):
     with running_network(folder / "n", "--pilot", "--relay", "--protocol", str(RELEASED)) as network:
-        metrics = run_pilot_case(case, network.cluster, options, network.ask)
+        metrics = run_pilot_case(case, Ward(network.cluster), options, network.ask)
     assert format_pilot_rows({case: metrics})
     return metrics
 

@@ -22,8 +22,21 @@ def test_a_page_gets_the_medians_and_keeps_its_text(tmp_path: Path) -> None:
 
     assert "| `screen` | 2 s | 9; 1; 2 |" in page.read_text()
     assert "| `bulk` | not measured |" in page.read_text()
+    assert "older figures" in readme.read_text()
+
+
+def test_the_readme_gets_its_figures_from_the_pilot(tmp_path):
+    (tmp_path / "docs").mkdir()
+    (tmp_path / "docs/performance.md").touch()
+    readme = tmp_path / "README.md"
+    readme.write_text(f"Before\n{BEGIN}\nolder figures\n{END}\nAfter\n")
+    feeds = [{"ack_ms": each, "per_second": 5, "final_ratio": 1} for each in (9, 1, 2)]
+
+    write_pages(Program(ROOT, PILOT_CASES, runs={"feed": feeds}), "2 cores", tmp_path)
+
     assert readme.read_text().startswith(f"Before\n{BEGIN}\n\n| figure")
-    assert readme.read_text().endswith(f" |\n\n{END}\nAfter\n")
+    assert "ORU | 2 ms |" in readme.read_text()
+    assert readme.read_text().endswith(f" | 5 a second |\n\n{END}\nAfter\n")
 
 
 def test_a_failed_run_is_reported_and_loses_no_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -36,14 +49,15 @@ def test_a_failed_run_is_reported_and_loses_no_result(tmp_path: Path, monkeypatc
     own = Program(Path("new"), ["read"])
     other = Program(Path("old"), ["read"])
 
-    assert not measure_programs([own, other], runs=2, limit_s=600)
+    assert not measure_programs([own, other], runs=2)
 
     assert "| 10 ms | 10; 10 | 40 ms | 25% |" in format_figures(own, other)
     assert json.loads((tmp_path / "runs.json").read_text())["old"] == {"read": [{"p50_ms": 40}] * 2}
 
 
 def test_a_failed_case_of_the_pilot_leaves_the_figures_of_the_others(tmp_path, monkeypatch):
-    def fail_at_the_peak(case, _program):
+    def fail_at_the_peak(cases, _program):
+        case = cases[0]
         if case == "peak":
             raise OSError("a node has ended")
         yield case, {each.metric: 7 for each in measure_figures.PILOT_FIGURES}
@@ -53,9 +67,10 @@ def test_a_failed_case_of_the_pilot_leaves_the_figures_of_the_others(tmp_path, m
     page = tmp_path / "docs/performance.md"
     page.parent.mkdir()
     page.write_text((ROOT / "docs/performance.md").read_text())
+    (tmp_path / "README.md").touch()
     own = Program(ROOT, PILOT_CASES)
 
-    assert not measure_programs([own], runs=1, limit_s=600)
+    assert not measure_programs([own], runs=1)
     write_pages(own, "2 cores", tmp_path)
 
     assert "| `peak` | not measured |" in page.read_text()
