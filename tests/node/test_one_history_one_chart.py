@@ -15,7 +15,7 @@ import pytest
 from testnet.histories.generator import generate_history
 from testnet.histories.model import NORTH, SOUTH, ZONE, Culture, ImagingReport, Panel
 from testnet.histories.rosa import rosa_history
-from tests.support.history_routes import routed_history
+from tests.support.history_routes import history_route
 from tests.support.required_programs import require_nodejs
 from tests.support.source_tree import ROOT
 
@@ -27,47 +27,59 @@ KINDS = (
 DOUBTS = ("Not on the", "Also current", "Stopped at", "Ended ")
 RESULTS = ("measurements", "organisms", "susceptibilities", "texts")
 RESULTS_IN_A_SUMMARY = 50
+HISTORIES_IN_A_NETWORK = 10
 
 
 @pytest.mark.slow
 async def test_rosa_has_her_true_chart(tmp_path):
-    await check(tmp_path, rosa_history(datetime.now(ZONE).date()), "hl7")
+    await check(tmp_path, {"Rosa": rosa_history(datetime.now(ZONE).date())}, "hl7")
 
 
 @pytest.mark.slow
-@pytest.mark.seeds(2)
 @pytest.mark.parametrize("route", ROUTES)
-async def test_each_route_gives_the_true_chart(tmp_path, route, seed):
-    await check_generated(tmp_path, route, seed)
+async def test_each_route_gives_the_true_chart(tmp_path, route, pytestconfig):
+    """With ``--seed``, this replays one history of the long test."""
+    seed = pytestconfig.getoption("--seed")
+    await check_generated(tmp_path, route, range(2) if seed is None else [seed])
 
 
 @pytest.mark.long
-@pytest.mark.seeds(50)
 @pytest.mark.parametrize("route", ROUTES)
-async def test_each_route_gives_the_true_chart_of_many_histories(tmp_path, route, seed):
-    await check_generated(tmp_path, route, seed)
+@pytest.mark.parametrize("first_seed", range(0, 50, HISTORIES_IN_A_NETWORK))
+async def test_each_route_gives_the_true_chart_of_many_histories(tmp_path, route, first_seed):
+    await check_generated(tmp_path, route, range(first_seed, first_seed + HISTORIES_IN_A_NETWORK))
 
 
-async def check_generated(folder, route, seed):
+async def check_generated(folder, route, seeds):
     today = datetime.now(ZONE).date()
-    if route == "pilot":
-        await check(folder, generate_history(seed, today), "hl7")
-    else:
-        await check(folder, generate_history(seed, today, (NORTH,)), route)
+    hospitals = (NORTH, SOUTH) if route == "pilot" else (NORTH,)
+    histories = {f"seed {seed}": generate_history(seed, today, hospitals) for seed in seeds}
+    await check(folder, histories, "hl7" if route == "pilot" else route)
 
 
-async def check(folder, history, route):
-    async with routed_history(folder, history, route) as routed:
-        found = [each for kind in KINDS for each in await routed.search(kind)]
-        readings = {
-            "searches": read_searches(found),
-            "$summary": read_summary(await routed.summary()),
-            "pages": read_pages(await routed.records_of_the_pages()),
-        }
+async def check(folder, histories, route):
+    """The patients share a network, so a fact in the wrong chart is a difference too."""
+    responses = {}
+    charts = []
+    async with history_route(folder, route) as routed:
+        for name, history in histories.items():
+            await routed.send(history)
+            found = [each for kind in KINDS for each in await routed.search(kind)]
+            responses[name] = (found, await routed.summary())
+            charts.append(await routed.records_of_the_pages())
+    differences = [
+        f"{name}, {difference}"
+        for name, sections in zip(histories, summarise_in_pages(charts), strict=True)
+        for difference in find_differences(histories[name], route, *responses[name], sections)
+    ]
+    assert not differences, "\n".join(differences)
+
+
+def find_differences(history, route, found, summary, sections):
+    readings = {"searches": read_searches(found), "$summary": read_summary(summary), "pages": read_pages(sections)}
     expected = stated_chart(history, route)
     optional = optional_facts(history)
     is_cut = len(of_kind(found, "Observation")) > RESULTS_IN_A_SUMMARY
-    differences = []
     for reader, reading in readings.items():
         for subject, facts in reading.items():
             ignored = optional.get(subject, ())
@@ -78,8 +90,7 @@ async def check(folder, history, route):
             if is_cut and reader == "$summary" and subject in RESULTS:
                 missing.clear()
             if extra or missing:
-                differences.append(f"{reader}, {subject}: too many {sorted(extra)}, missing {sorted(missing)}")
-    assert not differences, "\n".join(differences)
+                yield f"{reader}, {subject}: too many {sorted(extra)}, missing {sorted(missing)}"
 
 
 # --- What the formats state ---
@@ -203,11 +214,14 @@ def read_resources(resources):
     }
 
 
-def read_pages(records):
+def summarise_in_pages(charts):
     command = [require_nodejs(), ROOT / "tests/node/web/summarise_records.mjs"]
-    done = subprocess.run(command, input=json.dumps(records), capture_output=True, text=True, check=False)
+    done = subprocess.run(command, input=json.dumps(charts), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
-    sections = json.loads(done.stdout)
+    return json.loads(done.stdout)
+
+
+def read_pages(sections):
     current = {
         name: [line for line in sections.get(name, ()) if not line["group"]]
         for name in ("alerts", "allergies", "problems", "medicines")

@@ -52,10 +52,14 @@ class Hospital:
         if who in self._provider_people:
             return self.provider.token(who, FHIR, **claims)
         if who not in self._programs:
-            answer = await self.client.post(f"{URL}/services/token", data=token_form(who))
-            assert answer.status_code == 200, answer.text
-            self._programs[who] = answer.json()["access_token"]
+            await self.renew_token(who)
         return self._programs[who]
+
+    async def renew_token(self, program: str, **claims: Any) -> None:
+        """Log a program in, with other claims in its assertion."""
+        answer = await self.client.post(f"{URL}/services/token", data=token_form(program, **claims))
+        assert answer.status_code == 200, answer.text
+        self._programs[program] = answer.json()["access_token"]
 
     @property
     def _provider_people(self) -> set[str]:

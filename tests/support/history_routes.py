@@ -1,4 +1,4 @@
-"""Sends a history into CareTrace by one of its routes, and reads it as a physician of south. All in one process."""
+"""Sends histories into CareTrace by one of its routes, and reads them as a physician of south. All in one process."""
 
 from base64 import b64decode
 from contextlib import asynccontextmanager
@@ -20,15 +20,14 @@ from tests.support.staff_browsers import Pc
 from tests.support.two_ehrs import two_ehrs
 
 
-class RoutedHistory:
+class HistoryRoute:
     """North uses the route ``gateway``, ``ehr`` or ``hl7``. South always has an EHR, and both have an ADT feed."""
 
-    def __init__(self, region, history, route):
+    def __init__(self, region, route):
         self.region = region
-        self.history = history
+        self.history = None
         self.sites = {NORTH: region.north, SOUTH: region.south}
         self.routes = {NORTH: route, SOUTH: "ehr"}
-        self.mrn = f"{SOUTH.mrn_system}|{history.person.mrns[SOUTH]}"
         self.gateway = None
         for hospital, site in self.sites.items():
             source = EhrSettings(
@@ -47,11 +46,24 @@ class RoutedHistory:
         self.conversions = ConversionWorker(north.context, north.filing, north.vault)
         region.chain.followers.append(self.conversions)
 
-    async def send(self):
+    @property
+    def mrn(self):
+        return f"{SOUTH.mrn_system}|{self.history.person.mrns[SOUTH]}"
+
+    async def send(self, history):
+        """Send a history. The other methods then read that patient's chart."""
+        self.history = history
         senders = {"gateway": self._send_to_gateway, "ehr": self._put_into_ehr, "hl7": self._send_hl7_and_ccda}
         for visit in self.history.visits:
             await senders[self.routes[visit.hospital]](self.sites[visit.hospital], visit)
             await self.region.settle()
+
+    async def _log_in_laboratory(self, site):
+        # Each block moves the chain's clock ahead of the machine's.
+        now_s = self.region.chain.wall_ms() // 1000
+        gateway = await site.gateway()
+        await gateway.renew_token(LABORATORY, iat=now_s, exp=now_s + 200)
+        return gateway
 
     async def _send_to_gateway(self, site, visit):
         person = self.history.person
@@ -60,7 +72,7 @@ class RoutedHistory:
         chart = await site.desk("/v1/patient-files", numbers=[f"{site.system}|{person.mrns[NORTH]}"], people=[named])
         assert isinstance(chart, dict), chart
         await self._send_messages(site, adt_messages(person, visit))
-        gateway = await site.gateway()
+        gateway = await self._log_in_laboratory(site)
         updates = list(visit_updates(self.history, visit))
         patient = updates[0].pop(0)
         for resources in updates:
@@ -74,7 +86,7 @@ class RoutedHistory:
     async def _send_hl7_and_ccda(self, site, visit):
         person = self.history.person
         await self._send_messages(site, map(without_offsets, visit_messages(person, visit)))
-        gateway = await site.gateway()
+        gateway = await self._log_in_laboratory(site)
         query = {"identifier": f"{site.system}|{person.mrns[visit.hospital]}"}
         (patient,) = (await gateway.ask(LABORATORY, "GET", "/Patient", params=query))["entry"]
         document = document_reference(patient["resource"]["id"], summary_document(person, visit))
@@ -121,13 +133,12 @@ def _decrypt(reading):
 
 
 @asynccontextmanager
-async def routed_history(folder, history, route):
+async def history_route(folder, route):
     async with two_ehrs(folder) as region:
-        routed = RoutedHistory(region, history, route)
-        # Each block moves the chain's clock ahead of the machine's, by which a service client logs in.
-        await (await region.north.gateway()).token(LABORATORY)
+        routed = HistoryRoute(region, route)
+        # Gateways must end in the reverse order of their start.
+        await region.north.gateway()
         region.provider.now_s = lambda: region.chain.wall_ms() / 1000
-        await routed.send()
         south = region.south.node
         async with gateway_of(south, region.chain, region.provider, folder, client_id=PAGES_CLIENT) as routed.gateway:
             yield routed
