@@ -21,6 +21,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, LaneWorker, run_jobs_concurrently
 from node.hospital.records.conversion.cache import ConversionCache
 from node.hospital.records.conversion.fact_labels import has_context_topics
+from node.hospital.records.conversion.later_labels import LaterLabelFinder, has_gained_labels
 from node.hospital.records.conversion.planner import (
     UNREADABLE,
     ConversionPlan,
@@ -51,7 +52,7 @@ from node.hospital.records.store.search_index import erase_search_index
 from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.vault import Vault
 from node.ledger.contracts.entries import RECORDS, is_member_or_successor
-from node.ledger.contracts.record_state import load_versions
+from node.ledger.contracts.record_state import load_versions, require_record
 
 log = logging.getLogger("caretrace.custody")
 
@@ -210,16 +211,34 @@ class RecordConverter:
             for name, contexts in plan.contexts.items()
             if name in row.records and has_context_topics(chart, self._components.held, named[name], contexts)
         }
+        guessed = plan.labels.union(*(each.about.guessed for each in plan.deliveries))
+        later = self._find_later_labels(chart, first, row) - guessed
+        row.labels_of_facts |= later
         self._table.store_original(first, row)
-        may_lack_some = plan.deliveries or plan.categories or plan.labels
+        may_lack_some = plan.deliveries or plan.categories or plan.labels or later
         if not may_lack_some or (known := self._components.held.known(row.version)) is None:
             return None
         original = IdKind.RECORD.id(first)
-        labels = plan.labels.union(*(each.about.guessed for each in plan.deliveries)) - chart.topics(original).all
+        labels = (guessed | later) - chart.topics(original).all
         categories = plan.categories.union(*(each.about.categories for each in plan.deliveries)) - {*known.categories}
         labels, categories = (each - {*chart.denied(original), *WRAPPING_CATEGORIES} for each in (labels, categories))
         about = RecordMetadata(patient=chart.patient, categories=tuple(sorted(categories)))
         return with_labels(about, labels) if labels or categories else None
+
+    def _find_later_labels(self, chart: IngestRecordLookup, first: bytes, row: SourceConversionState) -> set[str]:
+        """Return the later labels that an original lacks, also those of the facts in its replaced versions."""
+        finder = LaterLabelFinder(self._components.ledger.state, self._table, chart)
+        earlier = filter(None, map(chart.named, row.facts - row.records.keys()))
+        facts = (*row.records.values(), *map(IdKind.RECORD.parse, earlier))
+        return {label for fact in facts for label in finder.missing_in(first, fact)}
+
+    def originals_lacking_labels(self, version: bytes) -> list[bytes]:
+        """Return the originals of a derived record that lack one of its later labels. This blocks."""
+        state = self._components.ledger.state
+        fact = load_versions(state, version)[0]
+        chart = IngestRecordLookup(self._components.fact_store, require_record(state, fact).patient)
+        finder = LaterLabelFinder(state, self._table, chart)
+        return [each for each in finder.originals_of(fact) if finder.missing_in(each, fact)]
 
     def derived_versions(self, version: bytes) -> list[bytes]:
         """Return the derived versions of all facts that an original has stated. This blocks."""
@@ -267,7 +286,7 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> Iterator[bytes]:
-        """Yield this member's new originals, and its records that were corrected or erased."""
+        """Yield this member's new originals, and its records that were corrected, labelled or erased."""
         state = self._context.state
         member = self._context.member
         for each in block.transactions:
@@ -277,15 +296,28 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         for each in calls_of(block.transactions, AmendRecord, AmendRecordOfKinds, RequestErasure, DestroyedRecord):
             entry = RECORDS.get(state, each.arguments.record)
             is_own = entry is not None and is_member_or_successor(member, entry.custodian, state)
-            if is_own and ConversionRoleFlags.DERIVED not in self._table.role_of(entry):
+            if not is_own:
+                continue
+            is_derived = ConversionRoleFlags.DERIVED in self._table.role_of(entry)
+            if not is_derived or has_gained_labels(state, each.arguments.record):
                 yield each.arguments.record
 
     @override
     async def work_for(self, patients: Sequence[bytes]) -> Iterable[bytes]:
-        """Convert those of some records that are originals."""
-        return await run_jobs_concurrently(
-            await in_thread(lambda: [*filter(self._is_original, patients)]), self._convert
-        )
+        """Convert those of some records that are originals, and the originals of those that are labelled facts."""
+        originals = await in_thread(lambda: [*filter(self._is_original, patients)])
+        failed = [*await run_jobs_concurrently(originals, self._convert)]
+        for fact in filter(self._is_labelled_fact, patients):
+            lacking = await in_thread(self._converter.originals_lacking_labels, fact)
+            if not all([await self._convert(each, again=True) for each in lacking]):
+                failed.append(fact)
+        return failed
+
+    def _is_labelled_fact(self, version: bytes) -> bool:
+        state = self._context.state
+        if not has_gained_labels(state, version):
+            return False
+        return ConversionRoleFlags.DERIVED in self._table.role_of(RECORDS.get(state, load_versions(state, version)[0]))
 
     def _is_original(self, version: bytes) -> bool:
         state = self._context.state
@@ -298,7 +330,7 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         outline = self._components.held.knowledge().outline(load_versions(self._context.state, version)[-1])
         return outline is not None and outline.size_bytes > LARGE_BYTES
 
-    async def _convert(self, version: bytes) -> bool:
+    async def _convert(self, version: bytes, *, again: bool = False) -> bool:
         is_large = self._is_large(version)
         try:
             async with self._large_slots if is_large else self._slots:
@@ -307,7 +339,7 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
                 if is_destroyed and not await self.destroy_derived(version):
                     return False
                 with at_priority(Priority.BACKFILL if is_large else Priority.FEED):
-                    row = await self._converter.convert(version)
+                    row = await self._converter.convert(version, again=again)
         except UNREADABLE as error:
             log.error("record %s is not converted; see caretrace vault verify: %s", version.hex(), error)
         except (IngestError, UploadError, LabelKeyUnavailableError) as error:

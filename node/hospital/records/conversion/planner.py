@@ -270,6 +270,7 @@ class ConversionPlanner:
         roles = {self._table.role_of(RECORDS.get(self._state, each)) for each in self._versions}
         unexplained = self._cache.find_unexplained(content, topics.labels | topics.categories, self._classify)
         row = self._plan.converted
+        unexplained -= row.labels_of_facts - self._cache.senders_labels
         before = RECORDS.get(self._state, row.version) if row.frees_allergies else None
         now = RECORDS.get(self._state, self._newest)
         if before and now and {*now.tags} <= {*before.tags}:

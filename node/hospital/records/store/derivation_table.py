@@ -73,6 +73,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         copied_gaps: those of a message whose segments an excerpt has.
         independent: the records that have the labels and categories of their context, and are released by their own.
         quoted: the facts that each narrative or disputed result repeats.
+        labels_of_facts: the labels that it has only because one of its records got them later.
     """
 
     version: bytes = b""
@@ -89,6 +90,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     copied_gaps: set[ConversionGap] = set()
     independent: set[bytes] = set()
     quoted: dict[str, list[str]] = {}
+    labels_of_facts: set[str] = set()
 
     @property
     def is_fully_derived(self) -> bool:

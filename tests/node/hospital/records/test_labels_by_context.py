@@ -7,11 +7,15 @@ import pytest
 
 from caretrace.protocol.ids import IdKind
 from node.config import EhrSettings
+from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.settings import ConversionSettings
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import IngestExecutor
+from node.hospital.records.ingest.planner import IngestItem
+from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions, as_chunks
+from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, oru
@@ -157,6 +161,12 @@ async def hide(town, record, how):
         await town.erase(record)
     elif how == "excluded":
         town.exclude(records=(record,))
+    elif how == "amended":
+        content = b"".join(town.north.held.content(record, RECORDS.get(town.chain.kept.state, record)))
+        about = RecordMetadata(patient=PIA.key, categories=(), sensitivities=("HIV",), amends=record)
+        entry = IngestEntry(IngestItem(content=b"", resource=None, facts=NO_IDENTITY_KEYS, about=about), IMPORT)
+        await IngestService(town.north.filing).ingest_stream(as_chunks(content), entry, IngestOptions(), once=False)
+        await town.settle()
     else:
         chart = IngestRecordLookup(town.north.filing.fact_store, PIA.key)
         about = RecordMetadata(patient=PIA.key, categories=(), sensitivities=("HIV",))
@@ -216,3 +226,32 @@ async def test_a_gap_is_named_once_and_ends_with_its_document(town):
     await withdraw_record(town.north.filing, original, entry, "Carla", is_misfiled=False)
     await town.settle()
     assert await town.search("AllergyIntolerance") == []
+
+
+def summary_with_dapsone(number):
+    medicines = ("10160-0", narrative("Ramipril", "Dapsone"), RAMIPRIL, cda_medicine("Dapsone"))
+    course = ("8648-8", "<text>Dapsone was begun.</text>")
+    return ccd(medicines, course, ("48765-2", cda_allergy("Heparin")), own_id=str(number), day=f"2026030{number}")
+
+
+@pytest.mark.parametrize("how", ["labelled", "amended"])
+async def test_a_facts_label_closes_its_earlier_and_later_originals_but_not_their_other_facts(town, how):
+    originals = [await town.ingest(summary_with_dapsone(number)) for number in (1, 2)]
+    assert await town.can_read(originals[0])
+
+    await hide(town, await town.record_of(MEDICINE, "Dapsone"), how)
+    assert "Dapsone" not in await readable_texts(town)
+    originals.append(await town.ingest(summary_with_dapsone(3)))
+
+    assert [await town.can_read(each) for each in originals] == [False] * 3
+    assert "Dapsone" not in await readable_texts(town)
+    assert (await town.search(MEDICINE), await town.search("AllergyIntolerance")) == (["Ramipril"], ["Heparin"])
+
+
+async def test_the_label_of_one_letter_does_not_pass_through_a_shared_fact_to_another_letter(town):
+    ordinary = await town.ingest(ccd(("10160-0", RAMIPRIL), own_id="1", day="20260301"))
+    changed = cda_medicine("Ramipril", "<text>twice daily</text>")
+
+    await town.ingest(ccd(("10160-0", changed), own_id="2", day="20260302"), "HIV")
+
+    assert (await town.search(MEDICINE), await town.can_read(ordinary)) == ([], True)
