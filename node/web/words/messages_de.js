@@ -97,7 +97,7 @@ export default {
   'requesting.safety': 'Dieser Eintrag schützt Sie',
   'requesting.safetyWhy': 'Allergien, Warnhinweise und Implantate müssen bekannt sein, damit Ihnen eine Behandlung nicht schadet. Ist der Eintrag falsch, lassen Sie ihn berichtigen. Ist er privat, verbergen Sie ihn.',
   'requesting.hide': 'Verbergen, außer im Notfall',
-  'requesting.hidden': 'Der Eintrag ist verborgen, außer im Notfall. Sie können das hier rückgängig machen. Briefe und neue Einträge können ihn weiterhin erwähnen.',
+  'requesting.hidden': 'Der Eintrag ist verborgen, außer im Notfall, auch wenn sein Krankenhaus ihn erneut erfasst. Sie können das hier rückgängig machen. Briefe und neue Einträge unter anderem Namen oder in einem anderen Krankenhaus können ihn weiterhin erwähnen.',
   'requesting.hiddenPartly': 'Einige Einträge ließen sich nicht öffnen und könnten ihn wiederholen. Verbergen Sie ihn später noch einmal.',
   'requesting.review': '{hospital} prüft das zuerst. Nach der Zustimmung oder nach {days} Tagen bestätigen Sie die Löschung unter „Mitteilungen“. Bis dahin bleibt der Eintrag.',
   'requesting.eraseDerived': 'Das Dokument, aus dem der Eintrag stammt, bleibt. Nur Sie können es dann lesen.',

@@ -97,7 +97,7 @@ export default {
   'requesting.safety': 'This entry protects you',
   'requesting.safetyWhy': 'Clinicians rely on allergies, alerts and implants to avoid harming you. If it is wrong, have it corrected. If it is private, hide it.',
   'requesting.hide': 'Hide it, except in emergencies',
-  'requesting.hidden': 'The entry is hidden, except in emergencies. You can undo that here. Letters and new entries may still mention it.',
+  'requesting.hidden': 'The entry is hidden, except in emergencies, also if its hospital records it again. You can undo that here. Letters, and new entries under another name or at another hospital, may still mention it.',
   'requesting.hiddenPartly': 'Some records could not be opened, and may repeat it. Hide it again later.',
   'requesting.review': '{hospital} reviews this first. When it agrees, or after {days} days, confirm the erasure under Messages. Until then the entry stays.',
   'requesting.eraseDerived': 'The document that it came from stays, and only you can then read it.',

@@ -151,3 +151,26 @@ async def test_what_a_person_has_removed_from_a_repeat_does_not_return(town):
     await exclude_hiv(town)
 
     assert await town.can_read(versions_of(town, repeat)[-1])
+
+
+def allergy(name, year):
+    code = {"coding": [{"system": "http://snomed.info/sct", "code": "416098002", "display": "Drug allergy"}]}
+    resource = {
+        "resourceType": "AllergyIntolerance",
+        "id": f"{name}-{year}",
+        "patient": {"reference": "Patient/pia"},
+        "code": code | {"text": name},
+        "onsetDateTime": f"{year}-01-05",
+    }
+    return json.dumps(resource).encode()
+
+
+async def test_a_hidden_allergy_stays_hidden_when_it_is_recorded_again_and_others_do_not(town):
+    town.exclude(records=(await town.ingest(allergy("Heparin", 2019)),))
+    dated = cda_allergy("HEPARIN", more='<effectiveTime><low value="20210105"/></effectiveTime>')
+
+    await town.ingest(allergy("Heparin", 2020))
+    await town.ingest(allergy("Codeine", 2022))
+    original = await town.ingest(summary(1, ("48765-2", dated, cda_allergy("Latex", "b"))))
+
+    assert (await town.search("AllergyIntolerance"), await town.can_read(original)) == (["Codeine", "Latex"], False)
