@@ -92,6 +92,10 @@ class SearchGaps:
         detail = "this link is old, so records that have changed since may be missing or repeated. Search again"
         self._issues["search.old_link", member] = _Issue(gap, detail)
 
+    def members_with(self, cause: str) -> list[str]:
+        """Return the hospitals whose EHR has a gap with a cause."""
+        return sorted(member for code, member in self._issues if code == f"source.{cause}")
+
     def discard(self, cause: str) -> None:
         """Drop the gaps with a cause that does not matter to this response."""
         self._issues = {key: each for key, each in self._issues.items() if key[0] != f"source.{cause}"}

@@ -46,6 +46,7 @@ _SAFETY_TYPES = ("AllergyIntolerance", "Flag", "MedicationRequest", "MedicationS
 _STAY = "Encounter"
 _CUT_TYPES = ("Observation", "DiagnosticReport", _STAY)
 _IPS_PROFILES = [f"http://hl7.org/fhir/uv/ips/StructureDefinition/{each}-uv-ips" for each in ("Composition", "Bundle")]
+_ALERT = "Flag"
 _COMMENT_SECTION = "48767-8"
 _DOCUMENT_TYPES = (DOCUMENT, "Composition")
 
@@ -116,6 +117,7 @@ class ChartOperationHandlers:
         pages += await run_concurrently([partial(search, kind) for kind in kinds if kind not in _SAFETY_TYPES])
         if dict(pages)["Observation"].next_page:  # A day of vital signs must not displace the laboratory results.
             pages.append(await search("Observation", ("category", "laboratory")))
+        without_alerts = dict(pages)[_ALERT].gaps.members_with("not_copied")
         for kind, page in pages:
             page.gaps.discard("only_directives")  # A summary has no other orders.
             if kind not in CHART_TYPES:  # Many hospitals copy none, so each of their summaries would warn.
@@ -125,7 +127,9 @@ class ChartOperationHandlers:
                 page.raise_if_refused()
         tags = (tag for _, page in pages for each in page.matches for tag in values_at(each, "meta.tag.system"))
         narratives = await self._find_narratives(request, patient) if SENDER_SYSTEM in tags else []
-        return fhir_response(_build_summary(request, await _build_patient_entry(request, patient), pages, narratives))
+        subject = await _build_patient_entry(request, patient)
+        notices = _format_notices(pages, without_alerts)
+        return fhir_response(_build_summary(request, subject, pages, narratives, notices))
 
     async def _find_narratives(self, request: FhirRequest, patient: LocalPatient) -> list[SummaryEntry]:
         """Return the senders' own texts of their lists. The searches for the lists' facts report the gaps."""
@@ -233,7 +237,11 @@ async def _build_patient_entry(request: FhirRequest, patient: LocalPatient) -> J
 
 
 def _build_summary(
-    request: FhirRequest, patient: Json, pages: list[tuple[str, SearchPage]], narratives: list[SummaryEntry]
+    request: FhirRequest,
+    patient: Json,
+    pages: list[tuple[str, SearchPage]],
+    narratives: list[SummaryEntry],
+    notices: Mapping[str, str],
 ) -> Resource:
     """Return the document Bundle. Its first section lists the gaps, if there are any."""
     subject = {"reference": patient["fullUrl"]}
@@ -247,7 +255,7 @@ def _build_summary(
     }
     found = {each.reference: each for each in redirect_reports([*found.values()])}
     unread = {kind for kind, page in pages if page.gaps.refusal}
-    sections = list(build_sections([*found.values(), *narratives], _format_notices(pages), request.now_ms, unread))
+    sections = list(build_sections([*found.values(), *narratives], notices, request.now_ms, unread))
     listed = dict.fromkeys(values_at({"section": sections}, "section.entry.reference"))
     entries = [{"fullUrl": f"{request.base}/{name}", "resource": found[name].resource} for name in listed]
     if issues := [issue for _, page in pages for issue in page.gaps.issues()]:
@@ -288,13 +296,15 @@ def _build_summary(
     }
 
 
-def _format_notices(pages: list[tuple[str, SearchPage]]) -> Mapping[str, str]:
+def _format_notices(pages: list[tuple[str, SearchPage]], without_alerts: list[str]) -> Mapping[str, str]:
     """Return, by resource type, the sentences that say what its sections lack."""
     notices = {
         kind: f"Only the newest entries were read. Search {kind} for older ones."
         for kind, page in pages
         if page.next_page
     }
+    if without_alerts:
+        notices[_ALERT] = f"The alerts in the EHR of {', '.join(without_alerts)} are not included."
     for kind in {kind for kind, page in pages if page.gaps.issues()}:
         notices[kind] = f"This section may be incomplete: see Missing information. {notices.get(kind, '')}".strip()
     if _STAY not in dict(pages):

@@ -421,6 +421,7 @@ export default {
   'banner.breakGlass': 'Notfall: ohne Einwilligung öffnen',
   'banner.none': 'Kein Eintrag in den geladenen Daten',
   'banner.unknown': 'Kein Eintrag in den freigegebenen Daten',
+  'banner.uncopiedAlerts': 'Warnhinweise von {hospitals} sind nicht enthalten',
   'banner.notOpened': 'Noch nicht geladen',
   'banner.died': 'Verstorben am {day}, laut {hospital}',
   'banner.hasDied': 'Verstorben, laut {hospital}',

@@ -421,6 +421,7 @@ export default {
   'banner.breakGlass': 'Emergency: open without consent',
   'banner.none': 'None in loaded records',
   'banner.unknown': 'None in shared records',
+  'banner.uncopiedAlerts': 'Alerts of {hospitals} are not included',
   'banner.notOpened': 'Not loaded yet',
   'banner.died': 'Died {day}, as recorded at {hospital}',
   'banner.hasDied': 'Has died, as recorded at {hospital}',

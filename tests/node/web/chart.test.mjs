@@ -301,3 +301,11 @@ test('the banner does not say "none" about a kind of records that the reader may
   assert.match(summary.textContent, /AlertsNot covered by the consent.*Implants and devicesNot covered by the consent/);
   assert.match(summary.textContent, /Blood groupNone in shared records/);
 });
+
+test('the alerts name a hospital that copies none, in a plain note', async () => {
+  const read = '2026-12-01T10:00:00Z';
+  const copies = [{ member: 'North', as_of: { Condition: read } }, { member: 'South', as_of: { Condition: read, Flag: read } }];
+  const { summary } = await pageOf([order()], 0, { copies });
+  const notes = summary.all('[data-section=alerts]')[0].all('.note').map(({ textContent }) => textContent);
+  assert.deepEqual(notes, ['None in shared records', 'Alerts of North are not included']);
+});

@@ -112,13 +112,15 @@ class SyncGapReporter:
             progress = await self._progress.of(patient)
         old = self.rereads.outdated(patient, self._to_reread(wanted, progress, query.fresh), progress)
         is_failing = bool(self._ehr.outage) or self.rereads.has_failed(patient)
+        # Readers learn from the missing time that a type, such as the alerts, is not copied.
+        copied = wanted.keys() - progress.not_permitted
         return ChartSyncCoverage(
             lacks=(
                 *self._gaps(patient, wanted, progress),
                 *gaps_for_types("unreachable" if is_failing else "outdated", old, progress),
                 *self._gaps_of_optional_types(query, progress),
             ),
-            read_ms=tuple((kind, each.time_ms) for kind, each in progress.readings.items() if kind in wanted),
+            read_ms=tuple((kind, each.time_ms) for kind, each in progress.readings.items() if kind in copied),
             is_rereading=(bool(old) and not is_failing and self.rereads.is_worth_waiting(patient))
             or self._awaits_refresh(patient, wanted, progress, query),
         )

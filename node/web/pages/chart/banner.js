@@ -1,6 +1,6 @@
 // The banner that stays above a patient's chart: who it is, and what must be known before anything is done.
 import { nowS, post } from '../../js/node.js';
-import { stated, words } from '../../words/words.js';
+import { listed, stated, words } from '../../words/words.js';
 import { contactLinks } from '../contacts.js';
 import { html, omitted, render } from '../template.js';
 import { dateOf, markOf, notesOf, opener, openLine, sourceOf } from './lines.js';
@@ -64,6 +64,14 @@ const groupOf = (id, gaps, tags, more) => html`<section data-section=${id}><h2>$
   tags.length ? html`<ul>${tags}</ul>` : omitted}${more}</section>`;
 
 /**
+ * Each chart of such a hospital has this note, so it is no warning.
+ * @param {Contents} contents
+ */
+function uncopiedAlertsOf({ hospitalsWithoutAlerts: hospitals }) {
+  return hospitals.length ? html`<p class="note">${words('banner.uncopiedAlerts', { hospitals: listed(hospitals) })}</p>` : omitted;
+}
+
+/**
  * Draw a stay that goes on, allergies, alerts and the blood group. Alerts include forbidden medicines, pregnancy, allergies among the problems, and "do not resuscitate".
  * @param {Contents} contents
  * @param {HTMLElement} place
@@ -78,7 +86,7 @@ export function drawWarnings(contents, place) {
   render([
     stays.length ? html`<section id="stays"><ul>${stays.map((line) => tagOf(contents, line, line.notes))}</ul></section>` : omitted,
     groupOf('allergies', gapsOf(contents, allergies), allergies.lines.map((line) => tagOf(contents, line)), [narrativeLinks(contents, allergies), restOf(contents, allergies), olderOf(contents, contents.lacks('allergies'))]),
-    groupOf('alerts', gapsOf(contents, flags), alerts, [alerts.length || ofAlerts.needsNotice || !ofAlerts.isShared ? olderOf(contents, ofAlerts) : absenceOf(contents, 'document'), restOf(contents, flags)]),
+    groupOf('alerts', gapsOf(contents, flags), alerts, [alerts.length || ofAlerts.needsNotice || !ofAlerts.isShared ? olderOf(contents, ofAlerts) : absenceOf(contents, 'document'), uncopiedAlertsOf(contents), restOf(contents, flags)]),
     groupOf('bloodGroup', omitted, groups.map((line) => tagOf(contents, line, [line.flag, ...line.stressed, dateOf(line), ...line.hospitals].filter(Boolean))),
       groups.length ? omitted : absenceOf(contents, 'laboratory')),
   ], place);

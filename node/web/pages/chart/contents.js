@@ -111,6 +111,16 @@ export class Contents {
     return !category || (this.file.overview.scope?.includes(category) ?? true);
   }
 
+  /** The hospitals that copy this chart from their EHR without its alerts, unless a gap says so already. */
+  get hospitalsWithoutAlerts() {
+    if (!this.isShared('document')) return [];
+    /** @type {import('../gaps.js').EhrCopy[]} */
+    const copies = this.file.overview.ehr_copies ?? [];
+    const withGap = this.gaps.filter((gap) => concerns(gap, 'Flag')).map(({ member }) => member);
+    const lacking = copies.filter((copy) => !copy.as_of.Flag && !withGap.includes(copy.member));
+    return unique(lacking.map(({ member }) => this.file.here.names.hospital(member))).sort();
+  }
+
   /** The recalls that no line in sight names. */
   get otherRecalls() {
     const lines = WITH_PRODUCTS.flatMap((id) => this.section(id).lines);

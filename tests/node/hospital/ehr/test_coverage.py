@@ -201,7 +201,11 @@ async def test_a_hospital_that_copies_no_optional_types_has_a_gap_only_in_their_
     await copy(town, PENICILLIN)
 
     query = {"identifier": f"{URI_SYSTEM}|{encode_did(PIA.key)}"}
-    assert "OperationOutcome" not in str(await town.gateway.ask("ito", "GET", "/Patient/$summary", params=query))
+    summary = await town.gateway.ask("ito", "GET", "/Patient/$summary", params=query)
+    assert "OperationOutcome" not in str(summary)
+    assert "alerts in the EHR of north are not included" in summary["entry"][0]["resource"]["section"][0]["text"]["div"]
+    (ehr_copy,) = (await town.south.gaps.find(PIA.key)).ehr_copies
+    assert "Flag" not in ehr_copy.as_of
     assert (await lacks(town.south), await town.problems()) == ([], [])
     assert [await town.search(each) for each in ("Flag", "ServiceRequest")] == [([], ["source.not_copied"])] * 2
 
