@@ -7,6 +7,7 @@ from msgspec import UNSET
 
 from caretrace.answers import product as answers
 from caretrace.protocol.product_state import HoldingEntry, LotEntry, Runs, unit_count, without
+from node.hospital.supply_chain.local_recalls import LocalRecallStore
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.stock import StockLocator
 from node.hospital.supply_chain.stock_store.store import StockStore
@@ -19,12 +20,20 @@ SERIALS_LISTED_MAX = 200
 class IncomingGoodsQueries:
     """The goods that are in transit to this member, or here in closed containers. Prices are left out."""
 
-    def __init__(self, ledger: Ledger, stock_store: StockStore, serials: SerialListStore, stock: StockLocator) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        stock_store: StockStore,
+        serials: SerialListStore,
+        stock: StockLocator,
+        local_recalls: LocalRecallStore,
+    ) -> None:
         """Read only."""
         self._ledger = ledger
         self._stock_store = stock_store
         self._serials = serials
         self._stock = stock
+        self._local_recalls = local_recalls
 
     def shipments_in_transit(self, *, leaving: bool = False) -> list[tuple[bytes, HoldingEntry]]:
         """Return the shipments to this member that it can still receive, or else those from it, the oldest first."""
@@ -88,10 +97,14 @@ class IncomingGoodsQueries:
             lot=lot.lot,
             expires=format_time_s(lot.expiry_s),
             packs=count,
-            recalled_packs=sum(unit_count(self._stock.recalled(*each)) for each in parts),
+            recalled_packs=sum(self._count_recalled(lot, *each) for each in parts),
             quarantined_packs=sum(self._count_quarantined(*each) for each in parts) or UNSET,
             serials=sorted(filter(None, map(self._serials.printed, units))) if has_serials else None,
         )
+
+    def _count_recalled(self, lot: LotEntry, series: bytes, runs: Runs) -> int:
+        is_recalled_here = self._local_recalls.names(lot.gtin, lot.lot, None) == "recalled"
+        return unit_count(runs if is_recalled_here else self._stock.recalled(series, runs))
 
     def _count_quarantined(self, series: bytes, runs: Runs) -> int:
         entry, _ = self._stock.series_and_lot(series)

@@ -35,6 +35,7 @@ from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import Worker
+from node.hospital.supply_chain.local_recalls import LocalRecallStore
 from node.hospital.supply_chain.operations import PackOperationUndoService
 from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
 from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
@@ -79,7 +80,13 @@ class DispensingService:
     """Dispenses, takes back, decommissions, quarantines and recalls packs for one member."""
 
     def __init__(
-        self, member: str, ledger: Ledger, stock_store: StockStore, stock: StockLocator, submitter: TransactionSubmitter
+        self,
+        member: str,
+        ledger: Ledger,
+        stock_store: StockStore,
+        stock: StockLocator,
+        submitter: TransactionSubmitter,
+        local_recalls: LocalRecallStore,
     ) -> None:
         """Act for ``member``: find packs with ``stock``, and submit transactions with ``submitter``."""
         self._member = member
@@ -87,6 +94,7 @@ class DispensingService:
         self._stock_store = stock_store
         self._stock = stock
         self._submitter = submitter
+        self._local_recalls = local_recalls
 
     async def dispense(
         self, pack: Pack, patient: bytes, *, implanted_by: str | None = None, given_s: int | None = None
@@ -98,10 +106,12 @@ class DispensingService:
         does not stop that.
 
         Raises:
-            SupplyChainError: this member does not hold the pack.
+            SupplyChainError: this member does not hold the pack, or has entered a recall of it.
         """
         unit = self._stock.unit(pack)
         held = self._stock.holding_of(unit)
+        if given_s is None:
+            self._check_local_recalls(pack, unit)
         salt = random(SALT_BYTES)
         commitment = patient_commitment(patient, salt)
 
@@ -160,7 +170,7 @@ class DispensingService:
         self._stock_store.dispensings.record_partial_dispensing(*self._stock.unit(pack), patient)
 
     def check_usable(self, pack: Pack) -> None:
-        """Check a pack as the ledger does before it is dispensed.
+        """Check a pack as the ledger does before it is dispensed, and against the local recalls.
 
         Raises:
             SupplyChainError: this member does not hold it, it is in a closed container, or it may not be dispensed.
@@ -172,6 +182,13 @@ class DispensingService:
         shown = show_unit_verdict(self._ledger.state, *unit, self._ledger.head.header.time_ms // 1000)
         if (code := _REFUSALS.get(shown.verdict)) is not None:
             raise SupplyChainError(code, f"{pack} of {pack.gtin}: {REFUSALS[code].words}", "serial")
+        self._check_local_recalls(pack, unit)
+
+    def _check_local_recalls(self, pack: Pack, unit: LedgerUnitId) -> None:
+        _, lot = self._stock.series_and_lot(unit.series)
+        if self._local_recalls.names(pack.gtin, lot.lot, pack.serial):
+            detail = f"{pack} of {pack.gtin}: a recall of lot {lot.lot} was entered at this hospital"
+            raise SupplyChainError("product.recalled", detail, "serial")
 
     async def take_back(self, pack: Pack) -> Submission:
         """Take back a pack that was dispensed here.

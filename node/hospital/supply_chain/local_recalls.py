@@ -14,6 +14,7 @@ from caretrace.protocol.product import Run, lot_id
 from caretrace.protocol.product_state import LOTS
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.supply_chain.lot_stock import LotStockLocator
+from node.hospital.supply_chain.serials import is_placeholder_serial
 from node.hospital.supply_chain.stock import Pack, StockLocator
 from node.hospital.supply_chain.unverified_store import UnverifiedPack, UnverifiedPackStore, normalise_lot
 from node.hospital.vault.data_keys import DataKeyStore
@@ -70,6 +71,14 @@ class LocalRecallStore:
     def of_product(self, gtin: str) -> list[LocalRecall]:
         """Return a product's recalls that are in force."""
         return [each for each in self._rows.get(gtin.encode()) or () if not each.undone_ms]
+
+    def names(self, gtin: str, lot: str, serial: str | None) -> Involvement:
+        """Tell whether a recall in force names a pack. Its manufacturer may have commissioned it since."""
+        printed = None if is_placeholder_serial(serial or "") else serial
+        found = {each.names(printed) for each in self.of_product(gtin) if normalise_lot(lot) in each.lots}
+        if "recalled" in found:
+            return "recalled"
+        return "possibly" if "possibly" in found else ""
 
     def all(self) -> tuple[list[LocalRecall], bool]:
         """Return all recalls that can be read, also undone ones, the newest first; and whether none is missing."""

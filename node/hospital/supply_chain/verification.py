@@ -42,6 +42,7 @@ from caretrace.protocol.product_state import (
 from caretrace.protocol.receipt import STATE_RECEIPT_VERSION, StateReceipt
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.supply_chain.inventory import QuarantineQueries
+from node.hospital.supply_chain.local_recalls import LocalRecallStore
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore, SerialListSyncWorker
 from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainError
@@ -205,6 +206,7 @@ class PackVerifier:
         stock: StockLocator,
         lots: LotStockLocator,
         quarantines: QuarantineQueries,
+        local_recalls: LocalRecallStore,
     ) -> None:
         """Look up serial numbers in ``serials``; ``lists`` fetches missing lists."""
         self._ledger = ledger
@@ -214,6 +216,7 @@ class PackVerifier:
         self._stock_store = stock_store
         self._lots = lots
         self._quarantines = quarantines
+        self._local_recalls = local_recalls
 
     async def facts(self, pack: Pack, initial_facts: PackVerificationFacts) -> PackVerificationFacts:
         """Add what the ledger and the stock store know of a pack to the facts about the request and this node.
@@ -233,6 +236,10 @@ class PackVerifier:
         standing = "ended" if shown.reason == "decommissioned" else _STANDINGS[shown.verdict]
         if standing == "quarantined" and self._quarantines.is_illegitimate(unit):
             standing = "illegitimate"
+        # A local recall binds no other member, so it counts only for a pack that is checked here.
+        is_checked_here = initial_facts.in_hand and standing in ("in-use", "dispensed")
+        if is_checked_here and self._local_recalls.names(pack.gtin, shown.lot, pack.serial):
+            standing = "recalled"
         given = UNITS.get(state, unit_id(*unit)).dispensed
         expiry_s = self._expiry_s(unit)
         given_s = given.time_ms // 1000 if given is not None and self._stock_store.keys.is_own(given.holder) else None
@@ -264,12 +271,13 @@ class PackVerifier:
             return replace(initial_facts, is_covered=is_made_by_a_member(state, gtin))
         is_expiry = expiry is None or gs1.is_expiry(expiry, entry.expiry_s)
         known = replace(initial_facts, is_known=True, is_expiry=is_expiry, expiry_s=entry.expiry_s)
-        if entry.level is not None:
+        local = self._local_recalls.names(gtin, lot, None) if initial_facts.in_hand else ""
+        if entry.level is not None or local == "recalled":
             return replace(known, standing="recalled")
         if not is_complete:
             raise SupplyChainError("product.lists_missing", _LISTS_MISSING, "gtin")
         has_serials = self._lots.has_serials(gtin, lot)
-        is_partly_recalled = self._lots.is_partly_recalled(gtin, lot)
+        is_partly_recalled = self._lots.is_partly_recalled(gtin, lot) or local == "possibly"
         if is_partly_recalled and not has_serials:
             return replace(known, standing="recalled")  # This pack may be one of them.
         place = self._lots.place(gtin, lot)

@@ -64,7 +64,9 @@ class SupplyChainComponents:
         self.outbox = TransactionOutbox(context, folder / "owed", lambda _: custodian.service_seed)
         submitter = TransactionSubmitter(context, self.stock_store, self.outbox)
         self.shipping = ShippingService(context, self.stock_store, self.serials, self.stock, self.lot_stock, submitter)
-        self.dispensing = DispensingService(custodian.member, ledger, self.stock_store, self.stock, submitter)
+        self.dispensing = DispensingService(
+            custodian.member, ledger, self.stock_store, self.stock, submitter, finder.local
+        )
         self.commit_waiter = CommitWaiter(ledger, context.commits)
         self.containers = ContainerDispositionService(
             custodian.member, ledger, self.stock_store, self.stock, submitter, self.commit_waiter
@@ -91,14 +93,21 @@ class SupplyChainComponents:
         self.inventory = InventoryQueries(
             custodian.member, ledger, self.stock_store, self.serials, self.stock, self.reports, self.implants
         )
-        self.arrivals = IncomingGoodsQueries(ledger, self.stock_store, self.serials, self.stock)
+        self.arrivals = IncomingGoodsQueries(ledger, self.stock_store, self.serials, self.stock, finder.local)
         self.unverified_recipients = UnverifiedRecipients(context.member, finder, self.implants)
         self.recall_work = RecallTaskList(
             ledger, self.stock_store, self.stock, self.lot_stock, self.inventory, self.unverified_recipients
         )
         self.quarantines = QuarantineQueries(ledger, self.serials)
         self.verification = PackVerifier(
-            ledger, self.stock_store, self.serials, self.lists, self.stock, self.lot_stock, self.quarantines
+            ledger,
+            self.stock_store,
+            self.serials,
+            self.lists,
+            self.stock,
+            self.lot_stock,
+            self.quarantines,
+            finder.local,
         )
         self.recalls = RecallDispatcher(context, self.stock_store, self.implants.on_recall)
         self.followers = (self.lists, self.deliveries, self.reports, self.recalls, self.handovers, self.outbox)

@@ -177,3 +177,21 @@ def test_verify_names_a_recall_that_was_entered_here(network, pack):
 
     assert product(network, f"verify {pack}", Exit.UNVERIFIED)["answer"] == "recalled"
     assert "is recalled" in network.run(*f"product verify {pack} --node north".split()).stdout
+
+
+@pytest.mark.parametrize(("named", "other_pack"), [("", Exit.UNVERIFIED), ("--serial 7", 0)])
+def test_a_local_recall_stops_the_packs_that_are_commissioned_later_until_it_is_undone(network, named, other_pack):
+    recall = product(network, f"{RECALL} {named} --yes")["recall"]
+    vote_for(network.chain, AssignPrefix("north", PREFIX, True), "south", "east", "west")
+    product(network, f"commission {OF_LOT} --expiry 900d --serial 7 --serial 8")
+    pack = f"--gtin {GTIN} --serial 7"
+
+    assert product(network, f"verify {pack}", Exit.UNVERIFIED)["answer"] == "recalled"
+    assert "is recalled" in network.run(*f"product verify {pack} --node north".split()).stdout
+    assert product(network, f"verify {OF_LOT}", Exit.UNVERIFIED)["answer"].endswith("recalled")
+    product(network, f"verify --gtin {GTIN} --serial 8", other_pack)
+    for command in (f"dispense {pack} --patient {DID}", f"issue {pack} --ward ICU"):
+        assert product(network, command, 4)["code"] == "product.recalled"
+
+    product(network, f"undo-recall {recall}")
+    product(network, f"dispense {pack} --patient {DID}")
