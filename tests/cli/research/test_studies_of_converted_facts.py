@@ -18,6 +18,7 @@ from testnet.histories.fhir import transaction_bundle, visit_updates
 from testnet.histories.generator import generate_history
 from testnet.histories.hl7 import result_message, visit_messages
 from testnet.histories.model import NORTH, ZONE
+from testnet.histories.rosa import rosa_history
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
 from tests.support.studies import LOINC, Studies, concept, result
@@ -84,10 +85,7 @@ def test_a_study_gets_the_same_rows_by_both_routes_and_no_identifier_or_text(net
     converted = comparable_rows(study, "north")
     as_fhir = comparable_rows(study, "east")
     for row in (each for each in converted if each["type"] == "MedicationRequest"):
-        if row["visit"] and row not in as_fhir:
-            assert row["status"] == "active", "no message ends a ward order"
-            row["status"] = "completed"
-        elif not row["visit"] and row["status"] in ("unknown", "completed"):
+        if not row["visit"] and row["status"] in ("unknown", "completed"):
             row["status"] = "stopped"  # A list only omits it, or gives its last day.
     assert sorted(converted, key=str) == sorted(as_fhir, key=str)
     assert {row["type"] for row in converted if row["visit"]} >= {"Condition", "DiagnosticReport"}
@@ -180,3 +178,16 @@ def test_an_original_that_is_not_converted_yet_is_a_gap(network):
         network.nodes["north"].held.derivations.store_original(IdKind.RECORD.parse(original), SourceConversionState())
 
     assert [each["cause"] for each in study.export("")["incomplete"]] == ["converted"]
+
+
+def test_a_ward_order_ends_with_its_stay_also_for_a_study_that_gets_no_stays(network):
+    study = TwoRoutes(network, 1)
+    stay = next(each for each in rosa_history(datetime.now(ZONE).date()).visits if each.ward_orders)
+    patient = study.patient("on the ward", "east")
+    messages = [*visit_messages(study.history.person, stay)]
+
+    for events, status in ((("ADT^A01", "RDE^O11"), "active"), (("ADT^A03",), "completed")):
+        for message in (each for each in messages if any(event in each for event in events)):
+            study.send(patient, "message.hl7", message.encode())
+        study.export("--category medication")
+        assert [row["status"] for row in study.rows("east", "MedicationRequest", "Encounter")] == [status] * 2
