@@ -583,6 +583,25 @@ def test_a_bare_code_is_named_by_the_only_row_that_can_be_its_own(count, name):
     assert found[0]["code"].get("text") == name
 
 
+@pytest.mark.parametrize(
+    ("gout", "asthma", "names"),
+    [
+        ("2019-03-04", "20200506", ["Asthma", "Gout"]),
+        ("03/04/2019", "6.5.2020", ["Asthma", "Gout"]),
+        ("since March 4, 2019", "06-MAY-2020", ["Asthma", "Gout"]),
+        ("2019-03-04 to 2020-05-06", "2020-05-06", [None, "Gout"]),
+        ("2019-03-04 to 2020-05-06", "", [None, None]),
+        ("reviewed 2020-05-06", "reviewed 2021-01-01", [None, None]),
+    ],
+)
+def test_several_bare_codes_are_named_by_the_only_rows_with_their_days(gout, asthma, names):
+    entries = (observation(f'<effectiveTime value="{day}"/><value code="C{day}"/>') for day in (20200506, 20190304))
+
+    found = convert(ccd((PROBLEMS, table_of(("Gout", gout), ("Asthma", asthma)), *entries)))
+
+    assert [each["code"].get("text") for each in found] == names
+
+
 def test_no_known_medications_is_an_empty_list_also_without_a_negation():
     assert convert(ccd((MEDICINES, table_of(("No known medications", "")), cda_medicine("410942007")))) == []
 
