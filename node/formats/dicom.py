@@ -46,24 +46,34 @@ def dicom_to_resource(content: bytes) -> dict[str, Any]:
         ValueError: it is damaged, or too large.
     """
     try:
-        return _resource(_parse(content))
+        return _resource(_parse(BytesIO(content)))
     except _TooLargeError:
         raise ValueError(f"it has more than {ELEMENTS_MAX} elements, or {RESOURCE_BYTES_MAX >> 20} MiB") from None
     except Exception as error:  # noqa: BLE001 - the library raises errors of many types, which quote the file.
         raise ValueError(f"it is damaged ({type(error).__name__})") from None
 
 
+def without_pixels(content: bytes) -> bytes:
+    """Return the part of a DICOM file that ``dicom_to_resource`` reads."""
+    file = BytesIO(content)
+    try:
+        _parse(file)
+    except Exception:  # noqa: BLE001 - ``dicom_to_resource`` reports the damage.
+        return content
+    return content[: file.tell()]
+
+
 class _TooLargeError(Exception):
     """A file has more than the reader opens."""
 
 
-def _parse(content: bytes) -> Dataset:
-    file = BytesIO(content)
+def _parse(file: BytesIO) -> Dataset:
+    """Read a file up to its pixels."""
     file.seek(BEGINNING_BYTES)
     syntax = read_dataset(file, False, True, stop_when=lambda tag, _vr, _length: tag.group != 2).get(
         "TransferSyntaxUID"
     )
-    elements = memoryview(content)[file.tell() :]
+    elements = memoryview(file.getvalue())[file.tell() :]
     if syntax == DeflatedExplicitVRLittleEndian:
         # Attack: the library would unpack such a file without a limit.
         elements = memoryview(zlib.decompressobj(-zlib.MAX_WBITS).decompress(elements, RESOURCE_BYTES_MAX + 1))
@@ -71,7 +81,8 @@ def _parse(content: bytes) -> Dataset:
             raise _TooLargeError
     if _has_too_many(elements, ">" if syntax == ExplicitVRBigEndian else "<"):
         raise _TooLargeError
-    return dcmread(BytesIO(content), stop_before_pixels=True)
+    file.seek(0)
+    return dcmread(file, stop_before_pixels=True)
 
 
 def _has_too_many(elements: memoryview, order: str) -> bool:

@@ -8,6 +8,8 @@ from tempfile import TemporaryDirectory
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from caretrace.client.errors import usage_error
+from node.formats.analysis.large_files import HEAD_BYTES
+from node.formats.analysis.zip_outline import ZipOutline
 from node.formats.fhir.file_formats import BEGINNING_BYTES, RESOURCE_BYTES_MAX, is_dicom
 
 
@@ -28,17 +30,20 @@ def pack_study(folder: Path) -> Iterator[Path]:
                 name = path.relative_to(folder).as_posix()
                 with path.open("rb") as file, archive.open(name, "w", force_zip64=True) as member:
                     copyfileobj(file, member)
-                _require_readable_size(packed, folder)
-        _require_readable_size(packed, folder)
+        if packed.stat().st_size > RESOURCE_BYTES_MAX and not _is_read_completely(packed):
+            raise usage_error(
+                f"{folder} has too many files, or too much beside its images, to check the patient of each",
+                "add each series by itself",
+            )
         yield packed
 
 
-def _require_readable_size(packed: Path, folder: Path) -> None:
-    if packed.stat().st_size > RESOURCE_BYTES_MAX:
-        raise usage_error(
-            f"{folder} packs to more than {RESOURCE_BYTES_MAX >> 20} MiB, so its patient and title would not be read",
-            "add each series by itself; or zip the folder, and add that with --date",
-        )
+def _is_read_completely(packed: Path) -> bool:
+    outline = ZipOutline(HEAD_BYTES)
+    with packed.open("rb") as file:
+        while outline.wants_more and (piece := file.read(1 << 20)):
+            outline.add(piece)
+    return outline.is_complete
 
 
 def _is_dicom_file(path: Path) -> bool:

@@ -45,10 +45,8 @@ from node.formats.analysis.contents import embedded_documents_in
 from node.formats.analysis.identity_keys import (
     dependency_order,
 )
+from node.formats.analysis.large_files import read_stream_as_resource
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import (
-    read_stream_as_resource,
-)
 
 T = TypeVar("T")
 

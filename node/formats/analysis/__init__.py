@@ -3,5 +3,5 @@
 ``contents`` finds the files within a resource, and ``bundles`` inlines a Bundle's Binaries and Medications.
 ``classification`` finds categories, dates and security labels, with the help of ``sensitive_topics``.
 ``identity_keys`` has a record's identity and its references to other records. ``search_fields`` has what a FHIR search
-matches, and ``unsearchable`` what it cannot.
+matches, and ``unsearchable`` what it cannot. ``large_files`` and ``zip_outline`` shorten a file that exceeds memory.
 """

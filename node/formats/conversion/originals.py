@@ -12,7 +12,7 @@ import msgspec
 from node.formats.analysis.classification import classify_resource, coded_categories
 from node.formats.analysis.contents import ParsedFile, starts_like_hl7v2
 from node.formats.conversion.cda import convert_cda
-from node.formats.conversion.dicom_studies import convert_studies, may_have_studies
+from node.formats.conversion.dicom_studies import convert_studies, has_studies, may_have_studies
 from node.formats.conversion.facts import (
     ANY_TYPE,
     EXCERPT_PREFIX,
@@ -109,7 +109,7 @@ def is_original_file(resource: Json) -> bool:
     data = resource.get("data")
     if not isinstance(data, bytes):
         return CDA_ID in resource
-    return bool(convert_studies(data).facts) if may_have_studies(data) else starts_like_hl7v2(data)
+    return has_studies(resource) or starts_like_hl7v2(data)
 
 
 def is_convertible(content: bytes, resource: Json | None) -> bool:

@@ -93,29 +93,13 @@ def read_file_as_resource(content: bytes) -> dict[str, Any] | None:
     """
     if not is_classifiable(content):
         return None
-    if may_be_json(content[:64]) and (found := _resource_in_json(content)):
+    if may_be_json(content[:64]) and (found := resource_in_json(content)):
         return found
     return (xml_to_resource(content) if is_markup(content) else None) or {"resourceType": "Binary", "data": content}
 
 
-def read_stream_as_resource(chunks: Iterable[bytes]) -> dict[str, Any] | None:
-    """Like ``read_file_as_resource``, for a file of any size. It consumes no more chunks than it needs."""
-    rest = iter(chunks)
-    content = bytearray()
-    for piece in rest:
-        content += piece
-        if len(content) >= BEGINNING_BYTES and not is_classifiable(bytes(content[:BEGINNING_BYTES])):
-            return None
-        if len(content) > RESOURCE_BYTES_MAX:
-            outline = LargeFileOutline()
-            outline.add(bytes(content))
-            while outline.wants_more and (more := next(rest, None)) is not None:
-                outline.add(more)
-            return outline.resource()
-    return read_file_as_resource(bytes(content))
-
-
-def _resource_in_json(content: bytes) -> dict[str, Any] | None:
+def resource_in_json(content: bytes) -> dict[str, Any] | None:
+    """Return the resource in a JSON file; None if it has none. Raises ``FhirError`` for a duplicate key."""
     try:
         text = as_utf8(content)[0]
         try:
@@ -454,12 +438,6 @@ def deceased_element(time: str, *, has_died: bool) -> dict[str, Any]:
 
 PARTIAL = "_partial"
 """The element that marks a resource of which parts were left out."""
-HEAD_BYTES = 4 << 20
-_SAMPLE_BYTES = 400
-"""So much of an attachment is kept. It shows whether a clinical document was left out."""
-# Attachments are long runs of base64, which JSON may break into lines.
-_ATTACHMENT = re.compile(rb"[A-Za-z0-9+/=\\]{1000,}")
-_ESCAPE = re.compile(rb"\\[nr]?")
 
 
 def _all_labels() -> tuple[str, ...]:
@@ -481,46 +459,6 @@ UNREADABLE: dict[str, Any] = {
     "meta": {"security": [{"code": code} for code in _all_labels()]},
 }
 """Stands for a resource that nobody can classify: every exclusion is about it, by category, label or date."""
-
-
-class LargeFileOutline:
-    """What is kept of a large file: JSON without its attachments, or the beginning of another file."""
-
-    def __init__(self) -> None:
-        """Begin with nothing."""
-        self._head = bytearray()
-        self._kept = bytearray()
-
-    @property
-    def wants_more(self) -> bool:
-        """Whether another piece can change the result."""
-        if may_be_json(bytes(self._head[:64])):
-            return len(self._kept) <= RESOURCE_BYTES_MAX
-        return len(self._head) < HEAD_BYTES
-
-    def add(self, piece: bytes) -> None:
-        """Take the next piece of the file."""
-        self._head += piece[: HEAD_BYTES - len(self._head)]
-        if may_be_json(bytes(self._head[:64])) and self.wants_more:
-            self._kept += _ATTACHMENT.sub(_sample, piece)
-
-    def resource(self) -> dict[str, Any] | None:
-        """Return the resource, or ``UNREADABLE``; None if nobody can read the file.
-
-        Raises:
-            FhirError: it has a duplicate JSON key, which parsers would read differently.
-        """
-        content = bytes(self._kept)
-        head = bytes(self._head)
-        if b'"resourceType"' not in content:
-            return {"resourceType": "Binary", "data": head, PARTIAL: True} if is_classifiable(head) else None
-        found = _resource_in_json(content) if len(content) <= RESOURCE_BYTES_MAX else None
-        return UNREADABLE if found is None else found | {PARTIAL: True}
-
-
-def _sample(run: re.Match[bytes]) -> bytes:
-    """Return the beginning of an attachment; nothing for the part that continues one of the piece before."""
-    return _ESCAPE.sub(b"", run[0][: 2 * _SAMPLE_BYTES])[:_SAMPLE_BYTES] if run.start() else b""
 
 
 # --- Other versions of FHIR: DSTU2, STU3 and R5 -----------------------------------------------------------------------

@@ -3,9 +3,16 @@
 import gzip
 import json
 import re
+from functools import partial
+from random import Random
 
 import pytest
 
+from cli.commands.record import dicom_folder
+from node.formats.analysis import large_files
+from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
+from node.hospital.records.conversion import planner
+from node.hospital.records.ingest import service
 from tests.support.clinical_files import FILES, cda, dicom, encoded, letter, message
 
 pytestmark = pytest.mark.slow
@@ -162,6 +169,27 @@ def test_a_folder_is_added_only_if_it_has_a_study(network, tmp_path):
     assert "converted to 1 FHIR record" in result.stderr
     listed = network.ask("record", "list", *NORTH)["records"]
     assert [(each["category"], each["year"]) for each in listed[:2]] == [("imaging", 2024)] * 2
+
+
+@pytest.mark.parametrize("size_bytes", [1 << 20, pytest.param(66 << 20, marks=pytest.mark.long)])
+def test_each_image_of_a_study_that_is_too_large_for_memory_is_checked(network, tmp_path, monkeypatch, size_bytes):
+    if size_bytes < RESOURCE_BYTES_MAX:
+        for module in (dicom_folder, large_files, service, planner):
+            monkeypatch.setattr(module, "RESOURCE_BYTES_MAX", size_bytes // 2)
+        monkeypatch.setattr(service, "SMALL_BYTES_MAX", size_bytes // 4)
+    name(network, "urn:oid:2.999.7|880031", "Pia", "1.2.1975")
+    exclude(network, "HIV")
+    image = partial(dicom, StudyDescription="CT head", StudyDate="20241102", BitsAllocated=8)
+    (study := tmp_path / "study").mkdir()
+    (study / "IM1").write_bytes(image(PixelData=Random(0).randbytes(size_bytes)))
+
+    (study / "IM2").write_bytes(image(PatientName="Other^Udo", PatientBirthDate="19550403"))
+    assert add(network, study, "imaging").exit_code != 0
+    (study / "IM2").write_bytes(image(AdditionalPatientHistory="HIV infection"))
+    assert "converted to 1 FHIR record" in add(network, study, "imaging").stderr
+
+    listed = network.ask("record", "list", *NORTH)["records"][:2]
+    assert [(each["year"], can_read(network, each["record"])) for each in listed] == [(2024, False)] * 2
 
 
 def test_an_import_says_that_a_document_is_missing_or_cannot_be_read(network):

@@ -10,7 +10,7 @@ from pydicom import Dataset
 from pydicom.uid import DeflatedExplicitVRLittleEndian, ExplicitVRLittleEndian, ImplicitVRLittleEndian
 
 from caretrace.protocol.codes import CATEGORIES
-from node.formats.analysis import contents
+from node.formats.analysis import contents, large_files
 from node.formats.analysis.classification import (
     NO_CONTENT,
     UNREAD,
@@ -20,10 +20,10 @@ from node.formats.analysis.classification import (
     security_labels,
 )
 from node.formats.analysis.contents import embedded_documents_in
+from node.formats.analysis.large_files import read_stream_as_resource
 from node.formats.dicom import dicom_to_resource
-from node.formats.fhir import file_formats
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import UNREADABLE, read_file_as_resource, read_stream_as_resource
+from node.formats.fhir.file_formats import UNREADABLE, read_file_as_resource
 from node.formats.fhir.patient_matching import PatientReferenceMatcher, patient_identifiers_in
 from tests.support.clinical_files import ALLERGIES, FILES, cda, dicom, encoded, in_hl7, letter, message, zipped
 
@@ -230,8 +230,8 @@ def test_any_damage_to_a_file_gives_a_filing_and_no_crash(name):
 
 
 def test_files_too_large_to_hold_are_filed_by_their_beginning_or_shut(monkeypatch):
-    monkeypatch.setattr(file_formats, "RESOURCE_BYTES_MAX", 2000)
-    monkeypatch.setattr(file_formats, "HEAD_BYTES", 1000)
+    monkeypatch.setattr(large_files, "RESOURCE_BYTES_MAX", 2000)
+    monkeypatch.setattr(large_files, "HEAD_BYTES", 1000)
     long_letter = cda(body="<p>text</p>" * 500).encode()
 
     def large(content):

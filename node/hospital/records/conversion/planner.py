@@ -23,6 +23,7 @@ from node.formats.analysis.identity_keys import (
     new_content_hasher,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.conversion.dicom_studies import shorten_studies
 from node.formats.conversion.disputes import DISPUTED_RESULT, build_dispute_excerpt
 from node.formats.conversion.facts import (
     UNKNOWN_ORDER,
@@ -257,8 +258,9 @@ class ConversionPlanner:
         ):
             return b"", ""
         if held.locate(version, entry).size_bytes > RESOURCE_BYTES_MAX:
-            return b"", ""
-        content = b"".join(held.content(version, entry))
+            content = shorten_studies(held.content(version, entry))
+        else:
+            content = b"".join(held.content(version, entry))
         return content if role or is_convertible(content, read_file_as_resource(content)) else b"", system
 
     def _find_stated_topics(self, content: bytes) -> None:

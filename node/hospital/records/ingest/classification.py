@@ -22,8 +22,8 @@ from node.formats.analysis.classification import (
     sort_strictest_first,
 )
 from node.formats.analysis.identity_keys import NOT_STRICT, RESULTS
+from node.formats.analysis.large_files import read_stream_as_resource
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.formats.fhir.file_formats import read_stream_as_resource
 from node.hospital.member.custodian import Custodian
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.labels.tags import decode_label_tags

@@ -26,13 +26,14 @@ from node.formats.analysis.identity_keys import (
     deduplication_keys_of,
     deduplication_keys_of_content,
 )
+from node.formats.analysis.large_files import LargeFileOutline
+from node.formats.conversion.dicom_studies import has_studies
 from node.formats.conversion.originals import is_convertible, parse_original
 from node.formats.conversion.settings import NO_SETTINGS, ConversionSettings
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.file_formats import (
     BEGINNING_BYTES,
     RESOURCE_BYTES_MAX,
-    LargeFileOutline,
     is_classifiable,
     read_file_as_resource,
 )
@@ -525,7 +526,11 @@ class IngestService:
             facts = changed(
                 await in_thread(deduplication_keys_of, resource, entry.system, entry.url), content=digest, value=digest
             )
-        return changed(entry.delivery, resource=resource, facts=_with_source(facts, entry.delivery), warnings=warnings)
+        about = entry.delivery.about
+        if entry.converts and resource and await in_thread(has_studies, resource):
+            about = _as_original(about)
+        facts = _with_source(facts, entry.delivery)
+        return changed(entry.delivery, resource=resource, facts=facts, about=about, warnings=warnings)
 
     async def _filed(
         self, delivery: IngestItem, inherited: InheritedFromDuplicates
@@ -584,13 +589,15 @@ def _parsed(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) -> I
     facts = deduplication_keys_of_content(delivery.content, resource, entry.system, entry.url)
     metadata = delivery.about
     if entry.converts and is_convertible(delivery.content, resource):
-        is_labelled = {*metadata.sensitivities} - {*metadata.guessed} - NOT_STRICT
-        metadata = replace(
-            metadata,
-            role=ConversionRoleFlags.ORIGINAL
-            | (ConversionRoleFlags.LABELLED if is_labelled else ConversionRoleFlags.NONE),
-        )
+        metadata = _as_original(metadata)
     return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=metadata, original=original)
+
+
+def _as_original(metadata: RecordMetadata) -> RecordMetadata:
+    role = ConversionRoleFlags.ORIGINAL
+    if {*metadata.sensitivities} - {*metadata.guessed} - NOT_STRICT:
+        role |= ConversionRoleFlags.LABELLED
+    return replace(metadata, role=role)
 
 
 def _with_source(facts: DeduplicationKeys, delivery: IngestItem) -> DeduplicationKeys:

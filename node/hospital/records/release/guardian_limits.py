@@ -16,9 +16,9 @@ from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.codes import NOT_FOR_GUARDIANS
 from node.formats.analysis.classification import labels_with_attachments
 from node.formats.analysis.identity_keys import NOT_STRICT
+from node.formats.analysis.large_files import read_stream_as_resource
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import read_stream_as_resource
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.member.peer_service import PeerRpcMethod, optional_codec

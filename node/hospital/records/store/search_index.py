@@ -31,9 +31,9 @@ from caretrace.protocol.record import (
 )
 from caretrace.protocol.transaction import calls_of
 from caretrace.protocol.treatment import DeclareTreatment
+from node.formats.analysis.large_files import read_stream_as_resource
 from node.formats.analysis.search_fields import AMBIGUOUS, SearchFields, search_fields_of
 from node.formats.fhir.elements import FhirError
-from node.formats.fhir.file_formats import read_stream_as_resource
 from node.formats.fhir.search import DATES, Span, span_of_days
 from node.formats.text_extraction import PDF
 from node.hospital.member.context import MemberContext

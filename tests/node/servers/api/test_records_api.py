@@ -11,7 +11,7 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import Release, decrypt_stream, open_data_key, open_pointer
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.codes import categories_in
-from node.formats.fhir import file_formats
+from node.formats.analysis import large_files
 from node.hospital.records.ingest import service as ingest
 from node.hospital.records.store.held_records import read_record_categories_and_dates
 from node.ledger.contracts.entries import RECORDS
@@ -296,7 +296,7 @@ async def test_a_huge_resource_is_filed_by_what_it_says_beside_its_attachments_o
     is_once: bool,
 ) -> None:
     monkeypatch.setattr(ingest, "SMALL_BYTES_MAX", 1000)
-    for module in (ingest, file_formats):
+    for module in (ingest, large_files):
         monkeypatch.setattr(module, "RESOURCE_BYTES_MAX", 200_000)
     resource = {"resourceType": "Observation", "category": [{"coding": [{"code": "GE"}]}]}
     contents = (
@@ -317,7 +317,7 @@ async def test_a_huge_resource_is_filed_by_what_it_says_beside_its_attachments_o
         location = open_pointer(north.custodian.encryption_secrets, record.pointer, record.commitment)
         filed.append((read_record_categories_and_dates(record, location).categories, len(record.tags)))
     assert filed[:2] == [(("genetics", "laboratory"), 0)] * 2
-    assert (set(filed[2][0]), filed[2][1]) == (set(categories_in(0)), len(file_formats.UNREADABLE["meta"]["security"]))
+    assert (set(filed[2][0]), filed[2][1]) == (set(categories_in(0)), len(large_files.UNREADABLE["meta"]["security"]))
     assert filed[3] == (("laboratory",), 0)
 
 
