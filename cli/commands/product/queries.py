@@ -319,8 +319,8 @@ _TO_DO = {
     "arriving": "receive the shipment first: caretrace product shipments",
     "packed": "take it out of its container first: caretrace product unpack",
 }
-_UNPROVABLE_VERDICTS = ("not-here", "cannot-say", "scan-again", "expired", "dispensed")
-"""Verdicts that a node may give although its proof says genuine: a proof shows neither the holder nor the present."""
+_UNPROVABLE_VERDICTS = ("not-here", "cannot-say", "scan-again", "expired", "dispensed", "recalled")
+"""A node may give these although its proof says genuine: a proof lacks the holder, the present and local recalls."""
 _TAKEN_OUT = "do not use it: it was taken out of use for good"
 # The same in GS1's terms, or shown on a line of its own.
 _NOT_SHOWN = {"current", "data", "height", "proven", "reason", "responderGLN", "time", "verificationTimestamp"}

@@ -7,7 +7,7 @@ from msgspec import UNSET
 
 from caretrace.answers import product as answers
 from caretrace.protocol.product_state import HoldingEntry, LotEntry, Runs, unit_count, without
-from node.hospital.supply_chain.local_recalls import LocalRecallStore
+from node.hospital.supply_chain.local_recalls import LocalRecallStore, count_recalled
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.stock import StockLocator
 from node.hospital.supply_chain.stock_store.store import StockStore
@@ -97,14 +97,10 @@ class IncomingGoodsQueries:
             lot=lot.lot,
             expires=format_time_s(lot.expiry_s),
             packs=count,
-            recalled_packs=sum(self._count_recalled(lot, *each) for each in parts),
+            recalled_packs=sum(count_recalled(self._stock, self._local_recalls, *each) for each in parts),
             quarantined_packs=sum(self._count_quarantined(*each) for each in parts) or UNSET,
             serials=sorted(filter(None, map(self._serials.printed, units))) if has_serials else None,
         )
-
-    def _count_recalled(self, lot: LotEntry, series: bytes, runs: Runs) -> int:
-        is_recalled_here = self._local_recalls.names(lot.gtin, lot.lot, None) == "recalled"
-        return unit_count(runs if is_recalled_here else self._stock.recalled(series, runs))
 
     def _count_quarantined(self, series: bytes, runs: Runs) -> int:
         entry, _ = self._stock.series_and_lot(series)

@@ -22,6 +22,7 @@ from caretrace.protocol.product_state import (
 )
 from node.hospital.supply_chain.deliveries import REPORT
 from node.hospital.supply_chain.implants import ImplantRegistry
+from node.hospital.supply_chain.local_recalls import LocalRecallStore, count_recalled
 from node.hospital.supply_chain.recalls import RecallReportWorker
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.shipment_terms import ShipmentPrice, ShipmentTerms
@@ -65,6 +66,7 @@ class InventoryQueries:
         stock: StockLocator,
         reports: RecallReportWorker,
         implants: ImplantRegistry,
+        local_recalls: LocalRecallStore,
     ) -> None:
         """Read only."""
         self._member = member
@@ -74,6 +76,7 @@ class InventoryQueries:
         self._stock = stock
         self._reports = reports
         self._implants = implants
+        self._local_recalls = local_recalls
 
     def held(self) -> answers.StockList:
         """Return how many packs of each lot this member holds, and its closed containers."""
@@ -88,7 +91,7 @@ class InventoryQueries:
                 series = SERIES.get(state, stock.series)
                 assert series is not None, "units in a holding were commissioned"
                 lots[series.lot] += unit_count(stock.runs)
-                recalled[series.lot] += unit_count(self._stock.recalled(stock.series, stock.runs))
+                recalled[series.lot] += count_recalled(self._stock, self._local_recalls, stock.series, stock.runs)
             if entry.is_closed:
                 sscc = self._stock_store.holdings.label_of(holding)
                 units = sum(unit_count(stock.runs) for stock in entry.stock)

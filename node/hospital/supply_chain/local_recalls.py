@@ -11,7 +11,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from caretrace.protocol.product import Run, lot_id
-from caretrace.protocol.product_state import LOTS
+from caretrace.protocol.product_state import LOTS, Runs, unit_count
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.serials import is_placeholder_serial
@@ -96,6 +96,18 @@ class LocalRecallStore:
         key = recall.gtin.encode()
         with self._changing:
             self._rows.put(key, _with_other_ids([recall], self._rows.get(key) or []))
+
+
+def count_recalled(stock: StockLocator, local: LocalRecallStore, series: bytes, runs: Runs) -> int:
+    """Count the units that are recalled on the ledger, or here with their whole lot."""
+    _, lot = stock.series_and_lot(series)
+    try:
+        if local.names(lot.gtin, lot.lot, None) == "recalled":
+            return unit_count(runs)
+    except VaultError as error:
+        # The pharmacy's page reports the damage, and the counter refuses this product.
+        log.error("the packs of %s are counted without its local recalls: %s", lot.gtin, error)
+    return unit_count(stock.recalled(series, runs))
 
 
 class LotRecall(NamedTuple):

@@ -91,7 +91,14 @@ class SupplyChainComponents:
         )
         self.trace = PackTracer(ledger, self.stock_store, self.stock)
         self.inventory = InventoryQueries(
-            custodian.member, ledger, self.stock_store, self.serials, self.stock, self.reports, self.implants
+            custodian.member,
+            ledger,
+            self.stock_store,
+            self.serials,
+            self.stock,
+            self.reports,
+            self.implants,
+            finder.local,
         )
         self.arrivals = IncomingGoodsQueries(ledger, self.stock_store, self.serials, self.stock, finder.local)
         self.unverified_recipients = UnverifiedRecipients(context.member, finder, self.implants)

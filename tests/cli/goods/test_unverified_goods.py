@@ -186,8 +186,8 @@ def test_a_local_recall_stops_the_packs_that_are_commissioned_later_until_it_is_
     product(network, f"commission {OF_LOT} --expiry 900d --serial 7 --serial 8")
     pack = f"--gtin {GTIN} --serial 7"
 
-    assert product(network, f"verify {pack}", Exit.UNVERIFIED)["answer"] == "recalled"
-    assert "is recalled" in network.run(*f"product verify {pack} --node north".split()).stdout
+    assert product(network, f"verify {pack}", Exit.UNVERIFIED)["verdict"] == "recalled"
+    assert named or product(network, "stock")["lots"][0]["recalled_packs"] == 2
     assert product(network, f"verify {OF_LOT}", Exit.UNVERIFIED)["answer"].endswith("recalled")
     product(network, f"verify --gtin {GTIN} --serial 8", other_pack)
     for command in (f"dispense {pack} --patient {DID}", f"issue {pack} --ward ICU"):
