@@ -15,6 +15,7 @@ import pytest
 from testnet.histories.generator import generate_history
 from testnet.histories.model import NORTH, SOUTH, ZONE, Culture, ImagingReport, Panel
 from testnet.histories.rosa import rosa_history
+from tests.simulation.whole.steady_trio import run_steadily
 from tests.support.history_routes import history_route
 from tests.support.required_programs import require_nodejs
 from tests.support.source_tree import ROOT
@@ -31,33 +32,33 @@ HISTORIES_IN_A_NETWORK = 10
 
 
 @pytest.mark.slow
-async def test_rosa_has_her_true_chart(tmp_path):
-    await check(tmp_path, {"Rosa": rosa_history(datetime.now(ZONE).date())}, "hl7")
+def test_rosa_has_her_true_chart(tmp_path):
+    check(tmp_path, {"Rosa": rosa_history(datetime.now(ZONE).date())}, "hl7")
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("route", ROUTES)
-async def test_each_route_gives_the_true_chart(tmp_path, route, pytestconfig):
+def test_each_route_gives_the_true_chart(tmp_path, route, pytestconfig):
     """With ``--seed``, this replays one history of the long test."""
     seed = pytestconfig.getoption("--seed")
-    await check_generated(tmp_path, route, range(2) if seed is None else [seed])
+    check_generated(tmp_path, route, range(2) if seed is None else [seed])
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("first_seed", range(0, 50, HISTORIES_IN_A_NETWORK))
-async def test_each_route_gives_the_true_chart_of_many_histories(tmp_path, route, first_seed):
-    await check_generated(tmp_path, route, range(first_seed, first_seed + HISTORIES_IN_A_NETWORK))
+def test_each_route_gives_the_true_chart_of_many_histories(tmp_path, route, first_seed):
+    check_generated(tmp_path, route, range(first_seed, first_seed + HISTORIES_IN_A_NETWORK))
 
 
-async def check_generated(folder, route, seeds):
+def check_generated(folder, route, seeds):
     today = datetime.now(ZONE).date()
     hospitals = (NORTH, SOUTH) if route == "pilot" else (NORTH,)
     histories = {f"seed {seed}": generate_history(seed, today, hospitals) for seed in seeds}
-    await check(folder, histories, "hl7" if route == "pilot" else route)
+    check(folder, histories, "hl7" if route == "pilot" else route)
 
 
-async def check(folder, histories, route):
+async def send_and_read(folder, histories, route):
     """The patients share a network, so a fact in the wrong chart is a difference too."""
     responses = {}
     charts = []
@@ -67,6 +68,12 @@ async def check(folder, histories, route):
             found = [each for kind in KINDS for each in await routed.search(kind)]
             responses[name] = (found, await routed.summary())
             charts.append(await routed.records_of_the_pages())
+    return responses, charts
+
+
+def check(folder, histories, route):
+    # Without threads, a run is much faster, and no timeout depends on the machine.
+    responses, charts = run_steadily(0, lambda: send_and_read(folder, histories, route))
     differences = [
         f"{name}, {difference}"
         for name, sections in zip(histories, summarise_in_pages(charts), strict=True)
