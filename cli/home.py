@@ -5,10 +5,11 @@ import os
 import shlex
 import signal
 import time
+import tomllib
 from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO, Literal
@@ -24,8 +25,9 @@ from caretrace.keys.private_file import sync_folder, write_private
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, GenesisError, Member, load_file
 from cli.command import read_file_bounded, user_name_of_uid
-from node.config import format_multiaddr, parse_config
-from node.home import Home
+from cli.settings_file import with_settings
+from node.config import format_multiaddr, parse_config, parse_multiaddr
+from node.home import Home, load_config
 
 USUAL_PORT = 4101
 YEARS = click.IntRange(0, 200)
@@ -269,9 +271,41 @@ def card_path_beside_key(organisation_key: Path) -> Path:
     return organisation_key.with_name(f"{organisation_key.stem}.card.json")
 
 
-def set_retention(settings: NewHomeSettings, years: int) -> None:
-    """Write the settings of a home that was just created again, with its retention."""
-    write_private(settings.home.config_file, _config_text(replace(settings, retain_years=years)).encode(), replace=True)
+def save_settings(home: Home, values: Mapping[str, object]) -> None:
+    """Write top-level settings to a home's ``config.toml``, unless it states these values already.
+
+    Raises:
+        ConfigError: the node would not start with them.
+    """
+    before = home.config_file.read_text("utf-8")
+    after = with_settings(before, {(name,): value for name, value in values.items()})
+    parse_config(after.encode(), os.environ)
+    if tomllib.loads(after) != tomllib.loads(before):
+        with run_as_home_owner(home.path):
+            write_private(home.config_file, after.encode(), replace=True)
+
+
+def require_same_home(home: Home, options: Mapping[str, object]) -> None:
+    """Refuse options that contradict an existing home. They are given by name, and None is an omitted one.
+
+    Raises:
+        CareTraceError: names the first that differs.
+    """
+    card = load_card(home.card_file)
+    config = load_config(home, {})
+    host, port = parse_multiaddr(card.addresses[0])
+    stored = {
+        "--name": card.name,
+        "--host": host,
+        "--port": port,
+        "--role": card.roles[0],
+        "--http": config.http_tcp,
+        "--retain-years": config.retain_years,
+    }
+    for option, value in options.items():
+        if value is not None and str(value).lower() != str(stored[option]).lower():
+            hint = f"omit {option}, or give that value. Another hospital needs another --home"
+            raise usage_error(f"{home.path} was created with {option} {stored[option]}", hint)
 
 
 def require_member_name(name: str) -> None:

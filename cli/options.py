@@ -117,6 +117,9 @@ protocol = click.option(
     show_default=True,
     help="Protocol version of a new network. Choose 6 if nobody uses a release older than 0.8.0.",
 )
+if_needed_option = click.option(
+    "--if-needed", is_flag=True, help="Do only what is not done yet, so that a script can be run again."
+)
 allow_fewer = click.option(
     "--allow-fewer-than-four", "allow_fewer", is_flag=True, help="Accept so few validators that none may be dishonest."
 )

@@ -1,7 +1,10 @@
 """Prompts and status messages of interactive commands. All of it goes to standard error."""
 
+import select
 import sys
+import termios
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeVar
 
 import click
@@ -63,3 +66,30 @@ def ask_yes_or_no(question: str, option: str) -> bool:
     while (answer := prompt_user(f"{question} (yes or no)", option).lower()) not in ("y", "yes", "n", "no"):
         pass
     return answer.startswith("y")
+
+
+def has_terminal() -> bool:
+    """Tell whether somebody can see a question, and answer it."""
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def ask_briefly(question: str, read: Callable[[str], T], correction: str, patience_s: int) -> T | None:
+    """Ask in a terminal; return None without an answer in time. So an older script that types answers goes on."""
+    with suppress(KeyboardInterrupt):
+        while True:
+            click.echo(f"{question} (Enter or {patience_s} s: later): ", nl=False, err=True)
+            if not (select.select([sys.stdin], [], [], patience_s)[0] and (answer := sys.stdin.readline().strip())):
+                break
+            try:
+                return read(answer)
+            except click.BadParameter:
+                click.echo(correction, err=True)
+    # The shell must not get half an answer.
+    discard_typed_input()
+    click.echo(err=True)
+    return None
+
+
+def discard_typed_input() -> None:
+    """Drop what was typed in the terminal, and has not been read."""
+    termios.tcflush(sys.stdin, termios.TCIFLUSH)

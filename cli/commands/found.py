@@ -18,10 +18,13 @@ from caretrace.protocol.block import (
 )
 from caretrace.protocol.genesis import (
     KEY_KINDS,
+    Genesis,
     Member,
     Parameters,
 )
-from cli.command import CommandGroup, CommandResult
+from caretrace.protocol.invite import INVITE_BYTES_MAX
+from caretrace.protocol.versions import FOUNDING, RELEASED
+from cli.command import CommandGroup, CommandResult, read_file_bounded
 from cli.founding.ceremony import host_founding
 from cli.founding.draft import (
     GenesisDraft,
@@ -35,11 +38,13 @@ from cli.founding.draft import (
     save_draft,
     sign_draft,
 )
-from cli.founding.first_vote import start_founder
+from cli.founding.first_start import start_founder
+from cli.founding.invitation import is_invitation
 from cli.founding.new_member import NewHospitalOptions, new_hospital_options, prepare_member_home
 from cli.home import (
     card_path_beside_key,
     load_card,
+    load_genesis,
 )
 from cli.layout import printable
 from cli.options import FILE, allow_fewer, engine, passphrase_option, protocol
@@ -59,10 +64,21 @@ class _FoundCommand(CommandGroup):
             args = ["online" if any(each.partition("=")[0] == "--wait" for each in args) else "draft", *args]
         return super().parse_args(ctx, args)
 
+    @override
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        super().format_options(ctx, formatter)
+        records = (each.get_help_record(ctx) for each in self.commands["online"].params)
+        with formatter.section("Options of found --wait"):
+            formatter.write_dl([each for each in records if each])
+
 
 @click.group(cls=_FoundCommand)
 def found() -> None:
-    """Found a network: with one invitation (--wait N), or by passing files on."""
+    """Found a network: with one invitation (--wait N), or by passing files on.
+
+    `caretrace found --wait 4` is short for `found online`, and has the options below. With files, use `found draft` and
+    `found sign`.
+    """
 
 
 _network = click.option("--network", default="caretrace", show_default=True, help="The network's name.")
@@ -75,6 +91,12 @@ _limits = click.option(
 @click.option(
     "--wait", "count", metavar="N", type=click.IntRange(2, 100), required=True, help="How many founders, with you."
 )
+@click.option("--invitation-file", metavar="FILE", type=FILE, help="Also write the invitation there, for a script.")
+@click.option(
+    "--for-older-programs",
+    is_flag=True,
+    help=f"Begin with protocol version {FOUNDING}, which releases 0.5.0 to 0.7.0 accept, and vote for the newer ones.",
+)
 @new_hospital_options
 @_network
 @_limits
@@ -82,6 +104,8 @@ _limits = click.option(
 @allow_fewer
 def found_network_online(
     count: int,
+    invitation_file: Path | None,
+    for_older_programs: bool,
     options: NewHospitalOptions,
     network: str,
     changes: tuple[str, ...],
@@ -91,15 +115,46 @@ def found_network_online(
     """Invite the other founders, found the network with them, and start this node.
 
     You can leave out the word `online`. The command creates the home, and prints an invitation for caretrace join. All
-    founders then compare six words by telephone. Their nodes start, and vote for the newest protocol version.
+    founders then compare six words by telephone. Each says whether it shares for treatment, and the nodes start.
 
     The node gets a random passphrase: in the file that its service reads, or else in HOME.passphrase.
     """
     parameters = _parameters(changes, default_parameters(engine))
     parameters_for_validator_count(count, parameters, engine, allow_fewer=allow_fewer)
+    if invitation_file and invitation_file.exists():
+        _require_invitation_in(invitation_file)
     me = prepare_member_home(options, signs=True)
-    write = partial(draft_genesis, network, parameters=parameters, engine=engine, allow_fewer=allow_fewer)
-    return start_founder(me, host_founding(me, count, write, yes=options.yes), starts=not options.no_start)
+    if me.has_joined:
+        _require_same_network(load_genesis(me.home), count, network, engine, changes)
+        return start_founder(me, options)
+    version = FOUNDING if for_older_programs else RELEASED
+    write = partial(
+        draft_genesis, network, parameters=parameters, engine=engine, allow_fewer=allow_fewer, version=version
+    )
+    founded = host_founding(me, count, write, yes=options.yes, invitation_file=invitation_file)
+    return start_founder(me, options, founded.voters)
+
+
+def _require_invitation_in(file: Path) -> None:
+    """Refuse to overwrite anything but an empty file or an earlier invitation."""
+    content = read_file_bounded(file, INVITE_BYTES_MAX).decode(errors="replace")
+    if content and not is_invitation(content):
+        raise usage_error(f"{file} exists, and is no invitation", "choose another --invitation-file")
+
+
+def _require_same_network(
+    genesis: Genesis, count: int, network: str, engine: EngineName, changes: Sequence[str]
+) -> None:
+    body = genesis.body
+    agreement = {
+        "--wait": len(body.members) == count,
+        "--network": body.name == network,
+        "--engine": body.engine == engine,
+        "--parameter": _parameters(changes, genesis.parameters) == genesis.parameters,
+    }
+    if differing := [option for option, agrees in agreement.items() if not agrees]:
+        detail = f"this home belongs to a network that was founded with another {' and '.join(differing)}"
+        raise CareTraceError("genesis.exists", detail, hint="correct the options, or give another --home")
 
 
 @found.command(

@@ -1,15 +1,13 @@
 """``caretrace init``: creates a node's home and its keys."""
 
-import select
-import sys
-import termios
-from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
 import click
+from click.core import ParameterSource
 
 from caretrace.client.errors import usage_error
+from caretrace.client.wallet import load_organisation_key
 from cli.command import CliCommand, CommandResult, wants_json
 from cli.home import (
     ABOUT_RETENTION,
@@ -21,12 +19,15 @@ from cli.home import (
     card_path_beside_key,
     create_home,
     listen_addresses_for,
+    load_card,
     require_member_name,
-    set_retention,
+    require_same_home,
+    save_settings,
 )
 from cli.layout import format_fields
-from cli.options import FILE, FOLDER, new_passphrase_options
+from cli.options import FILE, FOLDER, if_needed_option, new_passphrase_options
 from cli.passphrases import CliPassphraseSource
+from cli.prompts import ask_briefly, has_terminal
 from cli.session import resolve_home
 from node.config import format_multiaddr
 
@@ -67,6 +68,7 @@ _NOT_APART = (
     envvar="CARETRACE_RETAIN_YEARS",
     help="How long your law requires you to keep a record that its patient wants erased.",
 )
+@if_needed_option
 @new_passphrase_options
 def init_node_home(
     name: str,
@@ -79,6 +81,7 @@ def init_node_home(
     rejoin: Path | None,
     organisation_passphrase_file: Path | None,
     retain_years: int | None,
+    if_needed: bool,
     passphrases: CliPassphraseSource,
     no_passphrase: bool,
 ) -> CommandResult:
@@ -97,6 +100,13 @@ def init_node_home(
         raise usage_error("use either --no-passphrase or --organisation-passphrase-file")
     place = resolve_home(home)
     cold = rejoin or organisation_key or Path(f"{name}-organisation.key")
+    fields = {"name": name, "home": str(place.path), "card": str(place.card_file), "organisation_key": str(cold)}
+    if if_needed and place.config_file.exists():
+        require_same_home(place, _given_home_options())
+        if cold.exists() and load_organisation_key(cold).did != load_card(place.card_file).member().organisation_key:
+            raise usage_error(f"{cold} is not the organisation key of {name}'s home", "--organisation-key FILE")
+        found = CommandResult(fields | {"retain_years": retain_years, "created": False}, format_fields(fields.items()))
+        return found.with_sentence(f"{name} has its home in {place.path} already.")
     cold_source = CliPassphraseSource(organisation_passphrase_file) if organisation_passphrase_file else passphrases
     wanted = NewHomeSettings(
         home=place,
@@ -114,20 +124,30 @@ def init_node_home(
         retain_years=retain_years,
     )
     create_home(wanted)
-    is_attended = not (no_passphrase or passphrases.is_given) and sys.stdin.isatty() and sys.stderr.isatty()
+    is_attended = not (no_passphrase or passphrases.is_given) and has_terminal()
     if retain_years is None and is_attended and not wants_json():
         retain_years = _ask_retention()
         if retain_years is not None:
-            set_retention(wanted, retain_years)
-    fields = {"name": name, "home": str(place.path), "card": str(place.card_file), "organisation_key": str(cold)}
+            save_settings(place, {"retain_years": retain_years})
     warning = _about_cold_key(cold, name, is_new=not rejoin)
     if passphrases.is_given and wanted.passphrase and wanted.passphrase == wanted.organisation_passphrase:
         warning += f"\n\nNote: {_NOT_APART}"
     if retain_years is None:
         warning += f"\n\nNote: {RETENTION_UNSET}. Before the first record, {SET_RETENTION}."
-    made = CommandResult(fields | {"retain_years": retain_years}, format_fields(fields.items()))
+    made = CommandResult(fields | {"retain_years": retain_years, "created": True}, format_fields(fields.items()))
     made = made.with_sentence(f"{name} has a home and keys in {place.path}.", f"its card: {place.card_file}")
     return made.followed_by(f"\n\n{warning}")
+
+
+def _given_home_options() -> dict[str, object]:
+    """Return the options that describe the home. A default must not contradict a setting that was changed since."""
+    context = click.get_current_context()
+    return {
+        each.opts[0]: context.params[name]
+        for each in context.command.params
+        if (name := each.name or "") in ("name", "host", "port", "role", "http_tcp", "retain_years")
+        and context.get_parameter_source(name) is ParameterSource.COMMANDLINE
+    }
 
 
 def _about_cold_key(file: Path, name: str, *, is_new: bool) -> str:
@@ -138,18 +158,6 @@ def _about_cold_key(file: Path, name: str, *, is_new: bool) -> str:
 def _ask_retention() -> int | None:
     """Ask for the years; None without an answer. A script that types the passphrases does not expect this prompt."""
     click.echo(ABOUT_RETENTION, err=True)
-    with suppress(KeyboardInterrupt):
-        while True:
-            click.echo(
-                f"For how many years must you keep records (Enter or {_ANSWER_S} s: later): ", nl=False, err=True
-            )
-            if not (select.select([sys.stdin], [], [], _ANSWER_S)[0] and (answer := sys.stdin.readline().strip())):
-                break
-            try:
-                return int(YEARS(answer))
-            except click.BadParameter:
-                click.echo(f"Type a number from {YEARS.min} to {YEARS.max}.", err=True)
-    # The shell must not get half an answer.
-    termios.tcflush(sys.stdin, termios.TCIFLUSH)
-    click.echo(err=True)
-    return None
+    correction = f"Type a number from {YEARS.min} to {YEARS.max}."
+    years: int | None = ask_briefly("For how many years must you keep records", YEARS, correction, _ANSWER_S)
+    return years

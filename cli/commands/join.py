@@ -21,14 +21,17 @@ from cli.command import CliCommand, CommandResult, read_file_bounded
 from cli.commands.members.invite import format_invite_fingerprint, invite_fields
 from cli.founding.admission import await_invite
 from cli.founding.ceremony import join_founding
-from cli.founding.first_vote import start_founder
+from cli.founding.first_start import start_founder, start_if_needed
 from cli.founding.invitation import is_invitation, read_invitation
 from cli.founding.new_member import NewHospitalOptions, new_hospital_options, prepare_member_home
 from cli.founding.spoken_words import card_fingerprint_words
 from cli.home import (
     format_home_option,
     load_card,
+    load_genesis,
     run_as_home_owner,
+    running_pid,
+    save_settings,
 )
 from cli.layout import format_fields
 from cli.options import FILE
@@ -36,7 +39,7 @@ from cli.passphrases import CliPassphraseSource
 from cli.prompts import print_status
 from cli.running import run_node
 from cli.session import resolve_home
-from cli.settings_file import with_settings
+from cli.sharing import format_sharing_command
 from cli.summary import Summary
 from node.home import Home, load_config
 
@@ -53,7 +56,8 @@ def join_network(invite_file: Path | None, waits: bool, options: NewHospitalOpti
     """Join the founders of a new network, or a network that exists.
 
     With the INVITATION that found --wait has printed, the command creates the home, signs the founding, and starts the
-    node. With --wait, it prints an invitation for a member instead. In both cases you compare six words by telephone.
+    node. The invitation may be in a file. With --wait, it prints an invitation for a member instead. In both cases you
+    compare six words by telephone.
 
     With the FILE of members invite and a home from init, it runs the node until it is stopped. A later member's node
     connects once the members have admitted its card. `caretrace status` shows what it is waiting for.
@@ -68,22 +72,29 @@ def join_network(invite_file: Path | None, waits: bool, options: NewHospitalOpti
         return _join_with_file(data, options)
     invitation = read_invitation(text, "founding")
     me = prepare_member_home(options, signs=True)
-    return start_founder(me, join_founding(me, invitation, yes=options.yes), starts=not options.no_start)
+    if not me.has_joined:
+        return start_founder(me, options, join_founding(me, invitation, yes=options.yes).voters)
+    if all(each.node_key != invitation.node_key for each in load_genesis(me.home).body.members):
+        detail = f"{me.home.path} belongs to another network than the invitation"
+        raise CareTraceError("genesis.exists", detail, hint="make another home for it")
+    return start_founder(me, options)
 
 
 def _join_later(options: NewHospitalOptions) -> CommandResult:
+    _refuse_sharing_option(options)
     me = prepare_member_home(options, signs=False)
-    data = await_invite(me, yes=options.yes)
-    found = load_invite(data)
-    _store_invite(me.home, data, found)
+    if not me.has_joined:
+        data = await_invite(me, yes=options.yes)
+        _store_invite(me.home, data, load_invite(data))
+    elif not me.home.invite_file.exists():
+        raise CareTraceError("genesis.exists", f"{me.home.path} is a founder's home", hint="caretrace status")
+    found = load_invite(me.home.invite_file.read_bytes())
     _say_card(me.home)
     if found.genesis.body.version > RELEASED:
         print_status("! This network follows a draft of the protocol. Use it only for tests.")
-        settings = with_settings(me.home.config_file.read_text("utf-8"), {("draft_protocol",): True})
-        with run_as_home_owner(me.home.path):
-            write_private(me.home.config_file, settings.encode(), replace=True)
+        save_settings(me.home, {"draft_protocol": True})
     if not options.no_start:
-        me.start()
+        start_if_needed(me)
         me.wait_until_responding()
     sentence = (
         f"{me.card.name} has the invite of {found.invite.inviter}. Its node connects once the members have voted."
@@ -93,8 +104,10 @@ def _join_later(options: NewHospitalOptions) -> CommandResult:
 
 
 def _join_with_file(data: bytes, options: NewHospitalOptions) -> CommandResult:
-    used = ("home", "no_start", "passphrase_file")
-    if unused := [name for name, value in asdict(options).items() if value not in (None, False) and name not in used]:
+    _refuse_sharing_option(options)
+    used = ("home", "no_start", "passphrase_file", "if_needed")
+    given = (name for name, value in asdict(options).items() if value is not None and value is not False)
+    if unused := [name for name in given if name not in used]:
         raise usage_error(
             f"--{unused[0].replace('_', '-')} requires an invitation or --wait", "caretrace init has it too"
         )
@@ -104,11 +117,14 @@ def _join_with_file(data: bytes, options: NewHospitalOptions) -> CommandResult:
     _check_invited(place, config.name, found)
     _store_invite(place, data, found)
     _say_card(place)
-    if not options.no_start:
+    is_running = options.if_needed and running_pid(place)
+    if not (options.no_start or is_running):
         return run_node(place, CliPassphraseSource(options.passphrase_file))
     fields = invite_fields(found) | {"home": str(place.path)}
     start = f"caretrace start {format_home_option(place.path)}"
     after = f"Compare chain_id and service_key with {found.invite.inviter} by telephone; then: {start}"
+    if is_running:
+        after = "Its node runs already."
     sentence = f"{config.name} has the invite of {found.invite.inviter} to the network {found.genesis.body.name}."
     members = f"members: {', '.join(each.name for each in found.invite.members)}"
     return (
@@ -116,6 +132,13 @@ def _join_with_file(data: bytes, options: NewHospitalOptions) -> CommandResult:
         .with_sentence(sentence, members, body=format_invite_fingerprint(found))
         .followed_by(f"\n\n{after}")
     )
+
+
+def _refuse_sharing_option(options: NewHospitalOptions) -> None:
+    """An invite does not say which members treat patients, so a later member learns its partners from the ledger."""
+    if options.share_for_treatment is not None:
+        hint = f"once the members have admitted this hospital: {format_sharing_command('KEY')}"
+        raise usage_error("--share-for-treatment is only for founders", hint)
 
 
 def _say_card(home: Home) -> None:

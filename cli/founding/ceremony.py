@@ -7,6 +7,7 @@ have the same draft. One command takes part in one draft only, so nobody can try
 import secrets
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from pathlib import Path
 
 from caretrace.client.errors import CareTraceError, Exit
@@ -39,7 +40,12 @@ _FETCH_S = 600.0
 
 
 def host_founding(
-    me: JoiningMember, count: int, write_draft: Callable[[Sequence[MemberCard]], GenesisDraft], *, yes: bool
+    me: JoiningMember,
+    count: int,
+    write_draft: Callable[[Sequence[MemberCard]], GenesisDraft],
+    *,
+    yes: bool,
+    invitation_file: Path | None = None,
 ) -> SignedGenesis:
     """Invite the other founders, have all sign a draft of their cards, and store the genesis.
 
@@ -49,8 +55,12 @@ def host_founding(
     invitation = Invitation("founding", me.card.addresses[0], me.card.member().node_key)
     name = me.card.name
     nonce = secrets.token_bytes(NONCE_BYTES)
-    with open_founding_session(me.node_seed, invitation.secret) as meeting:
+    with open_founding_session(me.node_seed, invitation.secret) as meeting, ExitStack() as undo:
         meeting.transport.listen(me.config.listen)
+        if invitation_file:
+            write_private(invitation_file, f"{invitation.text()}\n".encode(), replace=True)
+            # The next run of a script must not hand out the invitation of a founding that has failed.
+            undo.callback(invitation_file.unlink, missing_ok=True)
         print_status(f"Send this to the other founders, and call them:\n\n  caretrace join {invitation.text()}\n")
         hellos = _gather(meeting, _hello(me, nonce), count)
         draft = write_draft([each.card for each in hellos])
@@ -65,6 +75,7 @@ def host_founding(
             draft = with_signature(draft, guest, consent.signature)
         founded = SignedGenesis(draft.render(), tuple(each.card.name for each in hellos if each.votes))
         _store(me, founded)
+        undo.pop_all()
         _hand_out(meeting, founded, [each.card for each in hellos])
     return founded
 

@@ -227,9 +227,9 @@ def format_draft_summary(draft: GenesisDraft) -> str:
     ]
     lines += [f"  {each.name}: {', '.join((*each.roles, *each.addresses))}" for each in body.members]
     lines += [f"  unusual limit: {name} = {value}" for name, value in _unusual_limits(draft).items()]
-    if body.version != FOUNDING:
+    if body.version not in (FOUNDING, RELEASED):
         lines.append(f"It begins with protocol version {body.version}.")
-    elif RELEASED > FOUNDING:
+    elif body.version < RELEASED:
         lines.append(f"Your key signs this, and votes for protocol version {RELEASED} once the nodes run.")
         lines += [limits for version, limits in LIMITS_OF_OLDER_PROGRAMS.items() if version <= RELEASED]
     return "\n".join(lines)

@@ -1,7 +1,7 @@
-"""Takes a network that was just founded to the newest protocol version, by ordinary votes of its founders.
+"""The first votes of a new network. The founders' commands still have their organisation keys unlocked.
 
-The genesis names an older version, so that older releases accept it. The founders' commands still have their
-organisation keys unlocked, and vote as soon as their nodes run.
+They vote for sharing for treatment. If the genesis names an older protocol version, so that older releases accept it,
+they also vote for the newer ones.
 """
 
 import time
@@ -11,79 +11,52 @@ from datetime import datetime
 
 from caretrace.answers.members import Proposal
 from caretrace.answers.status import Status
-from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.errors import CareTraceError
 from caretrace.client.lookup import call_operation, fetch_current_status
+from caretrace.client.receipts import Receipt
 from caretrace.client.sending import encode_transaction_body, send
 from caretrace.client.session import Session
+from caretrace.client.writing import await_commit
 from caretrace.operations.members import PROPOSALS
 from caretrace.operations.operation import NoQuestion
+from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import Propose, Upgrade, VoteOn
-from caretrace.protocol.transaction import sign_body
-from caretrace.protocol.versions import FOUNDING, RELEASED, how_to_support
-from cli.command import CommandResult
-from cli.founding.meeting import SignedGenesis
-from cli.founding.new_member import JoiningMember, await_readiness, session_for_home
-from cli.home import load_genesis
+from caretrace.protocol.transaction import sign_body, transaction_id
+from caretrace.protocol.versions import how_to_support
+from cli.founding.new_member import JoiningMember, session_for_home
 from cli.prompts import print_status
-from cli.summary import StatusMark, Summary, format_count
+from cli.sharing import SHARING_PROPOSAL, fetch_sharing_proposal, is_accepted
+from cli.voting import approve_if_needed, fetch_proposals
 
+_UPGRADE = "The change of the protocol version"
+_OTHER_VOTES_S = 30.0
 _VOTING_S = 45
 _POLL_S = 0.25
 _MINUTE_S = 60
 _PATIENCE_S = 180.0
 
 
-def start_founder(me: JoiningMember, founded: SignedGenesis, *, starts: bool) -> CommandResult:
-    """Start a founder's node, take part in the first votes, and return the result of its command."""
-    genesis = load_genesis(me.home)
-    reasons = list[str]()
-    body = genesis.body
-    in_force = genesis.body.version
-    # Founders who have chosen another version than the usual one keep it.
-    versions = range(FOUNDING + 1, RELEASED + 1) if body.version == FOUNDING else range(0)
-    if starts:
-        print_status("All have signed. Starting the node.")
-        me.start()
-        reasons = await_readiness(me.home)
-        if versions and not reasons and len(founded.voters) >= genesis.validators.quorum:
-            in_force = _vote(me, founded.voters, versions)
-    if reasons:
-        state = "is not ready yet"
-    elif starts:
-        state = "is ready"
-    else:
-        state = "can start"
-    sentence = (
-        f"{me.card.name} has founded the network with {format_count(len(body.members) - 1, 'other')}, and {state}."
-    )
-    lines = [f"{reason}: caretrace doctor" for reason in reasons]
-    if missing := [str(each) for each in versions if each > in_force]:
-        lines.append(f"The founders must still vote for protocol version {', then '.join(missing)}. One proposes:")
-        lines.append(f"  caretrace members propose upgrade {missing[0]} --key {me.organisation_key}")
-    elif versions:
-        lines.append(f"The network follows protocol version {in_force}.")
-    summary = Summary(
-        sentence,
-        body="\n".join(lines + me.next_steps(has_started=starts)),
-        mark=StatusMark.WARNING if reasons else StatusMark.GOOD,
-    )
-    fields = {
-        "name": me.card.name,
-        "home": str(me.home.path),
-        "network": body.name,
-        "chain_id": genesis.chain_id.hex(),
-        "members": [member.name for member in body.members],
-        "organisation_key": str(me.organisation_key),
-        "ready": starts and not reasons,
-        "protocol": in_force,
-    }
-    return CommandResult(fields, summary.text(), exit_code=Exit.UNHEALTHY if reasons else Exit.OK)
+def vote_for_sharing(me: JoiningMember) -> None:
+    """Approve sharing for treatment, and give the other founders a moment to do the same."""
+    session = session_for_home(me.home)
+
+    def commit(payload: Value) -> Receipt:
+        return await_commit(session, _send(session, me, payload), time.monotonic())
+
+    with _reporting_failure("The vote on sharing for treatment"):
+        earlier = (each for each in fetch_proposals(session) if each.change.kind == SHARING_PROPOSAL.change.kind)
+        if any(each.status in ("accepted", "rejected") for each in earlier):
+            return  # A script that is run again must not reopen what the members have decided.
+        if approve_if_needed(session, me.card.name, SHARING_PROPOSAL, commit):
+            deadline = time.monotonic() + _OTHER_VOTES_S
+            while not is_accepted(fetch_sharing_proposal(session)) and time.monotonic() < deadline:
+                time.sleep(_POLL_S)
 
 
-def _vote(me: JoiningMember, voters: Sequence[str], versions: Sequence[int]) -> int:
-    """Propose or approve the versions, wait for those that are accepted, and return the version in force.
+def vote_for_versions(me: JoiningMember, voters: Sequence[str], versions: Sequence[int]) -> None:
+    """Propose or approve the versions, and wait for those that are accepted.
 
     All are proposed for the same minute, so the founders wait once. They then begin in consecutive blocks.
     """
@@ -91,21 +64,18 @@ def _vote(me: JoiningMember, voters: Sequence[str], versions: Sequence[int]) -> 
     name = me.card.name
     votes = name in voters and me.organisation_seed is not None
     proposes = votes and name == voters[0]
-    in_force = versions[0] - 1
     at_s = -(-(int(time.time()) + _VOTING_S) // _MINUTE_S) * _MINUTE_S
     accepted: dict[int, Proposal] = {}
-    with _reporting_failure():
+    with _reporting_failure(_UPGRADE):
         for version in versions:
             require_founders_support_version(fetch_current_status(session), version)
             if proposes:
                 _send(session, me, Propose(Upgrade(version, at_s * 1000).proposed_by(name), None))
             accepted[version] = _await_decision(session, me, version, votes=votes and not proposes)
     if accepted:
-        with _reporting_failure():
+        with _reporting_failure(_UPGRADE):
             newest = max(accepted)
             _await_version(session, me, accepted[newest], newest, causes_block=proposes)
-            in_force = newest
-    return in_force
 
 
 def require_founders_support_version(status: Status, version: int) -> None:
@@ -123,12 +93,12 @@ def require_founders_support_version(status: Status, version: int) -> None:
 
 
 @contextmanager
-def _reporting_failure() -> Iterator[None]:
+def _reporting_failure(step: str) -> Iterator[None]:
     """Name a failed step of the vote, and go on: the network is founded all the same."""
     try:
         yield
     except CareTraceError as error:
-        print_status(f"The change of the protocol version has not finished: {error.message}")
+        print_status(f"{step} has not finished: {error.message}")
 
 
 def _await_version(
@@ -174,9 +144,11 @@ def _is_upgrade(proposal: Proposal, version: int) -> bool:
     return (proposal.change.kind, proposal.change.version, proposal.change.holds) == ("upgrade", version, True)
 
 
-def _send(session: Session, me: JoiningMember, call: Propose | VoteOn) -> None:
+def _send(session: Session, me: JoiningMember, call: Value) -> str:
+    """Send a transaction in this founder's name, and return its id."""
     assert me.organisation_seed is not None, "only founders with their key at hand vote"
     body = encode_transaction_body(
         session, me.card.name, [me.card.member().organisation_key], DECLARED[type(call)].name, call
     )
     send(session, body, [sign_body(body, me.organisation_seed)])
+    return transaction_id(body).hex()

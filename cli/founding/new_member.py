@@ -28,14 +28,16 @@ from cli.home import (
     listen_addresses_for,
     load_card,
     require_member_name,
+    require_same_home,
+    save_settings,
 )
 from cli.lifecycle import await_node
-from cli.options import FILE, FOLDER, Function, with_options
+from cli.options import FILE, FOLDER, Function, if_needed_option, with_options
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_until_valid, print_status
 from cli.service import BackgroundProcess, SystemdService, home_and_service, node_arguments, passphrase_file_of
 from cli.session import CliNodeLocator
-from node.config import Config, format_multiaddr, is_multiaddr, parse_multiaddr
+from node.config import Config, format_multiaddr, is_multiaddr
 from node.home import Home, load_config
 
 _READY_S = 180.0
@@ -56,6 +58,13 @@ _OPTIONS = (
     click.option("--no-passphrase", is_flag=True, help="Create test keys without protection."),
     click.option("--yes", is_flag=True, help="Do not compare the words. Only if you run all the machines yourself."),
     click.option("--no-start", is_flag=True, help="Only prepare the home; caretrace start runs the node later."),
+    click.option(
+        "--share-for-treatment",
+        metavar="yes|no",
+        type=bool,
+        help="Whether clinicians read an admitted patient's records without a consent. A legal decision.",
+    ),
+    if_needed_option,
 )
 
 
@@ -76,6 +85,8 @@ class NewHospitalOptions:
     no_passphrase: bool
     yes: bool
     no_start: bool
+    share_for_treatment: bool | None
+    if_needed: bool
 
 
 def new_hospital_options(function: Function) -> Function:
@@ -90,7 +101,10 @@ def new_hospital_options(function: Function) -> Function:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoiningMember:
-    """A home with its keys unlocked. ``organisation_seed`` is None if that key is offline, or not needed."""
+    """A home with its keys unlocked. ``organisation_seed`` is None if that key is offline, or not needed.
+
+    ``has_joined`` says that the home belonged to a network before this command. ``node_seed`` is then empty.
+    """
 
     home: Home
     config: Config
@@ -98,6 +112,7 @@ class JoiningMember:
     service: SystemdService | None
     passphrase_file: Path | None
     organisation_key: Path
+    has_joined: bool
     node_seed: bytes = field(repr=False)
     organisation_seed: bytes | None = field(repr=False)
 
@@ -166,8 +181,10 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
         CareTraceError: the home belongs to a network already, or differs from the options.
     """
     home, service = home_and_service(options.home)
-    if home.genesis_file.exists():
-        raise CareTraceError("genesis.exists", f"{home.path} belongs to a network already", hint="caretrace status")
+    has_joined = home.genesis_file.exists()
+    if has_joined and not options.if_needed:
+        hint = "caretrace status. In a script that is run again, add --if-needed"
+        raise CareTraceError("genesis.exists", f"{home.path} belongs to a network already", hint=hint)
     if options.no_passphrase and (options.passphrase_file or options.organisation_passphrase_file):
         raise usage_error("use either --no-passphrase or files with passphrases")
     if service and options.passphrase_file not in (None, service.passphrase_file):
@@ -179,13 +196,24 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
     config = load_config(home, os.environ)
     card = load_card(home.card_file)
     node_keys = load_key_file(home.key_file)
-    _require_same(options, card, home)
-    if node_keys.is_sealed and not passphrase_file.exists():
+    described = {"--name": options.name, "--host": options.host, "--port": options.port, "--role": options.role}
+    require_same_home(home, described)
+    if has_joined:
+        require_same_home(home, {"--retain-years": options.retain_years})
+    elif options.retain_years is not None:
+        save_settings(home, {"retain_years": options.retain_years})
+    if node_keys.is_sealed and not passphrase_file.exists() and not has_joined:
         # The home is from init. The node will start without a terminal.
         passphrase = CliPassphraseSource().of(f"the node {card.name}")
         node_keys.open_secrets(passphrase)
         _store_passphrase(passphrase_file, passphrase)
     key_file = options.organisation_key or Path(f"{card.name}-organisation.key")
+    node_seed = b""
+    if has_joined:
+        # Only a missing vote needs a key now. The organisation's is usually offline by then.
+        signs = signs and bool(options.share_for_treatment) and key_file.exists()
+    else:
+        node_seed = CliPassphraseSource(passphrase_file).open(node_keys, f"the node {card.name}")["node"]
     return JoiningMember(
         home=home,
         config=config,
@@ -193,7 +221,8 @@ def prepare_member_home(options: NewHospitalOptions, *, signs: bool) -> JoiningM
         service=service,
         passphrase_file=passphrase_file if node_keys.is_sealed else None,
         organisation_key=key_file,
-        node_seed=CliPassphraseSource(passphrase_file).open(node_keys, f"the node {card.name}")["node"],
+        has_joined=has_joined,
+        node_seed=node_seed,
         organisation_seed=_open(key_file, card, options, created) if signs and not options.offline else None,
     )
 
@@ -247,14 +276,6 @@ def _host(text: str) -> str:
 def _store_passphrase(file: Path, passphrase: bytes) -> None:
     file.parent.mkdir(parents=True, exist_ok=True)
     write_private(file, passphrase + b"\n", replace=False)
-
-
-def _require_same(options: NewHospitalOptions, card: MemberCard, home: Home) -> None:
-    host, port = parse_multiaddr(card.addresses[0])
-    for option, stored in {"name": card.name, "host": host, "port": port, "role": card.roles[0]}.items():
-        if str(getattr(options, option) or stored).lower() != str(stored).lower():
-            hint = f"omit --{option}, or remove that home and its organisation key, and begin again"
-            raise usage_error(f"{home.path} was created with --{option} {stored}", hint)
 
 
 def _open(key_file: Path, card: MemberCard, options: NewHospitalOptions, created: NewHomeSettings | None) -> bytes:

@@ -11,6 +11,7 @@ from zoneinfo import ZoneInfo
 import msgspec
 
 from cli.settings_file import SettingPath, with_settings
+from cli.sharing import save_sharing_settings
 from node.config import CONVERTED_MESSAGES
 from node.home import Home
 from testnet.cluster import READY_TIMEOUT_S, Cluster, ClusterError, ClusterNode, catch_up, read_metrics
@@ -42,8 +43,6 @@ def pilot_settings(cluster: Cluster, hospital: Hospital) -> dict[SettingPath, ob
     settings: dict[SettingPath, object] = {
         ("patient_number_system",): hospital.mrn_system,
         ("national_identifier_system",): NATIONAL_SYSTEM,
-        ("register_without_key",): True,
-        ("discovery_partners",): [each.name for each in (NORTH, SOUTH) if each != hospital],
         ("source", "mllp"): cluster.place(hospital.name).mllp,
         ("source", "mllp_authority"): hospital.authority,
         ("source", "mllp_ack"): "received",
@@ -62,7 +61,9 @@ def pilot_settings(cluster: Cluster, hospital: Hospital) -> dict[SettingPath, ob
 def configure_pilot(cluster: Cluster, *, has_patients: bool) -> None:
     """Write the settings of a new network, before its nodes start."""
     for hospital in (NORTH, SOUTH):
-        file = Home(cluster.place(hospital.name).home).config_file
+        home = Home(cluster.place(hospital.name).home)
+        save_sharing_settings(home, (NORTH.name, SOUTH.name))
+        file = home.config_file
         file.write_text(with_settings(file.read_text("utf-8"), pilot_settings(cluster, hospital)), encoding="utf-8")
     _pending_file(cluster).write_bytes(msgspec.json.encode(_PendingSetup(datetime.now(ZONE).date(), has_patients)))
 

@@ -41,7 +41,7 @@ def confirm(*everybody: Dialogue) -> None:
 
 
 def test_four_founders_reach_the_newest_version_and_a_fifth_hospital_gets_its_invite(folder: Path) -> None:
-    north = hospital(folder, "north", "found", "--wait", "4")
+    north = hospital(folder, "north", "found", "--wait", "4", "--for-older-programs")
     invitation = north.hear(r"ct1-\w+")
     founders = [north, *(hospital(folder, name, "join", invitation) for name in ("east", "south", "west"))]
     confirm(*founders)
@@ -60,6 +60,35 @@ def test_four_founders_reach_the_newest_version_and_a_fifth_hospital_gets_its_in
     Dialogue(folder, *propose, "--home", "east", environment=OF_ORGANISATION).end()
     assert (folder / "harbour.card.json").read_bytes() == (folder / "harbour/card.json").read_bytes()
     assert (folder / "harbour/genesis.json").read_bytes() == (folder / "north/genesis.json").read_bytes()
+
+
+def test_a_script_founds_a_network_that_shares_and_its_second_run_restarts_nothing(folder: Path) -> None:
+    ports = {name: free_port() for name in ("north", "east", "south", "west")}
+
+    def begin(name: str, *words: str) -> Dialogue:
+        options = f"--name {name} --home {name} --host 127.0.0.1 --port {ports[name]} --retain-years 10 --no-passphrase"
+        answer = "no" if name == "west" else "yes"
+        return Dialogue(folder, *words, *options.split(), "--share-for-treatment", answer, "--yes", "--if-needed")
+
+    def run_script() -> dict[Path, bytes]:
+        north = begin("north", "found", "--wait", "4", "--invitation-file", "invitation")
+        until((folder / "invitation").exists)
+        for each in [north, *(begin(name, "join", "invitation") for name in ("east", "south", "west"))]:
+            shown = each.end()
+            assert (f"follows protocol version {RELEASED}" in shown, "0.7.0" in shown) == (True, False), shown
+        return {file: file.read_bytes() for pattern in ("*.pid", "config.toml") for file in folder.rglob(pattern)}
+
+    def ask_west(*words: str) -> dict:
+        return json.loads(Dialogue(folder, *words, "--home", "west", "--json").end())
+
+    before = run_script()
+    (folder / "east-organisation.key").unlink()
+    assert run_script() == before
+    until(lambda: [each["status"] for each in ask_west("members", "proposals")["proposals"]] == ["accepted"])
+    until(lambda: ask_west("status")["quorum"]["have"] == 4)
+
+    later = [ask_west("members", "share-for-treatment", "--key", "west-organisation.key") for _ in range(2)]
+    assert [(each["restarted"], each["restart_needed"]) for each in later] == [(True, False), (False, False)]
 
 
 def test_a_later_hospital_types_two_commands_without_systemd_and_validates_after_one_vote(folder: Path) -> None:

@@ -3,12 +3,12 @@
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
 
 import click
-import msgspec
 from msgspec import UNSET
 
 from caretrace.answers.members import Proposal, ProposedChange
@@ -24,7 +24,6 @@ from caretrace.client.lookup import (
 )
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
-from caretrace.keys.did import encode_did
 from caretrace.operations.members import PROPOSAL, PROPOSALS, OneProposal
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.block import majority, quorum
@@ -62,13 +61,21 @@ from cli.commands.members.transactions import (
 from cli.commands.members.upgrades import fetch_upgrade_planner
 from cli.founding.spoken_words import card_fingerprint_words
 from cli.home import load_card
-from cli.layout import format_table, is_brief, short_id, shorten_ids_and_times
+from cli.layout import format_fields, format_table, is_brief, short_id, shorten_ids_and_times
 from cli.lookup import find_equivocation_evidence
-from cli.options import FILE, allow_fewer, normalise_id_or_member_name, with_read_only_session
+from cli.options import FILE, allow_fewer, if_needed_option, normalise_id_or_member_name, with_read_only_session
 from cli.preflight import find_removal_risks, warn_or_refuse_on_risks
 from cli.prompts import print_status
 from cli.summary import format_count
 from cli.times import MOMENT
+from cli.voting import (
+    approve_if_needed,
+    fetch_proposals,
+    find_standing_proposal,
+    is_proposal_of,
+    is_vote_needed,
+    submit_if_needed,
+)
 from cli.writing import with_summary_sentence
 
 _PROPOSAL_COLUMNS = ("PROPOSAL", "CHANGE", "BY", "STATUS", "FOR", "AGAINST", "NEEDED", "UNTIL", "EVIDENCE")
@@ -196,6 +203,12 @@ def _proposing(function: Callable[..., Any]) -> Callable[..., Any]:
     return option(member_signer_options(function))
 
 
+# Not for changes of the validators: a node does not show whether their proposal has --allow-fewer-than-four.
+_or_vote = click.option(
+    "--if-needed", is_flag=True, help="If it is proposed already, vote for it. If that is done too, change nothing."
+)
+
+
 @click.group("propose", cls=CommandGroup)
 def propose() -> None:
     """Propose a change; this also counts as your approval."""
@@ -205,9 +218,15 @@ def propose() -> None:
 @click.argument("card_file", metavar="CARD", type=FILE)
 @click.option("--role", type=click.Choice(["observer", "validator"]), help="Role to offer to the new member.")
 @click.option("--treats", metavar="yes|no", type=bool, help="Whether it treats patients.  [yes for a validator]")
+@_or_vote
 @member_signer_options
 def propose_admission(
-    session: Session, card_file: Path, role: Role | None, treats: bool | None, signer: MemberSigningOptions
+    session: Session,
+    card_file: Path,
+    role: Role | None,
+    treats: bool | None,
+    signer: MemberSigningOptions,
+    if_needed: bool,
 ) -> CommandResult:
     """Propose to admit a hospital with its card, from `members invite` or from its `init`.
 
@@ -224,7 +243,7 @@ def propose_admission(
         change = Join(card.name, *keys, card.addresses, role=role or "observer", treats=treats)
     if sys.stderr.isatty():
         print_status(_card_note(change))
-    return _propose(session, signer, change)
+    return _propose(session, signer, change, if_needed=if_needed)
 
 
 def _card_note(card: Admit) -> str:
@@ -341,9 +360,17 @@ def propose_new_officers(
 @click.argument("who", metavar="PRACTITIONER")
 @click.option("--office", type=click.Choice(["ethics"]), help="The office: ethics board.")
 @click.option("--end", "ends", is_flag=True, help="End the practitioner's appointment.")
+@_or_vote
 @_proposing
 def propose_appointment(
-    session: Session, member: str, who: str, office: Any, ends: bool, signer: MemberSigningOptions, evidence: str | None
+    session: Session,
+    member: str,
+    who: str,
+    office: Any,
+    ends: bool,
+    signer: MemberSigningOptions,
+    evidence: str | None,
+    if_needed: bool,
 ) -> CommandResult:
     """Propose to appoint a practitioner enrolled by MEMBER to an office, or to end the appointment.
 
@@ -351,16 +378,25 @@ def propose_appointment(
     """
     if ends is (office is not None):
         raise usage_error("choose --office or --end", "--office ethics, or --end")
-    return _propose(session, signer, Appoint(member, session.wallet.did(who, member), office), evidence)
+    return _propose(
+        session, signer, Appoint(member, session.wallet.did(who, member), office), evidence, if_needed=if_needed
+    )
 
 
 @propose.command("prefix", example="caretrace members propose prefix maker 0614141 --key north-organisation.key")
 @click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
 @click.argument("prefix", metavar="DIGITS")
 @click.option("--end", "ends", is_flag=True, help="End the member's right to this prefix.")
+@_or_vote
 @_proposing
 def propose_gs1_prefix(
-    session: Session, name: str, prefix: str, ends: bool, signer: MemberSigningOptions, evidence: str | None
+    session: Session,
+    name: str,
+    prefix: str,
+    ends: bool,
+    signer: MemberSigningOptions,
+    evidence: str | None,
+    if_needed: bool,
 ) -> CommandResult:
     """Propose that MEMBER manufactures the products with a GS1 company prefix.
 
@@ -368,18 +404,21 @@ def propose_gs1_prefix(
     """
     from caretrace.protocol.gs1 import company_prefix
 
-    return _propose(session, signer, AssignPrefix(name, company_prefix(prefix), not ends), evidence)
+    return _propose(
+        session, signer, AssignPrefix(name, company_prefix(prefix), not ends), evidence, if_needed=if_needed
+    )
 
 
 @propose.command("regulator", example="caretrace members propose regulator ministry --key north-organisation.key")
 @click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
 @click.option("--end", "ends", is_flag=True, help="End the member's oversight.")
+@_or_vote
 @_proposing
 def propose_regulator(
-    session: Session, name: str, ends: bool, signer: MemberSigningOptions, evidence: str | None
+    session: Session, name: str, ends: bool, signer: MemberSigningOptions, evidence: str | None, if_needed: bool
 ) -> CommandResult:
     """Propose that MEMBER oversees products: it may recall any lot, and sees who has it."""
-    return _propose(session, signer, SetRegulator(name, not ends), evidence)
+    return _propose(session, signer, SetRegulator(name, not ends), evidence, if_needed=if_needed)
 
 
 @propose.command(
@@ -389,26 +428,31 @@ def propose_regulator(
 )
 @click.argument("name", metavar="MEMBER", type=normalise_id_or_member_name)
 @click.option("--end", "ends", is_flag=True, help="Propose that it treats no patients, like a manufacturer.")
+@_or_vote
 @_proposing
 def propose_treating_member(
-    session: Session, name: str, ends: bool, signer: MemberSigningOptions, evidence: str | None
+    session: Session, name: str, ends: bool, signer: MemberSigningOptions, evidence: str | None, if_needed: bool
 ) -> CommandResult:
     """Propose that MEMBER treats patients: its clinicians may open emergencies, and agree to those of others.
 
     With --end, nobody there can do either. Emergencies that are open go on.
     """
-    return _propose(session, signer, SetTreating(name, not ends), evidence)
+    return _propose(session, signer, SetTreating(name, not ends), evidence, if_needed=if_needed)
 
 
 @propose.command("treatment-ground", example="caretrace members propose treatment-ground --key north-organisation.key")
 @click.option("--end", "ends", is_flag=True, help="Propose to switch the rule off. That ends all treatments.")
+@_or_vote
 @member_signer_options
-def propose_treatment_based_access(session: Session, ends: bool, signer: MemberSigningOptions) -> CommandResult:
+def propose_treatment_based_access(
+    session: Session, ends: bool, signer: MemberSigningOptions, if_needed: bool
+) -> CommandResult:
     """Propose that clinicians may read without a consent while their hospital has declared a treatment.
 
-    The patients' exclusions always win. Tell patients before you vote for it.
+    The patients' exclusions always win. Tell patients before you vote for it. Hospitals also need settings:
+    `members share-for-treatment` votes and writes them.
     """
-    return _propose(session, signer, SetTreatmentGround(not ends))
+    return _propose(session, signer, SetTreatmentGround(not ends), if_needed=if_needed)
 
 
 @propose.command(
@@ -483,7 +527,13 @@ def _pointing_to(error: CareTraceError, proposal: str) -> CareTraceError:
 
 
 def _propose(
-    session: Session, signer: MemberSigningOptions, change: Change, evidence: str | None = None, *, force: bool = False
+    session: Session,
+    signer: MemberSigningOptions,
+    change: Change,
+    evidence: str | None = None,
+    *,
+    force: bool = False,
+    if_needed: bool = False,
 ) -> CommandResult:
     against = (
         None
@@ -492,11 +542,15 @@ def _propose(
     )
     arguments = proposal_call(change, against)
     preflight_governance_vote(session, arguments, force=force)
+    if if_needed:
+        member = signer.member(session).name
+        voted = approve_if_needed(session, member, arguments, partial(_decide, session, signer))
+        return voted or _nothing_to_do(member, find_standing_proposal(fetch_proposals(session), change))
     try:
         return _decide(session, signer, arguments)
     except CareTraceError as error:
         if error.code == "proposal.already_open":
-            same = (each for each in _open_proposals(session) if _proposes(each, change))
+            same = (each for each in _open_proposals(session) if is_proposal_of(each, change))
             if found := next(same, None):
                 _pointing_to(error, found.proposal)
         raise
@@ -510,16 +564,13 @@ def _decide(session: Session, signer: MemberSigningOptions, payload: Value) -> C
     )
 
 
-def _proposes(proposal: Proposal, change: Change) -> bool:
-    """Return whether a proposal, as a node shows it, is for this change; fields that are not shown are ignored."""
-    shown = msgspec.to_builtins(proposal.change)
-    if isinstance(change, Reappoint) and proposal.change.keys != [key.hex() for key in change.officers.keys]:
-        return False
-    kind = "prefix" if proposal.change.kind == "upgrade" else proposal.change.kind
-    return kind == change.kind and all(
-        shown[name] in (value, encode_did(value), value.hex()) if isinstance(value, bytes) else shown[name] == value
-        for name, value in msgspec.structs.asdict(change).items()
-        if name in shown and name != "addresses"
+def _nothing_to_do(member: str, proposal: Proposal | None) -> CommandResult:
+    """Return the result of ``--if-needed`` when no vote is needed. Without a proposal, the change was never missing."""
+    decision = proposal.status if proposal else "accepted"
+    fields = {"proposal": proposal.proposal if proposal else None, "decision": decision, "member": member}
+    why = f"{member} has voted already" if decision == "open" else f"this change is {decision} already"
+    return CommandResult(fields | {"status": "unchanged"}, format_fields(fields.items())).with_sentence(
+        f"Nothing to do: {why}."
     )
 
 
@@ -541,9 +592,10 @@ def _resolve_evidence(session: Session, name: str, which: str) -> bytes:
 @click.argument("proposal", metavar="PROPOSAL")
 @click.option("--reject", is_flag=True, help="Vote against it.")
 @vote_force_option
+@if_needed_option
 @member_signer_options
 def vote_on_proposal(
-    session: Session, proposal: str, reject: bool, signer: MemberSigningOptions, force: bool
+    session: Session, proposal: str, reject: bool, signer: MemberSigningOptions, force: bool, if_needed: bool
 ) -> CommandResult:
     """Vote on a proposal. You cannot change your vote.
 
@@ -552,15 +604,25 @@ def vote_on_proposal(
     """
     raw = IdKind.PROPOSAL.parse(resolve_id_prefix(session, IdKind.PROPOSAL, proposal))
     arguments = VoteOn(raw, not reject)
-    if sys.stderr.isatty() and (
-        card := _card_in(call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0])
-    ):
-        print_status(_card_note(card))
-    preflight_governance_vote(session, arguments, force=force)
-    answer = _decide(session, signer, arguments)
+
+    def fetch() -> Proposal:
+        return call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0]
+
+    def find_payload() -> Value | None:
+        return arguments if is_vote_needed(fetch(), signer.member(session).name, approve=not reject) else None
+
+    def submit(payload: Value) -> CommandResult:
+        if sys.stderr.isatty() and (card := _card_in(fetch())):
+            print_status(_card_note(card))
+        preflight_governance_vote(session, payload, force=force)
+        return _decide(session, signer, payload)
+
+    answer = submit_if_needed(find_payload, submit) if if_needed else submit(arguments)
+    if answer is None:
+        return _nothing_to_do(signer.member(session).name, fetch())
     if "decision" not in answer.fields:
         return answer
-    found = call_operation(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0]
+    found = fetch()
     change = found.change
     if found.status == "too late":
         return replace(answer, note="The time of this upgrade has passed, so it has no effect. Propose another time.")

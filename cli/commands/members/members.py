@@ -45,6 +45,7 @@ _REMOVED = "removed: its keys are no longer valid, and the records that it holds
         "recover": "cli.commands.members.recover:recover",
         "rekey": "cli.commands.members.key_rotation:rotate_node_keys",
         "send": "cli.commands.members.officers:submit_multisig_file",
+        "share-for-treatment": "cli.commands.members.sharing:share_for_treatment",
         "sign": "cli.commands.members.officers:sign_multisig_file",
         "vote": "cli.commands.members.governance:vote_on_proposal",
     },

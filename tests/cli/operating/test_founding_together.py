@@ -1,7 +1,9 @@
 """A founding over the network, and all that can go wrong in it. The founders are threads with real connections."""
 
+import pty
 import re
 import socket
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
@@ -14,14 +16,16 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.genesis import Parameters, load_file
+from caretrace.protocol.versions import RELEASED
 from cli import prompts
-from cli.founding import admission, ceremony, meeting
+from cli.founding import admission, ceremony, first_start, meeting
 from cli.founding.draft import GenesisDraft, draft_genesis, load_draft, sign_draft
 from cli.founding.invitation import Invitation, read_invitation
 from cli.founding.new_member import JoiningMember, NewHospitalOptions, prepare_member_home
 from cli.founding.spoken_words import WORDS, authentication_words, commit_to_nonce
 from cli.home import MemberCard
 from node.config import parse_multiaddr
+from node.home import load_config
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, until
 
@@ -46,7 +50,7 @@ class Call:
 
     def host(self, change: Callable[[MemberCard], MemberCard] = lambda card: card) -> tuple[Future, Invitation]:
         def write(cards: Sequence[MemberCard]) -> GenesisDraft:
-            return draft_genesis("test", [*map(change, cards)], Parameters(), allow_fewer=True)
+            return draft_genesis("test", [*map(change, cards)], Parameters(), allow_fewer=True, version=RELEASED)
 
         self.said.clear()
         typed = self._type("north", lambda: ceremony.host_founding(self.homes["north"], 3, write, yes=False))
@@ -256,3 +260,30 @@ def test_the_organisation_key_never_gets_the_nodes_passphrase(tmp_path: Path, mo
 
     with pytest.raises(CareTraceError, match="must not have the node's passphrase"):
         prepare_member_home(replace(options_of(tmp_path, "north"), **both), signs=True)
+
+
+@pytest.mark.parametrize(
+    ("typed", "settings"),
+    [(b"maybe\nYes\n", (True, ("east", "west"), True)), (b"no\n", (False, (), False)), (b"\n", (False, (), True))],
+)
+def test_a_founder_shares_only_after_a_yes_to_that_question(call: Call, monkeypatch, typed, settings) -> None:
+    keyboard, terminal = pty.openpty()
+    north = call.homes["north"]
+    with open(keyboard, "wb", buffering=0) as keys, open(terminal) as stdin:
+        keys.write(b"yes\n")  # Meant for the six words.
+        monkeypatch.setattr(sys, "stdin", stdin)
+        monkeypatch.setattr(first_start, "has_terminal", lambda: True)
+        monkeypatch.setattr(first_start, "print_status", lambda _: keys.write(typed))
+
+        first_start._decide_sharing(north, NO_OPTIONS, [*call.homes])
+
+    config = load_config(north.home, {})
+    assert (config.register_without_key, config.discovery_partners, config.expect_sharing) == settings
+
+
+def test_the_retention_is_also_saved_in_a_home_that_exists(call: Call) -> None:
+    home = call.homes["north"].home
+
+    prepare_member_home(replace(NO_OPTIONS, home=home.path, retain_years=30), signs=False)
+
+    assert load_config(home, {}).retain_years == 30

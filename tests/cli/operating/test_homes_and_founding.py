@@ -7,6 +7,8 @@ import pytest
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import load_file
 from caretrace.protocol.versions import FOUNDING
+from cli.founding.invitation import Invitation
+from cli.home import load_card
 from node.home import Home, load_config
 from tests.support.fixtures.homes_and_founding_fixtures import NAMES, founded, init
 from tests.support.full_disk import files_no_larger_than
@@ -152,7 +154,9 @@ def test_a_limit_of_the_network_may_be_chosen_by_name(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "genesis.draft.json").read_text())["readable"]["parameters"]["permit_s"] == 60
 
 
-def test_a_network_begins_with_the_newest_released_protocol_unless_its_founders_ask_for_another(tmp_path: Path) -> None:
+def test_a_draft_has_the_protocol_that_older_programs_accept_unless_its_founders_ask_for_another(
+    tmp_path: Path,
+) -> None:
     for name in NAMES:
         init(tmp_path, name)
     cards = [f"{name}/card.json" for name in NAMES]
@@ -311,3 +315,35 @@ def test_a_finished_genesis_is_never_overwritten(tmp_path: Path) -> None:
 
     assert answer_of(done[-1], 1)["error"]["code"] == "genesis.exists"
     assert genesis.read_bytes() == before
+
+
+def test_init_is_repeated_with_an_option_unless_the_home_differs(tmp_path: Path) -> None:
+    options = ("--host", "north.example", "--retain-years", "10")
+    assert init(tmp_path, "north", *options, "--if-needed")["created"]
+    before = {file: file.read_bytes() for file in tmp_path.rglob("*") if file.is_file()}
+    again = ("init", "--name", "north", "--home", "north", "--no-passphrase", *options)
+
+    assert not init(tmp_path, "north", *options, "--if-needed")["created"]
+    assert caretrace(*again, folder=tmp_path).returncode == 1
+    for option, value in (("--name", "east"), ("--port", "1"), ("--retain-years", "0"), ("--http", "127.0.0.1:1")):
+        done = caretrace(*again, "--if-needed", option, value, folder=tmp_path)
+        assert (done.returncode, f"created with {option}" in done.stderr) == (2, True)
+    assert {file: file.read_bytes() for file in tmp_path.rglob("*") if file.is_file()} == before
+
+
+def test_a_founding_is_repeated_only_for_the_same_network(tmp_path: Path) -> None:
+    founded(tmp_path).rename(tmp_path / "north/genesis.json")
+    known = load_card(tmp_path / "east/card.json").member().node_key
+
+    def exit_code(*words: str) -> int:
+        return caretrace(*words, "--home", "north", "--no-start", folder=tmp_path, more={"PATH": ""}).returncode
+
+    assert exit_code("found", "--wait", "4") == 1
+    assert exit_code("found", "--wait", "4", "--if-needed") == 0
+    for other in (("--wait", "5"), ("--network", "other"), ("--parameter", "rotation_blocks=7")):
+        assert exit_code("found", "--wait", "4", "--if-needed", *other) == 1
+    assert exit_code("found", "--wait", "4", "--if-needed", "--invitation-file", "north-organisation.key") == 2
+    for node_key, code in ((known, 0), (bytes(32), 1)):
+        invitation = Invitation("founding", "/ip4/127.0.0.1/tcp/4101", node_key)
+        assert exit_code("join", invitation.text(), "--if-needed") == code
+    assert not load_config(Home(tmp_path / "north"), {}).register_without_key

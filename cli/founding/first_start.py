@@ -1,0 +1,125 @@
+"""What follows a founding at each founder: the question about sharing, the node's start, and the first votes."""
+
+from collections.abc import Sequence
+
+import click
+
+from caretrace.client.errors import Exit
+from caretrace.client.lookup import fetch_current_status
+from caretrace.protocol.genesis import Genesis
+from caretrace.protocol.versions import FOUNDING, RELEASED
+from cli.command import CommandResult
+from cli.founding.first_vote import vote_for_sharing, vote_for_versions
+from cli.founding.new_member import JoiningMember, NewHospitalOptions, await_readiness, session_for_home
+from cli.home import load_genesis, running_pid, save_settings
+from cli.prompts import ask_briefly, discard_typed_input, has_terminal, print_status
+from cli.sharing import (
+    ABOUT_SHARING,
+    describe_sharing_vote,
+    fetch_sharing_proposal,
+    format_sharing_command,
+    is_accepted,
+    needs_restart_to_share,
+    restart_to_share,
+    save_sharing_settings,
+)
+from cli.summary import StatusMark, Summary, format_count
+
+_ANSWER_S = 90
+"""Less than the time for which the other founders wait until their nodes are ready."""
+
+
+def start_founder(me: JoiningMember, options: NewHospitalOptions, voters: Sequence[str] = ()) -> CommandResult:
+    """Start a founder's node, take part in the first votes, and return the result of its command.
+
+    ``voters`` are the founders who have their organisation keys at hand. A repeated command does only what is missing.
+    """
+    genesis = load_genesis(me.home)
+    body = genesis.body
+    shares = _decide_sharing(me, options, [each.name for each in body.members if "validator" in each.roles])
+    starts = not options.no_start
+    reasons = list[str]()
+    if starts:
+        start_if_needed(me)
+        reasons = await_readiness(me.home)
+    is_ready = starts and not reasons
+    in_force = body.version
+    proposal = None
+    if is_ready:
+        session = session_for_home(me.home)
+        if _later_versions(genesis) and len(voters) >= genesis.validators.quorum:
+            vote_for_versions(me, voters, _later_versions(genesis))
+        if shares and me.organisation_seed and "validator" in me.card.roles:
+            vote_for_sharing(me)
+        in_force = fetch_current_status(session).protocol_version
+        proposal = fetch_sharing_proposal(session)
+
+    lines = [f"{reason}: caretrace doctor" for reason in reasons]
+    lines += _describe_protocol(me, genesis, in_force)
+    if is_ready:
+        lines.append(f"{describe_sharing_vote(proposal).capitalize()}.")
+    lacks_votes = bool(shares) and not is_accepted(proposal)
+    if lacks_votes or (shares is None and not me.has_joined):
+        lines.append(f"To share, each hospital types: {format_sharing_command(me.organisation_key)}")
+    if reasons:
+        state = "is not ready yet"
+    elif starts:
+        state = "is ready"
+    else:
+        state = "can start"
+    summary = Summary(
+        f"{me.card.name} has founded the network with {format_count(len(body.members) - 1, 'other')}, and {state}.",
+        body="\n".join(lines + me.next_steps(has_started=starts)),
+        mark=StatusMark.WARNING if reasons or lacks_votes else StatusMark.GOOD,
+    )
+    fields = {
+        "name": me.card.name,
+        "home": str(me.home.path),
+        "network": body.name,
+        "chain_id": genesis.chain_id.hex(),
+        "members": [member.name for member in body.members],
+        "organisation_key": str(me.organisation_key),
+        "ready": is_ready,
+        "protocol": in_force,
+        "treatment_ground": is_accepted(proposal) if is_ready else None,
+    }
+    return CommandResult(fields, summary.text(), exit_code=Exit.UNHEALTHY if reasons else Exit.OK)
+
+
+def _decide_sharing(me: JoiningMember, options: NewHospitalOptions, hospitals: Sequence[str]) -> bool | None:
+    """Learn whether this hospital shares for treatment, and write its settings. Return None if nobody has said."""
+    shares = options.share_for_treatment
+    is_attended = has_terminal() and not (options.yes or options.no_start or me.has_joined)
+    if shares is None and is_attended:
+        # A second "yes" to the words, typed while the others signed, must not decide this.
+        discard_typed_input()
+        print_status(ABOUT_SHARING)
+        shares = ask_briefly("Share for treatment, yes or no", click.BOOL, "Type yes or no.", _ANSWER_S)
+    if shares:
+        save_sharing_settings(me.home, hospitals)
+    elif shares is not None:
+        save_settings(me.home, {"expect_sharing": False})
+    return shares
+
+
+def start_if_needed(me: JoiningMember) -> None:
+    """Start a node that does not run. Restart one that runs only if its settings for sharing have changed."""
+    if not running_pid(me.home):
+        print_status("Starting the node.")
+        me.start()
+    elif needs_restart_to_share(me.home) and not restart_to_share(me.home):
+        print_status("! Restart the node where it was started: the new settings are not in force yet.")
+
+
+def _later_versions(genesis: Genesis) -> range:
+    """Return the versions to vote for. Founders who have chosen another one than ``FOUNDING`` keep it."""
+    return range(FOUNDING + 1, RELEASED + 1) if genesis.body.version == FOUNDING else range(0)
+
+
+def _describe_protocol(me: JoiningMember, genesis: Genesis, in_force: int) -> list[str]:
+    if missing := [str(each) for each in _later_versions(genesis) if each > in_force]:
+        return [
+            f"The founders must still vote for protocol version {', then '.join(missing)}. One proposes:",
+            f"  caretrace members propose upgrade {missing[0]} --key {me.organisation_key}",
+        ]
+    return [f"The network follows protocol version {in_force}."]

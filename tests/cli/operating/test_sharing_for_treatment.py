@@ -1,0 +1,98 @@
+"""An existing network begins to share with one command at each hospital. Scripts can repeat it, and their votes."""
+
+import pytest
+
+from caretrace.keys.keyfile import create_key_file
+from cli import voting
+from node.home import Home, load_config
+from node.ledger.contracts.treatment import TREATMENT_GROUND
+from tests.support.fixtures.members_commands_fixtures import card_file
+from tests.support.governance_ledger import organisation
+from tests.support.operated_nodes import operated
+
+pytestmark = pytest.mark.slow
+
+NAMES = ("north", "east", "south", "west")
+
+
+@pytest.fixture
+def network(tmp_path):
+    with operated(tmp_path, names=NAMES, settings='patient_number_system = "urn:oid:2.999.1"\n') as made:
+        for name in NAMES:
+            create_key_file(tmp_path / f"{name}.key", "organisation", {"organisation": organisation(name).seed}, None)
+        yield made
+
+
+def members(network, name, *words, exit_code=0):
+    return network.ask("members", *words, "--node", name, "--key", f"{network.folder}/{name}.key", exit_code=exit_code)
+
+
+def written(network):
+    files = [(network.folder / name / "config.toml").stat() for name in NAMES]
+    return network.chain.kept.head.header.height, [(each.st_ino, each.st_mtime_ns) for each in files]
+
+
+def test_each_hospital_types_the_same_command_and_a_second_run_changes_nothing(network):
+    first = [members(network, name, "share-for-treatment") for name in NAMES]
+    before = written(network)
+    second = [members(network, name, "share-for-treatment") for name in NAMES]
+
+    assert [each["treatment_ground"] for each in first] == [False, False, True, True]
+    assert [each["voted"] for each in first + second] == [True] * 3 + [False] * 5
+    assert TREATMENT_GROUND.get(network.chain.kept.state) is not None
+    config = load_config(Home(network.folder / "west"), {})
+    assert (config.register_without_key, config.discovery_partners) == (True, ("east", "north", "south"))
+    assert written(network) == before
+
+
+def test_a_member_that_treats_nobody_never_learns_who_was_admitted(network):
+    for name in NAMES:
+        members(network, name, "propose", "treating", "west", "--end", "--if-needed")
+
+    assert members(network, "north", "share-for-treatment")["partners"] == ["east", "south"]
+    assert members(network, "west", "share-for-treatment", exit_code=2)["error"]["code"] == "usage"
+
+
+def test_neither_another_hospitals_key_nor_an_unsent_vote_changes_a_setting(network):
+    before = written(network)
+
+    network.ask("members", "share-for-treatment", "--node", "north", "--key", f"{network.folder}/east.key", exit_code=2)
+    members(network, "north", "share-for-treatment", "--out", f"{network.folder}/vote.json")
+
+    assert written(network) == before
+
+
+def test_of_two_who_propose_at_once_the_second_votes(network, monkeypatch):
+    members(network, "north", "share-for-treatment")
+    fetch = voting.fetch_proposals
+    outdated = [[]]
+    monkeypatch.setattr(voting, "fetch_proposals", lambda session: outdated.pop() if outdated else fetch(session))
+
+    members(network, "east", "share-for-treatment")
+
+    assert [each["approvals"] for each in network.ask("members", "proposals")["proposals"]] == [2]
+
+
+def test_a_change_that_was_undone_needs_a_new_vote(network):
+    for ending in ((), ("--end",), ()):
+        done = [members(network, name, "propose", "treatment-ground", *ending, "--if-needed") for name in NAMES]
+
+        assert [each["status"] for each in done] == ["ok", "ok", "ok", "unchanged"]
+        assert (TREATMENT_GROUND.get(network.chain.kept.state) is None) is bool(ending)
+
+
+def test_an_admission_is_repeated_without_an_error(network):
+    card = card_file(network.folder, "harbour")
+
+    done = [members(network, name, "propose", "admit", card, "--if-needed") for name in NAMES * 2]
+
+    assert [each["decision"] for each in done] == ["open"] * 2 + ["accepted"] * 6
+
+
+def test_a_vote_is_repeated_only_with_the_option_and_never_reversed(network):
+    vote = ("vote", members(network, "north", "propose", "treatment-ground")["proposal"])
+
+    for name, code in (("east", "proposal.already_voted"), ("south", "proposal.closed")):
+        assert [members(network, name, *vote, "--if-needed")["status"] for _ in range(2)] == ["ok", "unchanged"]
+        for options in ((), ("--reject", "--if-needed")):
+            assert members(network, name, *vote, *options, exit_code=1)["error"]["code"] == code
