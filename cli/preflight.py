@@ -154,6 +154,9 @@ def find_running_node_with_same_key(config: Config, node_key: bytes) -> str | No
     for address in config.addresses:
         if is_port_open(*parse_multiaddr(address)):
             # Imported late: it loads libp2p. An open port alone may be a firewall's.
+            from node.runtime.libp2p_loading import load_libp2p
+
+            load_libp2p()
             from node.runtime.key_probe import peer_proves_node_key
 
             if peer_proves_node_key(address, node_key):

@@ -20,6 +20,7 @@ class StatusPhrase(StrEnum):
     DUPLICATE_REPORTED = "reports another machine with this node's key"
     KEY_REFUSED = "refuse its key"
     KEYS_REPLACED = "still uses the old ones"
+    PORT_UNAVAILABLE = "is not served, and the node keeps trying"
     NO_SPARE_VALIDATOR = "if one more validator fails"
     NODE_KEY_REPLACED = "not the one that the ledger states"
     NON_VOTING = "only follows"

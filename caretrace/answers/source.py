@@ -15,6 +15,7 @@ class SourceStatus(Struct, kw_only=True):
     ``followed`` charts are kept in sync. ``waiting`` charts are not copied yet, the oldest since ``delay_seconds``.
     ``messages`` counts the clinical ones since the start: ``stored``, ``repeated``, ``withheld`` and ``discarded``.
     ``inbox_waiting`` and ``inbox_parked`` count those that are not carried out yet.
+    ``not_permitted`` are the types that the EHR has refused for the charts in use; null if no chart is in use.
     """
 
     fhir: str | None
@@ -25,6 +26,7 @@ class SourceStatus(Struct, kw_only=True):
     messages: Omittable[dict[str, int]] = UNSET
     inbox_waiting: int = 0
     inbox_parked: int = 0
+    not_permitted: list[str] | None = None
     followed: int
     waiting: int
     delay_seconds: int

@@ -9,7 +9,7 @@ import tomllib
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from functools import partial
 from importlib.metadata import version as version_of
 from itertools import islice
@@ -32,9 +32,12 @@ from caretrace.operations.node import STATUS
 from caretrace.protocol.versions import FIRST_PROGRAMS, how_to_support
 from cli.addresses import DIAL_S, find_peer_at, is_port_open, load_peer_addresses
 from cli.command import CliCommand, CommandResult, user_name_of_uid
+from cli.diagnostics.bundle import write_support_bundle
+from cli.diagnostics.finding import DiagnosticFinding
+from cli.diagnostics.purpose import diagnose_purpose
 from cli.home import RETENTION_UNSET, SET_RETENTION, format_home_option, running_pid
 from cli.layout import ColouredVerdict, format_table, is_brief
-from cli.options import with_read_only_session
+from cli.options import FILE, with_read_only_session
 from cli.running import check_membership, last_node_failure
 from cli.session import find_running_settings, home_of_node, load_config_in_force
 from cli.status_phrases import StatusPhrase, is_refused_by_members
@@ -88,22 +91,18 @@ _ADVICE = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class DiagnosticFinding:
-    """The result of one check. The state "doubtful" is a warning; ``try_this`` says what the operator can do."""
-
-    subject: str
-    state: Literal["good", "doubtful", "bad"]
-    detail: str
-    try_this: str = ""
-
-
 @click.command(
     "doctor", cls=CliCommand, example="caretrace doctor --home /var/lib/caretrace\ncaretrace doctor --node north --json"
 )
+@click.option("--bundle", metavar="FILE", type=FILE, help="Also write a support bundle to this new file.")
 @with_read_only_session
-def run_diagnostics(session: Session) -> CommandResult:
+def run_diagnostics(session: Session, bundle: Path | None) -> CommandResult:
     """Check settings, keys, disk, clock, ports and connections to other members, and show what is wrong.
+
+    For a node that is ready, it also checks sharing for treatment, the HL7 feed, the EHR's permissions and the backup.
+
+    A support bundle is JSON with versions, settings, status, findings and the end of the logs. It names members and
+    this node's addresses. It has no secrets and no patient data: messages lose all values that were put into them.
 
     The command changes nothing, and the node need not be running. Exit code 8 if it finds a problem.
     """
@@ -111,6 +110,7 @@ def run_diagnostics(session: Session) -> CommandResult:
     findings = list(diagnose_node(home, lambda: session.node.get(STATUS.path(), Json)))
     if any(each.subject == "node" and each.state == "good" for each in findings):
         findings += (DiagnosticFinding("access log", *each) for each in diagnose_log_sources(session))
+        findings += diagnose_purpose(session)
     is_well = all(finding.state != "bad" for finding in findings)
     labels = {"duty": "alert"} if is_brief() else {}
     rows = [
@@ -119,6 +119,10 @@ def run_diagnostics(session: Session) -> CommandResult:
     ]
     text = format_table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
     fields = {"home": str(home.path), "well": is_well, "findings": [asdict(finding) for finding in findings]}
+    if bundle:
+        write_support_bundle(bundle, home, findings)
+        fields["bundle"] = str(bundle)
+        text += f"\n\nThe support bundle is in {bundle}. Read it before you send it."
     faults, warnings = (sum(each.state == state for each in findings) for state in ("bad", "doubtful"))
     sentence = (
         f"{format_count(len(findings), 'check')} found {format_count(faults, 'fault')} "
@@ -522,9 +526,7 @@ def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[D
         yield DiagnosticFinding(
             "ledger", "good", f"the node is verifying its state after startup: {unchecked} % remaining"
         )
-    for warning in status.warnings or []:
-        advice = next((advice for part, advice in _WARNING_ADVICE.items() if part in warning), _CORRECT_IN_TIME)
-        yield DiagnosticFinding("node", "doubtful", warning, advice)
+    yield from map(_warning, status.warnings or [])
     for alert in status.duties or []:
         if alert.kind != "settings_invalid":  # The first check has reported it.
             yield DiagnosticFinding("duty", "doubtful", alert.what, alert.do)
@@ -533,6 +535,13 @@ def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[D
     if behind_s > _CLOCK_BEHIND_S_MAX:
         found = f"this machine's clock is {behind_s:.0f} s behind the newest block"
         yield DiagnosticFinding("clock", "bad", found, "synchronise it with NTP")
+
+
+def _warning(warning: str) -> DiagnosticFinding:
+    if StatusPhrase.PORT_UNAVAILABLE in warning:
+        return DiagnosticFinding("listener", "bad", warning, "free that address, or correct the setting and restart")
+    advice = next((advice for part, advice in _WARNING_ADVICE.items() if part in warning), _CORRECT_IN_TIME)
+    return DiagnosticFinding("node", "doubtful", warning, advice)
 
 
 def _upgrade(protocol: ProtocolVersions) -> Iterator[DiagnosticFinding]:

@@ -64,7 +64,6 @@ from node.hospital.ehr.fhir.bulk import (
 from node.hospital.ehr.fhir.checks import check_chart_searches, check_name_and_birth_search
 from node.hospital.ehr.fhir.client import EhrClient, EhrError
 from node.hospital.ehr.fhir.patients import PatientIdentityError, find_person_by_mrns, merge_survivor_of
-from node.summary_definition import CHART_TYPES
 
 POLL_S = 0.2
 DELETIONS_AT_ONCE = 20
@@ -155,7 +154,7 @@ def check_ehr_searches(home: Home, config: Config, mrn: str) -> CommandResult:
         checks += [check_name_and_birth_search(ehr, person.resources[0])] if config.register_without_key else []
     rows = [each._asdict() | {"problem": each.problem and printable(each.problem)} for each in checks]
     failed = sum(bool(each.problem) for each in checks)
-    left_out = [each for each in (*CHART_TYPES, "Flag") if each not in (*ehr.plan.kinds, *ehr.plan.absent)]
+    left_out = ehr.plan.left_out()
     notes = [f"source.searches leaves out {', '.join(left_out)}; readers are told so"] if left_out else []
     if failed:
         setting = "change source.searches" if config.source.preset else "set source.preset"
@@ -200,6 +199,7 @@ def show_ehr_sync_status(session: Session) -> CommandResult:
         ("EHR", found.fhir or "off: source.fhir is not set"),
         ("cannot be read", found.outage and printable(found.outage)),
         ("last response", found.answered),
+        *([("not permitted", ", ".join(found.not_permitted))] if found.not_permitted else []),
         ("HL7 v2", found.mllp or "off"),
         ("last message", found.last_message or (found.mllp and "none since the node started")),
         *((f"messages {outcome}", count) for outcome, count in (found.messages or {}).items()),

@@ -200,6 +200,9 @@ class FoundingSession:
 def open_founding_session(node_seed: bytes, secret: bytes) -> Iterator[FoundingSession]:
     """Open a session for a founding or an admission. If this side fails, the others learn why."""
     # Imported late: it loads libp2p, which takes a second that no other command should spend.
+    from node.runtime.libp2p_loading import load_libp2p
+
+    load_libp2p()
     from node.runtime import founding_connections
 
     with founding_connections.FoundingConnections(node_seed, secret) as transport:

@@ -1,8 +1,9 @@
-"""Loads libp2p without the libraries that it imports and a node never uses."""
+"""Loads libp2p without the libraries that it imports and a node never uses, and without needing a nameserver."""
 
 import sys
 from importlib import import_module
 from types import ModuleType
+from typing import Any
 
 from typing_extensions import override
 
@@ -29,6 +30,20 @@ def load_libp2p() -> None:
     unused = [_LoadedWhenUsed(name) for name in _UNUSED]
     for module in unused:
         sys.modules.setdefault(module.__name__, module)
+    _skip_resolver_configuration()
     import_module("libp2p")
     for module in unused:
         module.step_aside()
+
+
+def _skip_resolver_configuration() -> None:
+    """Keep libp2p's DNS resolvers from reading ``resolv.conf``, which fails if that names no nameserver.
+
+    The library makes them at its import and for each swarm. None is used: ``network.tcp`` asks the operating system.
+    """
+    resolvers = import_module("multiaddr.resolvers.dns")
+
+    def initialise(self: Any) -> None:
+        self._resolver = resolvers.dns.asyncresolver.Resolver(configure=False)
+
+    resolvers.DNSResolver.__init__ = initialise

@@ -16,6 +16,7 @@ from caretrace.keys.private_file import write_private
 from caretrace.protocol.genesis import load_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.product_state import COMPANY_PREFIXES, CompanyPrefix
+from caretrace.protocol.versions import RELEASED
 from consensus.replica import LOG_LOST
 from node.home import Home, load_config
 from node.hospital.backup.sets import read_backup_status
@@ -35,13 +36,18 @@ NAMES = ("east", "north", "south", "west")
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def founding_version() -> int:
+    return RELEASED
+
+
+@pytest.fixture
+def folder(tmp_path: Path, founding_version: int) -> Path:
     """Four homes with their network's genesis in each; no node runs."""
     for place, name in enumerate(NAMES):
         caretrace(
             *("init", "--name", name, "--home", name, "--port", str(4301 + place), "--no-passphrase"), folder=tmp_path
         )
-    caretrace("found", *(f"{name}/card.json" for name in NAMES), "--protocol", "0", folder=tmp_path)
+    caretrace("found", *(f"{name}/card.json" for name in NAMES), "--protocol", str(founding_version), folder=tmp_path)
     for name in NAMES:
         caretrace("found", "sign", "--key", f"{name}-organisation.key", folder=tmp_path)
     for name in NAMES:
@@ -124,6 +130,7 @@ def accept_upgrade(home: Path, upgrade: Upgrade) -> None:
     write_state(home, PROPOSALS.put(entry, proposal) | PROPOSAL_LIST.put(ProposalIndex(proposal, ())) | prefixes)
 
 
+@pytest.mark.parametrize("founding_version", [0])
 def test_a_node_that_stopped_at_an_upgrade_is_told_the_release_to_install(folder: Path) -> None:
     home = folder / "north"
     accept_upgrade(home, Upgrade(1, 1_750_000_020_000))
@@ -136,6 +143,7 @@ def test_a_node_that_stopped_at_an_upgrade_is_told_the_release_to_install(folder
     assert {file: file.read_bytes() for file in (home / "data").rglob("*") if file.is_file()} == before
 
 
+@pytest.mark.parametrize("founding_version", [0])
 def test_an_upgrade_that_is_not_due_yet_does_not_concern_a_stopped_node(folder: Path) -> None:
     accept_upgrade(folder / "north", Upgrade(1, 4_000_000_020_000))
 

@@ -88,6 +88,7 @@ def test_a_script_is_refused_only_a_wrong_result(
 def test_each_phrase_that_commands_search_for_is_in_a_message_of_the_node() -> None:
     files = ["node/runtime/status.py", "node/runtime/adoptions.py", "node/hospital/vault/mounts.py"]
     files += ["node/hospital/vault/folder.py", "consensus/replica.py", "caretrace/protocol/refusals.py"]
+    files += ["node/runtime/optional_ports.py"]
     nodes = [node for file in files for node in ast.walk(ast.parse((ROOT / file).read_text()))]
     docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
     texts = "\n".join(str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings)

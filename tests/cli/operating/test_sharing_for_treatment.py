@@ -4,7 +4,9 @@ import pytest
 
 from caretrace.keys.keyfile import create_key_file
 from cli import voting
+from cli.commands import doctor
 from node.home import Home, load_config
+from node.hospital.backup.sets import write_backup_status
 from node.ledger.contracts.treatment import TREATMENT_GROUND
 from tests.support.fixtures.members_commands_fixtures import card_file
 from tests.support.governance_ledger import organisation
@@ -96,3 +98,30 @@ def test_a_vote_is_repeated_only_with_the_option_and_never_reversed(network):
         assert [members(network, name, *vote, "--if-needed")["status"] for _ in range(2)] == ["ok", "unchanged"]
         for options in ((), ("--reject", "--if-needed")):
             assert members(network, name, *vote, *options, exit_code=1)["error"]["code"] == code
+
+
+def test_doctor_names_each_missing_step_until_the_hospital_shares_and_has_a_backup(network, monkeypatch):
+    # This node has no process of its own, which the checks of the machine look for.
+    monkeypatch.setattr(doctor, "diagnose_node", lambda *_: [doctor.DiagnosticFinding("node", "good", "")])
+    home = Home(network.folder / "north")
+
+    def warnings():
+        findings = network.ask("doctor", "--node", "north")["findings"]
+        return "\n".join(each["detail"] for each in findings if each["state"] != "good")
+
+    def add(setting):
+        home.config_file.write_text(f"{home.config_file.read_text()}{setting}\n")
+
+    steps = {
+        "no backup": lambda: write_backup_status(home, network.chain.time_ms, ""),
+        "discovery_partners is empty": lambda: members(network, "north", "share-for-treatment"),
+        "1 of the 3 votes": lambda: [members(network, name, "share-for-treatment") for name in NAMES],
+        "national_identifier_system": lambda: add('national_identifier_system = "urn:oid:2.999.9"'),
+        "no HL7 feed": lambda: add('source.mllp = "127.0.0.1:2575"'),
+        "results are not stored": lambda: add('source.mllp_store = ["ORU"]'),
+        "mllp_national_authority": lambda: add('source.mllp_national_authority = "NHS"'),
+    }
+    for warning, remedy in steps.items():
+        assert warning in warnings()
+        remedy()
+    assert warnings() == ""

@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 from urllib.parse import parse_qsl
 
 from node.config import EhrSettings
-from node.summary_definition import EHR_SEARCHES
+from node.summary_definition import CHART_TYPES, EHR_SEARCHES
 
 BirthSearch = Literal["birthdate", "given and family", "family", "name"]
 """What a search for a patient states: the birth date alone, or with parts of the name."""
@@ -160,6 +160,10 @@ class EhrSearchPlan:
             for permission in self.preset.permissions
         )
         return [*dict.fromkeys(choices)]
+
+    def left_out(self) -> list[str]:
+        """Return the types that every summary needs, and that the settings omit although the EHR may have them."""
+        return [each for each in (*CHART_TYPES, "Flag") if each not in (*self.kinds, *self.absent)]
 
     def export_types(self) -> list[str]:
         """Return the types of a Bulk Data export. One type that the EHR does not permit may fail all of it."""

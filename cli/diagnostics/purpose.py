@@ -1,0 +1,139 @@
+"""Checks that a running node does its job: records arrive, other hospitals can read them, and a backup exists.
+
+What is missing here is a warning and no fault, because a hospital may have chosen it.
+"""
+
+import time
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+
+from caretrace.answers.members import Proposal
+from caretrace.answers.source import SourceStatus
+from caretrace.client.errors import CareTraceError
+from caretrace.client.lookup import call_operation, current_members, fetch_current_status
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339_from_ms
+from caretrace.operations.operation import NoQuestion
+from caretrace.operations.source import SOURCE
+from cli.diagnostics.finding import DiagnosticFinding
+from cli.session import home_of_node, load_config_in_force
+from cli.sharing import describe_sharing_vote, fetch_sharing_proposal, format_sharing_command, is_accepted
+from cli.summary import format_list
+from node.config import Config
+from node.home import Home
+from node.hospital.ehr.fhir.presets import EhrSearchPlan
+from node.summary_definition import TYPES
+
+FEED_SILENT_HOURS = 2
+"""As in the Prometheus alert ``CareTraceFeedSilent``."""
+
+
+def diagnose_purpose(session: Session) -> Iterator[DiagnosticFinding]:
+    """Yield the findings about backup, sharing, HL7 feed and EHR."""
+    home = home_of_node(session)
+    config = load_config_in_force(home)
+    try:
+        yield from _check_backup(home, config, session)
+        hospitals = [each.name for each in current_members(session) if each.treats]
+        if config.name in hospitals:
+            yield from check_sharing(config, fetch_sharing_proposal(session), hospitals)
+        if config.source.mllp != "off" or config.source.fhir:
+            source = call_operation(session, SOURCE, NoQuestion())[0]
+            yield from check_feed(source, time.time())
+            yield from check_ehr_types(config, source)
+    except CareTraceError as error:
+        yield DiagnosticFinding("node", "doubtful", f"some checks did not finish: {error}", "see the node's log")
+
+
+def _check_backup(home: Home, config: Config, session: Session) -> Iterator[DiagnosticFinding]:
+    # Imported late: it loads the store.
+    from node.hospital.backup.sets import read_backup_status
+
+    if any(each.kind == "backup_old" for each in fetch_current_status(session).duties or ()):
+        return  # That alert is a finding already.
+    if made_ms := read_backup_status(home).made_ms:
+        yield DiagnosticFinding("backup", "good", f"the last backup is of {rfc3339_from_ms(made_ms)}")
+    else:
+        advice = "wait a minute for the first one" if config.backup_folder else "see docs/operating/back-up.md"
+        yield DiagnosticFinding("backup", "doubtful", "no backup of this node is known", advice)
+
+
+def check_sharing(config: Config, proposal: Proposal | None, hospitals: Sequence[str]) -> list[DiagnosticFinding]:
+    """Check this hospital's side of a read for an admitted patient. The other hospitals' settings are not known."""
+    vote = describe_sharing_vote(proposal)
+    if not config.expect_sharing:
+        return [DiagnosticFinding("sharing", "good", f"not checked, because expect_sharing is false; {vote}")]
+    partners = [each for each in config.discovery_partners if each != config.name]
+    missing = []
+    if not is_accepted(proposal):
+        missing.append(f"{vote}, so a read needs a consent or an emergency")
+    if not config.register_without_key:
+        missing.append("register_without_key is off, so patients without a key get no chart")
+    if not partners:
+        missing.append("discovery_partners is empty, so no other hospital is asked for an admitted patient")
+    if missing:
+        command = format_sharing_command(f"{config.name}-organisation.key")
+        advice = f"each hospital types: {command}. If you do not want that, set expect_sharing = false"
+        return [DiagnosticFinding("sharing", "doubtful", "; ".join(missing), advice)]
+    if obstacles := [DiagnosticFinding("sharing", "doubtful", *each) for each in _find_feed_obstacles(config)]:
+        return obstacles
+    found = f"other hospitals can read a patient whom they admit, and this one asks {format_list(partners)}"
+    if unasked := sorted({*hospitals} - {config.name, *partners}):
+        found += f", but not {format_list(unasked)}"
+    return [DiagnosticFinding("sharing", "good", found)]
+
+
+def _find_feed_obstacles(config: Config) -> Iterator[tuple[str, str]]:
+    source = config.source
+    setup = "caretrace setup hl7"
+    if not config.patient_number_system:
+        yield "patient_number_system is not set, so no patient is found by an MRN", setup
+    if source.mllp == "off":
+        yield "there is no HL7 feed, so no admission opens a chart unless a program or the desk declares it", setup
+    elif not source.treatment_days:
+        yield "source.treatment_days is 0, so an admission opens no chart", "remove that setting"
+    if source.mllp != "off" and not (source.mllp_store or source.fhir):
+        yield "neither source.mllp_store nor source.fhir is set, so the feed's results are not stored", setup
+    by_desk = "so the desk must confirm each match with another hospital's chart"
+    if not config.national_identifier_system:
+        yield f"national_identifier_system is not set, {by_desk}", "if your country has one: " + setup
+    elif source.mllp != "off" and not (source.mllp_national_authority or source.fhir):
+        yield f"source.mllp_national_authority is not set, {by_desk}, unless PID-3 names the system", setup
+
+
+def check_feed(source: SourceStatus, now_s: float) -> Iterator[DiagnosticFinding]:
+    """Check that an HL7 v2 feed still sends."""
+    if source.mllp is None:
+        return
+    advice = f"check that the integration engine sends to {source.mllp}, and: caretrace source problems"
+    if source.last_message is None:
+        yield DiagnosticFinding("feed", "doubtful", "no HL7 message has come since the node started", advice)
+        return
+    hours = int(now_s - datetime.fromisoformat(source.last_message).timestamp()) // 3600
+    if hours >= FEED_SILENT_HOURS:
+        yield DiagnosticFinding("feed", "doubtful", f"no HL7 message has come for {hours} hours", advice)
+    else:
+        yield DiagnosticFinding("feed", "good", f"the last HL7 message came at {source.last_message}")
+
+
+def check_ehr_types(config: Config, source: SourceStatus) -> Iterator[DiagnosticFinding]:
+    """Name the types of the summary that the node does not get from the EHR. The status reports an outage."""
+    if source.fhir is None:
+        return
+    test = "caretrace source test MRN"
+    if left_out := EhrSearchPlan(config.source).left_out():
+        found = f"source.searches leaves out {_with_sections(left_out)}, so summaries lack them"
+        yield DiagnosticFinding("ehr", "doubtful", found, "add them to that setting, or remove it")
+    if source.not_permitted:
+        found = f"the EHR does not permit {_with_sections(source.not_permitted)}, so summaries lack them"
+        yield DiagnosticFinding("ehr", "doubtful", found, f"permit them at the EHR, then: {test}")
+    elif source.not_permitted is None:
+        found = "no chart is being kept in sync now, so it is not known which types the EHR permits"
+        yield DiagnosticFinding("ehr", "doubtful", found, test)
+    elif not source.outage:
+        yield DiagnosticFinding("ehr", "good", "the EHR has refused no search for a type of the summary")
+
+
+def _with_sections(kinds: Sequence[str]) -> str:
+    named = {each.name: f"{each.name} ({each.section})" for each in TYPES}
+    return format_list([named.get(each, each) for each in kinds])

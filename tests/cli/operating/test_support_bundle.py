@@ -1,0 +1,63 @@
+"""A support bundle tells what has happened, but not to whom, and has no secret."""
+
+import json
+
+import pytest
+
+from cli.commands import doctor
+from cli.diagnostics.bundle import redact_log
+from cli.diagnostics.redaction import redact
+from node.runtime.alerts import overbroad_exclusion_alerts
+from tests.support.fixtures.homes_and_founding_fixtures import init
+from tests.support.program import caretrace
+
+pytestmark = pytest.mark.slow
+
+PERSON = "Una Quillfeather, MRN N4711, has a major depression"
+MESSAGE = "a treatment cannot be declared or ended now; the node retries: "
+TIME = "2025-06-15T15:07:00.000Z"
+TRACEBACK = f'  File "/opt/node/config.py", line 7, in f\n    raise ValueError(name)\nValueError: {PERSON}'
+ENTRY = {"time": TIME, "level": "warning", "logger": "caretrace.source", "message": MESSAGE + PERSON}
+LOGS = {
+    "text": f"{TIME} WARNING caretrace.source: {MESSAGE}{PERSON}\n{TRACEBACK}",
+    "json": json.dumps(ENTRY | {"exception": TRACEBACK}),
+    "journal": json.dumps(
+        {
+            "__REALTIME_TIMESTAMP": "1750000020000000",
+            "PRIORITY": "4",
+            "MESSAGE": MESSAGE + PERSON,
+            "CARETRACE_LOGGER": "caretrace.source",
+            "CARETRACE_EXCEPTION": TRACEBACK,
+        }
+    ),
+}
+LOGS["json in the journal"] = json.dumps({"MESSAGE": LOGS["json"]})
+REDACTED = [f"{TIME} WARNING {MESSAGE}…", "  at node/config.py:7", "  ValueError"]
+
+
+@pytest.mark.parametrize("form", LOGS)
+def test_a_log_keeps_its_times_texts_and_code_lines_and_loses_all_values(form):
+    assert redact_log(LOGS[form].splitlines()) == REDACTED
+
+
+def test_a_message_inside_a_message_is_kept_without_its_values():
+    assert redact(f"{MESSAGE}the EHR cannot be read: {PERSON}") == f"{MESSAGE}the EHR cannot be read: …"
+
+
+def test_the_bundle_of_a_stopped_node_has_no_person_and_no_secret_and_replaces_no_file(tmp_path, monkeypatch):
+    init(tmp_path, "north", "--retain-years", "10")
+    with (tmp_path / "north/config.toml").open("a") as settings:
+        settings.write('patient_notice = "https://localhost/?token=hunter2"\n')
+    (tmp_path / "north/node.log").write_text(f"{LOGS['text']}\n{PERSON}\n{TIME} INFO    caretrace.security: {PERSON}")
+    (alert,) = overbroad_exclusion_alerts([bytes(32)], [])
+    monkeypatch.setattr(doctor, "diagnose_node", lambda *_: [doctor.DiagnosticFinding("duty", "doubtful", alert.what)])
+    command = ("doctor", "--home", "north", "--bundle", "support.json")
+
+    assert [caretrace(*command, folder=tmp_path, more={"PATH": ""}).returncode for _ in range(2)] == [0, 1]
+
+    text = (tmp_path / "support.json").read_text()
+    bundle = json.loads(text)
+    assert [each for each in ("Quillfeather", "N4711", "depression", "hunter2", "did:") if each in text] == []
+    assert (bundle["settings"]["retain_years"], bundle["settings"]["patient_notice"]) == (10, "…")
+    assert bundle["logs"]["node"] == [*REDACTED, "…"]
+    assert "caretrace" in bundle["packages"]
