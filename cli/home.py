@@ -292,7 +292,7 @@ def require_same_home(home: Home, options: Mapping[str, object]) -> None:
         CareTraceError: names the first that differs.
     """
     card = load_card(home.card_file)
-    config = load_config(home, {})
+    config = load_config(home, os.environ)
     host, port = parse_multiaddr(card.addresses[0])
     stored = {
         "--name": card.name,

@@ -39,7 +39,7 @@ def format_sharing_command(key: object) -> str:
 
 def save_sharing_settings(home: Home, hospitals: Iterable[str]) -> None:
     """Write the settings with which a hospital shares with the others of these. Its present partners stay."""
-    config = load_config(home, {})
+    config = load_config(home, os.environ)
     added = sorted({*hospitals} - {config.name, *config.discovery_partners})
     partners = (*config.discovery_partners, *added)
     save_settings(home, {"register_without_key": True, "discovery_partners": partners})

@@ -35,10 +35,12 @@ from cli.command import CliCommand, CommandResult, user_name_of_uid
 from cli.diagnostics.bundle import write_support_bundle
 from cli.diagnostics.finding import DiagnosticFinding
 from cli.diagnostics.purpose import diagnose_purpose
+from cli.environment import describe_unknown_variables
 from cli.home import RETENTION_UNSET, SET_RETENTION, format_home_option, running_pid
 from cli.layout import ColouredVerdict, format_table, is_brief
 from cli.options import FILE, with_read_only_session
 from cli.running import check_membership, last_node_failure
+from cli.service import home_and_service
 from cli.session import find_running_settings, home_of_node, load_config_in_force
 from cli.status_phrases import StatusPhrase, is_refused_by_members
 from cli.summary import StatusMark, format_count, format_size
@@ -155,6 +157,7 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Diagno
     else:
         config = config or stored
         yield DiagnosticFinding("settings", "good", f"{config.name}, in {home.path}")
+    yield from _variables(home)
     yield _retention(config, running.text if running else home.config_file.read_text("utf-8"))
     yield from _owners(home, config)
     yield _keys(home, config)
@@ -177,6 +180,12 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Diagno
         yield from _missed_upgrade(home, config)
     else:
         yield from _running(home, pid, ask_status)
+
+
+def _variables(home: Home) -> Iterator[DiagnosticFinding]:
+    service = home_and_service(home.path)[1]
+    for found in describe_unknown_variables(dict(os.environ) | (service.environment if service else {})):
+        yield DiagnosticFinding("variable", "doubtful", found, "correct or remove it: docs/reference/settings.md")
 
 
 def _retention(config: Config, text: str) -> DiagnosticFinding:

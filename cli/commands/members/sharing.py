@@ -1,5 +1,7 @@
 """``caretrace members share-for-treatment``: one hospital's vote and settings for sharing."""
 
+import os
+
 import click
 
 from caretrace.client.errors import usage_error
@@ -62,7 +64,7 @@ def share_for_treatment(session: Session, signer: MemberSigningOptions) -> Comma
     save_sharing_settings(home, [each.name for each in current_members(session) if each.treats])
     restarted = needs_restart_to_share(home) and restart_to_share(home)
 
-    partners = load_config(home, {}).discovery_partners
+    partners = load_config(home, os.environ).discovery_partners
     must_restart = needs_restart_to_share(home)
     lines = [f"{describe_sharing_vote(proposal).capitalize()}."]
     if must_restart:

@@ -12,7 +12,7 @@ from caretrace.client.http import Json
 from caretrace.keys.certificates import CertificateError
 from caretrace.operations.node import STATUS
 from cli.command import CliCommand, CommandResult
-from cli.commands.doctor import DiagnosticFinding, diagnose_node
+from cli.commands.doctor import diagnose_node
 from cli.commands.setup.backups import USUAL_FOLDER, configure_backups
 from cli.commands.setup.restarts import find_restarts
 from cli.commands.setup.steps import (
@@ -24,6 +24,7 @@ from cli.commands.setup.steps import (
     configure_sso,
 )
 from cli.commands.setup.wizard import SetupWizard
+from cli.diagnostics.finding import DiagnosticFinding
 from cli.environment import warn_of_unknown_variables
 from cli.founding.new_member import await_readiness, session_for_home
 from cli.home import format_home_option, running_pid

@@ -53,6 +53,10 @@ class ListenError(Exception):
     code = "http.cannot_listen"
 
 
+class PortInUseError(ListenError):
+    """Another program listens on a configured address."""
+
+
 def listen_unix(path: Path, mode: int = 0o600) -> socket.socket:
     """Listen on a Unix socket that only its owner may connect to, unless ``mode`` lets others; a dead one is replaced.
 
@@ -99,7 +103,9 @@ def listen_tcp(host: str, port: int) -> socket.socket:
     try:
         listener = socket.create_server((host, port), family=_family(host), backlog=BACKLOG)
     except OSError as error:
-        reason = "the port is in use" if error.errno == errno.EADDRINUSE else error.strerror or "no such address"
+        if error.errno == errno.EADDRINUSE:
+            raise PortInUseError(f"cannot listen on {host}:{port}: the port is in use") from None
+        reason = error.strerror or "no such address"
         raise ListenError(f"cannot listen on {host}:{port}: {reason}") from None
     return listener
 

@@ -444,3 +444,10 @@ def test_a_failed_backup_is_noted_for_the_node_beside_the_last_good_one(folder: 
 
     assert (good.failure, bool(good.made_ms)) == ("", True)
     assert (read_backup_status(home).failure, read_backup_status(home).made_ms) == ("backup.recipient", good.made_ms)
+
+
+def test_a_variable_without_an_effect_is_named(folder: Path) -> None:
+    done = caretrace("doctor", "--home", "north", "--json", folder=folder, more={"CARETRACE_RETAIN_YEAR": "10"})
+
+    (found,) = (each for each in answer_of(done)["findings"] if each["subject"] == "variable")
+    assert "did you mean CARETRACE_RETAIN_YEARS" in found["detail"]
