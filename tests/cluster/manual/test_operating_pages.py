@@ -106,7 +106,7 @@ def test_every_page_is_typed_or_needs_another_system() -> None:
     needing |= {"security-events.md", "network.md", "data-centre.md", "standby.md", "patient-pages.md"}
     # A fault, a bucket, or a member to remove.
     needing |= {"repair.md", "reopen.md", "storage.md", "members.md"}
-    typed = {*PAGES, "officers.md", "go-live.md", "access-log.md", "ehr.md", "mail.md", "maintenance.md"}
+    typed = {*PAGES, "officers.md", "go-live.md", "setup.md", "access-log.md", "ehr.md", "mail.md", "maintenance.md"}
     typed = (typed | {"ingest.md"}) - {"../upgrading.md"}
 
     assert {path.name for path in FOLDER.iterdir()} == typed | needing
