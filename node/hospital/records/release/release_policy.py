@@ -8,7 +8,8 @@ this order:
 3. Do the exclusions in the same person's other charts permit it (docs/adr/0079)?
 4. Is it a raw HL7 v2 message, and the reader from another hospital (``raw_messages``)?
 
-A record that was derived from C-CDA or HL7 v2 must pass with the facts of one of its originals (``derived_release``).
+A record that was derived from C-CDA or HL7 v2 may also be bound by its originals' labels, categories and days
+(``derived_release``).
 """
 
 import dataclasses
