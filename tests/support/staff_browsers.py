@@ -6,6 +6,7 @@ from typing import Any
 
 import httpx
 import msgspec
+import trio
 
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.people import RegisterPatient
@@ -33,8 +34,12 @@ class Pc:
     async def visit_provider(self, user: str, path: str = "/login", **changed: Any) -> str:
         """Begin a login, and return the address to which the provider sends the browser back."""
         there = httpx.URL((await self.browser.get(path)).headers["location"])
-        async with httpx.AsyncClient(trust_env=False, verify=False, timeout=PATIENCE_S) as client:  # noqa: S501 - plain HTTP on loopback
-            return (await client.get(there.copy_merge_params({"login_hint": user, **changed}))).headers["location"]
+        # Virtual time would run past a timeout while the provider's thread answers an asynchronous client.
+        with httpx.Client(trust_env=False, verify=False, timeout=PATIENCE_S) as client:  # noqa: S501 - plain HTTP on loopback
+            response = await trio.to_thread.run_sync(
+                client.get, there.copy_merge_params({"login_hint": user, **changed})
+            )
+        return response.headers["location"]
 
     async def log_in(self, user: str, **changed: Any) -> str:
         """Log in, and return the address at which the browser ends."""
