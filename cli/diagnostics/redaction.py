@@ -16,6 +16,7 @@ _CLINICAL = "node/formats/"
 """Its texts include the names of diagnoses and medicines."""
 _PLACEHOLDER = re.compile(r"%[0-9.]*[sdrgf]|\{\w*\}")
 _WORDS_MIN = 2
+_SINGLE_WORDS = ("", "connected", "ready", "stopping")
 _DEPTH_MAX = 4
 
 Template = tuple[str, ...]
@@ -36,7 +37,7 @@ def redact(message: str, depth: int = _DEPTH_MAX) -> str:
             if longest in message and (values := _match(pieces, message)) is not None:
                 rest = (redact(value, depth - 1) + piece for value, piece in zip(values, pieces[1:], strict=True))
                 return pieces[0] + "".join(rest)
-    return HIDDEN if message else ""
+    return message if message in _SINGLE_WORDS else HIDDEN
 
 
 def _match(pieces: Template, message: str) -> list[str] | None:
