@@ -293,6 +293,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     national_identifier_system: Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{0,128}\Z")] = ""
     discovery_partners: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     expect_sharing: bool = True
+    activation_by_letter: bool = False
     private_from_age: Annotated[int, msgspec.Meta(ge=0, le=18)] = 14
     patient_notice: Annotated[str, msgspec.Meta(pattern=r"\A(https://\S{1,2000})?\Z")] = ""
     loinc_map: str = ""

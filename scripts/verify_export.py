@@ -139,14 +139,23 @@ def verify(folder: Path, genesis: Path | None = None, epochs: Path | None = None
     is_complete = proof is not None and trail_lines.is_registered_in(proof.entries, patient)
     counts = f"{len(receipts)} receipts, {len(lines)} lines of the trail, {len(records)} records"
     repeats = [check_repeats(network, path, derived) for path in sorted((folder / "repeats").glob("*.json"))]
+    proved_charts = set[str]()
+    of_others = list[str]()
+    for other in sorted(each.parent for each in folder.glob("other-charts/*/trail.json")):
+        network_files = (genesis or folder / "genesis.json", epochs or folder / "epochs.bin")
+        said = verify(other, *network_files)
+        of_others += [f"Other chart {other.name!a}: {each}" for each in said]
+        if said[0].startswith("proved"):
+            proved_charts.add(trail_lines.did_of(signed_in(other, *network_files).patient))
     return [
         f"{'proved' if is_complete else 'verified'}: {counts}",
         *scope(proof, entries, patient, unchecked),
         *trail_lines.newer_in(derived),
         *(UNDECODED.format_map(line) for line in derived if line["transaction"] in undecoded),
-        *(check_looks(network, folder, lines, patient) if (folder / "looks.json").exists() else ()),
+        *(check_looks(network, folder, lines, patient, proved_charts) if (folder / "looks.json").exists() else ()),
         *repeats,
         *(["INCOMPLETE.txt names records that a hospital has not given."] * (folder / "INCOMPLETE.txt").exists()),
+        *of_others,
     ]
 
 
@@ -328,7 +337,9 @@ def check_repeats(network: Network, path: Path, trail: list[Line]) -> str:
     )
 
 
-def check_looks(network: Network, folder: Path, trail: list[Line], patient: bytes) -> Iterator[str]:
+def check_looks(
+    network: Network, folder: Path, trail: list[Line], patient: bytes, proved_charts: set[str]
+) -> Iterator[str]:
     """Compare the list of who looked with the trail, and with the seals of the hospitals' own logs."""
     listed = load(folder / "looks.json")
     did = trail_lines.did_of(patient)
@@ -348,7 +359,10 @@ def check_looks(network: Network, folder: Path, trail: list[Line], patient: byte
         "looks.json lacks an export for a study that trail.json has",
     )
     for chart in sorted({str(each.get("patient") or did) for each in (*entries, *listed["logs"])} - {did}):
-        yield f"Not verified: the accesses to the patient's other chart {chart!a} through CareTrace."
+        if chart in proved_charts:
+            yield f"The verified accesses to the patient's other chart {chart!a} are in its folder in other-charts."
+        else:
+            yield f"Not verified: the accesses to the patient's other chart {chart!a} through CareTrace."
     for about in listed["logs"]:
         if not about["checked"]:
             yield f"The own log of {about['member']!a} is not checked. Its state in looks.json: {about['state']!a}."

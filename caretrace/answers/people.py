@@ -146,7 +146,10 @@ class PatientPage(Struct, kw_only=True):
 
 
 class RepresentedPatient(Struct, kw_only=True):
-    """What a delegate may do for a patient, and how many ``requests`` wait for their answer."""
+    """What a delegate may do for a patient, and how many ``requests`` wait for their answer.
+
+    ``activated``: it is their own chart at another hospital.
+    """
 
     patient: Did
     member: str
@@ -154,6 +157,7 @@ class RepresentedPatient(Struct, kw_only=True):
     until: Time
     attested_by: list[str]
     requests: int
+    activated: Omittable[bool] = UNSET
 
 
 class RepresentedPage(Struct, kw_only=True):

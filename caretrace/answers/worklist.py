@@ -1,8 +1,8 @@
 """The registration desk's worklist: the questions of identity that only a person can decide."""
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 
-from caretrace.answers.fields import Id
+from caretrace.answers.fields import Did, Id, Omittable
 
 
 class WorklistPerson(Struct, kw_only=True):
@@ -27,6 +27,8 @@ class WorklistTask(Struct, kw_only=True):
 
     The kinds ``silent_stay`` and, in one chart's list, ``closed_visit`` ask whether ``first`` is in the hospital's
     care. Their decisions are ``staying`` and ``left``.
+
+    The kind ``letter`` asks to post the ``code`` to ``first``. The owner of the account ``second`` has asked for it.
     """
 
     task: str
@@ -37,6 +39,7 @@ class WorklistTask(Struct, kw_only=True):
     differs: list[str] = []
     records: list[Id] = []
     decisions: list[str]
+    code: Omittable[str] = UNSET
 
 
 class Worklist(Struct, kw_only=True):
@@ -65,7 +68,32 @@ class OwnChart(Struct, kw_only=True):
     status: str
 
 
+class ActivatedChart(Struct, kw_only=True):
+    """A chart at the hospital ``member`` that a patient has added to her account. She signs for it as its delegate.
+
+    A consent covers it through a copy. ``to_copy`` and ``uncopyable`` are her consents without one. ``copies`` are
+    those of consents in force, and ``to_revoke`` those of revoked ones. Without ``matches_known``, the hospital has not
+    said whether it knows further charts of hers.
+    """
+
+    member: str
+    patient: Did
+    matches_known: bool
+    to_copy: list[Id]
+    uncopyable: list[Id]
+    copies: list[Id]
+    to_revoke: list[Id]
+
+
+class ActivationResult(Struct, kw_only=True):
+    """The ``outcome`` is ``requested`` while the hospital's letter is on its way, and then ``activated``."""
+
+    member: str
+    outcome: str
+
+
 class OwnCharts(Struct, kw_only=True):
     """A patient's other charts, as far as this hospital knows them."""
 
     charts: list[OwnChart]
+    activated: list[ActivatedChart] = []

@@ -1,9 +1,10 @@
 """Finds a patient's other charts: those on which her wallet can act, and those that an action must name as left out."""
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 from caretrace.answers.gaps import RecordGap
-from caretrace.answers.worklist import OwnChart
+from caretrace.answers.worklist import ActivatedChart, OwnChart, OwnCharts
 from caretrace.client.errors import CareTraceError
 from caretrace.client.lookup import call_operation
 from caretrace.client.people import linked_dids
@@ -15,7 +16,7 @@ from caretrace.operations.operation import OfPatient
 from caretrace.operations.worklist import OWN_CHARTS
 
 _ADVICE = {
-    "unclaimed": "{member} has another chart of yours, without a key. Ask its desk to merge it, or to let you claim it",
+    "unclaimed": "{member} has another chart of yours, without a key. Ask its desk, or: caretrace patient activate",
     "claimed": "{member} has another chart of yours, with its own key. Link both with caretrace patient link",
     "linked": "{member} has a linked chart whose key is not in this wallet. Repeat the command with that key",
     "not_requested": "{member} has a linked chart of yours. To cover it too, add --linked",
@@ -25,10 +26,11 @@ _ADVICE = {
 
 
 class PatientAccount(NamedTuple):
-    """The wallet's keys of the charts that a patient has linked with one, and her charts without such a key."""
+    """A patient's other charts: linked ones whose keys the wallet has, those that she has activated, and the rest."""
 
     linked_keys: list[Key]
     uncovered: list[OwnChart]
+    activated: tuple[ActivatedChart, ...] = ()
 
 
 def find_account(session: Session, key: Key) -> PatientAccount:
@@ -37,7 +39,8 @@ def find_account(session: Session, key: Key) -> PatientAccount:
     Only a link that she has signed counts as hers. A hospital's match may be wrong, and a family may share a wallet.
     """
     own = encode_did(key.did)
-    charts = _fetch_own_charts(session, own)
+    found = fetch_own_charts(session, own)
+    charts = found.charts
     keys = session.wallet.keys()
     wallet = {encode_did(each.did): each for each in keys}
     signed = [each for each in dict.fromkeys(linked_dids(session, own).values()) if each]
@@ -50,12 +53,13 @@ def find_account(session: Session, key: Key) -> PatientAccount:
         OwnChart(member="another hospital", patient=each, status="linked") for each in signed if each not in named
     ]
     covered = [each for each in signed if each in wallet]
-    return PatientAccount([wallet[each] for each in covered], [each for each in charts if each.patient not in covered])
+    uncovered = [each for each in charts if each.patient not in covered]
+    return PatientAccount([wallet[each] for each in covered], uncovered, tuple(found.activated))
 
 
 def readable_here(session: Session, account: PatientAccount) -> PatientAccount:
     """Return an account for reading records, which each key does only through the node of its own hospital."""
-    here = PatientAccount([], [*account.uncovered])
+    here = PatientAccount([], [*account.uncovered], account.activated)
     for key in account.linked_keys:
         chart = _chart_of(session, key, "elsewhere")
         if chart.member == session.status.member:
@@ -66,9 +70,9 @@ def readable_here(session: Session, account: PatientAccount) -> PatientAccount:
 
 
 def without_linked(session: Session, account: PatientAccount) -> PatientAccount:
-    """Return an account for an action that was requested for only one chart."""
+    """Return an account for an action that was not requested for the linked charts."""
     linked = (_chart_of(session, each, "not_requested") for each in account.linked_keys)
-    return PatientAccount([], [*linked, *account.uncovered])
+    return PatientAccount([], [*linked, *account.uncovered], account.activated)
 
 
 def _chart_of(session: Session, key: Key, status: str) -> OwnChart:
@@ -77,8 +81,9 @@ def _chart_of(session: Session, key: Key, status: str) -> OwnChart:
 
 
 def name_other_charts(session: Session, account: PatientAccount, gaps: list[RecordGap]) -> list[RecordGap]:
-    """Return the gaps of an action on a whole account. In place of this node's ``linked``, each chart is named."""
-    others = [each for each in gaps if (each.cause, each.member) != ("linked", session.status.member)]
+    """Return the gaps of an action on a whole account. In place of a gap ``linked``, each chart is named."""
+    asked = {session.status.member, *(each.member for each in account.activated if each.matches_known)}
+    others = [each for each in gaps if each.cause != "linked" or each.member not in asked]
     if others == gaps or not any(account):
         return gaps
     members = sorted({each.member for each in account.uncovered if each.status != "emptied"})
@@ -87,11 +92,25 @@ def name_other_charts(session: Session, account: PatientAccount, gaps: list[Reco
 
 
 def list_account(session: Session, patient: str, listings: list[RecordListing]) -> list[RecordListing]:
-    """Add the records of a patient's linked charts to her own ``listings``."""
+    """Add the records of a patient's linked and activated charts to her own ``listings``."""
     account = find_account(session, session.key(patient))
     dids = (encode_did(each.did) for each in account.linked_keys)
-    linked = (list_records(session.asking_as(each), each) for each in dids)
-    return [each._replace(gaps=name_other_charts(session, account, each.gaps)) for each in (*listings, *linked)]
+    others = [list_records(session.asking_as(each), each) for each in dids]
+    others += [list_records(session, each.patient) for each in account.activated]
+    return [each._replace(gaps=name_other_charts(session, account, each.gaps)) for each in (*listings, *others)]
+
+
+def list_with_activated(
+    session: Session, patient: str, list_chart: Callable[[str], RecordListing]
+) -> dict[str, RecordListing]:
+    """Return the listings of the charts that a patient's one key reads, by DID."""
+    listings = {patient: list_chart(patient)}
+    if all(each.cause != "linked" for each in listings[patient].gaps):
+        return listings
+    found = fetch_own_charts(session, patient)
+    account = PatientAccount([], found.charts, tuple(found.activated))
+    listings |= {each.patient: list_chart(each.patient) for each in account.activated}
+    return {did: each._replace(gaps=name_other_charts(session, account, each.gaps)) for did, each in listings.items()}
 
 
 def describe_uncovered(chart: OwnChart) -> str:
@@ -99,23 +118,12 @@ def describe_uncovered(chart: OwnChart) -> str:
     return _ADVICE.get(chart.status, "{member} has another chart of yours. Ask its desk").format(member=chart.member)
 
 
-def notes_on_consent(session: Session, patient: str) -> list[str]:
-    """Name the hospitals of the patient's charts that a consent for this one does not open."""
-    try:
-        charts = _fetch_own_charts(session, patient)
-    except CareTraceError as error:
-        # A consent needs only the ledger, and must not fail with this hospital's store.
-        return [f"the node cannot say whether you have other charts, which this consent does not cover ({error.code})"]
-    members = sorted({each.member for each in charts if each.status != "emptied"})
-    return [f"this consent does not cover your other chart at {each}" for each in members]
-
-
-def _fetch_own_charts(session: Session, patient: str) -> list[OwnChart]:
+def fetch_own_charts(session: Session, patient: str) -> OwnCharts:
     """Return the other charts that the node knows of a patient."""
     try:
-        return call_operation(session, OWN_CHARTS, OfPatient(patient))[0].charts
+        return call_operation(session, OWN_CHARTS, OfPatient(patient))[0]
     except CareTraceError as error:
         # Release 0.8.0 lacks the route, and another key may be asking. Lists of records still have the gap ``linked``.
         if error.code not in ("http.no_such_path", "http.not_yours"):
             raise
-        return []
+        return OwnCharts(charts=[])

@@ -5,7 +5,7 @@ from typing import Literal
 from msgspec import UNSET, Struct, UnsetType
 
 from caretrace.answers.emergency import LinkedFiles
-from caretrace.answers.worklist import DiscoveryResult, OwnCharts, Worklist
+from caretrace.answers.worklist import ActivationResult, DiscoveryResult, OwnCharts, Worklist
 from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
 
 Decision = Literal["same", "different", "done", "staying", "left"]
@@ -28,8 +28,16 @@ class HospitalToAsk(Struct, forbid_unknown_fields=True):
     by: ShortText = ""
 
 
+class ChartToActivate(Struct, forbid_unknown_fields=True):
+    """The hospital (``member``) of a patient's other chart, and the ``code`` of its letter once she has it."""
+
+    member: ShortText
+    code: ShortText | None = None
+
+
 WORKLIST = Operation("GET /v1/patient-files/worklist", NoQuestion, Worklist)
 DECIDE_TASK = Operation("POST /v1/patient-files/worklist", TaskDecision, Worklist)
 ASK_HOSPITAL = Operation("POST /v1/patient-files/discoveries", HospitalToAsk, DiscoveryResult)
 MATCHED_CHARTS = Operation("GET /v1/patient-files/matches", OfPatient, LinkedFiles)
 OWN_CHARTS = Operation("GET /v1/patient-files/own", OfPatient, OwnCharts)
+ACTIVATE_CHART = Operation("POST /v1/people/{did}/activations", ChartToActivate, ActivationResult)

@@ -1340,6 +1340,9 @@ AT_THE_NODE: dict[str, Refusal] = {
         "it may still be committed: before you repeat the command, look for it with caretrace ledger tx",
         "not_committed",
     ),
+    "guardian.reserved_end": Refusal(
+        "this end marks a chart that its patient has activated by letter", "choose another end", "refused"
+    ),
     "guardian.of_age": Refusal(
         "the guardianship would go on after the child's 18th birthday",
         "end it on that birthday with --until. A longer one needs --seen court-order, or --seen other if people come "
@@ -1357,6 +1360,27 @@ AT_THE_NODE: dict[str, Refusal] = {
         "check that this is the right chart. If the death was recorded by mistake, correct it in the EHR",
         "refused",
     ),
+    "activation.no_chart": Refusal(
+        "your hospital knows no chart of yours at that hospital",
+        "show your account's code at that hospital's registration desk",
+    ),
+    "activation.not_checked": Refusal(
+        "your own hospital has not recorded a check of your identity",
+        "show an identity document at its registration desk once",
+        "refused",
+    ),
+    "activation.not_offered": Refusal(
+        "that hospital sends no activation letters", "claim the chart at its registration desk", "refused"
+    ),
+    "activation.needs_desk": Refusal(
+        "that hospital cannot hand this chart over by letter", "ask at its registration desk", "refused"
+    ),
+    "activation.wrong_code": Refusal(
+        "this code is wrong, or more than 30 days old",
+        "type the code of the newest letter, or ask for another one",
+        "refused",
+    ),
+    "activation.unreachable": Refusal("that hospital does not answer", "try again later", "unreachable"),
     "claim.not_checked": Refusal(
         "nobody at this hospital has checked the person's identity in the last hour",
         "check it at the registration desk: caretrace patient claim, or the desk's page",

@@ -157,14 +157,20 @@ def grant_consent(
     call = prepare_grant(
         session, stated, patient=who, signer=signer, uses=uses, records_max=records_max, with_names=with_names
     )
-    # Imported late: only this command needs it.
-    from caretrace.client.own_charts import notes_on_consent
+    # Imported late: few commands need it.
+    from caretrace.client.consent_copies import copy_new_consent
 
-    _, patient, ward = find_signer_and_patient(session, who, signer)
-    notes = [] if ward else notes_on_consent(session, patient)
+    key, _, ward = find_signer_and_patient(session, who, signer)
     result = submit_prepared(
         session, call, lambda made: {"consent": made.id, "until": made.until and format_rfc3339(made.until)}
     )
+    if ward:
+        return result
+    assert isinstance(call.arguments, Grant), "prepare_grant makes one"
+    return _with_notes(result, copy_new_consent(session, key, result.fields.get("consent"), call.arguments.provision))
+
+
+def _with_notes(result: CommandResult, notes: list[str]) -> CommandResult:
     return replace(result, note="\n".join(filter(None, (result.note, *map(printable, notes)))))
 
 
@@ -202,7 +208,12 @@ def revoke_consent(session: Session, consent_id: str, signer: str | None, as_hos
     """
     if as_hospital:
         return _end_as_hospital(session, IdKind.CONSENT, consent_id, signer)
-    return _end(session, prepare_revocation(session, consent_id, signer), "consent")
+    # Imported late: few commands need it.
+    from caretrace.client.consent_copies import revoke_copies
+
+    revocation = prepare_revocation(session, consent_id, signer)
+    result = _end(session, revocation, "consent")
+    return _with_notes(result, revoke_copies(session, revocation.key)) if revocation.key and session.waits else result
 
 
 @consent.command("end-exclusion", example="caretrace consent end-exclusion x-mfrgg --as pia --node north")

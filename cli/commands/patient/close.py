@@ -14,7 +14,7 @@ from caretrace.client.record_lists import list_records
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.client.writing import commit_each
-from caretrace.keys.did import encode_did
+from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.consent import CHECK_READS, CONSENTS, Check
 from caretrace.operations.operation import OfPatient
 from caretrace.protocol.consent import CLOSING, Exclude, ExclusionSet
@@ -46,7 +46,8 @@ def close_chart_and_request_erasure(
     An exclusion keeps everybody out, also in emergencies, and hospitals copy nothing more from their own systems. A
     hospital may have to keep a record by law, and keeps its own systems as they are. The trail stays on the ledger.
 
-    It names your other charts, whose records stay. --linked needs their keys in the wallet.
+    It includes the charts that you have activated, and names your others, whose records stay. --linked needs their keys
+    in the wallet.
 
     If the command is interrupted, run it again. consent end-exclusion opens the file for new records.
     """
@@ -60,12 +61,14 @@ def close_chart_and_request_erasure(
     if not yes:
         told = {"patient": session.wallet.shown(did), "records to erase": len(_unerased(session, did))}
         told |= {f"records of the linked {each.name}": len(_unerased(asking, other)) for asking, each, other in linked}
+        told |= {f"records at {each.member}": len(_unerased(session, each.patient)) for each in account.activated}
         if account.uncovered:
             told["not erased"] = printable("; ".join(map(describe_uncovered, account.uncovered)))
-        what = "these files" if linked else "this file"
+        what = "these files" if linked or account.activated else "this file"
         confirm_cosigning(told, f"Close {what}, also for emergencies, and erase the records? Nobody can undo that")
     fields = _close_chart(session, key, did, ward)
     others = [_close_chart(*each, None) for each in linked]
+    others += [_close_chart(session, key, each.patient, parse_did(each.patient)) for each in account.activated]
     count = sum(len(each["erasures"]) for each in (fields, *others))
     text = format_fields((fields | {"erasures": f"{count} asked for"}).items())
     # A guardian gets no list of charts, and another hospital's node may know of none.
@@ -73,7 +76,8 @@ def close_chart_and_request_erasure(
     gaps = [each for each in listed if each.cause == "linked"]
     left = [*map(describe_uncovered, account.uncovered), *(each.words() for each in gaps)]
     notes = [f"not erased: {printable(each)}" for each in dict.fromkeys(left)]
-    for signer, closed in zip((key, *account.linked_keys), (fields, *others), strict=True):
+    signers = (key, *account.linked_keys, *(key for _ in account.activated))
+    for signer, closed in zip(signers, (fields, *others), strict=True):
         command = f"caretrace consent end-exclusion {closed['exclusion']} --as {shlex.quote(signer.name)}"
         notes.append(f"to open the file again: {command}")
     notes += ["each hospital's answer: caretrace record erasure RECORD"] if count else []

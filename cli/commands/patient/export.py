@@ -15,6 +15,7 @@ import msgspec
 
 from caretrace.answers.gaps import RecordGap
 from caretrace.answers.record import Record
+from caretrace.answers.worklist import OwnChart
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
@@ -144,6 +145,13 @@ class ChartExporter:
             if found and found.proof and found.is_complete:
                 write_private(_folder_of(self._folder, chart) / "trail.proof", encode(found.proof), replace=True)
                 self._other_trails[chart] = found.lines
+
+    def load_activated_trails(self, account: PatientAccount) -> None:
+        """Take the verified trails of the activated charts, which were exported before this one."""
+        for chart in (each.patient for each in account.activated if each.patient != self._patient):
+            folder = _folder_of(self._folder, chart)
+            if (folder / "trail.proof").exists():
+                self._other_trails[chart] = json.loads((folder / "trail.json").read_text())
 
     def write_repeats(self) -> int:
         """Write the repeated reads in this node's log, with their proof; return how many there are.
@@ -335,8 +343,8 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
     Each record is read with the patient's key, which appears in the trail like any reading. A README explains the
     files. If the command is interrupted, or a hospital cannot be reached, run it again: it fetches what is missing.
 
-    It includes your linked charts at this hospital, if the wallet has their keys. Of your other charts, it names the
-    hospitals, and proves the trails.
+    It includes the charts that you have activated, and your linked charts at this hospital if the wallet has their
+    keys. Of your other charts, it names the hospitals, and proves the trails.
     """
     key = session.only_key(who)
     did = find_did(session, patient) if patient else encode_did(key.did)
@@ -353,6 +361,9 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
         readable_here(session, find_account(session, key)) if did == encode_did(key.did) else PatientAccount([], [])
     )
     linked = [_export_linked(session, each, folder) for each in account.linked_keys]
+    for chart in account.activated:
+        its = _folder_of(folder, chart.patient)
+        linked.append(_export(session, key, chart.patient, its, its, PatientAccount([], [], (chart,)), []))
     return _export(session, key, did, folder, out, account, linked)
 
 
@@ -360,7 +371,11 @@ def _export_linked(session: Session, key: Key, export: Path) -> CommandResult:
     did = encode_did(key.did)
     folder = _folder_of(export, did)
     asking = session.asking_as(did)
-    return _export(asking, key, did, folder, folder, readable_here(asking, find_account(asking, key)), [])
+    account = readable_here(asking, find_account(asking, key))
+    left = (OwnChart(member=each.member, patient=each.patient, status="activated") for each in account.activated)
+    return _export(
+        asking, key, did, folder, folder, PatientAccount(account.linked_keys, [*account.uncovered, *left]), []
+    )
 
 
 def _export(
@@ -370,6 +385,7 @@ def _export(
     exporter = ChartExporter(session, key, did, folder)
     gaps = exporter.write_gaps(account)
     exporter.write_matched_trails(account)
+    exporter.load_activated_trails(account)
     records = exporter.write_records()
     # Before the trail, so that the trail has the permit of each repeated read.
     repeats, failure = _write_repeats(exporter)

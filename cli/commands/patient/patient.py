@@ -83,7 +83,7 @@ _SECTIONS = {
         "end-guardianship",
         "represented-by",
     ),
-    "Keys and hospitals": ("recover", "link", "links", "unlink", "choose-hospital"),
+    "Keys and hospitals": ("recover", "activate", "link", "links", "unlink", "choose-hospital"),
     "Rights over the data": ("export", "close", "forget"),
     "Patients without a key": ("claim", "confirm-claim", "checks", "object", "objections"),
     "Charts of the wrong person": ("undo-claim", "freeze", "unfreeze", "freezes", "other-files"),
@@ -93,6 +93,7 @@ _SECTIONS = {
 @click.group(
     cls=CommandGroup,
     elsewhere={
+        "activate": "cli.commands.patient.activate:activate_chart",
         "checks": "cli.commands.patient.unclaimed:list_identity_checks",
         "claim": "cli.commands.patient.unclaimed:claim_chart",
         "close": "cli.commands.patient.close:close_chart_and_request_erasure",

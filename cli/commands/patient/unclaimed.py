@@ -150,10 +150,25 @@ def refuse_if_cosigner_needed(chart: PatientFile) -> None:
 
 @click.command("checks", cls=CliCommand, example="caretrace patient checks 4712 --node north")
 @click.argument("patient", metavar="MRN|DID")
+@identity_check_options(required=False)
 @with_read_only_session
-def list_identity_checks(session: Session, patient: str) -> CommandResult:
-    """List this hospital's identity checks of the people who claimed a chart, or became its guardian."""
-    found, fields = call_operation(session, PATIENT_FILE, OfPatient(find_chart(session, patient).patient))
+def list_identity_checks(
+    session: Session, patient: str, seen: IdentityEvidence | None, checked_by: str | None, yes: bool
+) -> CommandResult:
+    """List this hospital's identity checks of the people who claimed a chart, or became its guardian.
+
+    With --seen and --checked-by, first record your check of an account's owner. She needs one for patient activate.
+    """
+    chart = find_chart(session, patient)
+    if seen or checked_by:
+        if not (seen and checked_by):
+            raise usage_error("--seen and --checked-by require each other")
+        if chart.unclaimed:
+            raise usage_error("this patient has no account yet", "caretrace patient claim")
+        if not yes:
+            confirm_cosigning({"patient": patient, "account": chart.patient}, f"{_IS_PATIENT}, with this account")
+        record_identity_check(session, chart, parse_did(chart.patient), seen, checked_by, "")
+    found, fields = call_operation(session, PATIENT_FILE, OfPatient(chart.patient))
     rows = [[each.time, each.by, each.evidence, each.key] for each in found.checks]
     return CommandResult(
         fields, format_table(["TIME", "CHECKED BY", "SEEN", "KEY OR GUARDIAN"], rows, "nobody was checked here")

@@ -10,6 +10,7 @@ from caretrace.client.http import convert_response
 from caretrace.client.lookup import call_operation, fetch_person, find_did, resolve_id_prefix
 from caretrace.client.many_reads import BatchRecordReader, RecordToRead, Result
 from caretrace.client.matched_charts import list_matched_charts, not_permitted_gap
+from caretrace.client.own_charts import list_with_activated
 from caretrace.client.provisions import parse_category, parse_purpose
 from caretrace.client.record_lists import (
     RecordListing,
@@ -105,6 +106,8 @@ def _list_charts(session: Session, key: Key, patient: str) -> dict[str, RecordLi
         wait_for_ehr_sync(session, chart, **query)
         return list_records(session, chart, **query)
 
+    if patient == encode_did(key.did):
+        return list_with_activated(session, patient, list_chart)
     # On its socket, the node cannot tell a patient or a delegate from its operator.
     if session.caller or fetch_person(session, encode_did(key.did), only_keys=True).kind == "practitioner":
         return list_matched_charts(session, patient, list_chart)

@@ -204,7 +204,7 @@ def list_records(session: Session, who: str, linked: bool) -> CommandResult:
     """List a patient's records, the newest first. If a name has keys for several hospitals, list the records of all.
 
     Clinicians and operators also get those of the charts that hospitals have matched with this one. The patient gets
-    those that she has also linked.
+    those that she has linked or activated.
     """
     # Imported late: only this command needs it.
     from caretrace.client import record_lists

@@ -29,6 +29,7 @@ from node.hospital.ehr.hl7.mllp import MllpListener
 from node.hospital.ehr.hl7.parked import ParkedMessageWorker
 from node.hospital.ehr.hl7.receiver import Hl7Receiver
 from node.hospital.ehr.hl7.unprocessed import UnprocessedMessageEffects
+from node.hospital.ehr.identity.activation import ChartActivationService
 from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.identity.matched_charts import MatchedChartFinder
 from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
@@ -110,6 +111,10 @@ class EhrConnector:
         self.index = index = MasterPatientIndex(
             context, entries, relations, restrictions, treatments, self.discovery, progress.histories
         )
+        self.activations = ChartActivationService(
+            context, data_keys, index, holds, is_offered=config.activation_by_letter
+        )
+        self.discovery.on_link_changed = self.activations.worker.on_link_changed
         self.moves = MrnMoveService(MrnMover(filing), index, search.on_move)
         self.merges = merges = PatientMergeReconciler(index, intake, targets, progress, restrictions)
         self.pulls = pulls = ChartSynchroniser(context, settings, ehr, registrar, intake, targets, merges, progress)
@@ -157,16 +162,18 @@ class EhrConnector:
         self.lost_mrns = ChartsMissingMrnScanner(context, registrar.lost_mrns)
         mismatches = MessageMismatchReview(context, self.inbox, index.store, self.progress)
         self.worklist = IdentityReviewWorklist(
-            context, index, self.merges, self.moves, self.progress, self.lost_mrns, mismatches
+            context, index, self.merges, self.moves, self.progress, self.lost_mrns, mismatches, self.activations
         )
         self.matches = MatchedChartFinder(context, index, self.pulls.triggers)
         self.answering = (
             self.matches,
+            self.activations,
             DiscoveryResponder(context, config, index, self.discovery, search, directory),
         )
         if self.system:
             coverage = self.coverage.of if self.settings.fhir else self.coverage.of_exports
             gaps.own = partial(self.matches.add_identity_gaps, partial(self.unprocessed.add_gaps, coverage))
+            self.workers += [self.activations.worker]
             self.workers += [self.discovery, *([self.discovery.consenting] if registrar.is_on else ())]
         if registrar.is_on:
             self.workers += [self.lost_mrns, PreAdmissionWorker(context, self.treatments, index.apply)]

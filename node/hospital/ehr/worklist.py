@@ -8,12 +8,15 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
+from msgspec import UNSET
+
 from caretrace.answers.worklist import Worklist, WorklistPerson, WorklistTask
 from caretrace.keys.did import encode_did
 from caretrace.operations.worklist import Decision
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
 from node.hospital.ehr.hl7.mismatches import MessageMismatchReview, MismatchedMessages
+from node.hospital.ehr.identity.activation import ChartActivationService, StoredLetter
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest
 from node.hospital.ehr.identity.mrn_moves import MrnMoveService
@@ -47,6 +50,7 @@ _URGENCY = (
     "account",
     "link",
     "move",
+    "letter",
 )
 
 log = logging.getLogger("caretrace.custody")
@@ -70,6 +74,7 @@ class _Task:
     second: mpi.MpiEntry | None = None
     traits: Mapping[Trait, bool] = field(default_factory=dict)
     records: tuple[str, ...] = ()
+    code: str = ""
     actions: Mapping[Decision, Callable[[], Awaitable[object]]]
 
 
@@ -95,6 +100,7 @@ class IdentityReviewWorklist:
         progress: SyncStateStore,
         lost: ChartsMissingMrnScanner,
         messages: MessageMismatchReview,
+        activations: ChartActivationService,
     ) -> None:
         """Use a node's components."""
         self._context = context
@@ -106,6 +112,7 @@ class IdentityReviewWorklist:
         self._lost = lost
         self._visits = VisitConfirmations(context, index.treatments)
         self._messages = messages
+        self._activations = activations
 
     async def show_tasks(self, chart: bytes | None = None) -> Worklist:
         """Return the open tasks; or all links of a ``chart``, whose decided ones can be undone.
@@ -127,6 +134,7 @@ class IdentityReviewWorklist:
                     differs=[trait for trait, agrees in traits.items() if not agrees],
                     records=[*task.records],
                     decisions=[*task.actions],
+                    code=task.code or UNSET,
                 )
             )
         return Worklist(tasks=shown, total=len(tasks))
@@ -158,12 +166,14 @@ class IdentityReviewWorklist:
         unmerged = [(did, each.entry) for did, sync in charts for each in sync.problems if each.code == UNMERGED]
         await self._scan_lost_mrns()
         mismatches = await self._messages.find()
+        letters = await self._activations.letters_to_post()
 
         def find() -> dict[str, _Task]:
             tasks = [*self._mrn_tasks(by), *self._link_tasks(by), *(self._unmerge_task(*each) for each in unmerged)]
             tasks += map(self._lost_mrn_task, self._store.registrar.lost_mrns.patients())
             tasks += map(self._silent_stay_task, self._index.treatments.silent_stays.copy())
             tasks += (self._message_task(each) for each in mismatches if not self._store.is_held(each.chart))
+            tasks += (self._letter_task(*each) for each in letters.items())
             tasks.sort(key=lambda each: (_URGENCY.index(each.kind), each.first.mrn))
             return {self._task_id(each): each for each in tasks}
 
@@ -238,6 +248,15 @@ class IdentityReviewWorklist:
         for chart, link in self._index.relations.links_to_review():
             if (task := self._link_task(chart, link, by)) and task.kind != "matched":
                 yield task
+
+    def _letter_task(self, chart: bytes, letter: StoredLetter) -> _Task:
+        return _Task(
+            kind="letter",
+            first=self._entry_of(chart),
+            second=self._entry_of(letter.account),
+            code=letter.printed_code,
+            actions={"done": partial(self._activations.mark_posted, chart)},
+        )
 
     def _silent_stay_task(self, chart: bytes) -> _Task:
         confirm = partial(self._visits.confirm, chart)

@@ -67,6 +67,7 @@ from node.ledger.contracts.signers import (
     pending_recoveries,
 )
 from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.activations import is_activated_by
 from node.ledger.views.consent import grantees_paused_by_hospital_change, list_consent_requests
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.index import LedgerIndex
@@ -438,6 +439,7 @@ def show_represented_patient(
         until=shown.until,
         attested_by=shown.attested_by,
         requests=len(waiting) if may_answer else 0,
+        activated=is_activated_by(state, patient, delegate) or UNSET,
     )
 
 

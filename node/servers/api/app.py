@@ -52,6 +52,7 @@ from node.servers.api.middleware import AccessControlMiddleware, Authenticator, 
 from node.servers.api.network import NetworkMonitorRoutes
 from node.servers.api.officer import PrivacyOfficerRoutes
 from node.servers.api.openapi import OpenApiApp
+from node.servers.api.own_charts import OwnChartRoutes
 from node.servers.api.patient_index import MrnMoveRoutes, MrnRoutes, PatientNameRoutes
 from node.servers.api.people import (
     GuardianAndChartClaimRoutes,
@@ -127,6 +128,7 @@ ROUTE_GROUPS = (
     *(MrnRoutes, PatientNameRoutes, MrnMoveRoutes),
     UnclaimedChartRoutes,
     IdentityWorklistRoutes,
+    OwnChartRoutes,
     ChartHoldRoutes,
     *(ConsentRoutes, SensitivityTagRoutes, ConsentRequestRoutes),
     TreatmentRoutes,

@@ -15,6 +15,7 @@ from node.hospital.records.release.guardian_limits import ADULT_AGE, age_on
 from node.ledger.contracts.entries import CONSENTS
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import DELEGATIONS, FORMER_GUARDIANS, GUARDIANS, is_unclaimed_patient
+from node.ledger.views.activations import ACTIVATION_END_S
 
 _DAY_S = 86_400
 _CENTURY_S = 36_525 * _DAY_S
@@ -32,6 +33,8 @@ def life_event_refusal_code(
     """Return the code of the reason why the member must not sign a transaction; empty if it may. This blocks."""
     payload = transaction.arguments
     if isinstance(payload, AppointGuardian) and len(transaction.body.signers) == 1:
+        if payload.until_s == ACTIVATION_END_S:
+            return "guardian.reserved_end"
         known = demographics.by_did(payload.patient)
         if known and _outlasts_childhood(known.person.birth_date, now_s, payload.until_s):
             seen = [each.evidence for each in checks.of(payload.patient) if each.key == payload.delegate]

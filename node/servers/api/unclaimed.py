@@ -135,13 +135,15 @@ class UnclaimedChartRoutes:
         """Log who has verified that a ``key`` is that of an unclaimed ``patient``, or of their guardian, and how.
 
         For one hour, the member then signs the claim or the appointment with this key. The same holds for the new key
-        of a patient whose recovery this hospital's desk may start or confirm.
+        of a patient whose recovery this hospital's desk may start or confirm. With her own DID as ``key``, the owner
+        of an account can afterwards ask other hospitals for activation letters.
         """
         stated = await read_body(request, CheckedIdentity)
         did = require_patient_did(self._services, stated.patient)
         key = parse_did_param(stated.key, "key")
         state = self._services.ledger.state
-        if key in self._list_keys_to_confirm(did):
+        is_account_owner = key == did and not is_unclaimed_patient(state, did)
+        if is_account_owner or key in self._list_keys_to_confirm(did):
             known = await in_thread(self._identity_of, did)
             if not (known and known.person.name):
                 detail = "this hospital has no name for this account to compare with the identity document"

@@ -5,7 +5,7 @@ import logging
 from fastapi import Request
 
 from caretrace.answers.emergency import LinkedFile, LinkedFiles
-from caretrace.answers.worklist import DiscoveryResult, OwnChart, OwnCharts, Worklist
+from caretrace.answers.worklist import DiscoveryResult, Worklist
 from caretrace.keys.did import encode_did
 from caretrace.operations import worklist as operations
 from caretrace.operations.worklist import HospitalToAsk, TaskDecision
@@ -15,9 +15,7 @@ from node.hospital.ehr.identity.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import PatientSearchError
-from node.hospital.people.person import person_of
 from node.hospital.services import NodeServices
-from node.ledger.contracts.signers import is_unclaimed_patient
 from node.servers.api import authorization
 from node.servers.api.patient_index import build_change_attribution, require_patient_did, translate_mpi_errors
 from node.servers.api.responses import PatientDid, ProblemError, parse_did_param, read_body
@@ -122,23 +120,6 @@ class IdentityWorklistRoutes:
             person = await in_thread(self._services.ehr.index.person_of, chart, reads_only=True)
             response.possible_at = sorted({each.member for each in self._show_charts([*person.possible])})
         return response
-
-    @route(operations.OWN_CHARTS.name, reveals=DisclosureLevel.REGISTRATION, people=authorization.allow_patient_alone)
-    async def own_charts(self, patient: PatientDid) -> OwnCharts:
-        """A patient's other charts, which her key does not control. Her delegates do not get them."""
-        state = self._services.ledger.state
-        relations = self._services.release_policies.relation_store
-        person = await in_thread(person_of, relations, state, parse_did_param(patient, "patient"), reads_only=True)
-        statuses = dict.fromkeys(person.auditable, "emptied")
-        statuses |= {each: "unclaimed" if is_unclaimed_patient(state, each) else "claimed" for each in person.same}
-        statuses |= dict.fromkeys(person.linked, "linked")
-        named = {each: encode_did(each) for each in (*person.auditable, *person.linked)}
-        return OwnCharts(
-            charts=[
-                OwnChart(member=sponsor_of_chart(state, each), patient=named.get(each), status=status)
-                for each, status in statuses.items()
-            ]
-        )
 
     def _show_charts(self, charts: list[bytes]) -> list[LinkedFile]:
         state = self._services.ledger.state

@@ -50,6 +50,7 @@ export const FORMS = {
   'event access.served/2': 'patient requester member custodian purpose case reads:Read[] refused',
   'event call.refused': 'field data',
   'event consent.care_team_changed': 'team patient joining leaving delegate',
+  'event consent.granted': 'consent patient delegate',
   'event consent.requested': 'request patient practitioner member purpose categories until_s ends_ms',
   'event emergency.opened': 'case patient practitioner member reason categories second until_ms review_by_ms',
   Body: 'version chain_id nonce not_after_s payer signers method arguments',

@@ -1,4 +1,5 @@
 // Who may see my data: a sentence for each consent, and the way to take it back.
+import { isActivation, ownCharts, revokeCopies } from '../js/account.js';
 import { LETTERS, parseDid, rawId, typedId } from '../js/bytes.js';
 import { callOf, commit, endExclusion, noteMember, provision as provisionOf, revoke } from '../js/ledger.js';
 import { get, getAll, HISTORY_MISSING, nowS } from '../js/node.js';
@@ -9,6 +10,7 @@ import { closing } from './close_file.js';
 import { actorsOf, endOf, isStanding, isToRead } from './names.js';
 import { consentNotice, formatScope } from './scope.js';
 import { naming } from './naming.js';
+import { extendNewConsent, uncoveredNote } from './own_charts.js';
 import { peopleOf, purposeWords, sentence, span, terms, whose } from './provisions.js';
 import { studyCard } from './research.js';
 import { areImagesClosed, staysSection } from './stays.js';
@@ -30,9 +32,11 @@ export async function show(here) {
   const { member, delegates = [], moved_practitioners: moved = [] } = await get(me, `/v1/people/${patient}`);
   if (patient === me.did) await noteMember(me, member);
   await names.look(moved.map(({ practitioner }) => practitioner));
+  // She must be able to end consents also while this fails. The part that closes the file says so.
+  const { activated } = await ownCharts(here).catch(() => ({ activated: [] }));
   const standing = [...treatments.map((each) => treatmentCard(here, each, consents)),
     ...consents.filter((each) => isStanding(each) && !TOPICS.some((topic) => isSwitch(each, topic))).map((consent) => card(here, consent, consents)),
-    ...await withoutConsent(here, consents, delegates)];
+    ...await withoutConsent(here, consents, delegates), ...(await Promise.all(activated.map((chart) => rulesOnlyOf(here, chart)))).flat()];
   const past = consents.filter((consent) => !isStanding(consent));
   return [
     h('h1', {}, words('page.allowed')), lead(words('allowed.lead')),
@@ -42,10 +46,18 @@ export async function show(here) {
       h('a', { class: 'button main', id: 'let-in', href: '#let-in' }, words('allowed.letIn')),
       h('a', { class: 'button', id: 'to-private', href: '#private' }, words('page.private'))),
     h('div', { class: 'stack part' },
-      await openEmergencies(here), standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents)),
+      await openEmergencies(here), standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents), uncoveredNote(here, activated)),
     isGround && staysSection(here, consents, exceptions),
     ways(here), patient !== me.did && noResearch(here, consents), past.length > 0 && pastCards(here, past), await closing(here, consents),
   ];
+}
+
+/** The consents and exclusions of an activated chart that are no copies of the account's. */
+async function rulesOnlyOf(here, { patient, member, copies }) {
+  const all = await getAll(here.me, '/v1/consents', { patient }, 'consents', 'before');
+  const own = all.filter((each) => isStanding(each) && !copies.includes(each.consent));
+  await here.names.look(own.flatMap(({ provision }) => peopleOf(provision)));
+  return own.length ? [h('h2', {}, words('elsewhere.only', { hospital: here.names.hospital(member) })), ...own.map((each) => card(here, each, all))] : [];
 }
 
 /** Who can read now because of an emergency. Somebody who only decides about consents may not know that. */
@@ -163,7 +175,7 @@ async function withoutConsent({ me, names, patient }, consents, delegates) {
     if (error.status === 403) return { rule: null, studies: [] }; // For who only decides about consents.
     throw error;
   });
-  const guardians = delegates.filter(({ attested_by: by = [] }) => by.length > 0).map(({ delegate }) => delegate);
+  const guardians = delegates.filter(({ attested_by: by = [], until }) => by.length > 0 && !isActivation(until)).map(({ delegate }) => delegate);
   const readers = delegates.filter(({ scopes }) => scopes.includes('read')).map(({ delegate }) => delegate);
   const helpers = readers.filter((did) => did !== me.did || guardians.includes(did));
   const keyOf = (did) => (did === me.did ? 'guardian.you' : guardians.includes(did) ? 'guardian.other' : helperKey(did, consents));
@@ -244,9 +256,10 @@ async function requestCard(here, request) {
   const person = names.person(request.practitioner);
   const answer = (isGranted) => doing(async () => {
     say(words('app.signing'));
-    await answerRequest(me, network, request, isGranted);
+    const proof = await answerRequest(me, network, request, isGranted);
+    const warning = isGranted && await extendNewConsent(here, proof);
     await here.show();
-    say(words(isGranted ? 'ask.granted' : 'ask.declined'));
+    say(warning || words(isGranted ? 'ask.granted' : 'ask.declined'), Boolean(warning));
   });
   const { categories, until } = request;
   const places = { who: h('strong', {}, person.name), what: formatScope(categories), day: day(until) };
@@ -309,6 +322,8 @@ function card(here, consent, consents, isAsked = false) {
     const ending = kind === 'consent' ? revoke(here.me, here.network, rawId(LETTERS.consent, consent.consent))
       : endExclusion(here.me, here.network, rawId(LETTERS.exclusion, consent.consent));
     await ending.finally(() => { keep.hidden = false; });
+    // If this fails, the page shows the copy until its hospital has revoked it.
+    if (kind === 'consent') await revokeCopies(here).catch(() => null);
     await here.show();
     say(words(kind === 'consent' ? 'allowed.takenBack' : 'allowed.lifted'));
   }

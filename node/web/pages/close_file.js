@@ -1,11 +1,12 @@
 // One step that closes a file, stops the copying into it, and asks for its erasure. `cli/commands/patient/close.py` does the same.
+import { ownCharts } from '../js/account.js';
 import { LETTERS, parseDid, rawId } from '../js/bytes.js';
 import { commit, proven, provision, required, submit } from '../js/ledger.js';
 import { sendRequest } from '../js/messages.js';
 import { get, getAll } from '../js/node.js';
 import { words } from '../words/words.js';
 import { actorsOf, isStanding } from './names.js';
-import { otherChartLines } from './own_charts.js';
+import { atChart, otherChartLines } from './own_charts.js';
 import { doing, h, say, summary, sure } from './view.js';
 
 // The same as CLOSING in caretrace/protocol/consent.py.
@@ -54,6 +55,29 @@ async function eraseAll(here) {
   }
 }
 
+/** @param {any} here */
+const excludeEverybody = ({ me, network, patient }) => commit(me, network, 'consent.exclude', {
+  provision: provision({ effect: 'deny', actions: ACTIONS }), emergency: true, patient: patient === me.did ? null : parseDid(patient), dated: null,
+});
+
+/**
+ * Erase a closed chart. Then close and erase those that its patient has activated.
+ * @param {any} here
+ */
+async function eraseAccount(here) {
+  const hospitals = await eraseAll(here);
+  let number = hospitals.length;
+  const missed = [await askToErase(here, [...new Set(hospitals)], null, {})];
+  for (const { patient } of (await ownCharts(here)).activated) {
+    const there = atChart(here, patient);
+    if (!(await getAll(here.me, '/v1/consents', { patient }, 'consents', 'before')).some(isClosing)) await excludeEverybody(there);
+    const holders = await eraseAll(there);
+    number += holders.length;
+    missed.push(await askToErase(there, [...new Set(holders)], null, {}));
+  }
+  return { number, missed };
+}
+
 /**
  * The ledger erases only what CareTrace has. Ask the hospitals to erase a record or a file from their own systems too.
  * @param {any} here
@@ -85,7 +109,7 @@ export async function mayErase({ me, patient }) {
  * @param {any[]} consents
  */
 export async function closing(here, consents) {
-  const { me, network, patient } = here;
+  const { me, patient } = here;
   const isOwn = patient === me.did;
   if (!await mayErase(here)) return null;
   const isClosed = consents.some(isClosing);
@@ -93,15 +117,11 @@ export async function closing(here, consents) {
   const kept = others.length ? [words('close.notAll'), ...others].join(' ') : '';
   const close = doing(async () => {
     say(words('app.signing'));
-    if (!isClosed) {
-      await commit(me, network, 'consent.exclude', {
-        provision: provision({ effect: 'deny', actions: ACTIONS }), emergency: true, patient: isOwn ? null : parseDid(patient), dated: null,
-      });
-    }
+    if (!isClosed) await excludeEverybody(here);
     // If an erasure fails, the page must already show the exclusion.
-    const hospitals = await eraseAll(here).finally(() => here.show());
-    const missed = await askToErase(here, [...new Set(hospitals)], null, {});
-    say([words('close.done', { number: hospitals.length }), missed, kept].filter(Boolean).join(' '), Boolean(missed || kept));
+    const { number, missed } = await eraseAccount(here).finally(() => here.show());
+    const warnings = [...missed, kept].filter(Boolean);
+    say([words('close.done', { number }), ...warnings].join(' '), warnings.length > 0);
   });
   const told = isClosed ? ['isClosed'] : ['what', 'danger', 'stays', ...isOwn ? [] : ['guardian']];
   return h('div', { class: 'part', id: 'close-file' }, summary(words('close.title'), h('div', { class: 'stack' },

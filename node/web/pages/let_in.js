@@ -9,7 +9,7 @@ import { hasRead, namedKinds } from './names.js';
 import { physicianSearch, withButton } from './physicians.js';
 import { fromSigned, sentence, span, terms, treatingAt, whose } from './provisions.js';
 import { USUAL, WITHOUT_LETTERS, consentNotice } from './scope.js';
-import { otherChartsNote } from './own_charts.js';
+import { extendNewConsent, otherChartsNote } from './own_charts.js';
 import { choice, doing, h, present, say, several, summary } from './view.js';
 
 const DAY_S = 86_400;
@@ -134,9 +134,10 @@ export async function show(here) {
     if (byName.hasName(form)) return byName.search(form);
     if (!leaving.hidden && form.elements.other.value.trim()) return leaveOut(form);
     say(words('app.signing'));
-    await grant(me, here.network, { patient: patient === me.did ? null : parseDid(patient), ...chosenProvision(chosen) });
+    const proof = await grant(me, here.network, { patient: patient === me.did ? null : parseDid(patient), ...chosenProvision(chosen) });
+    const warning = await extendNewConsent(here, proof);
     await here.go('allowed');
-    return say(words('letIn.done'));
+    return say(warning || words('letIn.done'), Boolean(warning));
   });
   describe();
   return [h('h1', {}, words('page.let-in')), await otherChartsNote(here), h('form', { class: 'stack', id: 'grant', onsubmit: sign, onchange },

@@ -1,17 +1,19 @@
 // Lists a person's records from all charts that the hospitals have matched. Each chart needs its own permission.
+import { ownCharts } from '../js/account.js';
 import { get } from '../js/node.js';
 import { splitByConsent } from '../js/records.js';
 
 /** @typedef {import('./gaps.js').Gap} Gap */
-/** @typedef {{ category: string, count: number, paperwork?: number }} Kind */
-/** @typedef {{ kinds: Kind[], newest?: string, in_summary?: number, charts?: string[], records?: object[], incomplete?: Gap[], ehr_copies?: any[] }} Overview */
+/** @typedef {{ category: string, count: number, paperwork?: number, waiting?: number }} Kind */
+/** @typedef {{ kinds: Kind[], newest?: string, in_summary?: number, charts?: string[], records?: object[], incomplete?: Gap[], ehr_copies?: any[],
+ *   custodians?: string[], has_copies?: boolean }} Overview */
 /** @typedef {{ linked: { patient: string, member: string }[], unanswered: string[], possible_at?: string[] }} Matches */
 
 /** @type {(overview: Overview) => boolean} */
 const hasMatches = ({ incomplete = [] }) => incomplete.some(({ cause }) => ['linked', 'possible_match'].includes(cause));
 
 /**
- * Answer like `GET /v1/records` with an overview. For a clinician, it also has the records of the matched charts.
+ * Answer like `GET /v1/records` with an overview. A clinician also gets the matched charts, and the patient her activated ones.
  * @param {any} me
  * @param {{ patient: string, overview: string }} query
  * @returns {Promise<any>}
@@ -25,6 +27,7 @@ export async function personOverview(me, query) {
   /** @type {(patient: string) => Promise<Matches>} */
   const matchesOf = (patient) => get(me, '/v1/patient-files/matches', { patient });
   const named = await list(query.patient);
+  if (!(named instanceof Error) && query.patient === me.did && hasMatches(named)) return accountOverview(me, query, named);
   if (!(named instanceof Error) && (me.kind !== 'practitioner' || !hasMatches(named))) return named;
   const matches = await matchesOf(query.patient);
   for (const gap of named instanceof Error ? [] : named.incomplete ?? []) {
@@ -44,6 +47,30 @@ export async function personOverview(me, query) {
 }
 
 /**
+ * Add the activated charts to a patient's own overview. Each chart that is left gets a gap with its hospital.
+ * @param {any} me
+ * @param {{ patient: string, overview: string }} query
+ * @param {Overview} first
+ */
+async function accountOverview(me, query, first) {
+  // Without this list, the gap of the first overview stays.
+  const own = await ownCharts({ me, patient: me.did }).catch(() => null);
+  if (!own?.activated.length) return first;
+  const others = await Promise.all(own.activated.map(async ({ patient }) => {
+    /** @type {Overview} */
+    const overview = await get(me, '/v1/records', { ...query, patient });
+    return { ...overview, charts: [patient], records: overview.records?.map((each) => ({ ...each, chart: patient })) };
+  }));
+  const joined = joinOverviews([{ ...first, charts: [me.did] }, ...others]);
+  const asked = [(await get(me, '/v1/status')).member, ...own.activated.filter((chart) => chart.matches_known).map(({ member }) => member)];
+  const gaps = [
+    ...(joined.incomplete ?? []).filter(({ cause, member }) => cause !== 'linked' || !asked.includes(member)),
+    ...own.charts.filter(({ status }) => status !== 'emptied').map(({ member }) => ({ member, cause: 'linked', types: [] })),
+  ];
+  return { ...joined, incomplete: gaps.length ? gaps : undefined };
+}
+
+/**
  * @param {Overview[]} overviews
  * @returns {Overview}
  */
@@ -51,14 +78,16 @@ function joinOverviews(overviews) {
   /** @type {Map<string, Kind>} */
   const kinds = new Map();
   for (const kind of overviews.flatMap((each) => each.kinds)) {
-    const { count = 0, paperwork = 0 } = kinds.get(kind.category) ?? {};
-    kinds.set(kind.category, { ...kind, count: count + kind.count, paperwork: paperwork + (kind.paperwork ?? 0) });
+    const { count = 0, paperwork = 0, waiting = 0 } = kinds.get(kind.category) ?? {};
+    kinds.set(kind.category, { ...kind, count: count + kind.count, paperwork: paperwork + (kind.paperwork ?? 0), waiting: waiting + (kind.waiting ?? 0) });
   }
   const [gaps, copies] = [overviews.flatMap((each) => each.incomplete ?? []), overviews.flatMap((each) => each.ehr_copies ?? [])];
   return {
     ...Object.assign({}, ...overviews),
     kinds: [...kinds.values()],
     charts: overviews.flatMap(({ charts = [] }) => charts),
+    custodians: [...new Set(overviews.flatMap(({ custodians = [] }) => custodians))],
+    has_copies: overviews.some((each) => each.has_copies),
     newest: overviews.map(({ newest }) => newest).join(),
     in_summary: overviews.reduce((sum, { in_summary: count = 0 }) => sum + count, 0),
     // Each list has its newest first, and the page opens only the first of a long one.

@@ -4,7 +4,7 @@ import { codeImage, endOfCode } from './codes.js';
 import { warningWithoutHelpers } from './recovery.js';
 import { doing, h, menu, say, summary, sure } from './view.js';
 
-const GROUPS = { 'me.family': ['acting', 'helpers'], 'me.hospital': ['messages', 'mail', 'hospital'] };
+const GROUPS = { 'me.family': ['acting', 'helpers'], 'me.hospital': ['messages', 'mail', 'hospital', 'elsewhere'] };
 
 export async function show({ me, leave, offers }) {
   const copy = doing(async () => {

@@ -6,8 +6,9 @@ import { RecordFile } from './record_list.js';
 import { otherChartsNote } from './own_charts.js';
 import { doing, h, nothing } from './view.js';
 
-/** Why a patient's own records are opened: by the patient, or by who acts for them. */
-export const ownPurpose = ({ me, patient }) => async (batch) => [[batch, patient === me.did ? 'PATRQT' : 'FAMRQT', null]];
+/** Why a patient's own records are opened: by the patient, or by who acts for them. A permit covers one chart. */
+export const ownPurpose = ({ me, patient }) => async (batch) => [...new Set(batch.map(({ chart }) => chart))]
+  .map((did) => [batch.filter(({ chart }) => chart === did), patient === me.did ? 'PATRQT' : 'FAMRQT', null]);
 
 export async function show(here) {
   const { names, patient } = here;

@@ -1,26 +1,33 @@
-// Names the patient's other health records, which an action of this account does not reach.
-import { get } from '../js/node.js';
+// Extends an action to the health records that the patient has activated, and names those that it does not reach.
+import { copyConsents, ownCharts } from '../js/account.js';
+import { LETTERS, typedId } from '../js/bytes.js';
+import { event } from '../js/ledger.js';
 import { words } from '../words/words.js';
 import { h } from './view.js';
 
-/** @typedef {{ member: string, patient: string | null, status: string }} OwnChart */
+/**
+ * What a page uses, for an action on one of the account's charts.
+ * @type {(here: any, patient?: string) => any}
+ */
+export const atChart = (here, patient = here.patient) => Object.create(here, { patient: { value: patient } });
 
 /**
- * Return a sentence for each other chart, with its hospital. Who acts for the patient gets none.
+ * Return a sentence for each chart outside the account, with its hospital. Who acts for the patient gets none.
  * @param {any} here
  * @param {string[]} ignored the statuses that do not matter for this action
  * @returns {Promise<string[]>}
  */
-export async function otherChartLines({ me, names, patient }, ignored = []) {
-  if (patient !== me.did) return [];
+export async function otherChartLines(here, ignored = []) {
   // She must be able to give and end consents also while this fails.
-  /** @type {{ charts: OwnChart[] } | null} */
-  const found = await get(me, '/v1/patient-files/own', { patient }).catch(() => null);
+  const found = await ownCharts(here).catch(() => null);
   if (!found) return [words('otherChart.unknown')];
   const lines = found.charts.filter(({ status }) => !ignored.includes(status))
-    .map(({ member, status }) => words(`otherChart.${status}`, { hospital: names.hospital(member) }));
+    .map(({ member, status }) => words(`otherChart.${status}`, { hospital: here.names.hospital(member) }));
   return [...new Set(lines)];
 }
+
+/** @type {(id: string, text: string) => HTMLElement} */
+const noteWithLink = (id, text) => h('p', { class: 'card', id }, text, ' ', h('a', { href: '#elsewhere' }, words('page.elsewhere')));
 
 /**
  * Return a note that names the charts which a list, a download or a consent leaves out; null if there are none.
@@ -28,5 +35,32 @@ export async function otherChartLines({ me, names, patient }, ignored = []) {
  */
 export async function otherChartsNote(here) {
   const lines = await otherChartLines(here, ['emptied']);
-  return lines.length ? h('p', { class: 'card', id: 'other-charts' }, [words('otherChart.notCovered'), ...lines].join(' ')) : null;
+  return lines.length ? noteWithLink('other-charts', [words('otherChart.notCovered'), ...lines].join(' ')) : null;
+}
+
+/**
+ * Return a note that names the activated charts which some consent does not cover; null if there are none.
+ * @param {any} here
+ * @param {import('../js/account.js').ActivatedChart[]} activated
+ */
+export function uncoveredNote({ names }, activated) {
+  const members = activated.filter((chart) => chart.to_copy.length + chart.uncopyable.length).map(({ member }) => member);
+  return members.length ? noteWithLink('uncovered', words('otherChart.someConsents', { hospitals: names.hospitals(members) })) : null;
+}
+
+/**
+ * Extend a consent that she has just granted. It is in force whatever happens here, so a failure is only a sentence.
+ * @param {any} here
+ * @param {any} proof of the grant
+ * @returns {Promise<string>} empty if all went well
+ */
+export async function extendNewConsent(here, proof) {
+  const granted = event(proof, 'consent.granted');
+  const consent = granted && typedId(LETTERS.consent, granted.consent);
+  try {
+    for (const chart of (await ownCharts(here)).activated) await copyConsents(here, chart, chart.to_copy.filter((id) => id === consent));
+    return '';
+  } catch {
+    return words('otherChart.notExtended');
+  }
 }

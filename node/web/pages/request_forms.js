@@ -7,7 +7,7 @@ import { get, getAll, nowS } from '../js/node.js';
 import { sealWords } from '../js/seals.js';
 import { loadMoreWords, loadWordsOf, time, words } from '../words/words.js';
 import { askToErase, eraseRecords, mayErase } from './close_file.js';
-import { otherChartLines } from './own_charts.js';
+import { atChart, otherChartLines } from './own_charts.js';
 import { loadStyle } from './styles.js';
 import { html, omitted } from './template.js';
 import { ask, choice, doing, h, say, troubleWords } from './view.js';
@@ -116,13 +116,13 @@ async function noteCorrection({ me, network, patient }, record, hospital) {
  * @param {string} title
  */
 export async function askForCorrection(here, record, title) {
-  const { me, patient } = here;
-  const { present_custodian: hospital } = await get(me, `/v1/records/${record}`);
+  const { me } = here;
+  const { present_custodian: hospital, patient } = await get(me, `/v1/records/${record}`);
   showForm(here, words('requesting.correction'), html`
     <p class="subject">${title}</p>${wordsField(words('requesting.whatIsRight'))}${sending(here, hospital)}`,
   async (form, id) => {
     await sendRequest(me, { hospital, patient, kind: 'correction', id, record, details: { words: typed(form, 'words'), about: shortened(title) } });
-    return noteCorrection(here, record, hospital).then(() => sent(here, hospital), (error) =>
+    return noteCorrection(atChart(here, patient), record, hospital).then(() => sent(here, hospital), (error) =>
       ({ told: `${sent(here, hospital).told} ${words('requesting.notInTrail', { why: troubleWords(error) })}`, isWrong: true }));
   });
 }
@@ -136,7 +136,7 @@ export async function askForCorrection(here, record, title) {
 export async function askForErasure(here, record, title, file) {
   const { me, names } = here;
   const [content] = file.contents([file.listed.get(record)]);
-  const [{ present_custodian: hospital }, isPermitted] = await Promise.all([get(me, `/v1/records/${record}`), mayErase(here)]);
+  const [{ present_custodian: hospital, patient }, isPermitted] = await Promise.all([get(me, `/v1/records/${record}`), mayErase(here)]);
   if (!isPermitted) return askHospitalToErase(here, hospital, record, title, words('requesting.mayNotErase'));
   const { isSafetyCritical } = await import('./summary/summary.js');
   if (isSafetyCritical(content, new Date(nowS() * 1000).toISOString())) return offerAlternatives(file, hospital, record, title);
@@ -151,7 +151,7 @@ export async function askForErasure(here, record, title, file) {
   async (form) => {
     // The ledger comes first: the record must close also while its hospital is offline.
     await eraseVersions(here, record);
-    const missed = await askToErase(here, [hospital], record, { words: typed(form, 'words'), about: shortened(title) });
+    const missed = await askToErase(atChart(here, patient), [hospital], record, { words: typed(form, 'words'), about: shortened(title) });
     return { told: `${words('requesting.erased')} ${missed}`.trim(), isWrong: Boolean(missed) };
   });
 }
@@ -177,10 +177,15 @@ async function hideFact(file, record) {
   const otherCharts = await otherChartLines(file.here);
   // A repeat may be among the records that are not open yet.
   const failed = await file.open(await file.list(file.listed.get(record).category), h('div'));
-  const ids = withRepeats(record, file.contents(file.opened), new Date(nowS() * 1000).toISOString()).map((each) => rawId(LETTERS.record, each));
-  while (ids.length) {
-    const denied = provision({ effect: 'deny', records: ids.splice(0, PROVISION_RECORDS_MAX) });
-    await commit(me, network, 'consent.exclude', { provision: denied, emergency: false, patient: patient === me.did ? null : parseDid(patient), dated: null });
+  const repeats = withRepeats(record, file.contents(file.opened), new Date(nowS() * 1000).toISOString());
+  /** @type {(id: string) => string} */
+  const chartOf = (id) => file.listed.get(id)?.chart ?? patient;
+  for (const chart of new Set(repeats.map(chartOf))) {
+    const ids = repeats.filter((each) => chartOf(each) === chart).map((each) => rawId(LETTERS.record, each));
+    while (ids.length) {
+      const denied = provision({ effect: 'deny', records: ids.splice(0, PROVISION_RECORDS_MAX) });
+      await commit(me, network, 'consent.exclude', { provision: denied, emergency: false, patient: chart === me.did ? null : parseDid(chart), dated: null });
+    }
   }
   return failed.length ? [words('requesting.hiddenPartly'), ...otherCharts] : otherCharts;
 }
@@ -202,7 +207,8 @@ function offerAlternatives(file, hospital, record, title) {
     await here.go('allowed');
     say([words('requesting.hidden'), ...warnings].join(' '), warnings.length > 0);
   });
-  const review = () => askHospitalToErase(here, hospital, record, title, words('requesting.review', { hospital: names.hospital(hospital), days: REVIEW_DAYS }));
+  const review = () => askHospitalToErase(atChart(here, file.listed.get(record).chart), hospital, record, title,
+    words('requesting.review', { hospital: names.hospital(hospital), days: REVIEW_DAYS }));
   closeDialog();
   ask(words('requesting.safety'), html`<p class="subject">${title}</p><p>${words('requesting.safetyWhy')}</p>
     <p><button class="main wide" id="correct-instead" @click=${doing(() => askForCorrection(here, record, title))}>${words('requesting.correction')}</button></p>

@@ -14,8 +14,11 @@ const AT_ONCE = 64;
 const CAUSES = new Map([['custodian.unreachable', 'unreachable'], ['record.damaged', 'lost'], ['record.not_held', 'lost']]);
 
 /** A reader of the file must not take a corrected record for a valid one. */
-const currentRecords = async ({ me, patient }) => (await getAll(me, '/v1/records', { patient }, 'records', 'before'))
-  .filter((each) => each.newest === each.record && each.servable);
+async function currentRecords({ me, patient }, { charts = [patient] }) {
+  const lists = await Promise.all(charts.map(async (chart) =>
+    (await getAll(me, '/v1/records', { patient: chart }, 'records', 'before')).map((each) => ({ ...each, chart }))));
+  return lists.flat().filter((each) => each.newest === each.record && each.servable);
+}
 
 export async function show(here) {
   const first = await overviewOf(here, here.patient, { export: true });
@@ -23,7 +26,7 @@ export async function show(here) {
   let drawn = 0;
   async function draw(overview) {
     const turn = drawn += 1;
-    const records = await currentRecords(here);
+    const records = await currentRecords(here, overview);
     if (turn === drawn) place.replaceChildren(...present([offer(here, records, told) || (!overview.incomplete && nothing(words('records.none')))]));
   }
   await draw(first);
@@ -46,8 +49,8 @@ function offer(here, records, told) {
 async function take(here, told) {
   const { me, patient, names } = here;
   // First, so that the list has every record that is not reported as missing.
-  const { incomplete = [] } = await overviewOf(here, patient);
-  const ready = (await currentRecords(here)).filter((record) => !record.waits_until);
+  const { incomplete = [], charts } = await overviewOf(here, patient);
+  const ready = (await currentRecords(here, { charts })).filter((record) => !record.waits_until);
   const failed = [];
   for (let at = 0; at < ready.length; at += AT_ONCE) {
     failed.push(...await openRecords(here, ready.slice(at, at + AT_ONCE), ownPurpose(here), told));

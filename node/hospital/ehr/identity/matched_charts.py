@@ -21,6 +21,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import is_clinician
 from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.activations import is_activated_by
 
 LINKED = "linked"
 OLD_PARTNER = "old_partner"
@@ -78,9 +79,21 @@ class MatchedChartFinder:
         is_hidden = partial(self.is_hidden_from, reader, chart)
         return {member: [each for each in some if not is_hidden(each)] for member, some in found.items()}
 
+    async def of_activated_chart(self, chart: bytes, account: bytes) -> list[bytes] | None:
+        """Return the matches that an activated chart's hospital knows; None if it does not tell."""
+        context = self._context
+        member = sponsor_of_chart(context.state, chart)
+        if member == context.member:
+            return await in_thread(self.known_matches, chart, reads_only=True)
+        request = ChartIdentityRequest(chart, context.ledger.head.height, account)
+        named = await MATCHES_SERVICE.try_request(context.peers, member, request)
+        if named is None or not all(sponsor_of_chart(context.state, each) for each in named):
+            return None
+        return [*named]
+
     @MATCHES_SERVICE.handler
     async def on_request(self, peer: str, request: ChartIdentityRequest) -> tuple[bytes, ...] | None:
-        """Answer for a clinician of the asking member who may read the chart."""
+        """Answer for a clinician of the asking member who may read the chart, or its patient who has activated it."""
         if request.reader is None or not await self._context.catch_up(request.height):
             return None
         state = self._context.state
@@ -88,7 +101,9 @@ class MatchedChartFinder:
         if (
             not person
             or not is_member_or_successor(peer, person.member, state)
-            or not self.may_read(request.reader, request.chart)
+            or not (
+                self.may_read(request.reader, request.chart) or is_activated_by(state, request.chart, request.reader)
+            )
         ):
             return None
         return tuple(await in_thread(self.known_matches, request.chart, reads_only=True))

@@ -29,6 +29,7 @@ from node.hospital.people.unclaimed import OBJECTED, PatientRegistrationError
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, is_member_or_successor
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import is_unclaimed_patient
+from node.ledger.views.activations import activating_account
 
 
 def _rests_on_merge(link: ChartLink) -> bool:
@@ -188,9 +189,9 @@ class MasterPatientIndex:
                     await self._store_link(merged, replace(link, by=BY_MERGE))
 
     async def request_record_moves(self, chart: bytes) -> None:
-        """Ask the desk to move the records of unclaimed duplicates into a chart with a key, whose owner lacks them."""
+        """Ask the desk to move the records of unclaimed duplicates into the chart that a patient's account covers."""
         context = self._context
-        if is_unclaimed_patient(context.state, chart):
+        if is_unclaimed_patient(context.state, chart) and not activating_account(context.state, chart):
             return
         for duplicate in (await in_thread(self.person_of, chart, reads_only=True)).merged:
             link = (await in_thread(self.relations.relations, chart, reads_only=True)).link_to(duplicate)

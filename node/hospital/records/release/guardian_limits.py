@@ -14,6 +14,7 @@ import trio
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.codes import NOT_FOR_GUARDIANS
+from caretrace.protocol.declaring import StateReader
 from node.formats.analysis.classification import labels_with_attachments
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.formats.analysis.large_files import read_stream_as_resource
@@ -34,6 +35,7 @@ from node.ledger.contracts.entries import PEOPLE, RECORDS, AccessEntry, Patient,
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.record_state import load_holders, load_record_facts, load_versions, serving_members
 from node.ledger.contracts.signers import DELEGATIONS, is_guardian
+from node.ledger.views.activations import is_activated_by
 from node.ledger.views.rendering import walk_linked_list
 
 ADULT_AGE = 18
@@ -83,6 +85,10 @@ def age_on(day: date, birth_date: str, *, at_most: bool) -> int:
     return day.year - year - ((day.month, day.day) < (*known, *filler[len(known) :]))
 
 
+def _is_other_persons_guardian(state: StateReader, patient: bytes, did: bytes) -> bool:
+    return is_guardian(state, patient, did) and not is_activated_by(state, patient, did)
+
+
 def _day_of(time_ms: int) -> date:
     return datetime.fromtimestamp(time_ms / 1000, UTC).date()
 
@@ -113,7 +119,7 @@ class GuardianRecordFilter:
         Raises:
             ReleaseRefusedError: it is hidden, or its content cannot be checked now.
         """
-        if not is_guardian(self._context.state, record.patient, permit.requester):
+        if not _is_other_persons_guardian(self._context.state, record.patient, permit.requester):
             return
 
         def is_closed() -> bool:
@@ -130,7 +136,7 @@ class GuardianRecordFilter:
         state = self._context.state
         now_s = trio.current_time()
         person = PEOPLE.get(state, patient)
-        if not isinstance(person, Patient) or not is_guardian(state, patient, guardian):
+        if not isinstance(person, Patient) or not _is_other_persons_guardian(state, patient, guardian):
             return NOTHING_CLOSED
         last = self._responses.get((patient, guardian))
         if last is None or last.patient != person or last.until_s <= now_s:
@@ -163,7 +169,7 @@ class GuardianRecordFilter:
         """Tell another member which of this member's records to leave out for a guardian who asks there."""
         if not await self._context.catch_up(request.height):
             return None
-        if not is_guardian(self._context.state, request.patient, request.guardian):
+        if not _is_other_persons_guardian(self._context.state, request.patient, request.guardian):
             return None
         closed = await in_thread(self._closed_here, request.guardian, request.patient, reads_only=True)
         return _HiddenRecordsResponse(closed.by_age, tuple(sorted(closed.records)))

@@ -5,6 +5,7 @@ import { codeField, codeImage } from '../codes.js';
 import { loadDeskRecoveryWords } from '../desk_recovery.js';
 import { html, omitted } from '../template.js';
 import { doing, h, say } from '../view.js';
+import { ownerCheck } from './activation.js';
 import { hospitalsToAsk } from './ask_hospital.js';
 import { checkCard, readScan } from './desk_codes.js';
 import { familySteps } from './desk_family.js';
@@ -143,6 +144,7 @@ class Desk {
       say(words('desk.saved'));
     }));
     const askHospital = () => this.#go(visitor, 'askHospital.title', hospitalsToAsk(here, String(person.patient), this.worklist.refresh));
+    const checkOwner = () => this.#go(visitor, 'activation.check', ownerCheck(here, person, () => this.#refresh(visitor, person)));
     const addChild = () => this.#go(visitor, 'family.add', familySteps(here, visitor));
     const mayRecover = Boolean(file?.desk_recovery ?? file?.keys_to_confirm);
     const lost = doing(async () => this.#go(visitor, 'desk.lost',
@@ -158,6 +160,7 @@ class Desk {
       </form>
       <div class="row others">
         ${hasAccount ? html`<button id="add-child" @click=${addChild}>${words('family.add')}</button>
+          <button id="check-owner" @click=${checkOwner}>${words('activation.check')}</button>
           <button id="lost-key" @click=${lost}>${words('desk.lostKey')}</button>`
     : html`<button id="to-letter" ?hidden=${!file && !this.here.hospitals.registers_without_key} @click=${doing(() => this.#letter(visitor))}>${words(file ? 'desk.showLetter' : 'desk.noPhone')}</button>`}
         <button id="correct" @click=${correct}>${words('desk.correct')}</button>

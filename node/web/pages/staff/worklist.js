@@ -3,13 +3,14 @@ import { get, post } from '../../js/node.js';
 import { birthday, hasWords, listed, words } from '../../words/words.js';
 import { html, omitted, stateful } from '../template.js';
 import { doing, h, say } from '../view.js';
+import { showLetter } from './activation.js';
 import { factsOf, FILES, nameOf, put } from './desk_people.js';
 import { numberOf } from './desk_rules.js';
 
 /**
  * @typedef {import('./desk_rules.js').Person & { member: string }} Entry
  * @typedef {{ task: string, kind: string, first: Entry, second: Entry | null, agrees: string[], differs: string[], records: string[],
- *   decisions: string[] }} Task
+ *   decisions: string[], code?: string }} Task
  */
 
 const WORKLIST = `${FILES}/worklist`;
@@ -92,6 +93,7 @@ function taskCard(here, task, tasks, decide) {
     ${task.second || task.first.number ? sideBySide(here, task, [task.first, ...task.second ? [task.second] : []]) : html`<p class="ids">${task.first.patient}</p>`}
     ${traitsLine('worklist.agrees', task.agrees)} ${traitsLine('worklist.differs', task.differs)}
     ${task.records.length ? html`<p class="ids">${words('worklist.records', { records: task.records.join(', ') })}</p>` : omitted}
+    ${task.code ? html`<div class="row"><button class="main show-letter" @click=${() => showLetter(here, task)}>${words('activation.show')}</button></div>` : omitted}
     ${decisionButtons(here, task, decide)}
   </article>`;
 }

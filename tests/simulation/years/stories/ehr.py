@@ -88,6 +88,7 @@ class Ehr:
             identifiers.append({"system": NATIONAL_SYSTEM, "value": f"N{crc32(person.nickname.encode())}"})
         found = patient(own_id or person.nickname, "", person.family, person.given, person.born)
         found["telecom"] = [{"system": "phone", "value": each} for each in person.phones[-1:]]
+        found["address"] = [{"line": [person.street]}] * bool(person.born)
         found["deceasedBoolean"] = person.died_at == self._hospital
         return {name: each for name, each in found.items() if each} | {"identifier": identifiers, "gender": "female"}
 
@@ -115,6 +116,7 @@ class Ehr:
             for each, kind in zip(self.patient_of(person)["identifier"], ("MR", "NI"), strict=False)
         )
         fields = {1: "1", 3: identifiers, 5: f"{person.family}^{person.given}", 7: person.born.replace("-", ""), 8: "F"}
+        fields |= {11: person.street} if person.born else {}
         fields |= {13: "".join(person.phones[-1:]), 30: "Y" if person.died_at == self._hospital else "N"}
         return "|".join(["PID", *(fields.get(place, "") for place in range(1, 31))])
 

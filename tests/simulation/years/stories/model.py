@@ -129,6 +129,8 @@ class Person:
     is_child: bool = False
 
     keys: dict[str, Key] = field(default_factory=dict)
+    activated: dict[str, str] = field(default_factory=dict)
+    """The charts that the person has added to the account by letter."""
     consent: str = ""
     exclusions: list[Exclusion] = field(default_factory=list)
     objections: set[str] = field(default_factory=set)
@@ -165,11 +167,16 @@ class Person:
         """The hospital of the first key; empty without one."""
         return next(iter(self.keys), "")
 
+    @property
+    def street(self) -> str:
+        return f"1 {self.given} Row"
+
     def __str__(self) -> str:
         return self.nickname.capitalize()
 
     def take_key(self, hospital: str, key: Key) -> None:
         self.keys[hospital] = key
+        self.activated.pop(hospital, None)
         self.asked_by.add(Asker.PATIENT)
 
     def has_left(self, hospital: str) -> bool:
@@ -227,8 +234,8 @@ class Person:
         return hospital == self.home or {hospital, self.home} <= self.known_at
 
     def sees_looks_at(self, hospital: str) -> bool:
-        """Law 3: a file has its own list, which the person gets by claiming it. Else a namesake would get it too."""
-        return hospital in self.keys
+        """Law 3: she gets the list of a chart that she has claimed or activated."""
+        return hospital in self.keys or hospital in self.activated
 
     def sees_looks_in_duplicates(self, hospital: str) -> bool:
         """Law 3: only its own hospital lists a merged chart's reads: to no guardian, and not while it is in doubt."""

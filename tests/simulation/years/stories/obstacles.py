@@ -51,6 +51,18 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "only the person's present hospital can open their research rule"
 
 
+def _obstacles_to_second_chart(world: World, person: Person, asker: Asker) -> Iterator[str]:
+    """Her account and her consents cover a chart that she has activated, so these readers get no warning about it."""
+    if asker not in (Asker.PATIENT, Asker.PHYSICIAN):
+        yield "a delegation, a treatment, an emergency and the library's list each cover one chart"
+    elif not person.activated:
+        yield "the person has not added the second chart to her account"
+    elif world.broken_nodes or person.has_left(person.home):
+        yield "a hospital that may know further charts is not asked, or does not answer"
+    elif any(each.awaits_move for each in world.facts if each.versions[0].owner is person):
+        yield "the desk has not emptied a merged duplicate yet"
+
+
 def obstacles_behind_gap(
     world: World, person: Person, asker: Asker, hospital: str, kind: str, cause: str
 ) -> Iterator[str]:
@@ -59,7 +71,7 @@ def obstacles_behind_gap(
     if world.broken_nodes and cause in ("matching", "identity"):
         yield "another hospital cannot compare its patients"
     if cause in OTHER_CHART_CAUSES and len(person.numbers) > 1:
-        yield "a key, a consent or a delegation covers the chart at only one of two hospitals"
+        yield from _obstacles_to_second_chart(world, person, asker)
     if person.undecided & {asker, hospital} or hospital in person.objections:
         yield "the person has stopped the copying"
     if person.exclusions and hospital != person.home and cause in ("identity", "record.in_doubt"):

@@ -68,6 +68,27 @@ async def link_second_file(s: Scene) -> None:
     s.person.known_at |= {*s.person.keys}
 
 
+def _may_activate(s: Scene) -> bool:
+    person = s.person
+    is_matched = s.at in person.treated_at and person.known_at >= {*person.numbers}
+    is_in_doubt = person.objections or person.undecided or person.reviews or s.world.broken_nodes
+    is_outside = is_adult_with_key(s) and s.at not in (*person.keys, *person.activated)
+    return is_outside and is_matched and not is_in_doubt and not person.has_left(person.home)
+
+
+@event(when=_may_activate, weight=60)
+async def activate_by_letter(s: Scene) -> None:
+    """{s.person} adds her chart at {s.at} to her account, with the code in a letter"""
+    member = s.town.sites[s.at].name
+    await s.town.do(f"patient checks {s.key.did} {CHECKED}", s.person.home)
+    await s.choose(f"patient activate {member}")
+    (letter,) = (each for each in (await s.desk("patient worklist"))["tasks"] if each["kind"] == "letter")
+    s.judge.require(letter["first"]["address"] == s.person.street, 1, "the letter", f"it goes to {letter['first']}")
+    await s.desk(f"patient worklist --done {letter['task']}")
+    done = await s.choose(f"patient activate {member} --code {letter['code']} --extend-consents --yes")
+    s.person.activated[s.at] = done["patient"]
+
+
 def _may_recover(s: Scene) -> bool:
     """One recovery takes a week. With more of them, the time to review an emergency would run out."""
     is_first = not any(each.has_recovered_key for each in s.world.people)
@@ -139,6 +160,9 @@ async def end_exclusion(s: Scene) -> None:
     for key in s.person.keys.values():
         if linked := dict(exclusion.linked).get(key.did):
             await s.town.do(f"consent end-exclusion {linked} --as {key.signer}", key.node, key.signer)
+    for did in s.person.activated.values():
+        if linked := dict(exclusion.linked).get(did):
+            await s.choose(f"consent end-exclusion {linked}")
     s.person.exclusions.remove(exclusion)
 
 
@@ -167,7 +191,7 @@ async def end_delegation(s: Scene) -> None:
     s.person.has_relative = False
 
 
-@event(when=lambda s: s.at not in (*s.person.keys, *s.person.objections), weight=2)
+@event(when=lambda s: s.at not in (*s.person.keys, *s.person.activated, *s.person.objections), weight=2)
 async def object_to_file(s: Scene) -> None:
     """{s.person} objects at {s.at} to a file without a key"""
     await s.desk(f"patient object {s.number}")
@@ -202,6 +226,7 @@ async def close_file(s: Scene) -> None:
     hospitals = {at for at, key in s.person.keys.items() if key.did in (s.key.did, *linked)}
     is_reported = hospitals == {*s.person.keys} or s.person.is_child or closed.get("not_erased")
     s.judge.require(is_reported, 2, "patient close", f"another chart of {s.person} is neither erased nor named")
+    hospitals |= {*s.person.activated}
     # Hospitals copy nothing more, not even for the patient.
     s.person.undecided |= {*s.person.numbers}
     for fact in s.world.facts_of(s.person):

@@ -57,7 +57,7 @@ def way_out(name: str, asker: Asker, share: float = 1) -> Callable:
 
 @way_out("the own records", Asker.PATIENT)
 async def read_own_records(town: Town, _world: World, answer: Answer) -> None:
-    answer.hospitals = {*answer.about.keys}
+    answer.hospitals = {*answer.about.keys, *answer.about.activated}
     for key in answer.about.keys.values():
         await _export_records(town, answer, key, f"--purpose {'FAMRQT' if answer.about.is_child else 'PATRQT'}")
 
@@ -73,7 +73,7 @@ async def list_looks(town: Town, _world: World, answer: Answer) -> None:
 
 @way_out("the patient's export", Asker.PATIENT, share=0.1)
 async def export_own_file(town: Town, _world: World, answer: Answer) -> None:
-    answer.hospitals = {*answer.about.keys}
+    answer.hospitals = {*answer.about.keys, *answer.about.activated}
     answer.looks = set()
     for key in answer.about.keys.values():
         line = f"patient export --patient {key.did} --as {key.signer}"
@@ -83,8 +83,10 @@ async def export_own_file(town: Town, _world: World, answer: Answer) -> None:
             answer.unproved += said["error"]["code"] * (exit_code != Exit.UNREACHABLE)
             continue
         folder = Path(said["out"])
-        records = json.loads((folder / "records.json").read_text())
-        _note_files(town, answer, folder, records)
+        for chart in (said, *said.get("linked", ())):
+            _note_gaps(answer, chart)
+            its = Path(chart["out"])
+            _note_files(town, answer, its, json.loads((its / "records.json").read_text()))
         answer.unproved += _why_unproved(folder)
         _note_looks(town, answer, json.loads((folder / "looks.json").read_text()))
 
@@ -143,7 +145,7 @@ async def read_everything_by_mrn(town: Town, _world: World, answer: Answer) -> N
 
 def _identifiers_at_east(answer: Answer) -> list[str]:
     person = answer.about
-    answer.hospitals = {*person.numbers} if "east" in person.treated_at else {person.home}
+    answer.hospitals = {*person.numbers} if "east" in person.treated_at else {person.home, *person.activated}
     return [f"urn:ietf:rfc:3986|{did}" for did in sorted(person.files_at_east)]
 
 

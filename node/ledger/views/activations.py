@@ -1,0 +1,108 @@
+"""Reads from the ledger which account has activated a chart, and which of its consents the chart has copies of.
+
+An activation is stored as a guardianship with a reserved end (docs/spec/identity.md, Activation by letter). So every
+node recognises it, also after a restore, and it needs no rule of its own.
+"""
+
+from functools import partial
+from typing import NamedTuple
+
+from caretrace.protocol.codes import DELEGATED
+from caretrace.protocol.consent import Provision
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.people import AppointGuardian
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, ConsentEntry, Patient
+from node.ledger.contracts.signers import DELEGATES, DELEGATIONS, FORMER_GUARDIANS, GUARDIANS, is_guardian
+from node.ledger.views.rendering import walk_linked_list
+
+ACTIVATION_END_S = 7_258_162_861
+"""2200-01-01T12:21:01Z."""
+_ALL = 1 << 40
+
+
+class ConsentCopies(NamedTuple):
+    """How an activated chart's consents differ from its account's.
+
+    Attributes:
+        missing: the account's consents of which the chart has no copy yet.
+        uncopyable: those that cannot have one.
+        current: the chart's copies of consents that are in force.
+        outdated: its copies of revoked ones, each with the time of the revocation.
+    """
+
+    missing: list[bytes]
+    uncopyable: list[bytes]
+    current: list[bytes]
+    outdated: dict[bytes, int]
+
+
+def activation_payload(chart: bytes, account: bytes) -> AppointGuardian:
+    """Return what the chart's hospital signs."""
+    return AppointGuardian(chart, account, tuple(DELEGATED), ACTIVATION_END_S)
+
+
+def was_activated_by(state: StateReader, chart: bytes, account: bytes) -> bool:
+    """Tell whether an account has activated a chart. That may have ended since."""
+    delegation = DELEGATIONS.get(state, chart, account)
+    if delegation is None or delegation.until_s != ACTIVATION_END_S:
+        return False
+    attested_by = GUARDIANS.get(state, chart, account) or FORMER_GUARDIANS.get(state, chart, account)
+    return len({*attested_by}) == 1
+
+
+def is_activated_by(state: StateReader, chart: bytes, account: bytes) -> bool:
+    """Tell whether an account acts for a chart as the same person."""
+    return is_guardian(state, chart, account) and was_activated_by(state, chart, account)
+
+
+def activating_account(state: StateReader, chart: bytes) -> bytes | None:
+    """Return the account that acts for a chart as the same person."""
+    return next((each for each in DELEGATES.get(state, chart) if is_activated_by(state, chart, each)), None)
+
+
+def unexpired_grants(state: StateReader, chart: bytes, time_s: int) -> dict[bytes, ConsentEntry]:
+    """Return a chart's consents whose period has not ended, also the revoked ones. The newest is first."""
+    patient = PEOPLE.get(state, chart)
+    newest = patient.newest_consent if isinstance(patient, Patient) else None
+    return {
+        consent: entry
+        for consent, entry in walk_linked_list(newest, partial(CONSENTS.get, state), _ALL)
+        if not entry.is_exclusion and time_s <= (entry.provision.period.end or time_s)
+    }
+
+
+def compare_consents(state: StateReader, chart: bytes, account: bytes, time_s: int) -> ConsentCopies:
+    """Compare both charts' consents. A copy has its original's provision, and is ``dated``."""
+    found = ConsentCopies([], [], [], {})
+    in_force = dict[Provision, bytes]()
+    revoked_ms = dict[Provision, int]()
+    for consent, entry in unexpired_grants(state, account, time_s).items():
+        if entry.ended_ms is not None:
+            revoked_ms[entry.provision] = max(entry.ended_ms, revoked_ms.get(entry.provision, 0))
+        elif _is_copyable(entry):
+            in_force.setdefault(entry.provision, consent)
+        else:
+            found.uncopyable.append(consent)
+    copied = set[Provision]()
+    for consent, entry in unexpired_grants(state, chart, time_s).items():
+        if entry.ended_ms is not None or entry.delegate != account or entry.dated is None:
+            continue
+        copied.add(entry.provision)
+        if entry.provision in in_force:
+            found.current.append(consent)
+        elif entry.provision in revoked_ms:
+            found.outdated[consent] = revoked_ms[entry.provision]
+    found.missing.extend(consent for provision, consent in in_force.items() if provision not in copied)
+    return found
+
+
+def _is_copyable(consent: ConsentEntry) -> bool:
+    """A copy would double a limit on reads."""
+    is_unlimited = consent.uses is None and consent.records_max is None
+    return is_unlimited and consent.provision.actions == ("read",) and _fits_any_chart(consent.provision)
+
+
+def _fits_any_chart(provision: Provision) -> bool:
+    """Tags, records and care teams belong to one chart. A study would count two charts as two people."""
+    is_bound = provision.tags or provision.records or provision.care_teams or provision.studies
+    return not is_bound and all(map(_fits_any_chart, provision.provisions))

@@ -1,0 +1,132 @@
+"""A transferred patient adds her second chart to her account by letter, and then acts on both, at real nodes."""
+
+import json
+import subprocess
+import sys
+
+import pytest
+
+from testnet.demo_runner import DemoRunner
+from testnet.demo_transfer import connect_adt_feed, send_by_mllp
+from tests.support.browser import browsing
+from tests.support.desk_page import search
+from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
+from tests.support.fixtures.staff_pages_fixtures import staff_pages
+from tests.support.running_network import running_network, until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+NORTH = ("--node", "north")
+SOUTH = ("--node", "south")
+AS_PIA = ("--as", "pia", *NORTH)
+
+
+@pytest.fixture
+def town(tmp_path):
+    """Pia has an account at north, a matched chart at south, and an allergy in each."""
+    with running_network(tmp_path / "net", is_one_story=True) as town:
+        town.enrol()
+        runner = DemoRunner(town.cluster.folder)
+        settings = town.place("south").home / "config.toml"
+        settings.write_text(f"activation_by_letter = true\n{settings.read_text()}")
+        connect_adt_feed(runner, town.place("north"), town.place("south"))
+        port = connect_adt_feed(runner, town.place("south"), town.place("north"))
+        named = ("--given", "Pia", "--family", "Berg", "--born", "2.1.1960")
+        town.ask("patient", "name", "101", "--patient", "pia", *named, *NORTH)
+        admission = b"MSH|^~\\&|||||||ADT^A01|1|P|2.5\rPID|1||901||Berg^Pia||19600102|F|||1 Elm Row^^Leith\rPV1|1|I"
+        assert b"MSA|AA" in send_by_mllp(port, admission)
+        until(lambda: town.ask("patient", "worklist", *SOUTH)["tasks"])
+        (task,) = town.ask("patient", "worklist", *SOUTH)["tasks"]
+        town.ask("patient", "worklist", "--same", task["task"], *SOUTH)
+        until(lambda: town.ask("patient", "other-files", "101", *NORTH)["files"])
+        for mrn, substance, at in (("101", "Penicillin", NORTH), ("901", "Latex", SOUTH)):
+            path = tmp_path / "allergy.json"
+            path.write_text(json.dumps({"resourceType": "AllergyIntolerance", "code": {"text": substance}}))
+            town.ask("record", "add", str(path), "--patient", mrn, "--category", "allergy", *at)
+        yield town
+
+
+def consents_at_south(town):
+    return [each["status"] for each in town.ask("consent", "list", "--patient", "901", *SOUTH)["consents"]]
+
+
+def activate_by_letter(town, phone):
+    phone.run("location.hash = '#records'")
+    phone.press("#other-charts a")
+    with staff_pages(town, "north") as desk:
+        desk.press("nav a[href='#desk']")
+        search(desk, "Pia Berg", "2.1.1960")
+        desk.press("button.person", "MRN 101")
+        desk.press("#check-owner")
+        desk.press("#owner-check [value=photo-id]")
+        desk.write("#owner-check [name=by]", "Carla Roth")
+        desk.picture(__import__("pathlib").Path("/tmp/w/person-0.png"))
+        desk.press("#owner-check button")
+        desk.see("#said", "Saved")
+    phone.press("[data-hospital=south] .order")
+    phone.see("#said", "posts your letter")
+    phone.picture(__import__("pathlib").Path("/tmp/w/person-1.png"))
+    check(phone)
+    with staff_pages(town, "south") as desk:
+        desk.press("nav a[href='#desk']")
+        desk.press(".show-letter")
+        desk.see("#code-letter", "1 Elm Row")
+        desk.picture(__import__("pathlib").Path("/tmp/w/person-2.png"))
+        desk.command("Emulation.setEmulatedMedia", media="print")
+        desk.picture(__import__("pathlib").Path("/tmp/w/person-3.png"))
+        assert "MRN" not in desk.see("body"), "only the letter is printed"
+        phone.write("[name=code]", desk.see(".letter-code"))
+    phone.press("[data-hospital=south] .main")
+    phone.see("#said", "are now in your account")
+    phone.picture(__import__("pathlib").Path("/tmp/w/person-4.png"))
+
+
+def share_and_take_back(town, phone):
+    assert consents_at_south(town) == [], "an earlier consent needs her word"
+    phone.press(".extend")
+    phone.see("#said", "now cover")
+    phone.run("location.hash = '#let-in'")
+    phone.press("[name=who][value=east]")
+    phone.press("#grant > button")
+    phone.see("main[data-page=allowed] #said")
+    assert consents_at_south(town) == ["active", "active"]
+    assert phone.run("return document.querySelectorAll('[data-consent], #uncovered').length") == 2
+    phone.press(".take-back")
+    phone.press("[data-consent] .sure")
+    until(lambda: consents_at_south(town) == ["revoked", "active"])
+
+
+def test_after_the_letter_she_has_one_list_one_consent_one_export_and_one_erasure(town, tmp_path):
+    town.ask("consent", "grant", "--to", "ben", "--purpose", "TREAT", "--until", "7d", *AS_PIA)
+    with browsing() as phone:
+        sign_in(phone, town.place("north").web, town, "pia")
+        activate_by_letter(town, phone)
+        share_and_take_back(town, phone)
+        assert town.ask("patient", "activate", "south", *AS_PIA)["not_extended"] == []
+
+        phone.run("location.hash = '#records/summary'")
+        phone.see("main", "Penicillin")
+        phone.see("main", "Latex")
+        phone.picture(__import__("pathlib").Path("/tmp/w/person-5.png"))
+        assert phone.run("return document.querySelector('#gaps').hidden")
+        phone.keep_downloads(tmp_path)
+        phone.press("#download")
+        phone.press("#take")
+        phone.see("#taken", "2")
+
+        out = tmp_path / "export"
+        exported = town.ask("patient", "export", "--out", str(out), *AS_PIA)
+        charts = (exported, *exported["linked"])
+        assert [(each["records"], each["unproved_charts"], "incomplete" in each) for each in charts] == [
+            (1, [], False)
+        ] * 2
+        verified = subprocess.check_output([sys.executable, "verify_export.py"], cwd=out, text=True)
+        assert (verified.count("proved:"), "Not verified: the accesses" in verified) == (2, False)
+
+        phone.run("location.hash = '#allowed'")
+        phone.press("#close-file summary")
+        phone.press("#close")
+        phone.press("#close-sure")
+        phone.see("main", "Only for your records at")
+    records = town.ask("record", "list", "--patient", "pia", *NORTH)["records"]
+    assert [bool(each["erasure"]) for each in records] == [True, True]
