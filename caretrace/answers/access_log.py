@@ -2,10 +2,10 @@
 
 from datetime import date
 
-from msgspec import Struct
+from msgspec import UNSET, Struct
 
 from caretrace.answers.access import AccessLine
-from caretrace.answers.fields import Did, Time
+from caretrace.answers.fields import Did, Omittable, Time
 
 
 class LedgerLook(AccessLine, kw_only=True, tag_field="origin", tag="ledger"):
@@ -85,6 +85,7 @@ class LookPage(Struct, kw_only=True):
     """A page of the access events on a patient's data, the newest first.
 
     ``next`` is ``before`` of the next page. ``withheld``: a delegate gets only some entries of the ledger.
+    ``more_charts_at`` is the patient's hospital, if it knows charts that ``patients`` lacks. Only ``before=0`` asks it.
     """
 
     looks: list[LedgerLook | EhrLook | RepeatLook]
@@ -94,6 +95,7 @@ class LookPage(Struct, kw_only=True):
     withheld: bool = False
     history_from: int
     time: Time
+    more_charts_at: Omittable[str] = UNSET
 
 
 class LookGroup(Struct, kw_only=True):

@@ -14,7 +14,7 @@ _CAUSES = {
     "only_directives": "of the {what} in its EHR, {member} copies only advance directives; ask that hospital",
     "identity": "{member} is not sure who the patient is in its EHR, so {what} may be missing; ask that hospital",
     "linked": "{member} knows another chart of this patient, whose {what} are not included",
-    "matching": "{member} is still asking other hospitals for this patient, so {what} may be missing",
+    "matching": "{member} has not finished the search for other charts of this patient, so {what} may be missing",
     "old_partner": "a partner of {member} has an older release and was not searched, so {what} may be missing",
     "possible_match": "{member} knows a chart that may be this patient's, with more {what}; ask the registration desk",
     "not_permitted": "{member} has {what} of this patient that need another consent, treatment or break-glass access",

@@ -262,6 +262,7 @@ class OtherFileList(Struct, kw_only=True):
 
 
 class IdentifierSystems(Struct, kw_only=True):
-    """The systems of a hospital's patient identifiers."""
+    """The systems of a hospital's patient identifiers. Those ``of_partners`` find a patient, but are never returned."""
 
     systems: list[str]
+    of_partners: list[str] = []

@@ -2,7 +2,7 @@
 
 from msgspec import UNSET, Struct
 
-from caretrace.answers.fields import Did, Id, Omittable
+from caretrace.answers.fields import Did, Id, Omittable, Time
 
 
 class WorklistPerson(Struct, kw_only=True):
@@ -17,6 +17,14 @@ class WorklistPerson(Struct, kw_only=True):
     address: str | None = None
 
 
+class UnassignedRecord(Struct, kw_only=True):
+    """A record that has arrived at ``time``, while two people's charts were merged."""
+
+    record: Id
+    category: str
+    time: Time
+
+
 class WorklistTask(Struct, kw_only=True):
     """Whether ``first`` and ``second`` are one person.
 
@@ -29,6 +37,7 @@ class WorklistTask(Struct, kw_only=True):
     care. Their decisions are ``staying`` and ``left``.
 
     The kind ``letter`` asks to post the ``code`` to ``first``. The owner of the account ``second`` has asked for it.
+    The kind ``assign`` asks which of the ``unassigned`` records in the first chart are the second person's.
     """
 
     task: str
@@ -40,6 +49,7 @@ class WorklistTask(Struct, kw_only=True):
     records: list[Id] = []
     decisions: list[str]
     code: Omittable[str] = UNSET
+    unassigned: Omittable[list[UnassignedRecord]] = UNSET
 
 
 class Worklist(Struct, kw_only=True):

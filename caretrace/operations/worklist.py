@@ -12,12 +12,16 @@ Decision = Literal["same", "different", "done", "staying", "left"]
 
 
 class TaskDecision(Struct, forbid_unknown_fields=True):
-    """The desk's decision about a task, and who has made it. ``patient`` is the chart for which it was listed."""
+    """The desk's decision about a task, and who has made it. ``patient`` is the chart for which it was listed.
+
+    ``of_second`` are the records of a task ``assign`` that are about its second person.
+    """
 
     task: ShortText
     decision: Decision
     by: ShortText = ""
     patient: ShortText | UnsetType = UNSET
+    of_second: tuple[ShortText, ...] | UnsetType = UNSET
 
 
 class HospitalToAsk(Struct, forbid_unknown_fields=True):

@@ -21,9 +21,10 @@ SOUTH = ("--node", "south")
 AS_PIA = ("--as", "pia", *NORTH)
 
 
-@pytest.fixture
-def town(tmp_path):
+@pytest.fixture(scope="module")
+def town(tmp_path_factory):
     """Pia has an account at north, a matched chart at south, and an allergy in each."""
+    tmp_path = tmp_path_factory.mktemp("t")
     with running_network(tmp_path / "net", is_one_story=True) as town:
         town.enrol()
         runner = DemoRunner(town.cluster.folder)
@@ -60,25 +61,20 @@ def activate_by_letter(town, phone):
         desk.press("#check-owner")
         desk.press("#owner-check [value=photo-id]")
         desk.write("#owner-check [name=by]", "Carla Roth")
-        desk.picture(__import__("pathlib").Path("/tmp/w/person-0.png"))
         desk.press("#owner-check button")
         desk.see("#said", "Saved")
     phone.press("[data-hospital=south] .order")
     phone.see("#said", "posts your letter")
-    phone.picture(__import__("pathlib").Path("/tmp/w/person-1.png"))
     check(phone)
     with staff_pages(town, "south") as desk:
         desk.press("nav a[href='#desk']")
         desk.press(".show-letter")
         desk.see("#code-letter", "1 Elm Row")
-        desk.picture(__import__("pathlib").Path("/tmp/w/person-2.png"))
         desk.command("Emulation.setEmulatedMedia", media="print")
-        desk.picture(__import__("pathlib").Path("/tmp/w/person-3.png"))
         assert "MRN" not in desk.see("body"), "only the letter is printed"
         phone.write("[name=code]", desk.see(".letter-code"))
     phone.press("[data-hospital=south] .main")
     phone.see("#said", "are now in your account")
-    phone.picture(__import__("pathlib").Path("/tmp/w/person-4.png"))
 
 
 def share_and_take_back(town, phone):
@@ -93,7 +89,8 @@ def share_and_take_back(town, phone):
     assert phone.run("return document.querySelectorAll('[data-consent], #uncovered').length") == 2
     phone.press(".take-back")
     phone.press("[data-consent] .sure")
-    until(lambda: consents_at_south(town) == ["revoked", "active"])
+    phone.see("#said", "Sharing stopped")
+    assert consents_at_south(town) == ["revoked", "active"]
 
 
 def test_after_the_letter_she_has_one_list_one_consent_one_export_and_one_erasure(town, tmp_path):
@@ -105,9 +102,7 @@ def test_after_the_letter_she_has_one_list_one_consent_one_export_and_one_erasur
         assert town.ask("patient", "activate", "south", *AS_PIA)["not_extended"] == []
 
         phone.run("location.hash = '#records/summary'")
-        phone.see("main", "Penicillin")
-        phone.see("main", "Latex")
-        phone.picture(__import__("pathlib").Path("/tmp/w/person-5.png"))
+        phone.see("main", "2 records of North Hospital and South Hospital")
         assert phone.run("return document.querySelector('#gaps').hidden")
         phone.keep_downloads(tmp_path)
         phone.press("#download")
@@ -130,3 +125,12 @@ def test_after_the_letter_she_has_one_list_one_consent_one_export_and_one_erasur
         phone.see("main", "Only for your records at")
     records = town.ask("record", "list", "--patient", "pia", *NORTH)["records"]
     assert [bool(each["erasure"]) for each in records] == [True, True]
+
+
+def test_an_auditor_at_a_third_hospital_learns_that_the_trail_is_not_the_whole_persons(town, tmp_path):
+    did = town.ask("patient", "show", "101", *NORTH)["did"]
+    auditor = ("--wallet", str(tmp_path / "empty"), "--node", "east")
+
+    proved = town.ask("audit", "patient", did, "--prove", "--whole-ledger", *auditor)
+
+    assert (proved["complete"], "north knows another chart" in str(proved)) == (False, True)

@@ -49,6 +49,7 @@ from cli.options import current_os_user_name, with_read_only_session
 from cli.progress import Progress
 from cli.summary import StatusMark, Summary, format_count
 from node.formats.fhir.elements import URI_SYSTEM
+from node.formats.fhir.mrn import Mrn
 from node.hospital.access_log.ingest import FORGET
 
 # --- Names ------------------------------------------------------------------------------------------------------------
@@ -282,13 +283,13 @@ def verify_patient_identity(
     Raises:
         CareTraceError: it is about somebody else, or nobody has confirmed the patient.
     """
-    if confirm and confirm not in {mrn.partition("|")[2] for mrn in bundle.numbers}:
+    if confirm and confirm not in {Mrn.parse(mrn).value for mrn in bundle.numbers}:
         raise CareTraceError("patient.another", f"the file is about {bundle.person}, not about {confirm}")
     if not bundle.numbers:
         note = f"the file has no MRN, so it was not compared with {who}: {bundle.person}"
         return PatientMatchResult([note], is_unconfirmed=True)
     is_confirmed = confirm is not None
-    mrns = [each for each in bundle.numbers if not is_did(each.partition("|")[2])]
+    mrns = [each for each in bundle.numbers if not is_did(Mrn.parse(each).value)]
     if not mrns:
         # The ledger knows whose DID it is, so this hospital need not remember that.
         is_confirmed = is_confirmed or f"{URI_SYSTEM}|{patient}" in bundle.numbers
@@ -365,7 +366,7 @@ def _confirm_patient(who: str, bundle: StatedPatientIdentity, warning: str, *, m
 def _mrn_to_confirm(bundle: StatedPatientIdentity) -> str:
     from node.formats.fhir.patient_matching import preferred_mrn
 
-    return preferred_mrn(bundle.numbers).partition("|")[2]
+    return Mrn.parse(preferred_mrn(bundle.numbers)).value
 
 
 @click.command(

@@ -23,6 +23,7 @@ _QUESTIONS = {
     "duplicate": "This hospital may have registered one person twice. If so, have both merged in the EHR too.",
     "move": "The patient lacks the records of a merged duplicate. --same moves them, which nobody can undo.",
     "letter": "The patient wants this chart in her account. Post the code to the first address, and tell it to nobody.",
+    "assign": "These records came during a wrong merge, and are withheld. Name the second person's with --of-second.",
     "not_moved": "A merge could not move the listed records. Have them sent again.",
     "link": "The EHR has linked two patients who differ, such as a mother and her baby.",
     "unmerge": "The EHR has undone a merge. Check the first chart, and have the listed records sent again.",
@@ -39,6 +40,7 @@ _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 @click.option("--done", metavar="TASK", help="Close a task that asks only for a check.")
 @click.option("--staying", metavar="TASK", help="Confirm that the patient is still in the hospital.")
 @click.option("--left", metavar="TASK", help="End the stay of a patient who has left.")
+@click.option("--of-second", metavar="RECORD", multiple=True, help="With --done: this record is the second person's.")
 @with_read_only_session
 def list_or_resolve_identity_tasks(
     session: Session,
@@ -48,6 +50,7 @@ def list_or_resolve_identity_tasks(
     done: str | None,
     staying: str | None,
     left: str | None,
+    of_second: tuple[str, ...],
 ) -> CommandResult:
     """List the questions of identity that wait for the desk, or decide one.
 
@@ -61,8 +64,12 @@ def list_or_resolve_identity_tasks(
         "left": left,
     }
     decisions = [
-        TaskDecision(task, decision, current_os_user_name()) for decision, task in options.items() if task is not None
+        TaskDecision(task, decision, current_os_user_name(), of_second=of_second or msgspec.UNSET)
+        for decision, task in options.items()
+        if task is not None
     ]
+    if of_second and done is None:
+        raise usage_error("--of-second requires --done TASK")
     if len(decisions) > 1:
         raise usage_error("choose --same, --different, --done, --staying or --left")
     if decisions:
@@ -87,6 +94,7 @@ def _format_task(task: WorklistTask) -> str:
     lists = {"agrees": task.agrees, "differs": task.differs, "records": task.records}
     lines += [f"{name}: {', '.join(values)}" for name, values in lists.items() if values]
     lines += [f"code: {task.code}"] if task.code else []
+    lines += [f"{each.record}  {each.time}  {each.category}" for each in task.unassigned or ()]
     choices = " or ".join(f"--{each} {task.task}" for each in task.decisions)
     return "\n".join((*lines, f"decide: caretrace patient worklist {choices}"))
 

@@ -15,9 +15,9 @@ class Mrn(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> "Mrn":
-        """Read ``system|value``, or a bare value."""
-        system, _, value = text.rpartition("|")
-        return cls(system, value)
+        """Read ``system|value``, or a bare value. A system has no bar, but a value may."""
+        system, bar, value = text.partition("|")
+        return cls(system, value) if bar else cls("", text)
 
     @property
     def normalised(self) -> str:
@@ -42,4 +42,5 @@ def is_resource_id(identifier: str) -> bool:
 
 def normalise_mrn(text: str) -> str:
     """Return the form under which an MRN is found in any system and spelling."""
-    return Mrn.parse(text).normalised
+    # Stored indexes have only what follows the last bar.
+    return Mrn("", text.rpartition("|")[2]).normalised

@@ -129,6 +129,7 @@ class ChartGapExchange:
 
     Attributes:
         own: returns this hospital's coverage. It is None, or returns None, without an EHR connection.
+        awaited: returns the hospitals for which this one's gap ``matching`` waits. It blocks.
     """
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
@@ -136,6 +137,7 @@ class ChartGapExchange:
         self._context = context
         self._data_keys = data_keys
         self.own: Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]] | None = None
+        self.awaited: Callable[[bytes], frozenset[str]] = lambda _: frozenset()
         self._sources: set[str] | None = None
         self._without_ehr: set[str] = set()
         self._skipped_until: dict[str, float] = {}
@@ -172,7 +174,15 @@ class ChartGapExchange:
                 await in_thread(_SOURCES.open(self._data_keys).put, ONLY, sorted(sources))
             except VaultError as error:
                 log.warning("cannot store which members have an EHR connection: %s", error)
-        return _completeness(found)
+        return await self._naming_awaited(patient, _completeness(found))
+
+    async def _naming_awaited(self, patient: bytes, found: ChartCompleteness) -> ChartCompleteness:
+        """Let this hospital's gap ``matching`` name the hospitals that may have the missing records."""
+        own = RecordGap(member=self._context.member, cause="matching", types=[])
+        if own not in found.gaps or not (awaited := await in_thread(self.awaited, patient, reads_only=True)):
+            return found
+        named = (replace(own, member=each) for each in sorted(awaited))
+        return found._replace(gaps=[*(each for each in found.gaps if each != own), *named])
 
     async def _coverage_at(
         self, member: str, patient: bytes, query: SyncCoverageQuery, sources: set[str]

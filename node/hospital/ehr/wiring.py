@@ -18,6 +18,7 @@ from node.hospital.ehr.fhir.inventories import BulkExportReconciler
 from node.hospital.ehr.fhir.merges import PatientMergeReconciler
 from node.hospital.ehr.fhir.replaced_server import UNKNOWN_SERVER
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
+from node.hospital.ehr.fhir.unassigned import UnassignedRecords
 from node.hospital.ehr.fhir.workers import FullSyncWorker, PeriodicSyncWorker, PrioritySyncWorker
 from node.hospital.ehr.gaps import ChartGapExchange
 from node.hospital.ehr.hl7.adt import AdtCleanupWorker, AdtHandler
@@ -34,6 +35,7 @@ from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.identity.matched_charts import MatchedChartFinder
 from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.identity.mrn_moves import MrnMoveService
+from node.hospital.ehr.identity.partner_mrns import PartnerMrnResolver
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import (
     EXPORT_FAILED,
@@ -115,8 +117,10 @@ class EhrConnector:
             context, data_keys, index, holds, is_offered=config.activation_by_letter
         )
         self.discovery.on_link_changed = self.activations.worker.on_link_changed
-        self.moves = MrnMoveService(MrnMover(filing), index, search.on_move)
+        mover = MrnMover(filing)
+        self.moves = MrnMoveService(mover, index, search.on_move)
         self.merges = merges = PatientMergeReconciler(index, intake, targets, progress, restrictions)
+        self.unassigned = UnassignedRecords(index, mover, merges)
         self.pulls = pulls = ChartSynchroniser(context, settings, ehr, registrar, intake, targets, merges, progress)
         self.files = FullSyncWorker(context, data_keys, pulls)
         self.first = PrioritySyncWorker(context, pulls, self.files)
@@ -158,14 +162,26 @@ class EhrConnector:
         index.resync = self._resync
         index.store.mrn_index.check_document = index.store.check_document
         index.separate_records = self.merges.separate
+        index.withhold_since = self.unassigned.withhold
         directory = EhrPatientDirectory(context, self.ehr, index) if self.settings.fhir else None
         self.lost_mrns = ChartsMissingMrnScanner(context, registrar.lost_mrns)
         mismatches = MessageMismatchReview(context, self.inbox, index.store, self.progress)
         self.worklist = IdentityReviewWorklist(
-            context, index, self.merges, self.moves, self.progress, self.lost_mrns, mismatches, self.activations
+            context,
+            index,
+            self.merges,
+            self.moves,
+            self.progress,
+            self.lost_mrns,
+            mismatches,
+            self.activations,
+            self.unassigned,
         )
         self.matches = MatchedChartFinder(context, index, self.pulls.triggers)
+        gaps.awaited = self.matches.awaited_hospitals
+        self.partner_mrns = PartnerMrnResolver(context, index)
         self.answering = (
+            self.partner_mrns,
             self.matches,
             self.activations,
             DiscoveryResponder(context, config, index, self.discovery, search, directory),

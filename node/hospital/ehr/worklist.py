@@ -4,17 +4,19 @@ Tasks are derived from the index, so one ends as soon as its cause does.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 
 from msgspec import UNSET
 
-from caretrace.answers.worklist import Worklist, WorklistPerson, WorklistTask
+from caretrace.answers.worklist import UnassignedRecord, Worklist, WorklistPerson, WorklistTask
 from caretrace.keys.did import encode_did
 from caretrace.operations.worklist import Decision
+from caretrace.protocol.ids import IdKind
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
+from node.hospital.ehr.fhir.unassigned import UnassignedRecords
 from node.hospital.ehr.hl7.mismatches import MessageMismatchReview, MismatchedMessages
 from node.hospital.ehr.identity.activation import ChartActivationService, StoredLetter
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
@@ -34,12 +36,15 @@ from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.person import BY_MERGE
 from node.ledger.contracts.entries import CUSTODIANS, is_member_or_successor
+from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import is_unclaimed_patient
+from node.ledger.views.rendering import format_time_ms
 
 TASKS_SHOWN = 100
 _URGENCY = (
     "overlay",
     "message",
+    "assign",
     "match",
     "duplicate",
     "merge",
@@ -75,6 +80,7 @@ class _Task:
     traits: Mapping[Trait, bool] = field(default_factory=dict)
     records: tuple[str, ...] = ()
     code: str = ""
+    unassigned: tuple[bytes, ...] = ()
     actions: Mapping[Decision, Callable[[], Awaitable[object]]]
 
 
@@ -101,6 +107,7 @@ class IdentityReviewWorklist:
         lost: ChartsMissingMrnScanner,
         messages: MessageMismatchReview,
         activations: ChartActivationService,
+        unassigned: UnassignedRecords,
     ) -> None:
         """Use a node's components."""
         self._context = context
@@ -113,6 +120,7 @@ class IdentityReviewWorklist:
         self._visits = VisitConfirmations(context, index.treatments)
         self._messages = messages
         self._activations = activations
+        self._unassigned = unassigned
 
     async def show_tasks(self, chart: bytes | None = None) -> Worklist:
         """Return the open tasks; or all links of a ``chart``, whose decided ones can be undone.
@@ -135,20 +143,27 @@ class IdentityReviewWorklist:
                     records=[*task.records],
                     decisions=[*task.actions],
                     code=task.code or UNSET,
+                    unassigned=[*map(self._show_record, task.unassigned)] or UNSET,
                 )
             )
         return Worklist(tasks=shown, total=len(tasks))
 
-    async def decide_task(self, name: str, decision: Decision, by: str, chart: bytes | None = None) -> None:
+    async def decide_task(
+        self, name: str, decision: Decision, by: str, chart: bytes | None = None, theirs: Sequence[str] = ()
+    ) -> None:
         """Carry out the decision of the person ``by``, about what ``show_tasks`` has listed for ``chart``.
+
+        ``theirs`` are those of the task's unassigned records that are the second person's.
 
         Raises:
             WorklistError: the task has ended or changed, or does not allow this decision.
         """
-        if (task := (await self._find_tasks(by, chart)).get(name.strip().lower())) is None:
+        if (task := (await self._find_tasks(by, chart, theirs)).get(name.strip().lower())) is None:
             raise WorklistError("task.not_found", "this task is done, or its entries have changed")
         if decision not in task.actions:
             raise WorklistError("request.invalid", f"the decision for this task can be: {' or '.join(task.actions)}")
+        if not {*theirs} <= {*map(IdKind.RECORD.id, task.unassigned)}:
+            raise WorklistError("request.invalid", "name only records that this task asks about, by their whole ids")
         await task.actions[decision]()
         await self._scan_lost_mrns()
         log.warning("%s decides the desk's task %s (%s): %s", by, name, task.kind, decision)
@@ -158,7 +173,7 @@ class IdentityReviewWorklist:
         if self._store.registrar.is_on:
             await self._lost.do()
 
-    async def _find_tasks(self, by: str, chart: bytes | None) -> dict[str, _Task]:
+    async def _find_tasks(self, by: str, chart: bytes | None, theirs: Sequence[str] = ()) -> dict[str, _Task]:
         """Return the tasks by their ids. An id changes with the names, so nobody decides about others than they saw."""
         if chart:
             return await in_thread(lambda: {self._task_id(each): each for each in self._tasks_of_chart(chart, by)})
@@ -174,6 +189,7 @@ class IdentityReviewWorklist:
             tasks += map(self._silent_stay_task, self._index.treatments.silent_stays.copy())
             tasks += (self._message_task(each) for each in mismatches if not self._store.is_held(each.chart))
             tasks += (self._letter_task(*each) for each in letters.items())
+            tasks += self._assignment_tasks(theirs)
             tasks.sort(key=lambda each: (_URGENCY.index(each.kind), each.first.mrn))
             return {self._task_id(each): each for each in tasks}
 
@@ -181,7 +197,7 @@ class IdentityReviewWorklist:
 
     def _task_id(self, task: _Task) -> str:
         sides = [(each.mrn, each.chart, each.person.version) for each in (task.first, task.second) if each]
-        return self._store.digest(repr((task.kind, sides)))[:10]
+        return self._store.digest(repr((task.kind, sides, *task.unassigned)))[:10]
 
     def _mrn_tasks(self, by: str) -> Iterator[_Task]:
         index = self._index
@@ -248,6 +264,25 @@ class IdentityReviewWorklist:
         for chart, link in self._index.relations.links_to_review():
             if (task := self._link_task(chart, link, by)) and task.kind != "matched":
                 yield task
+
+    def _assignment_tasks(self, theirs: Sequence[str]) -> Iterator[_Task]:
+        relations = self._index.relations
+        for chart in relations.unsettled_charts():
+            unassigned = relations.relations(chart).unassigned
+            for other in dict(unassigned):
+                yield _Task(
+                    kind="assign",
+                    first=self._entry_of(chart),
+                    second=self._entry_of(other),
+                    unassigned=tuple(record for merged, record in unassigned if merged == other),
+                    actions={"done": partial(self._unassigned.assign, chart, other, theirs)},
+                )
+
+    def _show_record(self, record: bytes) -> UnassignedRecord:
+        entry = require_record(self._context.state, record)
+        return UnassignedRecord(
+            record=IdKind.RECORD.id(record), category=entry.category, time=format_time_ms(entry.time_ms)
+        )
 
     def _letter_task(self, chart: bytes, letter: StoredLetter) -> _Task:
         return _Task(

@@ -105,6 +105,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         discovered_ms: when the partners that know no chart were last asked.
         extended_to: only release 0.8.0 used it, for its treatments on matched charts.
         follows_restore: it was registered while ``lost_mrns`` listed patients.
+        unassigned: records that came during a wrong merge, each after the chart whose patient it may be about.
     """
 
     links: tuple[SignedChartLink, ...] = ()
@@ -124,6 +125,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
     extended_to: frozenset[bytes] = frozenset()
     follows_restore: bool = False
     discovered_ms: int = 0
+    unassigned: tuple[tuple[bytes, bytes], ...] = ()
 
     @property
     def matched(self) -> list[bytes]:
@@ -133,7 +135,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
     @property
     def is_unsettled(self) -> bool:
         """Whether it waits for another hospital, or for the desk."""
-        return bool(self.to_ask) or any(each.is_review for each in self.graded)
+        return bool(self.to_ask or self.unassigned) or any(each.is_review for each in self.graded)
 
     @property
     def awaits_peers(self) -> bool:
@@ -387,7 +389,7 @@ def copy_predecessor_relations(old: DataKeyStore, own: DataKeyStore) -> None:
         def joined(known: StoredChartRelations, theirs: StoredChartRelations = theirs) -> StoredChartRelations:
             more = {
                 name: tuple(dict.fromkeys((*getattr(known, name), *getattr(theirs, name))))
-                for name in ("links", "namesakes", "separated", "moved")
+                for name in ("links", "namesakes", "separated", "moved", "unassigned")
             }
             sets = {name: getattr(known, name) | getattr(theirs, name) for name in _JOINED_SETS}
             more["graded"] = (*known.graded, *(each for each in theirs.graded if not known.link_to(each.chart)))

@@ -57,7 +57,7 @@ def find_chart_by_mrns(mrn_index: MrnIndex, mrns: Sequence[str]) -> bytes | None
 
 def mrn_without_hospital_system(mrn: str) -> str:
     """Return an MRN as it was stored if somebody typed it before the hospital's system was configured."""
-    return f"{DESK_SYSTEM}|{mrn.partition('|')[2]}"
+    return Mrn.parse(mrn).in_system(DESK_SYSTEM)
 
 
 class MpiStore:

@@ -36,6 +36,7 @@ class Person:
     Attributes:
         same: those that hospitals have matched or merged with it. Clinicians' reads and treatments cover them.
         merged: those of ``same`` that have an MRN at this hospital.
+        verified: those of ``same`` that rest on more than another hospital's word.
         linked: those that the person has linked with it, by signing with both keys.
         emptied_with: duplicates whose records have moved to it, or the chart to which its own have moved.
         possible: those about which a desk has yet to decide.
@@ -47,6 +48,7 @@ class Person:
     chart: bytes
     same: tuple[bytes, ...] = ()
     merged: tuple[bytes, ...] = ()
+    verified: tuple[bytes, ...] = ()
     linked: tuple[bytes, ...] = ()
     possible: tuple[bytes, ...] = ()
     emptied_with: tuple[bytes, ...] = ()
@@ -75,6 +77,7 @@ def person_of(store: ChartRelationStore, state: StateReader, chart: bytes) -> Pe
         chart=chart,
         same=same,
         merged=tuple(filter(store.has_mrn, same)),
+        verified=tuple(each for each in same if each in verified),
         linked=linked,
         possible=tuple(possible),
         emptied_with=tuple(each.chart for each in links if each.is_emptied_duplicate),

@@ -609,7 +609,8 @@ class PatientRegistrar:
 
     def _derive_seeds(self, mrn: str, person: Demographics) -> list[bytes]:
         given = name_tokens(person.given)[:1]
-        about = msgspec.json.encode((Mrn.parse(mrn).system, normalise_mrn(mrn), person.birth_date, given))
+        # These bytes must stay as they are, also for a value with a bar.
+        about = msgspec.json.encode((mrn.rpartition("|")[0], normalise_mrn(mrn), person.birth_date, given))
         return [hmac.digest(key, about, "sha256") for key in _seed_keys(self._data_keys)]
 
     async def _commit(self, seed: bytes, timeout_s: float) -> None:

@@ -11,6 +11,7 @@ from typing import Annotated, Literal, NamedTuple, TypeVar
 import msgspec
 import trio
 from fastapi import Depends, Query, Request
+from msgspec import UNSET
 from msgspec.structs import asdict, replace
 from starlette.responses import Response
 
@@ -546,6 +547,8 @@ class AccessHistoryRoutes:
                 parts.append(await self._unverified(request, who, did, query, is_for_export=trails == "linked"))
         entries, following = _merged(parts, limit)
         self._add_names(entries)
+        is_auditor = not (who.passes or who.is_delegate or is_withheld)
+        more_charts_at = await self._hospital_with_more_charts(dids) if dids and is_auditor and not before else ""
         return LookPage(
             looks=entries,
             next=following,
@@ -554,7 +557,16 @@ class AccessHistoryRoutes:
             withheld=is_withheld,
             history_from=self._ledger.history_from,
             time=format_time_ms(head.time_ms),
+            more_charts_at=more_charts_at or UNSET,
         )
+
+    async def _hospital_with_more_charts(self, dids: Sequence[str]) -> str:
+        """Without her pass, the patient's hospital names none of her other charts, but it counts them."""
+        state = self._ledger.state
+        first, *others = map(parse_did, dids)
+        known = sum(is_unclaimed_patient(state, each) for each in others)
+        count = await self._services.ehr.matches.count_at_sponsor(first)
+        return sponsor_of_chart(state, first) if count and count > known else ""
 
     @route(
         "GET /v1/looks/summary",

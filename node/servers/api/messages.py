@@ -260,10 +260,11 @@ class NewAnswer(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class NewNotice(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Tells a patient that the access at ``look_time`` was not justified."""
+    """Tells a patient that the access at ``look_time`` was not justified, nor were those at ``more_times``."""
 
     patient: ShortText
     look_time: ShortText
+    more_times: tuple[ShortText, ...] = ()
     words: MessageText = ""
     by: ShortText = ""
 
@@ -453,16 +454,20 @@ class OfficerMessageRoutes:
         body=JSON.of(NewNotice),
     )
     async def tell(self, request: Request) -> SentNotice:
-        """Tell a patient that an access was not justified. The same notice is stored once."""
+        """Tell a patient that accesses were not justified, with one e-mail. The same notice is stored once."""
         body = await read_body(request, NewNotice)
         state = self._services.ledger.state
         officer = calling_officer(request, body.by)
         patient = parse_did_param(body.patient, "patient")
         if PEOPLE.get(state, patient) is None:
             raise ProblemError(404, "patient.unknown", "this hospital knows no such patient", field="patient")
-        details = PrivateMessageDetails(words=body.words.strip(), time=sanitise_text(body.look_time))
-        message = build_notice("unjustified", details, self._services.wall_ms(), details.time, details.words)
+        now_ms = self._services.wall_ms()
+        words = body.words.strip()
+        message, *more = (
+            build_notice("unjustified", PrivateMessageDetails(words=words, time=time), now_ms, time, words)
+            for time in dict.fromkeys(map(sanitise_text, (body.look_time, *body.more_times)))
+        )
         await in_thread(self._note, "notice", officer, [patient])
-        await self._store.add(patient, message)
+        await self._store.add(patient, message, *more)
         shown = [await self._store.shown_to(each, patient) for each in self._store.readers(patient)]
         return SentNotice(id=message.id.hex(), readers=sum(any(one.id == message.id for one in each) for each in shown))

@@ -43,6 +43,7 @@ from node.formats.fhir.patient_matching import (
 )
 from node.hospital.access_log.days import hospital_time_zone_name, local_date, time_zone_by_name
 from node.hospital.ehr.sync_triggers import may_add_records
+from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.threads import in_thread
 from node.hospital.people import patient_search
 from node.hospital.people.demographics_store import PatientWithDemographics
@@ -190,7 +191,9 @@ class MrnRoutes:
         patient_id: PatientId = "",
         patient: PatientDid = "",
         beside: Numbers = (),
-        national: Annotated[bool, Query(description="also find a patient by their national identifier")] = False,
+        national: Annotated[
+            bool, Query(description="also find a patient by a national identifier or a partner's MRN")
+        ] = False,
     ) -> PatientIdentifiers:
         """Find a patient by an MRN, an id of this member's FHIR server, or a DID; with all known MRNs.
 
@@ -205,7 +208,7 @@ class MrnRoutes:
             self._services.patient_search.names.require_current()
         typed = sanitise_text(number)
         known = await mrn_index.find_patient(mrn=number, patient_id=patient_id, did=did)
-        if known is None and national and (owner := await self._owner_of_national_id(number)):
+        if known is None and national and (owner := await self._owner_of_foreign_id(number)):
             number = ""
             known = await mrn_index.find_patient(did=owner)
         await self._log_look_up(request, typed, known.did if known else None)
@@ -244,6 +247,13 @@ class MrnRoutes:
         except PatientSearchError as error:
             raise ProblemError(429, error.code, str(error), field="number") from None
 
+    async def _owner_of_foreign_id(self, identifier: str) -> bytes | None:
+        try:
+            by_partner = await self._services.ehr.partner_mrns.find_chart(Mrn.parse(identifier))
+        except PeerUnreachableError as error:
+            raise ProblemError(503, "custodian.unreachable", str(error), hint="try again") from None
+        return by_partner or await self._owner_of_national_id(identifier)
+
     async def _owner_of_national_id(self, identifier: str) -> bytes | None:
         """Return the chart of the only person with a national identifier, unless they are protected or opt out."""
         index = self._services.ehr.index
@@ -269,7 +279,8 @@ class MrnRoutes:
         store = self._services.ehr.index.store
         stored = await in_thread(store.names.systems, reads_only=True)
         systems = {store.system, store.national_system, *self._services.mrn_index.named_systems, *stored}
-        return IdentifierSystems(systems=sorted(systems - {""}))
+        partners = await self._services.ehr.partner_mrns.systems()
+        return IdentifierSystems(systems=sorted(systems - {""}), of_partners=sorted(partners.values()))
 
 
 @contextmanager

@@ -54,7 +54,9 @@ class IdentityWorklistRoutes:
         chart = require_patient_did(self._services, stated.patient) if stated.patient else None
         try:
             with translate_mpi_errors():
-                await self._services.ehr.worklist.decide_task(sanitise_text(stated.task), stated.decision, by, chart)
+                await self._services.ehr.worklist.decide_task(
+                    sanitise_text(stated.task), stated.decision, by, chart, stated.of_second or ()
+                )
         except WorklistError as error:
             status = 404 if error.code == "task.not_found" else 400
             hint = "list the tasks: caretrace patient worklist"

@@ -36,14 +36,14 @@ async def cross_reference_patient_ids(request: FhirRequest) -> Response:
     """Return a patient's other identifiers: this hospital's MRNs, and the DIDs of their matched charts."""
     source = request.search.get("sourceIdentifier")
     systems = [each for name, value in request.search.parameters if name == "targetSystem" for each in value.split(",")]
-    if not all(source.partition("|")):
+    if not all(Mrn.parse(source)):
         raise ProblemError(400, "request.invalid", "give sourceIdentifier=SYSTEM|VALUE", field="sourceIdentifier")
     did = find_did_identifier([source])
     patient = await (
         find_patient(request, patient=did) if did else find_patient(request, number=source, national="true")
     )
     if patient is None:
-        if await _unknown_systems(request, {Mrn.parse(source).system}):
+        if await _unknown_systems(request, {Mrn.parse(source).system}, is_source=True):
             detail = "sourceIdentifier Assigning Authority not found"
             raise ProblemError(400, "request.invalid", detail, field="sourceIdentifier")
         raise ProblemError(404, "patient.unknown", "sourceIdentifier Patient Identifier not found")
@@ -69,10 +69,11 @@ async def cross_reference_patient_ids(request: FhirRequest) -> Response:
     return fhir_response({"resourceType": "Parameters", **({"parameter": parameters} if parameters else {})})
 
 
-async def _unknown_systems(request: FhirRequest, systems: set[str]) -> set[str]:
+async def _unknown_systems(request: FhirRequest, systems: set[str], *, is_source: bool = False) -> set[str]:
     if not (systems := systems - {URI_SYSTEM}):
         return systems
-    return systems - {*(await request.get("/v1/patient-numbers/systems", IdentifierSystems)).systems}
+    known = await request.get("/v1/patient-numbers/systems", IdentifierSystems)
+    return systems.difference(known.systems, known.of_partners if is_source else ())
 
 
 async def match_patient(request: FhirRequest) -> Response:
@@ -80,7 +81,7 @@ async def match_patient(request: FhirRequest) -> Response:
     patient, count, only_certain = _read_match_request(request.body)
     person = demographics_of([patient])
     identifiers = identifiers_of(patient)[:_IDENTIFIERS_MAX]
-    known = [(each, await find_patient(request, number=each)) for each in identifiers if all(each.partition("|"))]
+    known = [(each, await find_patient(request, number=each)) for each in identifiers if all(Mrn.parse(each))]
     identifier, owner = next(((each, chart.patient) for each, chart in known if chart), ("".join(identifiers[:1]), ""))
     search = NameSearch(number=identifier, name=person.name, birth_date=person.birth_date)
     found = (await request.post("/v1/patient-names/find", PatientMatches, search)).patients

@@ -43,6 +43,7 @@ from node.formats.analysis.identity_keys import (
 )
 from node.formats.fhir.elements import URI_SYSTEM, FhirError
 from node.formats.fhir.file_formats import convert_to_r4, parse_resource
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import PatientReferenceMatcher, require_subject
 from node.formats.fhir.search import DOCUMENT
 from node.hospital.records.store.record_identity import Pairing
@@ -425,7 +426,7 @@ def _names_of(
     request: FhirRequest, patient: LocalPatient, entries: Mapping[str, str] | None = None
 ) -> PatientReferenceMatcher:
     """Return all names that a resource may use for its patient; ``entries`` is the rest of its Bundle."""
-    numbers = {(system, value) for system, _, value in (number.rpartition("|") for number in patient.numbers)}
+    numbers = {*map(Mrn.parse, patient.numbers)}
     ids = frozenset({patient.id}) if patient.id else frozenset[str]()
     urls = frozenset(f"{request.base}/Patient/{each}" for each in ids)
     return PatientReferenceMatcher(ids, urls, frozenset({*numbers, (URI_SYSTEM, patient.patient)}), entries or {})

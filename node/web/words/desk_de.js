@@ -18,6 +18,8 @@ export default {
   'worklist.kind.match': 'Ein anderes Krankenhaus kennt diese Person vielleicht. Prüfen Sie den Ausweis, und fragen Sie nach.',
   'worklist.kind.merge': 'Das KIS hat zwei Personen mit je einer Akte zusammengeführt. Haben beide ein Konto, kann nur die IT sie vereinen.',
   'worklist.kind.link': 'Das KIS hat zwei Personen mit abweichenden Angaben verknüpft, etwa Mutter und Kind.',
+  'worklist.kind.assign': 'Diese Einträge kamen, während zwei Personen irrtümlich zusammengeführt waren. Niemand kann sie lesen, bis Sie im KIS geklärt haben, zu wem sie gehören. Die der zweiten Person werden dann zurückgezogen und müssen neu gesendet werden.',
+  'worklist.assign': 'Einträge zuordnen',
   'worklist.kind.unmerge': 'Das KIS hat eine Zusammenführung aufgehoben. Lassen Sie die erste Akte auf fremde Einträge prüfen.',
   'worklist.kind.account': 'Das KIS hat einen Fall zwischen diesen Personen verschoben. Lassen Sie die erste Akte prüfen.',
   'worklist.kind.lost_mrn': 'Bei einer Wiederherstellung ging vielleicht die Patientennummer dieses Kontos verloren. Suchen Sie die Person, und scannen Sie ihren Code erneut. Wählen Sie Erledigt nur, wenn sie hier keine Patientennummer hat.',

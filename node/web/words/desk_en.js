@@ -18,6 +18,8 @@ export default {
   'worklist.kind.match': 'Another hospital may know this patient. Check a photo ID, and ask the patient.',
   'worklist.kind.merge': 'The EHR has merged two patients who each have a chart. If both have accounts, only the operator can join them.',
   'worklist.kind.link': 'The EHR has linked two patients who differ, such as a mother and her baby.',
+  'worklist.kind.assign': 'These records came while two people were merged by mistake. Nobody can read them until you have looked up in the EHR whose they are. The second person’s are then withdrawn, and must be sent again.',
+  'worklist.assign': 'Assign the records',
   'worklist.kind.unmerge': 'The EHR has undone a merge. Have the first chart checked for the other person’s records.',
   'worklist.kind.account': 'The EHR has moved a visit between these patients. Have the first chart checked.',
   'worklist.kind.lost_mrn': 'A restore may have lost the MRN of this account. Find the patient, and scan their code again. Choose Done only if they have no MRN here.',

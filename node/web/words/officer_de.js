@@ -235,6 +235,10 @@ export default {
   'trouble.review.own': 'Niemand bewertet oder markiert eigene Zugriffe, und einer davon ist Ihrer. Bitten Sie eine Vertretung.',
 
   'table.filter': 'Filtern',
+  'table.utc': 'Zeit (UTC)',
+  'table.from': 'CSV vom',
+  'table.to': 'bis',
+  'table.reference': 'Kennung',
   'table.export': 'CSV herunterladen',
 
   'tile.emergencies': 'Notfälle',

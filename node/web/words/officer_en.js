@@ -235,6 +235,10 @@ export default {
   'trouble.review.own': 'Nobody reviews or marks their own accesses, and one of these is yours. Ask a deputy.',
 
   'table.filter': 'Filter',
+  'table.utc': 'Time (UTC)',
+  'table.from': 'CSV from',
+  'table.to': 'to',
+  'table.reference': 'Reference',
   'table.export': 'Download CSV',
 
   'tile.emergencies': 'Emergencies',

@@ -18,4 +18,5 @@
 | ``coverage`` | computes a chart's gaps |
 | ``bulk`` | fetches a Bulk Data export, and indexes it by patient. ``exports`` ingests it |
 | ``inventories`` | records what an export is missing, and reports it to readers |
+| ``unassigned`` | withholds what came during a wrong merge, until the desk has assigned it |
 """

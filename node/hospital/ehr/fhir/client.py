@@ -24,6 +24,7 @@ from node.config import EhrSettings, is_https_or_loopback, without_default_port
 from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, as_utf8
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import sanitise_text
 from node.home import Home
 from node.hospital.ehr.fhir.outcomes import (
@@ -179,7 +180,7 @@ def escape_search_value(value: str) -> str:
 
 def identifier_query(kind: str, identifier: str) -> str:
     """Return the search for a ``system|value``."""
-    system, _, value = identifier.partition("|")
+    system, value = Mrn.parse(identifier)
     return f"{kind}?identifier={escape_search_value(system)}%7C{escape_search_value(value)}"
 
 

@@ -8,6 +8,7 @@ import msgspec
 from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.ehr.fhir.client import NAME, EhrClient, relative_reference_of
 from node.hospital.ehr.fhir.ingest import EhrIngester, SyncResult
@@ -218,7 +219,7 @@ class BulkImporter:
         """Store the MRNs of a patient, and of a duplicate also its survivor."""
         for own_id in person.ids:
             mrns = person.without({*person.ids} - {own_id}).mrns(self._system)
-            identifiers = [{"system": self._system, "value": each.partition("|")[2]} for each in mrns]
+            identifiers = [{"system": self._system, "value": Mrn.parse(each).value} for each in mrns]
             patient: dict[str, Any] = {"resourceType": "Patient", "id": own_id, "identifier": identifiers}
             if own_id != person.ids[0]:
                 patient["link"] = [{"type": "replaced-by", "other": {"reference": f"Patient/{person.ids[0]}"}}]

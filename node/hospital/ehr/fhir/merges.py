@@ -11,7 +11,7 @@ from shlex import quote
 
 from msgspec.structs import replace
 
-from node.formats.fhir.mrn import DESK_SYSTEM
+from node.formats.fhir.mrn import DESK_SYSTEM, Mrn
 from node.formats.fhir.patient_matching import IdentityTraits, NameTokens, demographics_of, traits_of
 from node.hospital.ehr.fhir.chart_locks import NOBODY, ChartLocks
 from node.hospital.ehr.fhir.ingest import NO_FILE, ChartSyncTarget, EhrIngester
@@ -185,6 +185,15 @@ class PatientMergeReconciler:
             progress.replace_problems((), problems)
         return True
 
+    async def copied_records(self, patient: bytes) -> set[str]:
+        """Return a chart's copies of the EHR's entries."""
+        async with self._chart_locks.lock(patient, NOBODY, is_live=False) as target:
+            return {each.record for each in target.copies.entries.values()}
+
+    async def withdraw_misfiled(self, patient: bytes, record: str, owner: bytes) -> None:
+        """Withdraw a record that is about the patient ``owner``."""
+        await self._ingester.withdraw(patient, record, owner)
+
     async def _sort(self, target: ChartSyncTarget) -> tuple[list[EhrPerson], list[EhrPerson]]:
         """Return the groups of merged patients who match a chart, and the others. Separate former merges."""
         own = list[EhrPerson]()
@@ -342,4 +351,4 @@ def _entry(mrn: str) -> str:
 
 
 def _value(mrn: str) -> str:
-    return mrn.partition("|")[2]
+    return Mrn.parse(mrn).value

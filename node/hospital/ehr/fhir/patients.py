@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from node.formats.analysis.identity_keys import to_relative_reference, without_version
 from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.file_formats import parse_resource
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import (
     IdentityTraits,
     PatientReferenceMatcher,
@@ -126,7 +127,7 @@ class EhrPerson(NamedTuple):
             PatientIdentityError: patients who are not merged share an MRN.
         """
         people = group_same_people([(each, ()) for each in self.resources])
-        for system, _, value in (each.partition("|") for each in mrns):
+        for system, value in map(Mrn.parse, mrns):
             count = sum(
                 any((system, value) in identifier_pairs_of(self.resources[at]) for at in each) for each in people
             )
@@ -168,7 +169,7 @@ def find_patient_candidates(ehr: EhrClient, mrns: Sequence[str], merged: Iterabl
     """
     found = {str(each["id"]): each for mrn in mrns for each in _with_mrn(ehr, mrn)}
     if not found:
-        values = " or ".join(each.partition("|")[2] for each in mrns)
+        values = " or ".join(Mrn.parse(each).value for each in mrns)
         raise PatientIdentityError("source.no_patient", f"the EHR has no patient with the MRN {values}")
     waiting = [*found.values()]
     for each in waiting:
@@ -186,7 +187,7 @@ def find_patient_candidates(ehr: EhrClient, mrns: Sequence[str], merged: Iterabl
 
 
 def _with_mrn(ehr: EhrClient, mrn: str) -> list[Json]:
-    system, _, value = mrn.partition("|")
+    system, value = Mrn.parse(mrn)
     # Some servers ignore a parameter that they do not know, or compare only its beginning.
     return [
         each

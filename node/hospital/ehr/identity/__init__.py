@@ -7,6 +7,7 @@
 | ``consenting`` | remembers other hospitals' patients who have given this one a consent |
 | ``matched_charts`` | tells readers of a chart's matches |
 | ``activation`` | lets a patient add a matched chart to her account by letter; ``activation_upkeep`` ends that |
+| ``partner_mrns`` | finds a chart by its patient's MRN at a partner |
 | ``mrn_moves`` | moves MRNs with their records to another chart |
 | ``merged_restrictions`` | copies objections and protections in a merge, and removes them in an unmerge |
 """

@@ -133,7 +133,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             self.consenting.retry_newest_unnamed()
             await self._flag_duplicates(chart)
         if traits := await self._traits_of(chart):
-            members |= self._partners() if is_visit else set()
+            members |= self.partners() if is_visit else set()
             members |= await in_thread(self.consenting.hospitals_for, traits.to_demographics())
         members &= {*other_treating_members(state, self._context.member)}
         members -= relations.discovered_at | relations.to_ask if is_first else set()
@@ -155,6 +155,9 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             async with lock:
                 relations = await in_thread(self._relations.relations, chart, reads_only=True)
                 members = self._overdue_partners(relations) - relations.to_ask
+                if is_sponsor_or_custodian(self._context.state, self._context.member, chart):
+                    # A partner may have been added during the stay.
+                    members |= self.partners() - relations.discovered_at - relations.to_ask
                 if members and await self._traits_of(chart):
                     try:
                         await self._mark_to_ask(chart, members)
@@ -174,7 +177,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         state = self._context.state
         links = (each for each in relations.graded if each.grade in ("match", "possible"))
         knowing = {sponsor_of_chart(state, each.chart) for each in links}
-        return (self._partners() & relations.discovered_at) - knowing - relations.too_old
+        return (self.partners() & relations.discovered_at) - knowing - relations.too_old
 
     async def ask_hospital(self, chart: bytes, member: str, by: str) -> None:
         """Have a hospital compare a chart now, because the desk names it. If it is offline, it is asked again later.
@@ -209,10 +212,13 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
     def unsearched_partners(self, relations: StoredChartRelations) -> set[str]:
         """Return the partners whose release could not compare a chart, unless the desk has matched one of theirs."""
         matched = {sponsor_of_chart(self._context.state, each) for each in relations.matched}
-        return (self._partners() & relations.too_old) - matched
+        return (self.partners() & relations.too_old) - matched
 
-    def _partners(self) -> set[str]:
-        return {latest_successor_or_self(each, self._context.state) for each in self._config.discovery_partners}
+    def partners(self) -> set[str]:
+        """Return the other hospitals that this one asks for each admitted patient."""
+        state = self._context.state
+        named = {latest_successor_or_self(each, state) for each in self._config.discovery_partners}
+        return named and named.intersection(other_treating_members(state, self._context.member))
 
     async def _mark_to_ask(self, chart: bytes, members: set[str]) -> None:
         def marked(now: StoredChartRelations) -> StoredChartRelations:
@@ -262,7 +268,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         ]
         if unknown:
             return f"discovery_partners names no member that treats patients: {', '.join(unknown)}"
-        outdated = ", ".join(sorted(self._partners() & self._outdated))
+        outdated = ", ".join(sorted(self.partners() & self._outdated))
         return outdated and f"admissions find no charts at these partners until they upgrade: {outdated}"
 
     def on_connected(self, _member: str) -> None:

@@ -119,3 +119,7 @@ MATCHES_SERVICE: PeerRpcMethod[ChartIdentityRequest, tuple[bytes, ...] | None] =
     lambda _: None,
 )
 """Names a chart's matches to a clinician who may read it."""
+COUNT_SERVICE: PeerRpcMethod[ChartIdentityRequest, int] = PeerRpcMethod(
+    "identity.count", Form(ChartIdentityRequest, 128), Form(Uint, 16), 2.0
+)
+"""Counts the unclaimed charts of a chart's patient, for an auditor."""

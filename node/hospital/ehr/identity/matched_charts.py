@@ -12,7 +12,12 @@ from msgspec.structs import replace
 from caretrace.answers.gaps import RecordGap
 from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
 from node.hospital.ehr.identity.discovery import is_sponsor_or_custodian, sponsor_of_chart
-from node.hospital.ehr.identity.discovery_messages import LINKS_MAX, MATCHES_SERVICE, ChartIdentityRequest
+from node.hospital.ehr.identity.discovery_messages import (
+    COUNT_SERVICE,
+    LINKS_MAX,
+    MATCHES_SERVICE,
+    ChartIdentityRequest,
+)
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.sync_triggers import SyncTriggers, may_add_records
 from node.hospital.member.batching import run_both
@@ -128,6 +133,27 @@ class MatchedChartFinder:
         elif self._index.treatments.current(chart) is not None:
             await self._index.discovery.refresh(chart)
 
+    def awaited_hospitals(self, chart: bytes) -> frozenset[str]:
+        """Return the hospitals that must still say whether they have a chart of the same person. This blocks."""
+        relations = self._index.relations.relations(chart)
+        awaited = relations.to_ask - relations.discovered_at
+        if self._index.store.mrns_of(chart) and self._index.treatments.current(chart) is not None:
+            awaited |= relations.to_ask & self._index.discovery.partners_without_chart(relations)
+        return awaited
+
+    async def count_at_sponsor(self, chart: bytes) -> int | None:
+        """Return how many unclaimed charts of the same person a chart's hospital knows; None if it does not tell."""
+        context = self._context
+        member = sponsor_of_chart(context.state, chart)
+        if member in ("", context.member):
+            return None
+        return await COUNT_SERVICE.try_request(context.peers, member, ChartIdentityRequest(chart, 0))
+
+    @COUNT_SERVICE.handler
+    async def on_count_request(self, _peer: str, request: ChartIdentityRequest) -> int:
+        """Tell any member's auditor that a trail is not the whole person's, but not where the rest is."""
+        return len((await in_thread(self._index.person_of, request.chart, reads_only=True)).auditable)
+
     def _gap_causes(self, chart: bytes, is_own: bool) -> list[str]:
         context = self._context
         store = self._index.store
@@ -140,13 +166,10 @@ class MatchedChartFinder:
         matches = self.known_matches(chart)
         is_reviewed = any(each.hold or any(review.kind != "link" for review in each.reviews) for each in states)
         is_treated = bool(mrns) and self._index.treatments.current(chart) is not None
-        unanswered = relations.to_ask - relations.discovered_at
-        if is_treated:
-            unanswered |= relations.to_ask & self._index.discovery.partners_without_chart(relations)
         causes = {
-            "identity": is_reviewed or len(matches) < len(person.same),
+            "identity": is_reviewed or bool(relations.unassigned) or len(matches) < len(person.same),
             "possible_match": not is_own and bool(person.possible),
-            "matching": not is_own and bool(unanswered),
+            "matching": not is_own and bool(relations.to_ask and self.awaited_hospitals(chart)),
             OLD_PARTNER: not is_own and bool(self._index.discovery.unsearched_partners(relations)),
             "not_copied": is_treated and not may_add_records(context.state, chart, context.member, context.wall_ms()),
             LINKED: bool(matches),

@@ -51,11 +51,13 @@ class MasterPatientIndex:
         on_change: is called with the MRN of each event.
         separate_records: removes MRNs from a chart, with the records that came under them. It tells whether the
             desk has a task for that.
+        withhold_since: withholds what a chart has got since its merge with another. It tells whether there is any.
     """
 
     resync: Callable[[bytes], Awaitable[None]]
     on_change: Callable[[str], Awaitable[None]]
     separate_records: Callable[[bytes, Sequence[str]], Awaitable[bool]]
+    withhold_since: Callable[[bytes, bytes, int], Awaitable[bool]]
 
     def __init__(
         self,
@@ -384,30 +386,38 @@ class MasterPatientIndex:
         """Unlink two people. A chart with the MRNs of both keeps the one who fits it, or else the older MRN."""
         one, other, misfits = effect
         await self._restrictions.undo_merge([one], [other])
-        is_mixed = await self._has_records_since_merge(one, other)
+        to_check = await self._withhold_since_merge(one, other)
         for chart in filter(None, dict.fromkeys([await self.chart_of(one), await self.chart_of(other)])):
             own = await in_thread(self.store.mrns_of, chart)
             staying = min((each for each in own if each in (one, other)), key=misfits.__contains__, default=one)
             leaving = other if staying == one else one
             for each in (chart, *await in_thread(self._charts_staying_with, chart, await self.chart_of(leaving))):
                 has_task = await self.separate_records(each, [leaving])
-                if is_mixed and each == chart and not has_task:
+                if chart in to_check and each == chart and not has_task:
                     await self.apply(mpi.MrnReviewChanged(staying, mpi.MrnReview("unmerge", leaving), is_open=True))
                 await self.undo_merge(each, [leaving], ())
                 await self.resync(each)
             await self.treatments.review(chart)
 
-    async def _has_records_since_merge(self, one: str, other: str) -> bool:
-        """Tell whether two merged charts have got a record meanwhile. It may be either person's."""
+    async def _withhold_since_merge(self, one: str, other: str) -> list[bytes]:
+        """Withhold what two merged charts have got meanwhile, because it may be either person's.
+
+        Return the charts that the desk must check although it has no records of theirs to assign.
+        """
         first = await self.chart_of(one)
         second = await self.chart_of(other)
         if first is None or second is None:
-            return False
+            return []
         link = (await in_thread(self.relations.relations, first)).link_to(second)
         # The EHR has kept both patients apart if only the desk has merged them.
         if link is None or link.grade != "match" or link.by:
-            return False
-        return any(_newest_record_height(self._context.state, each) > link.merge_height for each in (first, second))
+            return []
+        height = link.merge_height
+        if all(_newest_record_height(self._context.state, each) <= height for each in (first, second)):
+            return []
+        # Release 0.8.0 stored no height.
+        pairs = ((first, second), (second, first))
+        return [chart for chart, merged in pairs if not (height and await self.withhold_since(chart, merged, height))]
 
     def _charts_staying_with(self, chart: bytes, leaving: bytes | None) -> list[bytes]:
         """Return this hospital's matches of a chart, except those that matched the ``leaving`` one first. Blocking."""

@@ -558,6 +558,12 @@ class MrnMover:
             raise IngestError(IngestErrorKind.UNKNOWN, "patient.unknown", detail, field="number", hint=hint)
         return owner
 
+    def records_since(self, chart: bytes, height: int) -> list[bytes]:
+        """Return the current records that this member has added to a chart after a block, oldest first. This blocks."""
+        return [
+            each for each in self._records_of(chart) if self._entry(each).height > height and not self._has_ended(each)
+        ]
+
     def _moving_mrns(self, request: MrnMoveRequest, wrong: Sequence[str], target: bytes) -> list[str]:
         """Return the ``wrong`` MRNs last. As long as they are wrong, a repeated request finds the others."""
         sources = self._sources(request, target) if request.all and not request.only else ()

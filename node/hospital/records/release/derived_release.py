@@ -7,6 +7,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from caretrace.protocol.declaring import StateReader
+from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.records.store.derivation_table import (
     ConversionRoleFlags,
     DerivationTable,
@@ -62,6 +63,7 @@ class DerivedRestrictionReader:
         self._is_misfiled = cache(is_misfiled)
         self._converted = cache(self._table.find_original)
         self._known = cache(OffLedgerRecordFactsReader(state, data_keys, member).known)
+        self._relations = cache(ChartRelationStore(data_keys).relations)
         self._hides_facts = dict[bytes, bool]()
         self._not_genetic = dict[bytes, set[bytes]]()
 
@@ -70,6 +72,8 @@ class DerivedRestrictionReader:
         if not is_member_or_successor(self._member, entry.custodian, self._state):
             return NO_LIMITS
         role = self._table.role_of(entry)
+        if self._awaits_assignment(record, entry.patient, role):
+            return DerivedRecordRestrictions(IN_DOUBT)
         if ConversionRoleFlags.DERIVED in role:
             return self._of_derived(record, facts)
         # An original of an earlier release has no role, but is linked to its derived records.
@@ -82,6 +86,13 @@ class DerivedRestrictionReader:
             return NO_LIMITS
         parts = (each for each in facts.together if is_erasure_requested(self._state, each))
         return DerivedRecordRestrictions(MISFILED if converted.misfiled else "", any(map(self._is_derived, parts)))
+
+    def _awaits_assignment(self, record: bytes, patient: bytes, role: ConversionRoleFlags) -> bool:
+        """Tell whether a record came during a wrong merge. A fact that another original states too is the patient's."""
+        if not (unassigned := {each for _, each in self._relations(patient).unassigned}):
+            return False
+        sources = self._table.originals_of(record)[1] if ConversionRoleFlags.DERIVED in role else [record]
+        return bool(sources) and all(load_versions(self._state, each)[0] in unassigned for each in sources)
 
     def _is_derived(self, version: bytes) -> bool:
         return ConversionRoleFlags.DERIVED in self._table.role_of(RECORDS.get(self._state, version))

@@ -50,7 +50,8 @@ async function showPatient(here, place, patient, isForPatient = false) {
       words('complaints.one', { number: each.number, day: day(each.time), by: each.by }), ' ', each.note)),
     list.isOnlyOurs && h('p', { id: 'only-ours' }, h('strong', {}, words('complaints.onlyOurs'))),
     line !== '' && h('p', {}, words('complaints.onlyLine', { line })),
-    h('div', { id: 'list' }, rows.length ? table(titles.slice(0, rows.some(({ cells }) => cells[3]) ? 4 : 3), rows, exportButton('access-log.csv')) : nothing(words('complaints.none'))),
+    h('div', { id: 'list' }, rows.length ? table(titles.slice(0, rows.some(({ cells }) => cells[3]) ? 4 : 3), rows, exportButton('access-log.csv', [...titles.slice(1), words('table.reference')]))
+      : nothing(words('complaints.none'))),
     coverage(here, list).map((sentence) => h('p', { class: 'soft' }, sentence)), sealsOf(here, patient, list),
     h('p', { class: 'row' }, printButton(), h('button', { id: 'for-patient', onclick: doing(() => showPatient(here, place, patient, !isForPatient)) },
       words(isForPatient ? 'complaints.forOfficer' : 'complaints.forPatient'))),
@@ -92,7 +93,8 @@ function rowsOf({ names }, looks) {
     const { name, about } = first.origin === 'ehr' ? staffMember(names, first)
       : first.actor === first.patient ? { name: words('complaints.self') } : names.person(first.actor);
     const height = lines.find(({ origin }) => origin === 'ledger')?.height;
-    return { cells: [timeSpan(lines), named(name, about), deedsOf(lines), height && blockLink(height)] };
+    const events = () => lines.map((line) => ({ time: line.time, cells: [[name, about].filter(Boolean), deed(line), line.height, line.record ?? line.line] }));
+    return { cells: [timeSpan(lines), named(name, about), deedsOf(lines), height && blockLink(height)], events };
   });
 }
 

@@ -15,8 +15,9 @@ export function nextSteps(here, looks) {
   if (!wrong.length) return omitted;
   const tell = doing(async (/** @type {HTMLFormElement} */ form) => {
     const [typed, told, unreached] = [new FormData(form), new Set(), new Set()];
-    for (const { patient, first } of wrong) {
-      const notice = { patient: patient.did, look_time: first, words: typed.get('words'), by: typed.get('by') ?? '' };
+    for (const patient of new Map(wrong.map((look) => [look.patient.id, look.patient])).values()) {
+      const [first, ...more] = wrong.filter((look) => look.patient.id === patient.id).map((look) => look.first);
+      const notice = { patient: patient.did, look_time: first, more_times: more, words: typed.get('words'), by: typed.get('by') ?? '' };
       if (patient.did && (await askNode(here, 'notice', notice)).readers) told.add(patient.did);
       else unreached.add(patientWords(patient));
     }

@@ -49,11 +49,17 @@ export async function recentReadings({ me, names }, days) {
     const { name, about } = names.person(line.actor);
     return {
       data: { finding: line.finding },
+      events: () => same.map((each) => ({
+        time: each.time,
+        cells: [[name, about].filter(Boolean), each.patient && names.patient(each.patient), counted([each]), basisOf(each),
+          words(`readings.${each.finding}`), each.height, each.record],
+      })),
       cells: [timeSpan(same), named(name, about), line.patient && html`<a href="#log/${encodeURIComponent(line.patient)}">${names.patient(line.patient)}</a>`,
         counted(same), basisOf(line), words(`readings.${line.finding}`), blockLink(line.height)],
     };
   });
-  const titles = ['table.when', 'table.who', 'officer.patient', 'table.what', 'readings.basis', 'inbox.kind', 'officer.block'];
+  const titles = ['table.when', 'table.who', 'officer.patient', 'table.what', 'readings.basis', 'inbox.kind', 'officer.block'].map((key) => words(key));
+  const download = exportButton('access-log.csv', [...titles.slice(1), words('table.reference')]);
   return html`<div><h2>${words('readings.days', { count: days })}</h2><p class="soft">${words('readings.lead')}</p></div>
-    ${rows.length ? table(titles.map((title) => words(title)), rows, exportButton('access-log.csv')) : html`<p class="none">${words('readings.none')}</p>`}`;
+    ${rows.length ? table(titles, rows, download) : html`<p class="none">${words('readings.none')}</p>`}`;
 }

@@ -5,7 +5,7 @@ import { element, html, omitted, render } from '../template.js';
 import { save } from '../view.js';
 
 /**
- * @typedef {{ cells: unknown[], data?: Record<string, string> }} Row Cells without a title are left out. `data` becomes data attributes.
+ * @typedef {{ cells: unknown[], data?: Record<string, string>, events?: () => { time: string, cells: unknown[] }[] }} Row Cells without a title are left out. `data` becomes data attributes.
  * @typedef {{ filter: string, column: number | null, isDescending: boolean }} Arrangement
  */
 
@@ -28,17 +28,30 @@ export function timeSpan(events) {
   return when(times[times.length - 1], (last) => format.formatRange(new Date(times[0]), new Date(last)));
 }
 
+/** @type {WeakMap<Element, Row>} */
+const GIVEN_ROWS = new WeakMap();
+
 /**
- * A tool of a table that downloads the rows which it shows, in their order.
+ * A tool of a table that downloads the events of the rows which it shows: one a line, the oldest first, within a period.
  * @param {string} name
+ * @param {string[]} titles of an event's cells
  */
-export function exportButton(name) {
+export function exportButton(name, titles) {
   /** @param {{ currentTarget: Element }} click */
   function download({ currentTarget: button }) {
+    const [from, to] = [...button.parentElement?.querySelectorAll('input') ?? []].map(({ value }) => value);
+    const fromMs = from ? Date.parse(`${from}T00:00`) : -Infinity;
+    const toMs = to ? Date.parse(`${to}T23:59:59.999`) : Infinity;
     const rows = [...button.closest('.listing')?.querySelectorAll('tr') ?? []].filter(({ hidden }) => !hidden);
-    save(encodeSpreadsheet(rows.map(({ cells }) => [...cells].map(({ innerText }) => innerText.trim().split(/\n+/)))), name, 'text/csv');
+    const lines = rows.flatMap((row) => GIVEN_ROWS.get(row)?.events?.() ?? [])
+      .map((event) => ({ ...event, ms: Date.parse(event.time) }))
+      .filter(({ ms }) => fromMs <= ms && ms <= toMs)
+      .sort((a, b) => a.ms - b.ms)
+      .map(({ ms, cells }) => [new Date(ms).toISOString(), ...cells]);
+    save(encodeSpreadsheet([[words('table.utc'), ...titles], ...lines]), name, 'text/csv');
   }
-  return html`<button type="button" class="plain export" @click=${download}>${words('table.export')}</button>`;
+  return html`<div class="row export-tool no-print">${['table.from', 'table.to'].map((key) => html`<label>${words(key)} <input type="date"></label>`)}
+    <button type="button" class="plain export" @click=${download}>${words('table.export')}</button></div>`;
 }
 
 /**
@@ -97,6 +110,7 @@ function rowOf(titles, { cells: [first, ...others], data = {} }) {
 export function table(titles, given, tools = omitted) {
   const [place, body] = [document.createElement('div'), document.createElement('tbody')];
   const rows = given.map((row) => rowOf(titles, row));
+  rows.forEach((row, at) => GIVEN_ROWS.set(row, given[at]));
   /** @type {Arrangement} */
   const now = { filter: '', column: null, isDescending: false };
   /** @param {Partial<Arrangement>} changes */

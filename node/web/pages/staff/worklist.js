@@ -1,8 +1,8 @@
 // The desk's worklist: two entries side by side, and whether they are one person.
 import { get, post } from '../../js/node.js';
-import { birthday, hasWords, listed, words } from '../../words/words.js';
+import { birthday, hasWords, listed, time, words } from '../../words/words.js';
 import { html, omitted, stateful } from '../template.js';
-import { doing, h, say } from '../view.js';
+import { choice, doing, h, say } from '../view.js';
 import { showLetter } from './activation.js';
 import { factsOf, FILES, nameOf, put } from './desk_people.js';
 import { numberOf } from './desk_rules.js';
@@ -10,12 +10,12 @@ import { numberOf } from './desk_rules.js';
 /**
  * @typedef {import('./desk_rules.js').Person & { member: string }} Entry
  * @typedef {{ task: string, kind: string, first: Entry, second: Entry | null, agrees: string[], differs: string[], records: string[],
- *   decisions: string[], code?: string }} Task
+ *   decisions: string[], code?: string, unassigned?: { record: string, category: string, time: string }[] }} Task
  */
 
 const WORKLIST = `${FILES}/worklist`;
 
-/** @typedef {(task: string, decision: string) => Promise<void>} Decide */
+/** @typedef {(task: string, decision: string, more?: object) => Promise<void>} Decide */
 
 /**
  * The open tasks. The section stays hidden while there are none.
@@ -60,9 +60,9 @@ function taskList(here, id, query, heading, onDecided = () => {}) {
   const refresh = () => get(here.me, WORKLIST, query).then(show, showFailure);
 
   /** @type {Decide} */
-  async function decide(task, decision) {
+  async function decide(task, decision, more = {}) {
     try {
-      show(await post(here.me, WORKLIST, { ...query, task, decision }));
+      show(await post(here.me, WORKLIST, { ...query, task, decision, ...more }));
     } catch (error) {
       await refresh();
       throw error;
@@ -94,8 +94,23 @@ function taskCard(here, task, tasks, decide) {
     ${traitsLine('worklist.agrees', task.agrees)} ${traitsLine('worklist.differs', task.differs)}
     ${task.records.length ? html`<p class="ids">${words('worklist.records', { records: task.records.join(', ') })}</p>` : omitted}
     ${task.code ? html`<div class="row"><button class="main show-letter" @click=${() => showLetter(here, task)}>${words('activation.show')}</button></div>` : omitted}
-    ${decisionButtons(here, task, decide)}
+    ${task.unassigned ? assignmentForm(task, decide) : decisionButtons(here, task, decide)}
   </article>`;
+}
+
+/**
+ * For each record, the choice between both people. None is chosen for the clerk.
+ * @param {Task} task
+ * @param {Decide} decide
+ */
+function assignmentForm({ task, first, second, unassigned = [] }, decide) {
+  const assign = doing((/** @type {HTMLFormElement} */ form) =>
+    decide(task, 'done', { of_second: [...new FormData(form)].filter(([, whose]) => whose === 'second').map(([record]) => record) }));
+  const people = Object.entries({ first, second: second ?? first });
+  return html`<form class="stack" @submit=${assign}>${unassigned.map(({ record, category, time: arrived }) => html`
+    <fieldset><legend>${hasWords(`kind.${category}`) ? words(`kind.${category}`) : category} · ${time(arrived)} · ${record.slice(0, 10)}</legend>
+      ${people.map(([whose, entry]) => choice(record, whose, `${nameOf(entry)} (${factsOf({ ...entry, address: null })})`))}</fieldset>`)}
+    <div class="row"><button class="main">${words('worklist.assign')}</button></div></form>`;
 }
 
 /**

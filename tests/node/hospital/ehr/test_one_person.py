@@ -13,8 +13,10 @@ from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.records.ingest.planner import IngestError, IngestErrorKind
 from node.hospital.vault.errors import VaultUnreachableError
+from tests.support.mock_ehr import entry
 from tests.support.small_ledger import Actor
-from tests.support.two_ehrs import DIAGNOSIS, HIV, WORKLIST, in_region
+from tests.support.sso_hospital import LABORATORY
+from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, HIV, WORKLIST, in_region
 
 pytestmark = pytest.mark.slow
 
@@ -44,6 +46,8 @@ async def test_a_report_that_a_partner_writes_during_the_stay_is_found(north, so
     if is_offline:
         del north.region.nodes["south"]
         assert await north.see("101", DIAGNOSIS) == ["source.matching"]
+        listed = await north.desk(f"/v1/records?patient={encode_did(north.chart('101'))}")
+        assert [each["member"] for each in listed["incomplete"] if each["cause"] == "matching"] == ["south"]
         south.start()
 
     assert await north.see("101", DIAGNOSIS) != [], "the report, or a gap while it is being copied"
@@ -257,3 +261,69 @@ async def test_only_she_gets_the_trail_and_the_access_log_of_a_confirmed_match(n
     await south.decide("match", "same")
     await south.region.settle()
     assert (await gets(ada), await gets(son)) == ((True, True), (False, False))
+
+
+@in_region
+async def test_a_partner_that_is_added_during_the_stay_is_asked_at_the_next_read(north, south, monkeypatch):
+    monkeypatch.setattr(discovery, "READER_WAIT_S", 600)
+    await north.admit("101", "Ada Berg", national="X123", allergy="Penicillin")
+    await south.admit("901", "Ada Berg", national="X123")
+    assert await south.see("901") == []
+
+    south.start(discovery_partners=("north",))
+
+    assert await south.see("901") != []
+    assert await south.see("901") == ["Penicillin"]
+
+
+@in_region
+async def test_records_that_came_during_a_wrong_merge_are_withheld_until_the_desk_assigns_them(north):
+    async def write(substance, mrn):
+        sent = entry(
+            ALLERGY, f"lab-{substance}", substance, patient={"identifier": {"system": north.system, "value": mrn}}
+        )
+        assert (await (await north.gateway()).send(LABORATORY, "PUT", f"/{ALLERGY}/{sent['id']}", json=sent)).is_success
+
+    await (await north.gateway()).token(LABORATORY)
+    await north.admit("101", "Ada Berg", allergy="Penicillin")
+    await north.admit("102", "Unknown Female", "")
+    await write("Egg", "101")
+    await north.merge("102", "101")
+    await write("Latex", "101")
+    await write("Peanut", "101")
+    await north.region.settle()
+
+    await north.unmerge("101", "102")
+
+    assert await north.see("101") == ["Egg", "Penicillin", "source.identity"]
+    task = (await north.tasks())[0]
+    _, peanut = (each["record"] for each in task["unassigned"])
+    assert await north.desk(WORKLIST, task=task["task"], decision="done", of_second=["r-other"]) == "request.invalid"
+    await north.desk(WORKLIST, task=task["task"], decision="done", of_second=[peanut])
+    assert [peanut] in [each["records"] for each in await north.tasks()]
+    assert "source.identity" in await north.see("102")
+    await write("Peanut", "102")
+    while await north.tasks():
+        await north.decide("unmerge", "done")
+    assert (await north.see("101"), await north.see("102")) == (["Egg", "Latex", "Penicillin"], ["Peanut"])
+
+
+@in_region
+async def test_a_partners_mrn_finds_only_a_patient_whom_both_hospitals_know(north, south):
+    async def cross_reference(mrn, target=south.system):
+        query = {"sourceIdentifier": f"{north.system}|{mrn}", "targetSystem": target}
+        response = await (await south.gateway()).send("ito", "GET", "/Patient/$ihe-pix", params=query)
+        return [
+            each["valueIdentifier"]["value"] for each in response.json().get("parameter", ())
+        ] or response.status_code
+
+    south.start(discovery_partners=("north",))
+    await north.admit("101", "Ada Berg", national="X123")
+    await north.admit("102", "Eva Lang", "1971-05-06")
+    await south.admit("901", "Ada Berg", national="X123")
+    await south.region.settle()
+
+    assert [await cross_reference(each) for each in ("101", "102", "103")] == [["901"], 404, 404]
+    assert await cross_reference("101", north.system) == 403
+    del south.region.nodes["north"]
+    assert await cross_reference("101") == 503

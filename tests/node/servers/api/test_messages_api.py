@@ -22,6 +22,7 @@ from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import decode_transaction
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.messages import exchange
+from node.hospital.messages.announcements import AnnouncementWorker
 from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import PrivateMessageDetails
 from node.hospital.people.mrn_index import ChangeAttribution
@@ -390,6 +391,21 @@ async def test_a_notice_follows_a_patient_to_her_new_hospital(office: Office) ->
     assert [(each["kind"], each["details"]) for each in await office.messages(at="south")] == [
         ("other-file", {"about": "east"})
     ]
+
+
+async def test_three_unjustified_accesses_are_three_notices_and_one_announcement(office: Office, monkeypatch) -> None:
+    announced_ms = set()
+    record = AnnouncementWorker.record_announcement
+
+    async def recording(worker, member, announcement):
+        announced_ms.add(announcement.news_ms)
+        await record(worker, member, announcement)
+
+    monkeypatch.setattr(AnnouncementWorker, "record_announcement", recording)
+    await office.officer("notice", patient=HERSELF, look_time="2026-03-01", more_times=["2026-03-02", "2026-03-03"])
+    await office.announce()
+
+    assert (len(await office.messages()), len(announced_ms)) == (3, 1)
 
 
 async def test_a_notice_gives_one_mail_that_says_nothing_of_its_content(tmp_path: Path) -> None:

@@ -98,6 +98,9 @@ def answers(report: Report, command: str) -> list[dict]:
 
 
 MEETINGS = {
+    "one account covers two charts": "get_key grant admit@south activate_by_letter@south revoke grant",
+    "an activation outlasts a restore": "get_key admit@south activate_by_letter@south restore@south grant",
+    "one erasure covers two charts": "get_key admit@south import_ccda@south activate_by_letter@south close_file",
     "an objection outlasts a wrong claim": "declare_treatment object_to_file correct_wrong_claim admit",
     "a study hears of a former hospital": "get_key change_hospital join_study",
     "a moved number is found by name": "declare_treatment restore correct_wrong_claim bring_to_emergency_ward",
