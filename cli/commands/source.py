@@ -52,6 +52,7 @@ from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import StatusMark, Summary, format_count
 from node.config import Config
+from node.formats.fhir.mrn import Mrn
 from node.home import Home, load_config
 from node.hospital.ehr.fhir.bulk import (
     JOB,
@@ -319,7 +320,7 @@ def list_inbox_messages(session: Session, limit: int) -> CommandResult:
             each.received,
             printable(each.type),
             printable(each.control_id),
-            printable(", ".join(mrn.partition("|")[2] for mrn in each.numbers)),
+            printable(", ".join(Mrn.parse(mrn).value for mrn in each.numbers)),
             f"{each.state}: {printable(each.detail)}" if each.detail else each.state,
         ]
         for each in found.messages

@@ -3,6 +3,7 @@
 import json
 import subprocess
 import sys
+import tomllib
 
 import pytest
 
@@ -39,7 +40,7 @@ def town(tmp_path_factory):
         until(lambda: town.ask("patient", "worklist", *SOUTH)["tasks"])
         (task,) = town.ask("patient", "worklist", *SOUTH)["tasks"]
         town.ask("patient", "worklist", "--same", task["task"], *SOUTH)
-        until(lambda: town.ask("patient", "other-files", "101", *NORTH)["files"])
+        until(lambda: "match" in [e.get("grade") for e in town.ask("patient", "other-files", "101", *NORTH)["files"]])
         for mrn, substance, at in (("101", "Penicillin", NORTH), ("901", "Latex", SOUTH)):
             path = tmp_path / "allergy.json"
             path.write_text(json.dumps({"resourceType": "AllergyIntolerance", "code": {"text": substance}}))
@@ -109,6 +110,9 @@ def test_after_the_letter_she_has_one_list_one_consent_one_export_and_one_erasur
         phone.press("#take")
         phone.see("#taken", "2")
 
+        phone.run("location.hash = '#home'")
+        assert "allergy" not in phone.see("#week"), "her own reads are no news"
+
         out = tmp_path / "export"
         exported = town.ask("patient", "export", "--out", str(out), *AS_PIA)
         charts = (exported, *exported["linked"])
@@ -134,3 +138,37 @@ def test_an_auditor_at_a_third_hospital_learns_that_the_trail_is_not_the_whole_p
     proved = town.ask("audit", "patient", did, "--prove", "--whole-ledger", *auditor)
 
     assert (proved["complete"], "north knows another chart" in str(proved)) == (False, True)
+
+
+def test_the_desk_assigns_a_letter_that_came_during_a_wrong_merge_and_the_officer_exports_reads(town, tmp_path):
+    listener = tomllib.loads((town.place("south").home / "config.toml").read_text())["source"]["mllp"]
+
+    def send(event, *segments):
+        message = "\r".join((f"MSH|^~\\&|||||||ADT^{event}|{event}{segments[0][7:10]}|P|2.5", *segments))
+        assert b"MSA|AA" in send_by_mllp(int(listener.rpartition(":")[2]), message.encode())
+
+    eva = "PID|1||902||Lang^Eva||19710506|F"
+    ida = "PID|1||903||Alt^Ida||19910201|F"
+    for each in (eva, ida):
+        send("A01", each, "PV1|1|I")
+    send("A40", eva, "MRG|903")
+    (path := tmp_path / "letter.txt").write_text("Dear colleague")
+    record = town.ask("record", "add", str(path), "--patient", "902", "--category", "document", *SOUTH)["record"]
+    send("A37", eva, ida)
+    for _ in range(2):
+        town.run("record", "get", record, "--purpose", "TREAT", "--as", "ben", "--out", str(tmp_path / "x"), *SOUTH)
+
+    with staff_pages(town, "south") as desk:
+        desk.press("nav a[href='#desk']")
+        desk.press("[data-kind=assign] label", "Ida Alt")
+        desk.press("[data-kind=assign] button")
+        desk.see("[data-kind=unmerge]", record)
+
+        desk.keep_downloads(tmp_path)
+        desk.press("nav a[href='#log']")
+        desk.write("#find [name=text]", "902")
+        desk.press("#find button")
+        desk.press("#list .export")
+        until((tmp_path / "access-log.csv").exists)
+    lines = [each for each in (tmp_path / "access-log.csv").read_text("utf-16").splitlines() if record in each]
+    assert [each.split("\t")[0].endswith('Z"') for each in lines] == [True, True]

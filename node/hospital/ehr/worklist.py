@@ -197,7 +197,7 @@ class IdentityReviewWorklist:
 
     def _task_id(self, task: _Task) -> str:
         sides = [(each.mrn, each.chart, each.person.version) for each in (task.first, task.second) if each]
-        return self._store.digest(repr((task.kind, sides, *task.unassigned)))[:10]
+        return self._store.digest(repr((task.kind, sides, *task.records, *task.unassigned)))[:10]
 
     def _mrn_tasks(self, by: str) -> Iterator[_Task]:
         index = self._index

@@ -38,7 +38,7 @@ class ChartLink(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         traits: for each trait that both have, whether it agrees.
         is_suspected_duplicate: both charts are this hospital's, and only their demographics suggest the link.
         is_emptied_duplicate: it was a match, until the MRNs and records of one chart moved to the other.
-        merge_height: the ledger's height when this hospital merged both; 0 if unknown.
+        merge_height: the ledger's height when this hospital's EHR merged both; 0 if unknown.
     """
 
     chart: bytes

@@ -20,6 +20,7 @@ from caretrace.keys.did import encode_did
 from caretrace.operations import source as operations
 from caretrace.operations.source import DeletedResources, FileToPull, ResourceName
 from caretrace.protocol.ids import IdKind
+from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import sanitise_text
 from node.hospital.ehr.fhir.client import NAME, EhrError, EhrRefusedError, relative_reference_of
 from node.hospital.ehr.fhir.ingest import NEW
@@ -243,7 +244,7 @@ class EhrRoutes:
         numbers = await self._ehr.pulls.mrns_of(patient) if patient else ()
         if patient and len(numbers) > 1:
             numbers = (*numbers, *{(await self._ehr.progress.copies(patient)).number} & {*numbers})
-        return numbers[-1].partition("|")[2] if numbers else None
+        return Mrn.parse(numbers[-1]).value if numbers else None
 
     async def _shown(self, patient: bytes | None, problem: SyncProblem) -> SourceProblem:
         return SourceProblem(

@@ -48,7 +48,7 @@ export async function show(here) {
     h('div', { class: 'stack part' },
       await openEmergencies(here), standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents), uncoveredNote(here, activated)),
     isGround && staysSection(here, consents, exceptions),
-    ways(here), patient !== me.did && noResearch(here, consents), past.length > 0 && pastCards(here, past), await closing(here, consents),
+    ways(here), patient !== me.did && noResearch(here, consents), past.length > 0 && pastCards(here, past), await closing(here, consents, activated),
   ];
 }
 

@@ -1,5 +1,4 @@
 // One step that closes a file, stops the copying into it, and asks for its erasure. `cli/commands/patient/close.py` does the same.
-import { ownCharts } from '../js/account.js';
 import { LETTERS, parseDid, rawId } from '../js/bytes.js';
 import { commit, proven, provision, required, submit } from '../js/ledger.js';
 import { sendRequest } from '../js/messages.js';
@@ -8,6 +7,8 @@ import { words } from '../words/words.js';
 import { actorsOf, isStanding } from './names.js';
 import { atChart, otherChartLines } from './own_charts.js';
 import { doing, h, say, summary, sure } from './view.js';
+
+/** @typedef {import('../js/account.js').ActivatedChart} ActivatedChart */
 
 // The same as CLOSING in caretrace/protocol/consent.py.
 const ACTIONS = ['read', 'correct', 'share'];
@@ -63,12 +64,13 @@ const excludeEverybody = ({ me, network, patient }) => commit(me, network, 'cons
 /**
  * Erase a closed chart. Then close and erase those that its patient has activated.
  * @param {any} here
+ * @param {ActivatedChart[]} activated
  */
-async function eraseAccount(here) {
+async function eraseAccount(here, activated) {
   const hospitals = await eraseAll(here);
   let number = hospitals.length;
   const missed = [await askToErase(here, [...new Set(hospitals)], null, {})];
-  for (const { patient } of (await ownCharts(here)).activated) {
+  for (const { patient } of activated) {
     const there = atChart(here, patient);
     if (!(await getAll(here.me, '/v1/consents', { patient }, 'consents', 'before')).some(isClosing)) await excludeEverybody(there);
     const holders = await eraseAll(there);
@@ -107,8 +109,9 @@ export async function mayErase({ me, patient }) {
  * The part of Sharing that closes the file. Only the patient and guardians get it.
  * @param {any} here
  * @param {any[]} consents
+ * @param {ActivatedChart[]} activated
  */
-export async function closing(here, consents) {
+export async function closing(here, consents, activated) {
   const { me, patient } = here;
   const isOwn = patient === me.did;
   if (!await mayErase(here)) return null;
@@ -119,13 +122,14 @@ export async function closing(here, consents) {
     say(words('app.signing'));
     if (!isClosed) await excludeEverybody(here);
     // If an erasure fails, the page must already show the exclusion.
-    const { number, missed } = await eraseAccount(here).finally(() => here.show());
+    const { number, missed } = await eraseAccount(here, activated).finally(() => here.show());
     const warnings = [...missed, kept].filter(Boolean);
     say([words('close.done', { number }), ...warnings].join(' '), warnings.length > 0);
   });
   const told = isClosed ? ['isClosed'] : ['what', 'danger', 'stays', ...isOwn ? [] : ['guardian']];
   return h('div', { class: 'part', id: 'close-file' }, summary(words('close.title'), h('div', { class: 'stack' },
     told.map((key) => h('p', {}, words(`close.${key}`))),
+    activated.length ? h('p', {}, h('strong', {}, words('close.also', { hospitals: here.names.hospitals(activated.map(({ member }) => member)) }))) : null,
     kept ? h('p', { class: 'card alarm', id: 'not-erased' }, kept) : null,
     sure('close', words(isClosed ? 'close.eraseRest' : 'close.button'), words('close.sure'), close))));
 }

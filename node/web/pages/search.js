@@ -1,4 +1,5 @@
 // A clinician finds a patient by the hospital's number, or by name and birth date; in an emergency at all hospitals.
+import { mrnValue } from '../js/mrn.js';
 import { post } from '../js/node.js';
 import { words } from '../words/words.js';
 import { nameAndBirth, shortName } from './names.js';
@@ -43,7 +44,7 @@ export function searchForm(here) {
 function foundLine({ names }, found, isEmergency, isForConsent) {
   const { patient, member, name, number, address, exact } = found;
   const title = name ? nameAndBirth(found) : shortName(patient);
-  const about = [names.hospital(member), number?.indexOf('|') > 0 && words('search.numbered', { number: number.split('|').at(-1) }), address];
+  const about = [names.hospital(member), number?.indexOf('|') > 0 && words('search.numbered', { number: mrnValue(number) }), address];
   const to = (page) => `#${page}/${encodeURIComponent(patient)}`;
   return h('li', {},
     h('div', { class: 'tight' }, h('p', {}, patient ? h('a', { href: to('patient') }, title) : title),

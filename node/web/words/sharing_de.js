@@ -85,6 +85,7 @@ export default {
   'close.what': 'Weder Behandelnde noch Studien können die Akte dann lesen, und die Krankenhäuser kopieren nichts Neues hinein. Jedes Krankenhaus wird aufgefordert, alle Einträge zu löschen.',
   'close.danger': 'Auch im Notfall finden Behandelnde hier dann nichts, nicht einmal eine Allergie. Niemand kann die Löschung rückgängig machen.',
   'close.stays': 'Die Krankenhäuser werden auch gebeten, sie in den eigenen Systemen zu löschen, und antworten unter „Mitteilungen“. Ein Gesetz kann verlangen, Einträge noch aufzubewahren. Die Liste der Zugriffe bleibt.',
+  'close.also': 'Das gilt auch für Ihre Akte bei {hospitals}.',
   'close.guardian': 'Einträge, die das Krankenhaus für Sie sperrt, werden nicht gelöscht.',
   'close.isClosed': 'Diese Akte ist geschlossen. Um sie für neue Einträge zu öffnen, nehmen Sie oben die Sperre für alle zurück.',
   'close.button': 'Schließen und löschen',

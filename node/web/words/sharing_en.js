@@ -85,6 +85,7 @@ export default {
   'close.what': 'No clinician or study can read the health record any more, and hospitals copy nothing new into it. Each hospital is asked to erase all its records.',
   'close.danger': 'Clinicians then find nothing here in an emergency either, not even an allergy. Nobody can undo the erasure.',
   'close.stays': 'The hospitals are also asked to erase it from their own systems, and answer under Messages. A law can make them keep a record for a time. The list of who has read stays.',
+  'close.also': 'This includes your records at {hospitals}.',
   'close.guardian': 'Records that the hospital closes to you are not erased.',
   'close.isClosed': 'This health record is closed. To open it for new records, remove the exclusion of everybody above.',
   'close.button': 'Close and erase',

@@ -23,6 +23,7 @@ from node.hospital.ehr.sync_triggers import SyncTriggers, may_add_records
 from node.hospital.member.batching import run_both
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
+from node.hospital.people.linked_charts import StoredChartRelations
 from node.hospital.people.patient_search import is_clinician
 from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
 from node.ledger.views.access import PractitionerChartRights
@@ -154,6 +155,13 @@ class MatchedChartFinder:
         """Tell any member's auditor that a trail is not the whole person's, but not where the rest is."""
         return len((await in_thread(self._index.person_of, request.chart, reads_only=True)).auditable)
 
+    def _awaits_assignment(self, chart: bytes, relations: StoredChartRelations) -> bool:
+        """Tell whether a record that came during a wrong merge, in either chart, may be this patient's."""
+        separated = (
+            self._index.relations.relations(each.chart) for each in relations.graded if each.grade == "distinct"
+        )
+        return bool(relations.unassigned) or any(chart in dict(each.unassigned) for each in separated)
+
     def _gap_causes(self, chart: bytes, is_own: bool) -> list[str]:
         context = self._context
         store = self._index.store
@@ -167,7 +175,7 @@ class MatchedChartFinder:
         is_reviewed = any(each.hold or any(review.kind != "link" for review in each.reviews) for each in states)
         is_treated = bool(mrns) and self._index.treatments.current(chart) is not None
         causes = {
-            "identity": is_reviewed or bool(relations.unassigned) or len(matches) < len(person.same),
+            "identity": is_reviewed or self._awaits_assignment(chart, relations) or len(matches) < len(person.same),
             "possible_match": not is_own and bool(person.possible),
             "matching": not is_own and bool(relations.to_ask and self.awaited_hospitals(chart)),
             OLD_PARTNER: not is_own and bool(self._index.discovery.unsearched_partners(relations)),

@@ -173,10 +173,12 @@ class MasterPatientIndex:
         """Store how a chart is related to another one, tell its hospital, and adjust the treatments."""
         link = ChartLink(chart=other, grade=grade, by=by, is_review=grade == "possible")
         is_local = bool(await in_thread(self.store.mrns_of, other))
-        if is_local and grade == "match":
+        if is_local and grade in ("match", "possible"):
             before = (await in_thread(self.relations.relations, chart)).link_to(other)
-            height = before.merge_height if before and before.grade == "match" else self._context.ledger.head.height
-            link = replace(link, merge_height=height)
+            if before and (before.merge_height or before.grade == "match"):
+                link = replace(link, merge_height=before.merge_height)
+            elif not by:
+                link = replace(link, merge_height=self._context.ledger.head.height)
         await self._store_link(chart, link)
         if is_local and grade != "ended":
             for source, target in ((chart, other), (other, chart)):
@@ -409,15 +411,15 @@ class MasterPatientIndex:
         if first is None or second is None:
             return []
         link = (await in_thread(self.relations.relations, first)).link_to(second)
-        # The EHR has kept both patients apart if only the desk has merged them.
-        if link is None or link.grade != "match" or link.by:
+        if link is None:
             return []
         height = link.merge_height
         if all(_newest_record_height(self._context.state, each) <= height for each in (first, second)):
             return []
-        # Release 0.8.0 stored no height.
+        # There is no height if only the desk has merged them, or release 0.8.0 has.
         pairs = ((first, second), (second, first))
-        return [chart for chart, merged in pairs if not (height and await self.withhold_since(chart, merged, height))]
+        rest = [chart for chart, merged in pairs if not (height and await self.withhold_since(chart, merged, height))]
+        return rest if link.grade == "match" and not link.by else []
 
     def _charts_staying_with(self, chart: bytes, leaving: bytes | None) -> list[bytes]:
         """Return this hospital's matches of a chart, except those that matched the ``leaving`` one first. Blocking."""

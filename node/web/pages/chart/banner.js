@@ -1,4 +1,5 @@
 // The banner that stays above a patient's chart: who it is, and what must be known before anything is done.
+import { mrnValue } from '../../js/mrn.js';
 import { nowS, post } from '../../js/node.js';
 import { listed, stated, words } from '../../words/words.js';
 import { contactLinks } from '../contacts.js';
@@ -40,7 +41,7 @@ export function details({ me, names }, patient) {
       words(day ? 'banner.died' : 'banner.hasDied', { day: day && stated(day), hospital: names.hospital(teller) })}</strong> `);
     render([died, [
       !deaths.length && ageWords(born ?? '', new Date(nowS() * 1000)), sex && words(`banner.sex.${sex}`),
-      number && words('banner.number', { hospital: names.hospital(member), number: number.split('|').at(-1) }),
+      number && words('banner.number', { hospital: names.hospital(member), number: mrnValue(number) }),
     ].filter(Boolean).join(' · '), contacts.length ? html` <span id="contacts">· ${contactLinks(contacts)}</span>` : omitted], place);
   }
   post(me, '/v1/patient-names/show', { patients: [patient], details: true }).then(show, () => render(words('banner.noDetails'), place));

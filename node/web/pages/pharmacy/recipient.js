@@ -1,4 +1,5 @@
 // Chooses the patient at the counter by MRN, or by name and birth date.
+import { mrnValue } from '../../js/mrn.js';
 import { post } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { nameAndBirth } from '../names.js';
@@ -34,7 +35,7 @@ export function recipientSearch({ me }, till, onChosen) {
       if (patients.length === 1 && patients[0].patient && patients[0].exact) choose(patients[0]);
       else update({ found: patients });
     });
-    const line = (/** @type {Match} */ match) => html`<li><span>${match.name && nameAndBirth(match)} <span class="soft">${match.number?.split('|').at(-1)}</span></span>${
+    const line = (/** @type {Match} */ match) => html`<li><span>${match.name && nameAndBirth(match)} <span class="soft">${mrnValue(match.number)}</span></span>${
       match.patient ? html`<button @click=${() => choose(match)}>${words('counter.choose')}</button>` : words('search.noKey')}</li>`;
     return html`<form id="find-recipient" @submit=${find}>${fields}<button>${words('search.find')}</button></form>${
       found.length ? html`<ul class="lines" id="recipients">${found.map(line)}</ul>` : omitted}`;

@@ -1,4 +1,5 @@
 // What the desk decides without asking anybody: what a scanned code means for the chosen person, and a parent's end.
+import { mrnValue } from '../../js/mrn.js';
 import { Trouble } from '../../js/errors.js';
 
 /**
@@ -49,4 +50,4 @@ export function dayOfAge(born, today) {
  * The hospital's number as people know it, without its system.
  * @param {Person} person
  */
-export const numberOf = ({ number }) => (number?.startsWith('|') ? '' : number?.split('|').at(-1) ?? '');
+export const numberOf = ({ number }) => (number?.startsWith('|') ? '' : mrnValue(number));

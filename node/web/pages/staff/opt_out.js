@@ -1,4 +1,5 @@
 // Opt-outs at the desk. One closes a chart also for emergencies, so the clerk first sees whose it is.
+import { mrnValue } from '../../js/mrn.js';
 import { post } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { plainField } from '../search.js';
@@ -28,7 +29,7 @@ function outcomeOf(done) {
 async function record({ me }, number, form) {
   const { by = '', wish } = typedIn(form);
   const done = await post(me, `${FILES}/objections`, { number, by, withdraw: wish === 'withdraw' });
-  return words(`unclaimed.${outcomeOf(done)}`, { number: done.number.split('|').at(-1) });
+  return words(`unclaimed.${outcomeOf(done)}`, { number: mrnValue(done.number) });
 }
 
 /** @param {boolean} withdraws */

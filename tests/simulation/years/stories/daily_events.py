@@ -1,4 +1,4 @@
-"""What happens in a hospital every day. These are the most frequent events, and none of them needs the desk."""
+"""What happens in a hospital every day. These are the most frequent events, and only one of them needs the desk."""
 
 import time
 from collections.abc import Callable
@@ -171,6 +171,36 @@ async def post_result(s: Scene) -> None:
     with s.importing("Observation") as fact:
         subject = {"identifier": {"system": NUMBER_SYSTEMS[s.at], "value": s.number}}
         await s.town.post(s.at, resource_of(fact, "") | {"subject": subject})
+
+
+def _are_both_in_bed(s: Scene) -> bool:
+    scenes = (s, replace(s, person=s.other)) if s.other else ()
+    return bool(scenes) and all(
+        _is_in_bed(e) and e.person.lets_add_records(s.at) and not e.person.reviews for e in scenes
+    )
+
+
+@event(when=_are_both_in_bed, weight=6)
+async def post_during_wrong_merge(s: Scene) -> None:
+    """{s.at} merges {s.person} into {s.other}, posts her result under that MRN, and undoes the merge"""
+
+    async def post(fact: Fact, person: Person) -> None:
+        subject = {"identifier": {"system": NUMBER_SYSTEMS[s.at], "value": person.numbers[s.at]}}
+        await s.town.post(s.at, resource_of(fact, "") | {"subject": subject})
+
+    await _report(s, "A40", s.ehr.pid(s.other), f"MRG|{s.number}")
+    with s.importing("Observation") as fact:
+        await post(fact, s.other)
+    await _report(s, "A37", s.ehr.pid(s.person), s.ehr.pid(s.other))
+    for person in (s.person, s.other):
+        person.reviews.add(s.at)
+    s.concerns_the_hospital()
+    await s.everybody_asks(RARE_MOMENT)
+    (task,) = (each for each in (await s.desk("patient worklist"))["tasks"] if each["kind"] == "assign")
+    await s.desk(f"patient worklist --done {task['task']} --of-second {task['unassigned'][-1]['record']}")
+    await post(fact, s.person)
+    # A restore would replay both messages, and ask the desk again.
+    await s.back_up()
 
 
 def _has_feed(s: Scene) -> bool:

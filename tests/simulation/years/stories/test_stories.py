@@ -120,6 +120,7 @@ MEETINGS = {
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
+    "the desk assigns a result": "admit admit:anna get_key post_during_wrong_merge",
     "a successor finds a restored file": "declare_treatment restore merge_hospital get_key",
     "a new number finds a restored file": "declare_treatment restore correct_number get_key",
     "a new number finds a file without a name": "declare_treatment forget restore correct_number get_key",
