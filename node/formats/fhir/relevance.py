@@ -29,6 +29,7 @@ _BLOOD_GROUP_NAME = re.compile(
     r"\b(AB[O0]|blood (group|type)|blutgruppe|rhesus\w*|rh (type|group|factor))\b", re.IGNORECASE
 )
 _PREGNANCY_STATUS = "82810-3"
+_FLAG_PATHS = ("interpretation", "component.interpretation", "contained.interpretation")
 # As in ``node/web/pages/summary/values.js``.
 _CRITICAL = frozenset({"HH", "LL", "AA"})
 _CRITICAL_NAME = re.compile(r"\b(critical|crit\b|panic|kritisch)", re.IGNORECASE)
@@ -78,7 +79,7 @@ def _is_lasting(kind: str, resource: dict[str, Any]) -> bool:
             # Many systems never end the diagnosis of a visit.
             return holds and texts("category.coding.code") != {"encounter-diagnosis"}
         case "Observation" | "DiagnosticReport":
-            flags = [f"{part}interpretation" for part in ("", "component.", "contained.")]
+            flags = [path for path in _FLAG_PATHS if path.partition(".")[0] in resource]
             names = texts(*(f"{flag}.{name}" for flag in flags for name in ("text", "coding.display", "coding.code")))
             return bool(
                 {name.upper() for name in names} & _CRITICAL

@@ -106,6 +106,7 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
     start, *groups = re.split(r"\r(?=PID)", "\r".join((first, *others)))
     with translate_parser_errors():
         whole = Hl7Message("\r".join((first, *others)))
+        by_patient = [whole] if len(groups) == 1 else (Hl7Message(f"{start}\r{each}") for each in groups)
         kind, event, *_ = next(whole.all("MSH", 9), ["", ""])
         return Hl7Event(
             kind=kind.upper(),
@@ -122,7 +123,7 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
             discharged=_instant(whole.first("PV1", 45), header[6], time_of_day="235959"),
             expected=_instant(whole.first("PV2", 8), header[6]),
             is_correction=kind.upper() == "MDM" or _has_corrected_order(message, lines[0][3:4]),
-            subjects=tuple(_subject_of(Hl7Message(f"{start}\r{each}")) for each in groups),
+            subjects=tuple(map(_subject_of, by_patient)),
         )
 
 

@@ -124,6 +124,7 @@ class Hl7Message:
             self._segments[str(segment[0])].append(segment)
         field, component, repetition, escape, sub = list(text[3:8])
         self._sub = sub
+        self._has_escapes = escape in text[8:]
         self._escaped = {"F": field, "S": component, "R": repetition, "E": escape, "T": sub, "H": "", "N": ""}
         self._escape = re.compile(f"{re.escape(escape)}([.A-Z][\\w +-]{{0,200}}){re.escape(escape)}")
 
@@ -259,7 +260,9 @@ class Hl7Message:
         for repetition in segment[field_number] if field_number < len(segment) else ():
             parts = [repetition] if isinstance(repetition, str) else [str(each) for each in repetition]
             if any(parts):
-                yield [*(self._escape.sub(self._unescaped, each).strip() for each in parts), *[""] * (6 - len(parts))]
+                if self._has_escapes:
+                    parts = [self._escape.sub(self._unescaped, each) for each in parts]
+                yield [*map(str.strip, parts), *[""] * (6 - len(parts))]
 
     def _unescaped(self, found: re.Match[str]) -> str:
         # The library's own function logs the field if it does not know an escape, and repeats ``\.sp`` without a limit.

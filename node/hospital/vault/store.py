@@ -53,7 +53,7 @@ from node.hospital.vault.store_files import (
     translate_store_errors,
     write_store_metadata,
 )
-from node.hospital.vault.store_repair import check_index_entries_beside_tag, rebuild_database
+from node.hospital.vault.store_repair import check_index_entries_beside_tag, find_slot, rebuild_database
 from storage.sqlite import checkpoint_wal, find_corruption
 
 T = TypeVar("T")
@@ -160,7 +160,7 @@ class CustodyStore:
 
     @contextmanager
     def cached_reads(self) -> Iterator[None]:
-        """Let this thread read each row once, and check once whether the files are in place. It must not write."""
+        """Let this thread read each row once, and check once whether the files are in place, until it writes."""
         self._thread.seen = {}
         try:
             yield
@@ -176,7 +176,9 @@ class CustodyStore:
         finally:
             self._thread.watches = None
 
-    def _notify_watches(self, names: Iterable[str]) -> None:
+    def _mark_changed(self, names: Iterable[str]) -> None:
+        if self._thread.seen:
+            self._thread.seen.clear()
         with self._reading:
             for name in names if self._watches else ():
                 if watch := self._watches.pop(name, None):
@@ -368,7 +370,7 @@ class CustodyStore:
                 # A file becomes a row first, so that no crash loses it or brings it back.
                 self.move_files([name for name in changes if self._may_be_file(name)])
             _commit(database, keys, changes, sync=_is_synced.get())
-        self._notify_watches(changes)
+        self._mark_changed(changes)
 
     def erase(self, *names: str) -> None:
         """Remove rows and overwrite their keys. It is no error if they are gone; repeat the call after an error."""
@@ -455,7 +457,7 @@ class CustodyStore:
     def _add(self, contents: Mapping[str, bytes]) -> None:
         with self._for_writing() as (database, keys):
             _commit(database, keys, _absent(database, keys, contents), sync=True)
-        self._notify_watches(contents)
+        self._mark_changed(contents)
 
     def _may_be_file(self, name: str) -> bool:
         return row_kind(name) != BLOB and (self.place.keys / name).exists()
@@ -553,7 +555,7 @@ class CustodyStore:
                     if lost:
                         database.execute("DELETE FROM notes WHERE name LIKE 'own %'").connection.commit()
                         _commit(database, keys, dict(lost.values()), sync=True, dead=lost)
-                self._notify_watches(name for name, _ in lost.values())
+                self._mark_changed(name for name, _ in lost.values())
                 count += len(lost)
             self.purge()
         return count
@@ -670,7 +672,7 @@ def _commit(
             slot = keys.take_slot()
             rows.append((slot, tag, encrypt_row(keys.key(slot), name, content)))
     with _transaction(database, sync=sync):
-        old = [row for tag in tags for row in _find(database, tag)]
+        old = [row for tag in tags for row in find_slot(database, tag)]
         if changes and not rows and not old:
             return
         if old := [*old, *zip(dead)]:
@@ -692,15 +694,11 @@ def _commit(
             log.warning("cannot write the commit count to the key file: %s", error.strerror)
 
 
-def _find(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
-    """Return the slot of a tag, if it has one. A damaged index must neither hide a row, nor name another one."""
-    check_index_entries_beside_tag(database, tag)
-    return database.execute("SELECT slot FROM items WHERE tag = ?", (tag,)).fetchall()
-
-
 def _absent(database: sqlite3.Connection, keys: RowKeyFile, contents: Mapping[str, bytes]) -> dict[str, bytes]:
     return {
-        name: content for name, content in contents.items() if not _find(database, row_lookup_tag(keys.index_key, name))
+        name: content
+        for name, content in contents.items()
+        if not find_slot(database, row_lookup_tag(keys.index_key, name))
     }
 
 

@@ -31,11 +31,12 @@ from storage.sqlite import is_corruption_error
 
 
 _NEIGHBOURS_DIFFER = """
-SELECT 1 FROM (
+SELECT NULL FROM (
     SELECT * FROM (SELECT tag, slot FROM items WHERE tag <= ?1 ORDER BY tag DESC LIMIT 1)
     UNION ALL SELECT * FROM (SELECT tag, slot FROM items WHERE tag > ?1 ORDER BY tag LIMIT 1)
 ) AS entry WHERE entry.tag IS NOT (SELECT tag FROM items WHERE slot = entry.slot)
 """
+_SLOT_OR_DAMAGE = f"{_NEIGHBOURS_DIFFER} UNION ALL SELECT slot FROM items WHERE tag = ?1"  # noqa: S608
 
 
 def check_index_entries_beside_tag(database: sqlite3.Connection, tag: bytes) -> None:
@@ -49,6 +50,18 @@ def check_index_entries_beside_tag(database: sqlite3.Connection, tag: bytes) -> 
     """
     if database.execute(_NEIGHBOURS_DIFFER, (tag,)).fetchall():
         raise DatabaseDamagedError("the index of the store differs from its rows")
+
+
+def find_slot(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
+    """Return the slot of a tag, if it has one. The same query checks the entries beside it, so none is hidden.
+
+    Raises:
+        DatabaseDamagedError: an entry differs from its row.
+    """
+    found = database.execute(_SLOT_OR_DAMAGE, (tag,)).fetchall()
+    if (None,) in found:
+        raise DatabaseDamagedError("the index of the store differs from its rows")
+    return found
 
 
 # --- Filling a new database -------------------------------------------------------------------------------------------

@@ -75,14 +75,18 @@ class VisitTracker:
         own = [*dict.fromkeys((*mrns, *await self._synchroniser.mrns_of(chart)))]
         return own, [*own, *await in_thread(self._index.matched_mrns, chart)]
 
+    def _history_and_key(self, mrns: Sequence[str], text: str) -> tuple[VisitHistory, str]:
+        """Return a person's history, and the key that a visit or a message has in it. This blocks."""
+        return self._histories.of(mrns, [text]), self._histories.key(text)
+
     async def _act_once(
         self, notice: Hl7Event, subject: MessageSubject, position: int, update_index: Callable[[], Awaitable[None]]
     ) -> None:
         """Carry out an event for one patient, unless this message was carried out before."""
         own, mrns = await self._mrns_of_person(subject.mrns)
         fingerprint = f"{notice.fingerprint} {position}"
-        history = await in_thread(self._histories.of, mrns, [fingerprint])
-        if await in_thread(self._histories.key, fingerprint) in history.messages:
+        history, key = await in_thread(self._history_and_key, mrns, fingerprint)
+        if key in history.messages:
             return
         await self._registrar.protections.learn(
             own, history.apply_protections(subject.stated.protections, notice.event_s)
@@ -101,11 +105,12 @@ class VisitTracker:
     async def _follow_clinical_message(self, notice: Hl7Event, subject: MessageSubject) -> bool:
         """Let a result or an order open or prolong an inpatient stay. Return whether it has changed one."""
         _, mrns = await self._mrns_of_person(subject.mrns)
-        visits = (await in_thread(self._histories.of, mrns, [notice.visit])).visits
+        history, key = await in_thread(self._history_and_key, mrns, notice.visit)
+        visits = history.visits
         now_s = self._context.now_s()
         stated = self._read_statement(notice, now_s * 1000)
         stays = find_open_stays(Situation(visits=[*visits.values()]), self._index.treatments.limits, now_s)
-        known = visits.get(await in_thread(self._histories.key, notice.visit))
+        known = visits.get(key)
         if stays:
             is_news = stated.is_over or all(each.heard_s + _NEWS_EVERY_S < now_s for each in stays)
         else:

@@ -228,9 +228,13 @@ class TreatmentWorker(PersistentPatientWorker):
         with self._rows.transaction():
             self._rows.put(chart, self._rows.get(chart) or ChartTreatment())
 
+    def _load_situation(self, chart: bytes) -> tuple[ChartTreatment, Situation]:
+        with self._data_keys.store.cached_reads():
+            row = self._load_row(chart)
+            return row, self.situations.situation_of(chart, row)
+
     async def _review_chart(self, chart: bytes) -> None:
-        row = await in_thread(self._load_row, chart)
-        situation = await in_thread(self.situations.situation_of, chart, row)
+        row, situation = await in_thread(self._load_situation, chart)
         now_s = self._context.now_s()
         if change := self._change_for(chart, derive_treatment(situation, self.limits, now_s), now_s):
             await self._commit(change, row, row)

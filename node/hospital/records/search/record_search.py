@@ -480,8 +480,8 @@ class RecordSearchService:
         try:
             with self._held.data_keys.store.cached_reads():
                 found = self._in_order(request, timing)
-            last = found[-1].position if len(found) == request.limit else None
-            distinct = {each.record: each for each in joined(found, self._withheld(request, timing, last))}
+                last = found[-1].position if len(found) == request.limit else None
+                distinct = {each.record: each for each in joined(found, self._withheld(request, timing, last))}
             return heapq.nsmallest(request.limit, distinct.values(), _rank)
         except (SealError, VaultUnreachableError) as error:
             log.error("records cannot be sorted for a search: %s", error)

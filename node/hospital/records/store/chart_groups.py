@@ -81,7 +81,7 @@ class ChartGroups:
         places = {record: place for place, record in enumerate(new, self.count)}
         changed = {self.changed.pop() for _ in range(len(self.changed))}
         try:
-            for record in (*new, *changed):
+            for record in (*new, *changed) if self._keys else ():
                 # A correction ends the version before it, and an erasure may cover all versions.
                 for version in filter(self._keys.__contains__, load_versions(context.state, record)):
                     places[version] = self._groups[self._keys[version]][version]

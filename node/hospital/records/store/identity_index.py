@@ -32,7 +32,7 @@ log = logging.getLogger("caretrace.custody")
 PAGE_VERSIONS = 512
 UNSAVED_MAX = 32
 """With so many new or changed versions, the pages are written. Until then, their facts are opened one by one."""
-_SEARCHED_MAX = 2048
+_SEARCHED_MAX = 512
 _ID_BYTES = 32
 _PLACE_BITS = 16
 _AFTER_PAGES = 1 << 40
@@ -98,7 +98,9 @@ class DeduplicationIndex:
 
     def records(self, key: Key) -> list[str]:
         """Return the records under a key, in the order in which they got it."""
-        found = dict(self._by_key.get(key, {}))
+        if key not in self._by_key:
+            return []
+        found = dict(self._by_key[key])
         return sorted(found, key=found.__getitem__)
 
     def versions(self, record: str) -> dict[bytes, VersionDeduplicationFacts]:
@@ -175,7 +177,7 @@ class StoredDeduplicationIndex(DeduplicationIndex):
         self._head: _Head | None = None
         self._pages: list[_Page] = []
         self._unsaved: dict[bytes, None] = {}
-        self._searched = set[int]()
+        self._searched = set[Key]()
         self._is_dropped = False
 
     def open(self, origin: Callable[[], str]) -> None:
@@ -221,13 +223,14 @@ class StoredDeduplicationIndex(DeduplicationIndex):
     def records(self, key: Key) -> list[str]:
         """Return the records under a key, in the order in which they got it."""
         # Versions that get a key later are in memory anyway.
-        if self._pages and (hashed := _hashed(key)) not in self._searched:
+        if self._pages and key not in self._searched:
+            hashed = _hashed(key)
             for number, page in enumerate(self._pages):
                 for place in page.places(hashed):
                     self._load(page.version(place), number * PAGE_VERSIONS + place)
             if len(self._searched) >= _SEARCHED_MAX:
                 self._searched.clear()
-            self._searched.add(hashed)
+            self._searched.add(key)
         return super().records(key)
 
     def all_versions(self, record: str) -> dict[bytes, VersionDeduplicationFacts]:

@@ -43,6 +43,15 @@ def test_rows_of_a_kind_are_written_replaced_listed_and_erased(store: CustodySto
     assert (mail.get(b"pia"), mail.get(b"ben")) == (b"new", None)
 
 
+def test_a_thread_that_reads_each_row_once_sees_its_own_writes(store: CustodyStore) -> None:
+    with store.cached_reads():
+        assert store.get(name(0)) is None
+
+        store.add({name(0): b"new"})
+
+        assert store.get(name(0)) == b"new"
+
+
 def test_after_an_erasure_no_file_has_the_key_of_the_row_or_of_its_earlier_values(
     store: CustodyStore, tmp_path: Path
 ) -> None:
