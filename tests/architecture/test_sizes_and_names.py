@@ -1,4 +1,5 @@
 import ast
+import re
 from collections import Counter
 from itertools import takewhile
 
@@ -65,3 +66,14 @@ def test_tests_are_no_package_and_no_two_files_share_a_name() -> None:
     shared = sorted(name for name, count in names.items() if count > 1 or name == "__init__.py")
 
     assert shared == []
+
+
+def test_no_test_file_is_imported() -> None:
+    """What tests share belongs in ``tests/support`` or in a ``conftest.py``."""
+    importing = [
+        shown(path)
+        for path in python_files("tests")
+        if re.search(r"^ *(from|import) tests\.\S*(\.| import )test_", path.read_text("utf-8"), re.MULTILINE)
+    ]
+
+    assert importing == ["tests/compatibility/play_network.py"], "only this one runs in the tree of 77cfba0"

@@ -7,6 +7,8 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
+import trio
+
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.ids import IdKind
@@ -156,3 +158,13 @@ async def with_gateway(town: Town) -> AsyncIterator[Town]:
     with OpenIdProvider() as provider:
         async with gateway_of(town.south, town.chain, provider, town.south.folder.parent) as town.gateway:
             yield town
+
+
+@asynccontextmanager
+async def working(town: Town) -> AsyncIterator[None]:
+    """Run the workers that read the EHR while a reader waits."""
+    async with trio.open_nursery() as nursery:
+        for follower in (town.source.coverage.rereads, town.source.first, town.source.files):
+            nursery.start_soon(follower.run)
+        yield
+        nursery.cancel_scope.cancel()

@@ -224,7 +224,11 @@ class CdaEntryMapper:
         is_active = concern is not entry and _status(concern) == "active"
         # Some vendors write the time of recording as start and end. An allergy must not disappear in doubt.
         is_doubtful = (is_allergy and is_active) or read_time(entry) == read_time(entry, "effectiveTime/high")
-        return stated or ("inactive" if self._has_ended(entry) and not is_doubtful else "active" if is_active else "")
+        if stated:
+            return stated
+        if self._has_ended(entry) and not is_doubtful:
+            return "inactive"
+        return "active" if is_active else ""
 
     def _read_allergens(self, entry: Element) -> list[Json]:
         agents = entry.iterfind("participant/participantRole/playingEntity")

@@ -1,7 +1,6 @@
 """What reads, consents, the patient's own look and studies make a hospital ask its EHR, and what readers are told."""
 
 import threading
-from contextlib import asynccontextmanager
 
 import httpx
 import pytest
@@ -24,7 +23,7 @@ from node.servers.api.app import create_app
 from node.servers.gateway.incomplete import COPY_EXTENSION
 from node.summary_definition import CHART_TYPES
 from tests.support.api_server import services_of, until
-from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway
+from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway, working
 from tests.support.fhir_gateways import DID, PIA
 from tests.support.fixtures.ehr_sync_fixtures import ALLERGY, MAX, MEDICINE, PENICILLIN, copy, searched
 from tests.support.mock_ehr import entry, outcome
@@ -41,22 +40,6 @@ RESULTS = ["DiagnosticReport", "Observation"]
 async def town(tmp_path):
     async with ehr_town(tmp_path) as made, with_gateway(made):
         yield made
-
-
-@pytest.fixture
-def patient_readers(monkeypatch):
-    """Readers wait for the EHR however busy the machine is."""
-    for module in (gaps, refresh):
-        monkeypatch.setattr(module, "REREAD_S", PATIENCE_S)
-
-
-@asynccontextmanager
-async def working(town):
-    async with trio.open_nursery() as nursery:
-        for follower in (town.source.coverage.rereads, town.source.first, town.source.files):
-            nursery.start_soon(follower.run)
-        yield
-        nursery.cancel_scope.cancel()
 
 
 def age(town, minutes=31):

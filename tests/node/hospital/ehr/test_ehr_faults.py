@@ -9,8 +9,7 @@ from node.hospital.ehr.fhir import coverage
 from node.hospital.ehr.fhir.demographic_search import search_ehr_by_birth_date
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.people.protections import protection_flags_from_ehr
-from tests.node.hospital.ehr.test_coverage import patient_readers, working  # noqa: F401
-from tests.support.ehr_network import ehr_town, with_gateway
+from tests.support.ehr_network import ehr_town, with_gateway, working
 from tests.support.fhir_gateways import PIA
 from tests.support.fixtures.ehr_client_fixtures import bundle, by_epic
 from tests.support.fixtures.ehr_faults_fixtures import HOUR_S, pass_time

@@ -4,8 +4,7 @@ import pytest
 
 from caretrace.protocol.consent import Provision
 from node.hospital.ehr.fhir import coverage
-from tests.node.hospital.ehr.test_coverage import working
-from tests.support.ehr_network import ehr_town, with_gateway
+from tests.support.ehr_network import ehr_town, with_gateway, working
 from tests.support.fhir_gateways import PIA
 from tests.support.fixtures.ehr_faults_fixtures import HOUR_S, pass_time
 from tests.support.fixtures.ehr_sync_fixtures import copy, searched
