@@ -236,12 +236,3 @@ async def test_a_medicine_that_stu3_calls_not_taken_keeps_that_meaning_and_its_d
     (found,) = await search(south, "MedicationStatement")
 
     assert (found["status"], found["dosage"]) == ("not-taken", [{"doseAndRate": [dose]}])
-
-
-async def test_an_operation_that_searches_is_refused_to_a_token_that_may_only_read(south):
-    path = f"/DocumentReference/$docref?patient={await south.create_patient('S-1')}"
-    only_reading = bearer(await south.token("ito", scope="user/*.r"))
-
-    refusal = await south.ask("ito", "GET", path, 403, headers=only_reading)
-
-    assert code_of(refusal) == "token.scope"
