@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.required_programs import require_program
-from tests.support.tiers import tier_of
+from tests.support.tiers import may_have_fast_tests, tier_of
 
 
 @pytest.mark.parametrize(
@@ -19,6 +19,19 @@ from tests.support.tiers import tier_of
 )
 def test_markers_and_folder_give_each_test_one_tier(folder: str, markers: str, tier: str) -> None:
     assert tier_of(f"tests/{folder}/test_x.py::test_y", markers.split()) == tier
+
+
+@pytest.mark.parametrize(
+    ("source", "is_imported"),
+    [
+        ("pytestmark = pytest.mark.slow", False),
+        ("pytestmark = [pytest.mark.network, pytest.mark.long]", False),
+        ("pytestmark = pytest.mark.cluster\n@pytest.mark.smoke", True),
+        ("pytestmark = pytest.mark.network\n@pytest.mark.slow", True),
+    ],
+)
+def test_the_fast_tier_leaves_out_only_files_that_are_slow_as_a_whole(source: str, is_imported: bool) -> None:
+    assert may_have_fast_tests(source) == is_imported
 
 
 @pytest.mark.parametrize(("ci", "outcome"), [("", pytest.skip.Exception), ("true", pytest.fail.Exception)])

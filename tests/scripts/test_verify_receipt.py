@@ -81,20 +81,22 @@ def test_both_find_the_same_proven(name: str, epochs: str | None) -> None:
 
 # Of what is absent the key may be changed: that another is absent too is proven, and true.
 @pytest.mark.parametrize("name", [name for name in RECEIPTS if "absent" not in name])
-def test_it_takes_no_receipt_that_was_changed_or_cut_anywhere(name: str) -> None:
+@pytest.mark.parametrize("step", [41, pytest.param(3, marks=pytest.mark.slow)])
+def test_it_takes_no_receipt_that_was_changed_or_cut_anywhere(name: str, step: int) -> None:
     good = vector_bytes(name)
     network = PAGE.Network(vector_bytes("genesis.json"), None)
-    for at in range(0, len(good), 3):
+    for at in range(0, len(good), step):
         for changed in (good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :], good[:at]):
             with pytest.raises(PAGE.Unproven):
                 network.verify(changed)
 
 
 @pytest.mark.parametrize("name", EPOCHS)
-def test_it_follows_no_epochs_that_were_changed_anywhere(name: str) -> None:
+@pytest.mark.parametrize("step", [41, pytest.param(7, marks=pytest.mark.slow)])
+def test_it_follows_no_epochs_that_were_changed_anywhere(name: str, step: int) -> None:
     good = vector_bytes(name)
     genesis = vector_bytes("genesis.json")
-    for at in range(0, len(good), 7):
+    for at in range(0, len(good), step):
         with pytest.raises(PAGE.Unproven):
             PAGE.Network(genesis, good[:at] + bytes([good[at] ^ 1]) + good[at + 1 :])
 

@@ -277,6 +277,7 @@ def ledger_with(folder: Path, *, envelopes: Callable[[bytes], bytes]) -> Path:
 
 
 @pytest.mark.seeds(1)
+@pytest.mark.slow
 def test_a_byte_changed_anywhere_in_the_files_is_found(built: Path, tmp_path: Path, seed: int) -> None:
     pick = random.Random(seed)
     places = [(path, at) for path in sorted(built.iterdir()) for at in range(path.stat().st_size)]

@@ -77,7 +77,7 @@ def altered(database: Database, area: bytes) -> None:
     database.write(batch)
 
 
-@pytest.mark.parametrize("counts", [(8, 0), (8, 3)], ids=str)
+@pytest.mark.parametrize("counts", [pytest.param((8, 0), marks=pytest.mark.slow), (8, 3)], ids=str)
 @pytest.mark.parametrize("change", [removed, added, altered])
 @pytest.mark.parametrize("area", sorted(set(AREAS) - {META, EPOCH}), ids=lambda area: AREAS[area])
 def test_whatever_is_changed_in_a_ledger_without_all_of_its_history_is_found(

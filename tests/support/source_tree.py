@@ -30,7 +30,12 @@ def files(folder: Path = ROOT) -> Iterator[Path]:
 
 
 def python_files(*folders: str) -> list[Path]:
-    return [path for folder in folders for path in files(ROOT / folder) if path.suffix == ".py"]
+    return [path for folder in folders for path in _python_files_in(folder)]
+
+
+@cache
+def _python_files_in(folder: str) -> tuple[Path, ...]:
+    return tuple(path for path in files(ROOT / folder) if path.suffix == ".py")
 
 
 def text_files() -> Iterator[tuple[Path, str]]:

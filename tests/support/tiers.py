@@ -1,8 +1,10 @@
 """A pytest plugin: ``--tier`` selects tests by their markers, and each run ends with what was slow or skipped."""
 
+import re
 import subprocess
 from collections import Counter
 from collections.abc import Collection
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +19,18 @@ def tier_of(test_id: str, markers: Collection[str]) -> str:
     if "long" in markers:
         return "slow" if test_id.startswith("tests/compatibility/") else "long"
     return "slow" if {"slow", "cluster"} & {*markers} and "smoke" not in markers else "fast"
+
+
+def may_have_fast_tests(source: str) -> bool:
+    """Tell from the text of a test file, because importing it takes much longer."""
+    is_all_slow = re.search(r"^pytestmark = [^#\n]*pytest\.mark\.(slow|cluster|long)\b", source, re.MULTILINE)
+    return not is_all_slow or "smoke" in source
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    if config.getoption("--tier") != "fast" or not collection_path.match("test_*.py"):
+        return None
+    return None if may_have_fast_tests(collection_path.read_text("utf-8")) else True
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -63,7 +63,12 @@ def test_the_receipt_of_evidence_says_who_signed_what_twice(folder: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("name", "code", "step"), [("x.receipt", "receipt.invalid", 11), ("genesis.json", "genesis.invalid", 97)]
+    ("name", "code", "step"),
+    [
+        ("x.receipt", "receipt.invalid", 97),
+        pytest.param("x.receipt", "receipt.invalid", 11, marks=pytest.mark.slow),
+        ("genesis.json", "genesis.invalid", 97),
+    ],
 )
 def test_a_changed_byte_is_exit_code_6(folder: Path, name: str, code: str, step: int) -> None:
     good = (folder / name).read_bytes()

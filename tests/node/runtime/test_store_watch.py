@@ -60,6 +60,7 @@ def test_a_pass_rebuilds_an_index_with_a_changed_entry(home: Path, byte: int) ->
 
 
 @pytest.mark.parametrize("part", ["by_tag", "items"])
+@pytest.mark.slow
 def test_after_a_pass_no_bit_in_the_head_of_a_page_makes_a_row_absent(home: Path, tmp_path: Path, part: str) -> None:
     chance = random.Random(part)
     pages = pages_of(store_in(home).place, part)

@@ -47,7 +47,8 @@ test('no record is lost, whichever of its elements is of another kind', () => {
       for (const other of [null, 7, 'x', [null], {}, ...damaged(value[key])]) yield Object.assign(Array.isArray(value) ? [] : {}, value, { [key]: other });
     }
   }
-  for (const resource of CASES.flatMap(({ records }) => [...damaged(records[0]?.resource)])) {
+  const step = process.env.EVERY_DAMAGE ? 1 : 11;
+  for (const resource of CASES.flatMap(({ records }) => [...damaged(records[0]?.resource)]).filter((_, at) => at % step === 0)) {
     const records = atNorth([resource]);
     assert.deepEqual(lost(records, summarise(records, NOW)), [], JSON.stringify(resource));
   }

@@ -97,20 +97,22 @@ def samples(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     shutil.rmtree(folder)
 
 
+def pass_in_nodejs(pattern: str, **variables: str) -> None:
+    command = [require_nodejs(), "--test", *sorted(Path(__file__).parent.glob(pattern))]
+    ran = subprocess.run(command, check=False, env=os.environ | variables, capture_output=True, text=True)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+
+
+@pytest.mark.slow
+def test_the_summary_loses_no_record_to_any_damaged_element() -> None:
+    """Without the variable, the file tries a sample of them."""
+    pass_in_nodejs("summary.test.mjs", EVERY_DAMAGE="1")
+
+
 @pytest.mark.smoke
 def test_both_implementations_agree(samples: Path) -> None:
-    program = require_nodejs()
-    environment = {**os.environ, "VECTORS": str(FOLDER), "SAMPLES": str(samples)}
+    pass_in_nodejs("*.test.mjs", VECTORS=str(FOLDER), SAMPLES=str(samples))
 
-    ran = subprocess.run(
-        [program, "--test", *map(str, sorted(Path(__file__).parent.glob("*.test.mjs")))],
-        check=False,
-        env=environment,
-        capture_output=True,
-        text=True,
-    )
-
-    assert ran.returncode == 0, ran.stdout + ran.stderr
     key = next(key for key in vectors("keys")["sealing"] if key["name"] == "physician berg/sealing")
     words = Words(vector_genesis().chain_id, PATIENT, inception_of_berg())
     sealed = bytes.fromhex((samples / "words").read_text("ascii"))

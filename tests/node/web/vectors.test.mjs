@@ -158,7 +158,9 @@ test('the key files of the command line open, with their passphrase only', async
 
 test('a key file that is made here opens here, and for Python', async () => {
   const { passphrase } = samples.keyfiles;
-  const derive = (secret, salt, t, bytes) => argon2id(secret, salt, { t, m: bytes / 1024, p: 1, dkLen: 32 });
+  const derived = {};
+  const derive = (secret, salt, t, bytes) =>
+    (derived[[hex(secret), hex(salt), t, bytes]] ??= argon2id(secret, salt, { t, m: bytes / 1024, p: 1, dkLen: 32 })).slice();
   const { me, file } = await newPerson('patient', passphrase, null, derive);
   assert.equal((await openKeyFile(file, passphrase, derive)).did, me.did);
   // As a printed code holds it.

@@ -34,8 +34,8 @@ test('a sentence stands in one file, and in the same file of each language', asy
 test('every sentence that a page names is there, and every one that is there has a use', () => {
   const pages = new URL('pages/', web);
   const source = readdirSync(pages, { recursive: true }).filter((name) => name.endsWith('.js')).map((name) => readFileSync(new URL(name, pages), 'utf8')).join('\n');
-  const named = [...source.matchAll(/'([a-zA-Z]+\.[\w.-]+)'/g)].map(([, key]) => key)
-    .filter((key) => Object.keys(english).some((other) => other.split('.')[0] === key.split('.')[0]));
+  const subjects = new Set(Object.keys(english).map((key) => key.split('.')[0]));
+  const named = [...source.matchAll(/'([a-zA-Z]+\.[\w.-]+)'/g)].map(([, key]) => key).filter((key) => subjects.has(key.split('.')[0]));
   // The code of a refusal looks like the name of a sentence.
   assert.deepEqual(named.filter((key) => !(key in english) && !(`trouble.${key}` in english)), []);
   // These are named by a code, such as `role.${role}`.

@@ -1,6 +1,7 @@
 """Treatments follow the current state of visits, protections and matches, whatever the messages that led to it."""
 
 import time
+from functools import cache
 from random import Random
 from unittest.mock import patch
 
@@ -39,11 +40,14 @@ def message(event, kind="I", number="V1", *, at=0, admitted=0, discharged=0, pid
     return "\r".join(segments).encode()
 
 
+parse_once = cache(parse_hl7_event)
+
+
 def treatment_after(messages, days_later=0, limits=LIMITS):
     """The reason and the remaining days of the treatment that the rules derive."""
     visits = {}
     for place, each in enumerate(messages):
-        notice = parse_hl7_event(each)
+        notice = parse_once(each)
         stated = read_visit_statement(notice, NOW_S * 1000 + place)
         visits = apply_statement(visits, notice.visit, stated, reopens=notice.event == "A13")
     now_s = NOW_S + days_later * DAY_S
