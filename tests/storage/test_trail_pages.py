@@ -33,7 +33,7 @@ VECTORS = ROOT / "tests" / "vectors"
 
 @pytest.fixture
 def story(tmp_path: Path) -> Iterator[Story]:
-    story = Story(path=tmp_path / "kept" / "ledger", version=3)
+    story = Story(path=tmp_path / "kept" / "ledger")
     yield story
     kept(story).close()
 

@@ -18,6 +18,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.record import RequestErasure
+from caretrace.protocol.versions import RELEASED
 from node.hospital.records.ingest.uploads import is_entered_in_error_version
 from node.hospital.records.labels.tags import label_tags
 from node.hospital.records.store.held_records import read_record_categories_and_dates
@@ -36,6 +37,14 @@ CASES_FOLDER = ROOT / "tests" / "cases"
 CASES: dict[str, Json] = {
     case["name"]: case for case in json.loads((CASES_FOLDER / "identity.json").read_text())["cases"]
 }
+MAIN_CASES = (
+    "same-file-again",
+    "preliminary-then-final",
+    "withdrawn-without-a-code",
+    "erased-then-the-same-file",
+    "report-with-a-labelled-result",
+)
+"""These also run on protocol version 2, which registers records together but has other rules for labels and erasure."""
 ADDS = ("different", "corrected", "withdrawn", "moved")
 
 Deliver = Callable[["Play", Json], Awaitable[list[Json]]]
@@ -165,7 +174,7 @@ class Play:
 
 
 @asynccontextmanager
-async def hospital(folder: Path, version: int) -> AsyncIterator[Play]:
+async def hospital(folder: Path, version: int = RELEASED) -> AsyncIterator[Play]:
     """Run north on a new ledger with this protocol version."""
     chain = LiveChain(folder, version=version)
     node = MemberNode("north", folder / "north", chain)

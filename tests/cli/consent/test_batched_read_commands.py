@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.protocol.versions import RELEASED
 from tests.cli.conftest import enrol
 from tests.support.fixtures.patient_export_fixtures import exported, verified
 from tests.support.operated_nodes import Operated, operated
@@ -15,7 +16,7 @@ from tests.support.source_tree import ROOT
 RESULTS = 5
 
 
-@pytest.fixture(params=[1, 2], ids=["version 1", "version 2"])
+@pytest.fixture(params=[1, RELEASED], ids=["version 1", "released version"])
 def ward(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Operated]:
     """North keeps five results and a letter of pia's; ben of south may read the results."""
     with operated(tmp_path, version=request.param) as running:
@@ -93,7 +94,7 @@ def test_a_patient_exports_many_records_and_anybody_verifies_them(ward: Operated
     assert (done.returncode, done.stdout.startswith(("proved", "verified"))) == (0, True), done.stdout
     calls = {each["transaction"] for each in readings(ward)}
     version = ward.ask("status", "--node", "north")["protocol"]["version"]
-    assert len(calls) == (1 if version == 2 else RESULTS + 1)
+    assert len(calls) == (1 if version >= 2 else RESULTS + 1)
 
 
 @pytest.mark.slow

@@ -14,6 +14,7 @@ import pytest
 import node.runtime.process
 from caretrace.client.errors import exit_for
 from caretrace.keys.keyfile import create_key_file, load_key_file
+from caretrace.protocol.versions import RELEASED
 from node.home import Home
 from storage.database import DiskFullError
 from tests.support.program import PATIENCE_S, PROGRAM, ROOT, answer_of, caretrace, environment
@@ -33,7 +34,7 @@ def founded(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def found(folder: Path) -> None:
     for name in NAMES:
         caretrace("init", "--name", name, "--home", name, "--no-passphrase", folder=folder)
-    caretrace("found", *(f"{name}/card.json" for name in NAMES), folder=folder)
+    caretrace("found", *(f"{name}/card.json" for name in NAMES), "--protocol", str(RELEASED), folder=folder)
     for name in NAMES:
         caretrace("found", "sign", "--key", f"{name}-organisation.key", folder=folder)
     assert (folder / "genesis.json").exists()

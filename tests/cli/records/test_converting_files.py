@@ -18,7 +18,7 @@ async def test_each_command_reports_the_derived_records_and_the_gaps(tmp_path):
     summary = tmp_path / "summary.xml"
     results.write_bytes(oru(("K", 4.1, "C"), hour=13) + oru(("K", 6.8, "F")))
     summary.write_bytes(ccd(("48765-2", cda_allergy("Heparin")), ("11450-4", "<text>HIV infection</text>")))
-    async with hospital(tmp_path, 5) as play:
+    async with hospital(tmp_path) as play:
         patient = ("--patient", play.patient({}))
 
         imported = await play.type("record", "import", str(results), *patient)
@@ -59,7 +59,7 @@ def test_a_provenance_whose_target_is_missing_is_left_out_with_a_note(tmp_path):
 
 async def test_withdrawing_a_document_withdraws_its_facts_once_and_amending_it_undoes_that(tmp_path):
     (summary := tmp_path / "summary.xml").write_bytes(ccd(("48765-2", cda_allergy("Heparin"))))
-    async with hospital(tmp_path, 5) as play:
+    async with hospital(tmp_path) as play:
         (allergy,) = (await play.type("record", "import", str(summary), "--patient", play.patient({})))["derived"]
         refused = await play.operator.post(f"/v1/records/{allergy['record']}/withdraw")
 
@@ -79,7 +79,7 @@ async def test_withdrawing_a_document_withdraws_its_facts_once_and_amending_it_u
 @pytest.mark.parametrize("content", [ccd(("48765-2", cda_allergy("Heparin"))), oru(("K", 4, "F"))], ids=["cda", "hl7"])
 async def test_a_file_that_was_withdrawn_for_the_wrong_patient_moves_if_the_import_names_it(tmp_path, content):
     (file := tmp_path / "original").write_bytes(content)
-    async with hospital(tmp_path, 5) as play:
+    async with hospital(tmp_path) as play:
         command = ("record", "import", str(file), "--patient")
         wrong = (await play.type(*command, play.patient({})))["records"][0]["record"]
         await play.type("record", "withdraw", wrong, "--wrong-patient")

@@ -7,7 +7,7 @@ import pytest
 
 from node.hospital.records.ingest import executor as ingest_executor
 from node.hospital.records.ingest import service as ingest
-from tests.support.ingest_cases import CASES, Json, Play, hospital
+from tests.support.ingest_cases import CASES, MAIN_CASES, Json, Play, hospital
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +35,13 @@ async def by_import(play: Play, step: Json) -> list[Json]:
 
 @pytest.mark.parametrize("name", IMPORTED)
 async def test_an_import_gives_the_right_answers(tmp_path: Path, name: str) -> None:
-    async with hospital(tmp_path, 2) as play:
+    async with hospital(tmp_path) as play:
+        await play.run(CASES[name], by_import)
+
+
+@pytest.mark.parametrize("name", [*MAIN_CASES, "erased-then-somebody-insists"])
+async def test_the_answers_are_the_same_on_protocol_version_2(tmp_path: Path, name: str) -> None:
+    async with hospital(tmp_path, version=2) as play:
         await play.run(CASES[name], by_import)
 
 
@@ -46,7 +52,7 @@ async def test_the_answers_are_the_same_if_each_entry_takes_its_own_request(
     tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cli.commands.record.record_import._SINGLE_RECORDS_MAX", 1)
-    async with hospital(tmp_path, 0) as play:
+    async with hospital(tmp_path, version=0) as play:
         await play.run(CASES[name], by_import)
 
 
@@ -55,7 +61,7 @@ async def test_the_answers_are_the_same_for_an_entry_that_is_too_large_for_a_bat
     tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("cli.commands.record.record_import._BATCH_BYTES_MAX", 1)
-    async with hospital(tmp_path, 2) as play:
+    async with hospital(tmp_path) as play:
         await play.run(CASES[name], by_import)
 
 
@@ -76,7 +82,7 @@ async def send(play: Play, verb: str, content: bytes, *more: str, exit_code: int
 
 async def test_a_resource_is_the_same_in_xml_unless_that_says_more(tmp_path: Path) -> None:
     extension = '<extension url="urn:x"><valueString value="by phone"/></extension>'
-    async with hospital(tmp_path, 2) as play:
+    async with hospital(tmp_path) as play:
         in_json = json.dumps(VACCINE | {"patient": {"reference": "Patient/4711"}})
         files = in_json, VACCINE_XML.format(""), VACCINE_XML.format(extension)
         answers = [(await send(play, "import", each.encode()))["records"][0]["answer"] for each in files]
@@ -94,7 +100,7 @@ def content(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 async def test_an_erased_content_is_added_by_hand_only_if_somebody_insists(tmp_path: Path, content: bytes) -> None:
-    async with hospital(tmp_path, 3) as play:
+    async with hospital(tmp_path) as play:
         erased = play.records["1"] = (await send(play, "add", content))["record"]
         await play.act({"do": "erase", "record": "1"})
 
@@ -105,7 +111,7 @@ async def test_an_erased_content_is_added_by_hand_only_if_somebody_insists(tmp_p
 
 
 async def test_a_content_that_is_added_twice_keeps_its_labels_and_its_exclusion(tmp_path: Path, content: bytes) -> None:
-    async with hospital(tmp_path, 2) as play:
+    async with hospital(tmp_path) as play:
         play.records["1"] = (await send(play, "add", content, "--sensitivity", "HIV"))["record"]
         await play.act({"do": "exclude", "record": "1", "name": "mine"})
         play.records["2"] = (await send(play, "add", content))["record"]

@@ -15,6 +15,7 @@ from caretrace.protocol.block import EngineName
 from caretrace.protocol.codec import Value
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_body, encode_envelope, sign_body
+from caretrace.protocol.versions import RELEASED
 from node.ledger.replication.chain import NewlyCommittedBlock
 from node.ledger.replication.wire import NEXT_BLOCKS_SERVICE, NEXT_HEIGHT_SERVICE
 from node.runtime.replica import ReplicaComponents
@@ -53,7 +54,7 @@ class ManyMembers:
         founders = [_founder(name, "observer") for name in self.observers]
         founders += [_founder(name, "validator") for name in self.validators]
         parameters = genesis.Parameters(rotation_blocks=0) if engine == "raft" else genesis.Parameters()
-        body = genesis.encode_body("many", parameters, tuple(founders), engine=engine, tree_depth=2)
+        body = genesis.encode_body("many", parameters, tuple(founders), engine=engine, tree_depth=2, version=RELEASED)
         self.genesis = genesis.check_body(body)
         self.sent: list[tuple[str, str, str, bytes]] = []
         """Sender, receiver, channel and bytes of each message since the network was ready."""

@@ -14,6 +14,7 @@ from caretrace.protocol.members import AssignPrefix
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.signatures import sign
+from caretrace.protocol.versions import RELEASED
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.access_log.entries import Access, Line
@@ -52,7 +53,7 @@ NUMBER = "urn:oid:2.999.1|4712"
 @pytest.fixture
 def merger(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Merger]:
     monkeypatch.setattr(demographics_store, "_FIRST_BIRTH", demographics_store.date(2026, 1, 1))
-    made = Merger(tmp_path, getattr(request, "param", 3))
+    made = Merger(tmp_path, getattr(request, "param", RELEASED))
     yield made
     made.chain.close()
 
@@ -74,7 +75,7 @@ async def test_a_backup_that_is_adopted_after_the_vote_is_indexed_for_searches(m
     assert await index.pending_jobs()
 
 
-@pytest.mark.parametrize("merger", [3, 5], indirect=True, ids=["seals by key agreement", "symmetric seals"])
+@pytest.mark.parametrize("merger", [3, RELEASED], indirect=True, ids=["seals by key agreement", "symmetric seals"])
 async def test_an_adoption_goes_on_after_each_interruption(merger: Merger, monkeypatch: pytest.MonkeyPatch) -> None:
     merger.back_up()
     with pytest.raises(VaultFullError):

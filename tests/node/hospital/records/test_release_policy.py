@@ -8,6 +8,7 @@ from caretrace.protocol.consent import Grant, Period
 from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.hospital.member.custodian import PeerRefusal, ReleaseRefusedError
 from node.hospital.records.release.copies import COPY_ANSWER, RecordCopyError, RecordCopyRequest
 from tests.support.break_glass_ledger import JUSTIFICATION
@@ -20,8 +21,21 @@ from tests.support.small_ledger import Actor
 MARCH = (2019_03_01, 2019_03_31)
 STAY = (2018_12_30, 2019_01_04)
 
+# In version 0 the ledger permits these reads, and only the custodian refuses them.
+by_custodian = pytest.mark.parametrize("protocol_version", [0])
+by_custodian_and_by_ledger = pytest.mark.parametrize("protocol_version", [0, RELEASED])
 
-@pytest.mark.parametrize("protocol_version", [0])
+
+async def can_read(hospitals: Hospitals, record: bytes) -> bool:
+    """Whether ben gets the key. From version 1 on, the ledger may already deny his request."""
+    chain = hospitals.chain
+    asked = chain.do("access.request", RequestAccess(record, "TREAT"), [BEN], "south")
+    if chain.genesis.body.version > 0 and asked.code == "consent.denied":
+        return False
+    return await is_served(hospitals, record)
+
+
+@by_custodian
 async def test_an_exclusion_of_any_category_of_a_record_shuts_it_out(hospitals: Hospitals) -> None:
     hospitals.grant()
     record = await deposit(hospitals, "laboratory", "genetics")
@@ -37,31 +51,31 @@ async def test_an_exclusion_of_any_category_of_a_record_shuts_it_out(hospitals: 
     assert await is_served(hospitals, hospitals.record)
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian_and_by_ledger
 async def test_a_grant_for_some_categories_opens_no_record_that_has_others_too(hospitals: Hospitals) -> None:
     hospitals.grant(categories=("laboratory", "imaging"))
 
-    assert await is_served(hospitals, await deposit(hospitals, "laboratory", "imaging"))
-    assert not await is_served(hospitals, await deposit(hospitals, "laboratory", "genetics"))
+    assert await can_read(hospitals, await deposit(hospitals, "laboratory", "imaging"))
+    assert not await can_read(hospitals, await deposit(hospitals, "laboratory", "genetics"))
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian_and_by_ledger
 async def test_an_undated_record_matches_every_exclusion_with_dates_and_no_such_grant(hospitals: Hospitals) -> None:
     hospitals.grant(days=Period(2010_01_01, None))
     records = {days: await deposit(hospitals, "note", days=days) for days in (MARCH, STAY)}
     undated = await deposit(hospitals, "note")
-    under_grant = [await is_served(hospitals, record) for record in (undated, *records.values())]
+    under_grant = [await can_read(hospitals, record) for record in (undated, *records.values())]
     hospitals.grant()
 
     exclude(hospitals, days=Period(None, 2018_12_31))
 
     assert under_grant == [False, True, True]
-    assert not await is_served(hospitals, undated)
-    assert not await is_served(hospitals, records[STAY])
-    assert await is_served(hospitals, records[MARCH])
+    assert not await can_read(hospitals, undated)
+    assert not await can_read(hospitals, records[STAY])
+    assert await can_read(hospitals, records[MARCH])
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian_and_by_ledger
 async def test_a_label_in_an_exclusion_includes_the_labels_below_it(hospitals: Hospitals) -> None:
     hospitals.grant()
     labelled = {label: await deposit(hospitals, "note", sensitivities=(label,)) for label in ("OPIOIDUD", "HIV", "V")}
@@ -71,14 +85,14 @@ async def test_a_label_in_an_exclusion_includes_the_labels_below_it(hospitals: H
         # As programs before this one wrote it: with the tag of this label alone.
         exclude(hospitals, tags=(tagged.tag,))
 
-    assert {label: await is_served(hospitals, record) for label, record in labelled.items()} == {
+    assert {label: await can_read(hospitals, record) for label, record in labelled.items()} == {
         "OPIOIDUD": False,
         "HIV": True,
         "V": False,
     }
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian_and_by_ledger
 async def test_a_grant_by_label_has_to_cover_every_sensitivity_and_not_the_confidentiality(
     hospitals: Hospitals,
 ) -> None:
@@ -86,11 +100,11 @@ async def test_a_grant_by_label_has_to_cover_every_sensitivity_and_not_the_confi
     of_two_kinds = await deposit(hospitals, "note", sensitivities=("PSY", "HIV"))
     hospitals.grant(tags=((await hospitals.north.labels.for_rule(PIA.key, "PSY")).tag,))
 
-    assert await is_served(hospitals, restricted)
-    assert not await is_served(hospitals, of_two_kinds)
+    assert await can_read(hospitals, restricted)
+    assert not await can_read(hospitals, of_two_kinds)
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian_and_by_ledger
 async def test_what_a_correction_adds_shuts_out_the_record_that_it_corrects(hospitals: Hospitals) -> None:
     hospitals.grant()
     wrong = await deposit(hospitals, "laboratory")
@@ -98,10 +112,10 @@ async def test_what_a_correction_adds_shuts_out_the_record_that_it_corrects(hosp
 
     exclude(hospitals, categories=("genetics",))
 
-    assert not await is_served(hospitals, wrong)
+    assert not await can_read(hospitals, wrong)
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian_and_by_ledger
 async def test_a_corrected_date_also_counts_for_the_record_that_had_the_wrong_one(hospitals: Hospitals) -> None:
     hospitals.grant()
     wrong = await deposit(hospitals, "note", days=(2026_03_05, 2026_03_05))
@@ -109,24 +123,24 @@ async def test_a_corrected_date_also_counts_for_the_record_that_had_the_wrong_on
 
     exclude(hospitals, days=Period(None, 2020_12_31))
 
-    assert not await is_served(hospitals, wrong)
-    assert await is_served(hospitals, hospitals.record)
+    assert not await can_read(hospitals, wrong)
+    assert await can_read(hospitals, hospitals.record)
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian_and_by_ledger
 async def test_an_exclusion_with_an_exception_shuts_out_everybody_else(hospitals: Hospitals) -> None:
     hospitals.grant()
     record = await deposit(hospitals, "laboratory", "genetics")
 
     exclude(hospitals, categories=("genetics",), provisions=(provision("permit", members=("south",)),))
-    for_south = await is_served(hospitals, record)
+    for_south = await can_read(hospitals, record)
     exclude(hospitals, categories=("genetics",), provisions=(provision("permit", members=("east",)),))
 
     assert for_south
-    assert not await is_served(hospitals, record)
+    assert not await can_read(hospitals, record)
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian
 async def test_who_may_not_read_a_record_gets_no_copy_of_it(hospitals: Hospitals) -> None:
     exclude(hospitals, categories=("laboratory",), actions=("read",))
     hold(hospitals, hospitals.east)
@@ -138,18 +152,18 @@ async def test_who_may_not_read_a_record_gets_no_copy_of_it(hospitals: Hospitals
     assert hospitals.east.files() == []
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian_and_by_ledger
 async def test_a_copy_is_served_as_strictly_as_the_record_itself(hospitals: Hospitals) -> None:
     hospitals.grant()
     hospitals.record = await deposit(hospitals, "laboratory", "genetics")
     await copied(hospitals, hospitals.east)
     del hospitals.south.peers.nodes["north"]
-    from_the_copy = await is_served(hospitals, hospitals.record)
+    from_the_copy = await can_read(hospitals, hospitals.record)
 
     exclude(hospitals, categories=("genetics",))
 
     assert from_the_copy
-    assert not await is_served(hospitals, hospitals.record)
+    assert not await can_read(hospitals, hospitals.record)
 
 
 async def test_a_node_that_would_not_keep_the_details_of_a_record_gets_no_copy(hospitals: Hospitals) -> None:
@@ -164,7 +178,7 @@ async def test_a_node_that_would_not_keep_the_details_of_a_record_gets_no_copy(h
     assert answer.code == "record.not_permitted"
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian
 async def test_an_emergency_for_one_category_opens_no_record_that_has_others_too(hospitals: Hospitals) -> None:
     records = await deposit(hospitals, "laboratory", "genetics"), await deposit(hospitals, "laboratory")
     emergency = OpenEmergency(PIA.key, "OVRER", ("laboratory",), JUSTIFICATION)
@@ -183,20 +197,20 @@ async def test_an_emergency_for_one_category_opens_no_record_that_has_others_too
     assert codes == ["consent.denied", "ok"]
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian_and_by_ledger
 async def test_a_narrow_consent_before_a_wide_one_does_not_shut_what_the_wide_one_permits(hospitals: Hospitals) -> None:
     record = await deposit(hospitals, "laboratory", "genetics")
     hospitals.grant(categories=("laboratory",))
     wide = hospitals.grant()
-    with_both = await is_served(hospitals, record)
+    with_both = await can_read(hospitals, record)
 
     hospitals.chain.revoke(PIA, wide)
 
     assert with_both
-    assert not await is_served(hospitals, record)
+    assert not await can_read(hospitals, record)
 
 
-@pytest.mark.parametrize("protocol_version", [0])
+@by_custodian
 async def test_a_consent_whose_uses_the_ledger_does_not_count_opens_nothing(hospitals: Hospitals) -> None:
     record = await deposit(hospitals, "laboratory", "genetics")
     hospitals.grant(categories=("laboratory",))

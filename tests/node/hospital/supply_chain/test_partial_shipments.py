@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.protocol.versions import RELEASED
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.stock import SupplyChainError
@@ -17,7 +18,7 @@ from tests.support.trading_members import SSCC, Traders, packs
 SERIALS = [f"{number:04}" for number in range(20)]
 
 
-@pytest.fixture(params=[0, 1], ids=["version 0", "version 1"])
+@pytest.fixture(params=[0, RELEASED], ids=["version 0", "released version"])
 def traders(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Traders]:
     traders = Traders(tmp_path, version=request.param)
     yield traders

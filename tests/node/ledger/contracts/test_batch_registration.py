@@ -67,6 +67,7 @@ def together(story: Story, *said: NewRecord, member: str = "north", salt: bytes 
 @settings(max_examples=25, deadline=None)
 @given(records, st.sampled_from(["north", "south"]))
 def test_each_record_looks_as_if_it_were_registered_alone(said: list[NewRecord], member: str) -> None:
+    # Later versions keep a hash of each trail in the state, and that depends on the transactions.
     alone = Story(version=2)
     joint = Story(version=2)
     for story in (alone, joint):
@@ -166,7 +167,7 @@ def test_the_call_says_what_it_commits_to(story: Story) -> None:
 @pytest.fixture
 def story() -> Story:
     """Pia of north, and ben of south."""
-    return Story(version=2)
+    return Story()
 
 
 def again(story: Story, *repeated: bytes | None) -> Outcome:
@@ -175,7 +176,7 @@ def again(story: Story, *repeated: bytes | None) -> Outcome:
 
 
 def test_the_trails_of_the_patient_and_of_an_erased_record_show_that_it_was_added_again() -> None:
-    story = RecordStory(version=3)
+    story = RecordStory()
     story.erase()
 
     outcome = again(story, story.record, None)
@@ -197,7 +198,7 @@ def test_the_trails_of_the_patient_and_of_an_erased_record_show_that_it_was_adde
 
 
 def test_only_an_erased_record_of_the_same_patient_is_repeated() -> None:
-    story = RecordStory(version=3)
+    story = RecordStory()
     pat = Actor("pat")
     story.register(pat)
     of_pat = derived_id(
@@ -211,7 +212,7 @@ def test_only_an_erased_record_of_the_same_patient_is_repeated() -> None:
 
 
 def test_an_outcome_has_room_for_as_many_repeated_records_as_a_call() -> None:
-    story = RecordStory(version=3)
+    story = RecordStory()
     story.erase()
 
     outcome = again(story, *[story.record] * REPEATED_MAX)

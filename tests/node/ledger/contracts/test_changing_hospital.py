@@ -64,7 +64,7 @@ class Moving(Story):
 
 @pytest.fixture
 def story() -> Moving:
-    return Moving(version=3)
+    return Moving()
 
 
 def test_a_patient_chooses_a_hospital_alone_or_through_a_delegate_for_consents(story: Moving) -> None:

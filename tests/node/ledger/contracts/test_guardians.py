@@ -18,9 +18,9 @@ from tests.support.story import DAY_S, Story
 
 
 @pytest.fixture
-def story() -> Story:
+def story(protocol_version: int) -> Story:
     """Pia is a patient of north and cannot sign; a court has appointed dora of west."""
-    story = Story(version=1)
+    story = Story(version=protocol_version)
     story.register(DORA, "west")
     return story
 
@@ -43,8 +43,8 @@ def test_a_guardian_attested_by_two_hospitals_reads_and_grants_until_the_end(sto
     assert read(story) == "identity.not_practitioner"
 
 
-@pytest.mark.parametrize("member", ["north", "south"])
-def test_either_hospital_ends_it_and_nobody_elses(story: Story, member: str) -> None:
+@pytest.mark.parametrize(("member", "again"), [("north", "delegation.not_found"), ("south", "guardian.not_found")])
+def test_either_hospital_ends_it_and_nobody_elses(story: Story, member: str, again: str) -> None:
     appoint(story)
 
     others = end(story, "west")
@@ -54,7 +54,7 @@ def test_either_hospital_ends_it_and_nobody_elses(story: Story, member: str) -> 
     assert ended.events == (GuardianshipEnded(story.pia.key, DORA.key, member),)
     assert read(story) == "identity.not_practitioner"
     assert DELEGATES.get(story.ledger.state, story.pia.key) == ()
-    assert end(story, member).code == "guardian.not_found"
+    assert end(story, member).code == again
 
 
 @pytest.mark.parametrize("who", ["pia", "dora"])
@@ -66,7 +66,7 @@ def test_the_patient_or_the_guardian_ends_it(story: Story, who: str) -> None:
 
     assert ended.code == "ok"
     assert read(story) == "identity.not_practitioner"
-    assert end(story, "north").code == "guardian.not_found"
+    assert end(story, "north").code == "delegation.not_found"
 
 
 def test_one_hospital_alone_appoints_nobody(story: Story) -> None:
@@ -96,7 +96,8 @@ def test_one_of_the_two_knows_the_patient(story: Story) -> None:
     assert appoint(story, "south", "west").code == "guardian.not_concerned"
 
 
-def test_what_the_patient_has_delegated_stays_theirs(story: Story) -> None:
+@pytest.mark.parametrize("protocol_version", [1])
+def test_before_version_6_what_the_patient_has_delegated_stays_theirs(story: Story) -> None:
     until_s = story.time_s + DAY_S
     story.do("identity.delegate", Delegate(DORA.key, ("read",), until_s), [story.pia])
 

@@ -12,7 +12,7 @@ from tests.support.story import DAY_S
 
 @pytest.fixture
 def world() -> Supply:
-    return Supply(version=1)
+    return Supply()
 
 
 def split(world: Supply, shipment: bytes, goods: Goods, holder: Actor = WHOLESALER) -> str:

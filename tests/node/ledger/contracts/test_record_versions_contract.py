@@ -83,7 +83,7 @@ def test_before_protocol_version_3_a_record_has_at_most_64_versions() -> None:
 
 
 def test_from_version_3_on_all_versions_stay_listed_up_to_a_far_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    story = RecordStory(version=3)
+    story = RecordStory()
     monkeypatch.setattr(rules, "PAGED_VERSIONS_MAX", 130)
 
     versions = corrected_often(story, 130)
@@ -97,7 +97,7 @@ def test_from_version_3_on_all_versions_stay_listed_up_to_a_far_limit(monkeypatc
 
 @pytest.mark.parametrize("excluded", [0, 30, 64, 69])
 def test_an_exclusion_of_any_of_many_versions_holds_for_all(excluded: int) -> None:
-    story = RecordStory(version=3)
+    story = RecordStory()
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)))
     versions = corrected_often(story, 70)
     before = story.request(versions[-1]).code

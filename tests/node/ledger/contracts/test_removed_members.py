@@ -20,10 +20,11 @@ TREATMENT = {"purposes": ("TREAT",)}
 
 def council_of_six() -> Council:
     """Enough validators that north, or south, can go."""
-    council = Council(version=0)
+    council = Council()
     for name in ("abbey", "harbour"):
         council.admit(name)
         council.decide_by_quorum(SetRole(name, "validator"))
+        assert council.take_seat(name).code == "ok"
     return council
 
 
@@ -58,7 +59,7 @@ def test_a_removed_member_has_no_role_no_vote_and_no_keys_but_keeps_its_name() -
 
 
 def test_an_observer_is_removed_without_a_new_epoch() -> None:
-    council = Council(version=0)
+    council = Council()
     council.admit("harbour")
     proposal = council.decide(Remove("harbour"), "east", "north")
 

@@ -182,7 +182,7 @@ def test_a_program_that_requests_many_refused_records_at_once_is_told_to_request
 
 
 def test_from_version_3_on_refusals_block_nothing_and_only_each_doubling_is_in_the_trail() -> None:
-    story = Story(version=3)
+    story = Story()
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)))
 
     refused = ordered(story, asks(story, 200, purpose="HMARKT"))
@@ -209,7 +209,7 @@ def ask_together(story: Story, records: Sequence[bytes], who: Actor | None = Non
 
 
 def test_twenty_refused_calls_of_64_records_leave_32_lines_and_one_for_each_doubling_and_block_nothing() -> None:
-    story = Story(version=3)
+    story = Story()
     records = [story.add_record("laboratory") for _ in range(64)]
 
     refused = ordered(story, [ask_together(story, records) for _ in range(20)])
@@ -221,7 +221,9 @@ def test_twenty_refused_calls_of_64_records_leave_32_lines_and_one_for_each_doub
 
 
 def test_more_people_of_a_member_that_is_beyond_its_limit_add_only_its_doublings() -> None:
-    story = Story(Parameters(denials_per_pair_max=2, denials_per_member_max=4), version=3)
+    story = Story(
+        Parameters(denials_per_pair_max=2, denials_per_member_max=4),
+    )
     records = [story.add_record("laboratory") for _ in range(4)]
     staff = [Actor(f"asker {n}") for n in range(8)]
     for each in staff:
@@ -233,7 +235,9 @@ def test_more_people_of_a_member_that_is_beyond_its_limit_add_only_its_doublings
 
 
 def test_a_call_that_permits_a_record_cannot_hide_a_doubling() -> None:
-    story = Story(Parameters(denials_per_pair_max=2), version=3)
+    story = Story(
+        Parameters(denials_per_pair_max=2),
+    )
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",), categories=("condition",)))
     granted = story.add_record("condition")
     shut = story.add_record("laboratory")

@@ -26,8 +26,8 @@ WORDS = (SealedWords(bytes(32), bytes(560)),)
 
 
 @pytest.fixture
-def story(tmp_path: Path) -> Iterator[Story]:
-    story = Story(path=tmp_path / "ledger", version=2)
+def story(tmp_path: Path, protocol_version: int) -> Iterator[Story]:
+    story = Story(path=tmp_path / "ledger", version=protocol_version)
     yield story
     story.ledger.close()
 
@@ -62,6 +62,7 @@ async def due_notices(story: Story) -> list[bytes]:
     return await UnjustifiedAccessNoticeWorker(context, None).pending_jobs()
 
 
+@pytest.mark.parametrize("protocol_version", [2], ids=["emergencies need no second hospital"])
 async def test_a_restarted_node_reads_no_more_with_ten_times_the_settled_entries(story: Story) -> None:
     async def check() -> None:
         assert (count_due_reviews(kept(story), "north"), count_open_corrections(story)) == (1, 1)
@@ -123,7 +124,7 @@ def test_what_was_settled_in_another_ledger_is_read_again(story: Story, tmp_path
     break_glass(story, "justified")
     assert count_due_reviews(kept(story), "north") == 0
     shutil.copytree(kept(story).index_store.path, tmp_path / "other.index")
-    other = Story(path=tmp_path / "other", version=2)
+    other = Story(path=tmp_path / "other")
 
     with closing(kept(other)) as ledger:
         cases = [break_glass(other) for _ in range(count)]

@@ -13,6 +13,7 @@ from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
+from caretrace.protocol.versions import RELEASED
 from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.vault import blob_row_name
 from node.ledger.contracts.record_state import load_versions
@@ -33,8 +34,8 @@ def result(name: str, **more: Any) -> Json:
 
 
 @pytest.fixture
-async def play(tmp_path: Path) -> AsyncIterator[Play]:
-    async with hospital(tmp_path, 4) as running:
+async def play(tmp_path: Path, protocol_version: int) -> AsyncIterator[Play]:
+    async with hospital(tmp_path, protocol_version) as running:
         running.patient({})
         yield running
 
@@ -101,6 +102,7 @@ async def test_the_exclusion_of_a_lost_report_closes_its_possible_parts_until_it
 
 
 @pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("protocol_version", [4, RELEASED])
 async def test_a_lost_bundle_that_is_sent_again_keeps_its_records(play: Play, order: int) -> None:
     resources = [result("k"), result("h"), REPORT, ALLERGY][::order]
     with lost_afterwards(play):

@@ -29,7 +29,7 @@ ORDER = [{"system": "urn:oid:2.999.2", "value": "ORDER-1"}]
 
 @pytest.fixture
 async def play(tmp_path: Path) -> AsyncIterator[Play]:
-    async with hospital(tmp_path, 2) as running:
+    async with hospital(tmp_path) as running:
         running.patient({})
         yield running
 

@@ -33,7 +33,7 @@ REPORT = {
 
 @pytest.fixture
 async def play(tmp_path: Path) -> AsyncIterator[Play]:
-    async with hospital(tmp_path, 3) as running:
+    async with hospital(tmp_path) as running:
         yield running
 
 

@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.versions import RELEASED
 from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision
@@ -24,7 +25,7 @@ TRAIL = f"/v1/audit/patients/{encode_did(PIA.key)}"
 class Watched:
     """North's node and its patient pia; ben of south may read of her, eve may not."""
 
-    def __init__(self, folder: Path, version: int) -> None:
+    def __init__(self, folder: Path, version: int = RELEASED) -> None:
         self.path = folder / "node.sock"
         self.chain = LiveChain(folder, version=version)
         self.chain.time_ms = int(time.time() * 1000) - 60_000
@@ -52,7 +53,7 @@ class Watched:
 
 @pytest.fixture
 def watched(tmp_path: Path) -> Iterator[Watched]:
-    made = Watched(tmp_path, version=1)
+    made = Watched(tmp_path)
     yield made
     made.chain.close()
 

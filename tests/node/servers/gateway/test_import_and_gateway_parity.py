@@ -36,7 +36,7 @@ def provider() -> Iterator[OpenIdProvider]:
 
 @pytest.fixture
 async def play(tmp_path: Path) -> AsyncIterator[Play]:
-    async with hospital(tmp_path, 2) as running:
+    async with hospital(tmp_path) as running:
         yield running
 
 

@@ -52,11 +52,8 @@ from tests.support.small_ledger import Actor, service
 
 pytestmark = pytest.mark.slow
 
-
-@pytest.fixture
-def protocol_version() -> int:
-    """These reads use permits. ``test_disclosures.py`` has those of the released version."""
-    return 2
+# Before protocol version 6, a login reads by permits. ``test_disclosures.py`` has the reads of the released version.
+by_permits = pytest.mark.parametrize("protocol_version", [2])
 
 
 @pytest.fixture
@@ -97,6 +94,7 @@ def requests_in(counts: Counter[str]) -> dict[str, int]:
     return {name: count for name, count in counts.items() if name.startswith(("GET", "POST", "connections"))}
 
 
+@by_permits
 async def test_a_read_takes_one_request_to_the_node_and_one_block(owed, north, south, chain, counts) -> None:
     first, second = await file(north, await north.create_patient("N-1"), range(2))
     chain.grant(PIA, OF_SOUTH)
@@ -114,6 +112,7 @@ async def test_a_read_takes_one_request_to_the_node_and_one_block(owed, north, s
     assert counts["seals"] == 2
 
 
+@by_permits
 async def test_no_key_leaves_before_the_shared_block_or_after_a_revocation_in_it(owed, north, south, chain) -> None:
     (record,) = await file(north, await north.create_patient("N-1"), range(1))
     consent = chain.grant(PIA, OF_SOUTH)
@@ -137,6 +136,7 @@ async def test_no_key_leaves_before_the_shared_block_or_after_a_revocation_in_it
     assert ACCESSES.get(chain.kept.state, derived_id(request.id)) is None
 
 
+@by_permits
 async def test_a_serving_that_comes_before_its_request_is_sent_again(
     owed, north, south, chain, nodes, monkeypatch
 ) -> None:
@@ -156,6 +156,7 @@ async def test_a_serving_that_comes_before_its_request_is_sent_again(
 
 
 @pytest.mark.parametrize("why", ["damaged", "part of an excluded record"])
+@by_permits
 async def test_a_record_that_its_custodian_would_withhold_is_not_served_early(
     owed, north, south, chain, nodes, why
 ) -> None:
@@ -181,6 +182,7 @@ async def test_a_record_that_its_custodian_would_withhold_is_not_served_early(
     assert blocks_after(chain, height) == [["access.request/2"]]
 
 
+@by_permits
 async def test_a_file_whose_patient_has_objected_is_not_served_early(owed, north, south, chain, nodes) -> None:
     (record,) = await file(north, await north.create_patient("N-1"), range(1))
     chain.grant(PIA, OF_SOUTH)
@@ -197,6 +199,7 @@ async def test_a_file_whose_patient_has_objected_is_not_served_early(owed, north
     assert blocks_after(chain, height) == [["access.request/2"]]
 
 
+@by_permits
 async def test_a_read_that_fails_after_its_early_serving_is_confirmed_when_it_is_repeated(
     owed, north, south, chain, nodes, monkeypatch
 ) -> None:
@@ -279,6 +282,7 @@ async def test_many_readers_share_requests_and_blocks(
     assert asked <= fetcher.GROUPS_AT_ONCE + 1 if takes_groups else asked == len(accesses)
 
 
+@by_permits
 async def test_the_confirmations_of_many_reads_share_one_block(owed, north, south, chain) -> None:
     records = await file(north, await north.create_patient("N-1"), range(70))
     chain.grant(PIA, OF_SOUTH)
@@ -298,6 +302,7 @@ async def test_the_confirmations_of_many_reads_share_one_block(owed, north, sout
     assert (owed[0].pending, [*owed[0]._folder.iterdir()]) == ({}, [])
 
 
+@by_permits
 async def test_a_permit_that_is_confirmed_twice_on_a_slow_ledger_costs_no_other_its_confirmation(
     owed, north, south, chain
 ) -> None:
@@ -320,6 +325,7 @@ async def test_a_permit_that_is_confirmed_twice_on_a_slow_ledger_costs_no_other_
     assert [bool(ACCESSES.get(chain.kept.state, access).received_height) for access, _ in received] == [True, True]
 
 
+@by_permits
 async def test_a_confirmation_survives_a_restart_of_gateway_and_node(
     owed, north, chain, nodes, provider, monkeypatch
 ) -> None:

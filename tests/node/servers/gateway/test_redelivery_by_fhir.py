@@ -7,11 +7,12 @@ from pathlib import Path
 import pytest
 
 from caretrace.protocol.codec import parse_typed_id, typed_id
+from caretrace.protocol.versions import RELEASED
 from node.config import ServiceClientSettings
 from node.ledger.contracts.record_state import load_versions
 from testnet.openid_provider import OpenIdProvider
 from tests.support.fhir_gateways import PROGRAMS, Hospital, code_of, gateway_of
-from tests.support.ingest_cases import CASES, Json, Play, hospital
+from tests.support.ingest_cases import CASES, MAIN_CASES, Json, Play, hospital
 from tests.support.sso_hospital import TOKEN_URL, bearer, token_form
 
 pytestmark = pytest.mark.slow
@@ -72,10 +73,12 @@ async def by_fhir(gateway: Hospital, play: Play, step: Json) -> list[Json]:
     return [told(play, said.partition(":")[0], each["location"]) for said, each in zip(words, responses, strict=True)]
 
 
-@pytest.mark.parametrize("name", SENT)
-async def test_the_gateway_gives_the_right_answers(tmp_path: Path, provider: OpenIdProvider, name: str) -> None:
+@pytest.mark.parametrize(("name", "version"), [(name, RELEASED) for name in SENT] + [(name, 2) for name in MAIN_CASES])
+async def test_the_gateway_gives_the_right_answers(
+    tmp_path: Path, provider: OpenIdProvider, name: str, version: int
+) -> None:
     async with (
-        hospital(tmp_path, 2) as play,
+        hospital(tmp_path, version) as play,
         gateway_of(play.node, play.chain, provider, play.node.folder, programs=SYSTEMS) as gateway,
     ):
         await play.run(SENT[name], partial(by_fhir, gateway))

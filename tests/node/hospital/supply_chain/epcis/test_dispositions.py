@@ -12,6 +12,7 @@ from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.members import AssignPrefix
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.transaction import decode_transaction
+from caretrace.protocol.versions import RELEASED
 from node.hospital.member.workers import CommittedBlock
 from node.hospital.supply_chain.epcis.parsing import goods_in_uris
 from node.hospital.supply_chain.stock import Pack
@@ -36,10 +37,13 @@ SOUTHS = "urn:epc:id:sgtin:4012345.012345"
 SOUTHS_GTIN = "04012345123456"
 HELD = {"bizStep": "holding", "disposition": "recalled"}
 
+# From version 3 on, the ledger recalls the lots made from a recalled lot. Before, their maker quarantines them.
+before_inherited_recalls = pytest.mark.parametrize("partners", [2], indirect=True)
+
 
 @pytest.fixture
 def partners(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Partners]:
-    partners = Partners(tmp_path, version=getattr(request, "param", 0))
+    partners = Partners(tmp_path, version=getattr(request, "param", RELEASED))
     yield partners
     partners.close()
 
@@ -133,7 +137,6 @@ def test_damaged_goods_are_in_quarantine_when_they_are_shipped_back(partners: Pa
     partners.run(story)
 
 
-@pytest.mark.parametrize("partners", [3], indirect=True)
 def test_damaged_goods_go_through_a_wholesaler_only_to_their_maker(partners: Partners) -> None:
     partners.decide(AssignPrefix("west", "7012345", True))
     wholesaler = [{"type": "possessing_party", "destination": "urn:epc:id:pgln:7012345.00000"}]
@@ -154,7 +157,7 @@ def test_damaged_goods_go_through_a_wholesaler_only_to_their_maker(partners: Par
 
 @pytest.mark.parametrize(
     ("partners", "member", "result"),
-    [(2, "west", "product.not_holder"), (3, "west", "captured"), (3, "south", "captured")],
+    [(2, "west", "product.not_holder"), (RELEASED, "west", "captured"), (RELEASED, "south", "captured")],
     indirect=["partners"],
 )
 def test_sender_or_receiver_reports_a_case_as_stolen_on_its_way(partners: Partners, member: str, result: str) -> None:
@@ -322,7 +325,7 @@ def test_packs_with_new_labels_are_put_aside_once_a_document_says_that_their_sou
     partners.run(story)
 
 
-@pytest.mark.parametrize(("partners", "is_down"), [(2, False), (3, True)], indirect=["partners"])
+@pytest.mark.parametrize(("partners", "is_down"), [(2, False), (RELEASED, True)], indirect=["partners"])
 def test_a_recall_finds_the_patient_who_has_a_relabelled_pack(partners: Partners, is_down: bool) -> None:
     west = partners.houses["west"]
     relabelled = Pack(SOUTHS_GTIN, "0005")
@@ -347,6 +350,7 @@ def test_a_recall_finds_the_patient_who_has_a_relabelled_pack(partners: Partners
     partners.run(recall)
 
 
+@before_inherited_recalls
 def test_a_recall_puts_packs_aside_that_were_made_from_recalled_ones(partners: Partners) -> None:
     lot = [{"epcClass": "urn:epc:class:lgtin:0614141.012345.A-17", "quantity": 3}]
     cases = partners.houses["south"].quarantines
@@ -369,11 +373,15 @@ def test_a_recall_puts_packs_aside_that_were_made_from_recalled_ones(partners: P
 
 
 @pytest.mark.parametrize(
-    "recalled",
+    ("partners", "recalled"),
     [
-        {"epcList": None, "quantityList": [{"epcClass": "urn:epc:class:lgtin:0614141.012345.A-17", "quantity": 3}]},
-        {"epcList": units(range(5, 6))},
+        (
+            2,
+            {"epcList": None, "quantityList": [{"epcClass": "urn:epc:class:lgtin:0614141.012345.A-17", "quantity": 3}]},
+        ),
+        (RELEASED, {"epcList": units(range(5, 6))}),
     ],
+    indirect=["partners"],
     ids=["lot", "pack"],
 )
 def test_who_was_away_during_a_recall_puts_packs_aside_when_it_is_back_and_only_once(
@@ -449,6 +457,7 @@ def test_packs_made_from_recalled_ones_are_put_aside_although_the_ledger_refuses
     partners.run(story)
 
 
+@before_inherited_recalls
 def test_a_node_that_stops_before_its_quarantine_is_committed_submits_it_again(partners: Partners) -> None:
     chain = partners.chain
     east = partners.houses["east"]
@@ -565,7 +574,6 @@ def test_a_node_that_executes_old_blocks_again_leaves_cleared_packs_in_use(partn
     assert as_json(partners.houses["south"].quarantines.waiting()) == []
 
 
-@pytest.mark.parametrize("partners", [3], indirect=True)
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_a_successor_answers_the_recalls_that_its_predecessor_has_missed(partners: Partners, is_killed: bool) -> None:
     chain = partners.chain
@@ -621,7 +629,10 @@ def test_a_node_that_starts_from_a_snapshot_answers_a_missed_recall_when_it_has_
     partners.run(fetch)
 
 
-def test_a_recall_follows_packs_through_every_new_label(partners: Partners) -> None:
+@pytest.mark.parametrize(
+    ("partners", "cases", "expected"), [(2, 2, "quarantined"), (RELEASED, 1, "recalled")], indirect=["partners"]
+)
+def test_a_recall_follows_packs_through_every_new_label(partners: Partners, cases: int, expected: str) -> None:
     def souths(*serials: str) -> list[str]:
         return [f"{SOUTHS}.{serial}" for serial in serials]
 
@@ -651,13 +662,15 @@ def test_a_recall_follows_packs_through_every_new_label(partners: Partners) -> N
         judge = partners.houses["west"].verification.judge
         lot = [{"epcClass": "urn:epc:class:lgtin:0614141.012345.A-17", "quantity": 3}]
         await partners.captured("north", object_event(epcList=None, quantityList=lot, **HELD))
-        await until(lambda: len(as_json(partners.houses["south"].quarantines.waiting())) == 2)
-        shown = [(await judge(Pack(SOUTHS_GTIN, serial))).verdict for serial in ("C", "D", "other")]
-        assert shown == ["quarantined", "quarantined", "genuine"]
+        await has_cases(partners, cases)
+        shown = [(await judge(Pack(SOUTHS_GTIN, serial))).verdict for serial in ("A", "C", "D", "other")]
+        # S-4 was commissioned after its transformation, so only its maker knows its source.
+        assert shown == [expected, "quarantined", "quarantined", "genuine"]
 
     partners.run(story)
 
 
+@before_inherited_recalls
 def test_the_recall_of_another_lot_leaves_packs_alone_that_their_maker_cleared(partners: Partners) -> None:
     other = [{"epcClass": "urn:epc:class:lgtin:0614141.012345.B-18", "quantity": 1}]
     ilmd = {"cbvmda:lotNumber": "B-18", "cbvmda:itemExpirationDate": "2029-06-30"}

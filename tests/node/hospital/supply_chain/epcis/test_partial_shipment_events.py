@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.protocol.versions import RELEASED
 from tests.support.api_server import until
 from tests.support.epcis_captures import CASE, SOUTH, Partners, made, packed, units
 from tests.support.json_views import as_json
@@ -14,7 +15,7 @@ RECEIVED = {"bizStep": "receiving", "disposition": "in_progress"}
 VOID = {"bizStep": "void_shipping", "disposition": "in_progress", "action": "DELETE"}
 
 
-@pytest.fixture(params=[0, 1], ids=["version 0", "version 1"])
+@pytest.fixture(params=[0, RELEASED], ids=["version 0", "released version"])
 def partners(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Partners]:
     partners = Partners(tmp_path, version=request.param)
     yield partners

@@ -26,7 +26,7 @@ NORTHS_PLACE = {"readPoint": {"id": "urn:epc:id:sgln:0614141.00777.0"}}
 
 @pytest.fixture
 def partners(tmp_path: Path) -> Iterator[Partners]:
-    partners = Partners(tmp_path, version=3)
+    partners = Partners(tmp_path)
     yield partners
     partners.close()
 
