@@ -13,6 +13,7 @@ from node.home import Home, load_config
 from node.hospital.backup.backups import restore_file
 from node.hospital.backup.sets import BackupError
 from node.hospital.backup.store_copy import _Rows
+from node.hospital.records.store.erasure import destroy_record
 from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, FileInventory
 from node.hospital.vault.rows import KEY_BYTES, NAMES_KEY, encrypt_row
 from storage.sqlite import FileSchema
@@ -227,3 +228,13 @@ def test_verification_names_each_damaged_backup_also_if_none_is_left(north: Hosp
     cut(north.backups.folder / "sets" / f"{newer}.json")
 
     assert {*north.bad()} == {older, newer}
+
+
+def test_verification_names_a_damaged_ciphertext_that_only_an_older_backup_has(north: Hospital) -> None:
+    north.back_up()
+    destroy_record(north.vault, north.data_keys(north.home), bytes([1]) * 32)
+    assert north.back_up(1).blobs == 1
+
+    cut(north.backups.folder / "vault" / north.records[0])
+
+    assert [*north.bad()] == [north.records[0]]
