@@ -15,7 +15,8 @@ from node.hospital.vault.errors import DiskMissingError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders
 from tests.support.full_disk import refusing_writes
-from tests.support.hospitals import PIA, Hospitals, content_of, erasures_of
+from tests.support.governance_ledger import merge
+from tests.support.hospitals import PIA, Hospitals, content_of, copied, erasures_of
 from tests.support.live_node import MemberNode, all_is_done
 from tests.support.small_ledger import Actor, service
 from tests.support.snapshot_imports import drop_old_blocks
@@ -276,3 +277,13 @@ async def test_a_retained_record_outlasts_a_restart_without_the_setting(hospital
 
     assert hospitals.north.data_keys.has(hospitals.record)
     assert holder(hospitals).destroyed_ms is None
+
+
+async def test_a_successors_copy_does_not_count_as_destroyed_with_its_predecessors_record(hospitals: Hospitals) -> None:
+    await copied(hospitals, hospitals.east)
+    ask(hospitals)
+    await settled(erasures(hospitals, hospitals.north))
+
+    merge(hospitals.chain, "north", "east")
+
+    assert not has_member_confirmed_destruction(hospitals.chain.kept.state, "east", hospitals.record)
