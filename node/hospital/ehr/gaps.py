@@ -200,15 +200,19 @@ class ChartGapExchange:
         if response.coverage is None:
             sources.discard(member)
             self._without_ehr.add(member)
-            return ChartSyncCoverage()
-        sources.add(member)
-        self._without_ehr.discard(member)
+            if member not in self._hospitals_of(patient):
+                return ChartSyncCoverage()
+        else:
+            sources.add(member)
+            self._without_ehr.discard(member)
+        coverage = response.coverage or ChartSyncCoverage()
+        # A hospital with only an HL7 feed has no coverage, but its newest block may have a message from its inbox.
         with trio.move_on_after(REQUEST_TIMEOUT_S):
             if await context.catch_up(response.height):
-                return response.coverage
+                return coverage
         if member in self._hospitals_of(patient):
             return ChartSyncCoverage(lacks=(CoverageGap("copying", ()),))
-        return ChartSyncCoverage(lacks=response.coverage.lacks)
+        return ChartSyncCoverage(lacks=coverage.lacks)
 
     async def _own_coverage(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage | None:
         try:

@@ -11,11 +11,13 @@ from node.hospital.ehr.hl7 import parked as parked_messages
 from node.hospital.ehr.hl7.inbox_queue import ROUTINE_MAX, InboxQueue
 from node.hospital.ehr.hl7.inbox_store import InboxEntry, MessageFailure
 from node.hospital.ehr.hl7.mllp import DisconnectError
+from node.hospital.member.context import MemberContext
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.unclaimed import RegistrationOptOut
 from node.hospital.vault.errors import VaultFullError
 from tests.support.clinical_files import hl7_message, oru
 from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM
 from tests.support.small_ledger import Actor
 from tests.support.store_damage import damage_row
@@ -55,6 +57,20 @@ async def check_parked(town):
     for each in town.north.source.workers:
         each.rescan()
     await work(town)
+
+
+async def test_a_message_that_has_left_the_inbox_is_a_gap_for_a_reader_who_lacks_its_block(town, monkeypatch):
+    readers_height = town.chain.kept.head.height
+    await send(town, oru(POTASSIUM))
+    assert (await town.town.south.gaps.find(PIA.key)).gaps == []
+
+    async def stay_behind(context, height):
+        return context.member == "north" or height <= readers_height
+
+    monkeypatch.setattr(MemberContext, "catch_up", stay_behind)
+
+    (gap,) = (await town.town.south.gaps.find(PIA.key)).gaps
+    assert (gap.member, gap.cause) == ("north", "copying")
 
 
 async def test_a_received_message_is_a_gap_until_it_is_carried_out_also_after_a_restart(town):
