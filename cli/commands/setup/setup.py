@@ -224,7 +224,7 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
     for process, service in (("node", run.service), ("gateway", run.gateway.service)):
         if service and process in restarts:
             service.enable()
-    if run.gateway.service and "gateway" in restarts:
+    if run.gateway.service and url:
         run.gateway.service.open_to_network()
     if "node" in restarts and running_pid(home):
         try:

@@ -102,6 +102,8 @@ def live(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> Iterator[Machine]
     monkeypatch.setattr(setup, "_start_node", lambda *_: machine.typed.append("node restarts") or [])
     with machine.home.config_file.open("a") as file:
         file.write('[gateway]\nurl = "https://fhir.north.example"\nca = "login-ca.pem"\n')
+    with (machine.root / "caretrace-gateway.service").open("a") as unit:
+        unit.write("[Service]\nIPAddressAllow=any\n")
     machine.ask(FEED)
     machine.typed.clear()
     with lock_home(machine.home), ActiveSettings(machine.home, {"CARETRACE_LOG_FORMAT": "json"}).published():
