@@ -2,25 +2,26 @@
 
 from msgspec.structs import replace
 
-from node.formats.analysis.identity_keys import DeduplicationKeys
+from node.formats.analysis.identity_keys import DeduplicationKeys, hash_identifying_texts
+from node.formats.conversion.placeholders import names_substance
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 
 _LASTING_TYPES = ("AllergyIntolerance", "Device", "Flag")
 """With another date, these are still the same fact. A result or a diagnosis may be a new one."""
 
 
-def find_excluded_statements(chart: IngestRecordLookup, new: DeduplicationKeys) -> list[str]:
-    """Return the excluded records with a new record's fact, whatever their sender, date and details. This blocks."""
-    if new.type not in _LASTING_TYPES:
+def find_excluded_statements(chart: IngestRecordLookup, plain: DeduplicationKeys) -> list[str]:
+    """Return the excluded records with a new record's name, whatever their sender, date and details. This blocks.
+
+    A shared code is not enough, and neither is a name such as "drug allergy": some senders use one for all allergens.
+    """
+    if plain.type not in _LASTING_TYPES:
         return []
-    of_any_day = chart.near(replace(new, day="", moment=""))
-    return [each.record for each in of_any_day if each.is_excluded and _is_same_fact(each.described, new)]
+    new = hash_identifying_texts(replace(plain, day="", moment=""), chart.digest)
+    specific = {chart.digest(each) for each in plain.words if names_substance(each)}
 
+    def is_same(known: DeduplicationKeys) -> bool:
+        is_named_alike = known.words <= new.words or new.words <= known.words
+        return known.type == new.type and is_named_alike and bool(specific & known.words)
 
-def _is_same_fact(one: DeduplicationKeys, other: DeduplicationKeys) -> bool:
-    if one.type != other.type:
-        return False
-    # Names decide, because some senders give all allergens one code, such as "drug allergy".
-    if one.words and other.words:
-        return one.words <= other.words or other.words <= one.words
-    return bool(one.codes & other.codes)
+    return [each.record for each in chart.near(new) if each.is_excluded and is_same(each.described)]

@@ -233,7 +233,7 @@ def inherit_from_duplicates(chart_records: IngestRecordLookup, facts: Deduplicat
     erased = twins[-1].record if twins and all(each.is_erased for each in twins) else ""
     equal = [each.record for each in twins if each.newest.content == new.content]
     versions = tuple(version for record in equal[-_TWINS_OPENED_MAX:] for version in chart_records.current(record))
-    excluded = (*(each.record for each in twins if each.is_excluded), *find_excluded_statements(chart_records, new))
+    excluded = (*(each.record for each in twins if each.is_excluded), *find_excluded_statements(chart_records, facts))
     return InheritedFromDuplicates(topics, excluded, erased, versions)
 
 
@@ -373,7 +373,7 @@ class IngestPlanner:
                 each.record for each in find_similar_records(known, facts) if not each.record.startswith(PLANNED)
             ]
             step.inherited = frozenset[str]().union(*(self._chart_records.topics(each).all for each in similar))
-            step.restated = find_excluded_statements(self._chart_records, facts)
+            step.restated = find_excluded_statements(self._chart_records, delivery.facts)
         record = "" if decision.verdict in ("ask", "nothing") else step.record
         self._called |= dict.fromkeys(_names_of(delivery), record)
 

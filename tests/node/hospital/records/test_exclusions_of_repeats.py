@@ -157,7 +157,7 @@ def allergy(name, year):
     code = {"coding": [{"system": "http://snomed.info/sct", "code": "416098002", "display": "Drug allergy"}]}
     resource = {
         "resourceType": "AllergyIntolerance",
-        "id": f"{name}-{year}",
+        "id": f"of-{year}",
         "patient": {"reference": "Patient/pia"},
         "code": code | {"text": name},
         "onsetDateTime": f"{year}-01-05",
@@ -166,7 +166,9 @@ def allergy(name, year):
 
 
 async def test_a_hidden_allergy_stays_hidden_when_it_is_recorded_again_and_others_do_not(town):
-    town.exclude(records=(await town.ingest(allergy("Heparin", 2019)),))
+    town.exclude(
+        records=(await town.ingest(allergy("Heparin", 2019)), await town.ingest(allergy("Drug allergy", 2018)))
+    )
     dated = cda_allergy("HEPARIN", more='<effectiveTime><low value="20210105"/></effectiveTime>')
 
     await town.ingest(allergy("Heparin", 2020))
