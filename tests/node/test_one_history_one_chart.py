@@ -72,6 +72,7 @@ async def send_and_read(folder, histories, route):
 
 
 def check(folder, histories, route):
+    require_nodejs()
     # Without threads, a run is much faster, and no timeout depends on the machine.
     responses, charts = run_steadily(0, lambda: send_and_read(folder, histories, route))
     differences = [

@@ -171,6 +171,12 @@ def test_a_folder_is_added_only_if_it_has_a_study(network, tmp_path):
     assert [(each["category"], each["year"]) for each in listed[:2]] == [("imaging", 2024)] * 2
 
 
+@pytest.fixture
+def large_uploads(monkeypatch):
+    monkeypatch.setattr("tests.support.api_server.RECORD_BYTES_MAX", 2 * RESOURCE_BYTES_MAX)
+
+
+@pytest.mark.usefixtures("large_uploads")
 @pytest.mark.parametrize("size_bytes", [1 << 20, pytest.param(66 << 20, marks=pytest.mark.long)])
 def test_each_image_of_a_study_that_is_too_large_for_memory_is_checked(network, tmp_path, monkeypatch, size_bytes):
     if size_bytes < RESOURCE_BYTES_MAX:
