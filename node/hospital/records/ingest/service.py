@@ -527,7 +527,7 @@ class IngestService:
                 await in_thread(deduplication_keys_of, resource, entry.system, entry.url), content=digest, value=digest
             )
         about = entry.delivery.about
-        if entry.converts and resource and await in_thread(has_studies, resource):
+        if entry.converts and resource is not None and await in_thread(has_studies, resource):
             about = _as_original(about)
         facts = _with_source(facts, entry.delivery)
         return changed(entry.delivery, resource=resource, facts=facts, about=about, warnings=warnings)
