@@ -213,15 +213,22 @@ class ChartExporter:
 
     def write_consents(self, trail_entries: list[Json]) -> None:
         """Write every consent and exclusion that the trail names, as the ledger has it now."""
-        made = [
-            line.consent
+        patients = {
+            line.consent: line.patient
             for line in map(parse_trail_entry, trail_entries)
             if line.action in ("grant", "exclude") and line.consent
-        ]
-        ids = dict.fromkeys(made)
+        }
         node = self._session.node
-        self._write_json("consents.json", [node.get(CONSENT.path(consent=each), Json) for each in ids])
-        resources = [{"resource": node.get(CONSENT_AS_FHIR.path(consent=each), Json)} for each in ids]
+        consents = dict[str, Json]()
+        for consent, patient in patients.items():
+            try:
+                consents[consent] = node.get(CONSENT.path(consent=consent), Json)
+            except CareTraceError as error:
+                # The trail also has what the patient signed for a chart for which she no longer acts.
+                if error.code != "http.not_yours" or patient == self._patient:
+                    raise
+        self._write_json("consents.json", [*consents.values()])
+        resources = [{"resource": node.get(CONSENT_AS_FHIR.path(consent=each), Json)} for each in consents]
         self._write_json("consents.fhir.json", {"resourceType": "Bundle", "type": "collection", "entry": resources})
 
     def write_research(self) -> None:

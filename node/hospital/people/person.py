@@ -12,6 +12,7 @@ from caretrace.protocol.declaring import StateReader
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, StoredChartRelations
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.signers import is_unclaimed_patient
+from node.ledger.views.activations import is_activated_by
 
 BY_MERGE = "a merge in the EHR"
 """Marks a link that only records what another hospital was told about a merged chart."""
@@ -73,6 +74,7 @@ def person_of(store: ChartRelationStore, state: StateReader, chart: bytes) -> Pe
     possible = dict.fromkeys(each.chart for each in links if each.grade == "possible" and each.chart not in same)
     linked = tuple(store.linked(state, chart)[0][1:]) if own.links else ()
     verified = dict.fromkeys(each.chart for each in links if _is_verified(each))
+    activated = [each for each in same if each not in verified and is_activated_by(state, each, chart)]
     return Person(
         chart=chart,
         same=same,
@@ -81,7 +83,7 @@ def person_of(store: ChartRelationStore, state: StateReader, chart: bytes) -> Pe
         linked=linked,
         possible=tuple(possible),
         emptied_with=tuple(each.chart for each in links if each.is_emptied_duplicate),
-        auditable=tuple(each for each in verified if is_unclaimed_patient(state, each)),
+        auditable=tuple(each for each in (*verified, *activated) if is_unclaimed_patient(state, each)),
         restricting=_restricting_charts(store, state, chart, own, same, linked),
     )
 

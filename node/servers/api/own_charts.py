@@ -78,7 +78,10 @@ class OwnChartRoutes:
         candidates = {*person.same, *person.possible}
         with trio.move_on_after(CATCH_UP_S), suppress(IndexUnavailableError):
             candidates.update(await self._services.ledger_index.patients_of(person.chart))
-        return [each for each in sorted(candidates) if is_activated_by(self._services.ledger.state, each, person.chart)]
+        state = self._services.ledger.state
+        # The hospital of a chart that has got a key is about to end its activation.
+        unclaimed = (each for each in sorted(candidates) if is_unclaimed_patient(state, each))
+        return [each for each in unclaimed if is_activated_by(state, each, person.chart)]
 
     def _show(self, chart: bytes, account: bytes, *, matches_known: bool) -> ActivatedChart:
         state = self._services.ledger.state

@@ -9,11 +9,12 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import Value
 from caretrace.protocol.consent import ConsentGranted, ConsentRevoked, Revoke
 from caretrace.protocol.people import EndGuardianship, FinishRecovery
+from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker, run_jobs_concurrently
-from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.linked_charts import ChartLink, ChartRelationStore
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.vault.data_keys import DataKeyStore
@@ -113,6 +114,7 @@ class ActivationWorker(Worker[bytes]):
         return [chart for chart in keys if not await self._review(chart)]
 
     async def _review(self, chart: bytes) -> bool:
+        await in_thread(self._restore_match, chart)
         if (activation := await in_thread(self._load, chart)) is None:
             return True
         context = self._context
@@ -131,6 +133,15 @@ class ActivationWorker(Worker[bytes]):
             return False
         grants = unexpired_grants(context.state, chart, context.now_s()).items()
         return await self._revoke([name for name, each in grants if each.delegate == account and not each.ended_ms])
+
+    def _restore_match(self, chart: bytes) -> None:
+        """Store a match that the account's hospital has lost in a restore, as the other one's word. This blocks."""
+        state = self._context.state
+        account = activating_account(state, chart)
+        if account is None or sponsor_of_chart(state, account) != self._context.member:
+            return
+        if self._relations.relations(account).link_to(chart) is None:
+            self._relations.set_link(state, account, ChartLink(chart=chart, grade="match", is_confirmed_there=True))
 
     def _load(self, chart: bytes) -> _Activation | None:
         """Return a chart's row. One that a restore has lost is made again from the ledger. This blocks."""
