@@ -71,7 +71,7 @@ class ChartCoverageRequest(Value, frozen=True):
 
 
 class ChartCoverageResponse(Value, frozen=True):
-    """The coverage; None without an EHR connection. All other records are registered up to ``height``."""
+    """The coverage; None without an EHR or a feed. All other records are registered up to ``height``."""
 
     height: Uint
     coverage: ChartSyncCoverage | None
@@ -129,6 +129,7 @@ class ChartGapExchange:
 
     Attributes:
         own: returns this hospital's coverage. It is None, or returns None, without an EHR connection.
+        has_feed: this hospital takes HL7 v2 messages, so its inbox may have some that the ledger lacks.
         awaited: returns the hospitals for which this one's gap ``matching`` waits. It blocks.
     """
 
@@ -137,6 +138,7 @@ class ChartGapExchange:
         self._context = context
         self._data_keys = data_keys
         self.own: Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]] | None = None
+        self.has_feed = False
         self.awaited: Callable[[bytes], frozenset[str]] = lambda _: frozenset()
         self._sources: set[str] | None = None
         self._without_ehr: set[str] = set()
@@ -206,7 +208,7 @@ class ChartGapExchange:
             sources.add(member)
             self._without_ehr.discard(member)
         coverage = response.coverage or ChartSyncCoverage()
-        # A hospital with only an HL7 feed has no coverage, but its newest block may have a message from its inbox.
+        # Also without a coverage, the newest block of the patient's hospital may have a record that it has confirmed.
         with trio.move_on_after(REQUEST_TIMEOUT_S):
             if await context.catch_up(response.height):
                 return coverage
@@ -277,6 +279,8 @@ class ChartGapExchange:
         coverage = await self._own_coverage(patient, query) if is_current or not is_concerned else _UNREACHABLE
         if coverage == ChartSyncCoverage() and is_concerned and query != request.question:
             coverage = ChartSyncCoverage(lacks=(CoverageGap("not_copied", ()),))
+        if coverage is None and self.has_feed:
+            coverage = ChartSyncCoverage()  # After None, the peer would not take this node's silence for a gap.
         return ChartCoverageResponse(context.ledger.head.height, coverage)
 
     def _sponsors_patient_or_delegate(self, member: str, patient: bytes) -> bool:

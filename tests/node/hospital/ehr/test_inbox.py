@@ -73,6 +73,18 @@ async def test_a_message_that_has_left_the_inbox_is_a_gap_for_a_reader_who_lacks
     assert (gap.member, gap.cause) == ("north", "copying")
 
 
+async def test_a_hospital_with_a_feed_is_a_gap_while_it_is_silent_although_its_inbox_was_empty_before(town):
+    south = town.town.south
+    assert await town.search("Observation") == []
+    assert await receive(town, oru(POTASSIUM)) == "AA"
+
+    north = south.peers.nodes.pop("north")
+    assert await town.town.search("Observation") == ([], ["source.unreachable"])
+
+    south.peers.nodes["north"] = north
+    assert await town.town.search("Observation") == ([], ["source.copying"])
+
+
 async def test_a_received_message_is_a_gap_until_it_is_carried_out_also_after_a_restart(town):
     height = town.chain.kept.head.height
     assert [await receive(town, oru(POTASSIUM)) for _ in range(2)] == ["AA", "AA"]
