@@ -198,6 +198,7 @@ def _find_restart_risks(run: SetupWizard, *, force: bool) -> list[Risk]:
     """Let an unattended run wait for other members that restart, and then refuse it as a person would be refused."""
     if force or not run.is_unattended:
         return list(find_stop_risks(run.home))
+    risks: list[Risk] = []
     for _ in range(_QUORUM_CHECKS):
         risks = list(find_stop_risks(run.home))
         if all(each.severity is Severity.NOTICE for each in risks):
