@@ -19,7 +19,7 @@ from caretrace.client import many_reads
 from caretrace.client.http import Connection, TcpConnection, UnixConnection
 from node import http_client
 from node.hospital.ehr.hl7.mllp import MllpListener
-from node.runtime import process
+from node.runtime import optional_ports, process
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.token_socket import ConnectionPool, NodeResponse
 from tests.simulation.years.stories.turns import Turns
@@ -82,7 +82,8 @@ class Sockets:
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(process, "listen_unix", lambda path, *_: _Listener(str(path)))
-            patch.setattr(process, "listen_tcp", lambda _host, port: _Listener(port))
+            for module in (process, optional_ports):
+                patch.setattr(module, "listen_tcp", lambda _host, port: _Listener(port))
             patch.setattr(process, "serve", self._serve)
             patch.setattr(MllpListener, "run", _accept_nobody)
             patch.setattr(UnixConnection, "connect", lambda self: connect(self, self._path))
