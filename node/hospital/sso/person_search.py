@@ -63,7 +63,10 @@ async def _at_one_height(
     for chart, page in pages.items():
         if page.height < height and has_records_above(services.ledger.state, chart, page.height):
             its_request = replace(request, patient=encode_did(chart), height=height)
-            again[chart] = await list_search_candidates(services, user, its_request)
+            listed = await list_search_candidates(services, user, its_request)
+            # A gap may have closed since, with records above this height.
+            closed = (each for each in page.gaps if each not in listed.gaps)
+            again[chart] = replace(listed, gaps=(*closed, *listed.gaps))
     return pages | again
 
 

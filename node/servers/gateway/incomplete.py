@@ -13,10 +13,11 @@ from node.servers.gateway.requests import Json, Resource
 
 GAP_EXTENSION = "urn:caretrace:gap"
 COPY_EXTENSION = "urn:caretrace:ehr-copy"
+RAW_MESSAGE = "record.raw_message"
 
 _ERASED = "record.erased"
 _OBJECTED = "registration.objected"
-_NOT_PERMITTED = ("consent.denied", "record.misfiled", "record.raw_message", _OBJECTED)
+_NOT_PERMITTED = ("consent.denied", "record.misfiled", RAW_MESSAGE, _OBJECTED)
 _CAUSES = {
     "consent.denied": "not_permitted",
     "custodian.unreachable": "unreachable",

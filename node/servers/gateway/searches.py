@@ -40,7 +40,7 @@ from node.servers.gateway.includes import (
     check_result_inclusion,
     read_report_results,
 )
-from node.servers.gateway.incomplete import SearchGaps, may_omit_refused_record
+from node.servers.gateway.incomplete import RAW_MESSAGE, SearchGaps, may_omit_refused_record
 from node.servers.gateway.patient_identity import find_matched_charts
 from node.servers.gateway.people import LocalPatient, resolve_patient, resolve_search_patient
 from node.servers.gateway.requests import (
@@ -300,6 +300,9 @@ class ChartSearchScan:
         """Add a gap for a record that cannot be read, unless that would reveal an exclusion."""
         if not may_omit_refused_record(problem):
             result.gaps.add_refused(candidate.custodian, candidate.record, problem)
+        elif problem.code == RAW_MESSAGE and candidate.kind is None and is_offered:
+            # Its custodian has not said whether its facts were registered before the search's snapshot.
+            result.gaps.add_unsearched(candidate.custodian, candidate.record)
         elif problem.status == 403 and candidate.kind and is_offered:
             # The custodian has named the record, so it is not excluded. Its absence would mislead the clinician.
             is_by_consent = problem.code.startswith("consent.")

@@ -2,9 +2,12 @@
 
 import time
 from itertools import permutations
+from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
+from caretrace.answers.gaps import RecordGap
 from caretrace.keys.did import encode_did
 from caretrace.protocol.own_log import log_fetch_grant_signing_bytes
 from caretrace.protocol.people import Delegate
@@ -13,6 +16,8 @@ from node.hospital.ehr.identity.discovery_messages import MATCHES_SERVICE, Chart
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.unclaimed import RegistrationOptOut
+from node.hospital.sso import person_search
+from node.hospital.sso.search_candidates import list_search_candidates
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.fixtures.transfers_fixtures import BOTH, transfer
@@ -293,3 +298,16 @@ async def test_she_sees_the_reads_of_her_unclaimed_chart_at_either_node(north, s
     await site.node.source.index.link_charts(site.chart("901"), ada.key, "distinct", "the desk")
     await north.region.settle()
     assert read not in await list_accesses(north)
+
+
+@in_region
+async def test_a_chart_that_is_listed_again_at_the_height_of_its_match_keeps_its_gaps(north, south):
+    await transfer(north, south)
+    gaps = [RecordGap(member="south", cause="copying", types=[])]
+
+    async def list_first_before_its_records(*arguments):
+        page = await list_search_candidates(*arguments)
+        return replace(page, height=1, sorted=(), gaps=(*page.gaps, gaps.pop())) if gaps else page
+
+    with patch.object(person_search, "list_search_candidates", list_first_before_its_records):
+        assert await south.see("901") == [*BOTH, "source.copying"]

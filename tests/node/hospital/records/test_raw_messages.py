@@ -1,6 +1,6 @@
 """Other hospitals get the facts of an HL7 v2 message, and never the message with its addresses and numbers."""
 
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -9,6 +9,7 @@ from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import derived_id
 from node.hospital.records.release.raw_messages import RawMessageDetector
+from node.hospital.records.search.record_search import RecordSearchService
 from node.ledger.contracts.entries import ACCESSES
 from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import hl7_message
@@ -43,6 +44,13 @@ async def test_another_hospital_gets_the_allergy_without_a_gap_and_not_the_messa
     assert await refusal_of(town, original) == (403, "record.raw_message")
     documents, gaps = await town.resources("DocumentReference")
     assert (IdKind.RECORD.id(original) in {each["id"] for each in documents}, gaps) == (False, [])
+
+
+async def test_a_message_is_a_gap_if_its_custodian_does_not_say_that_the_search_has_all_its_facts(town, monkeypatch):
+    await town.ingest(MESSAGE)
+    monkeypatch.setattr(RecordSearchService, "_of_peer", AsyncMock(return_value=None))
+
+    assert await town.search("AllergyIntolerance") == ["Penicillin", "gap"]
 
 
 async def test_a_message_is_a_gap_until_it_is_converted(town):
