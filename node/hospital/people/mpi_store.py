@@ -78,6 +78,7 @@ class MpiStore:
         self._states = MRN_STATES.open(data_keys)
         self.mrn_index = mrn_index
         self.digest = data_keys.digest
+        self.cached_reads = data_keys.store.cached_reads
         self.names = names
         self.registrar = registrar
         self.system = config.patient_number_system
@@ -98,6 +99,10 @@ class MpiStore:
 
     def load(self, mrn: str) -> MpiEntry:
         """Return the entry of an MRN. It is empty if the MRN is unknown."""
+        with self.cached_reads():
+            return self._read_entry(mrn)
+
+    def _read_entry(self, mrn: str) -> MpiEntry:
         known = self.names.by_mrn(self._stored_spelling(mrn))
         chart, person = (known.did, known.person) if known else (None, NOBODY)
         real = self.real_traits(person)

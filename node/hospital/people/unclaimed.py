@@ -486,10 +486,12 @@ class PatientRegistrar:
 
     async def has_objected(self, did: bytes) -> bool:
         """Tell whether a patient has closed their chart, or has objected here to one that began without a key."""
-        state = self._context.state
-        return await self.is_closed(did) or await in_thread(
-            lambda: self.objections.for_chart(state, did, self._mrn_index.mrns_of(did)) is not None
-        )
+        return await in_thread(self._has_objected, did, reads_only=True)
+
+    def _has_objected(self, did: bytes) -> bool:
+        if self._is_closed(did):
+            return True
+        return self.objections.for_chart(self._context.state, did, self._mrn_index.mrns_of(did)) is not None
 
     async def keep_objections(self, moving: Sequence[str]) -> None:
         """Apply the objections under some MRNs to the chart that is about to get them, with their records."""
@@ -503,8 +505,11 @@ class PatientRegistrar:
 
     async def is_closed(self, did: bytes) -> bool:
         """Tell whether a patient has closed this chart, or one that they have linked with it."""
+        return await in_thread(self._is_closed, did, reads_only=True)
+
+    def _is_closed(self, did: bytes) -> bool:
         state = self._context.state
-        files, _ = await in_thread(ChartRelationStore(self._data_keys).linked, state, did, reads_only=True)
+        files, _ = ChartRelationStore(self._data_keys).linked(state, did)
         return any(is_chart_closed_by_patient(state, each) for each in files)
 
     async def lacks_tombstones(self) -> bool:

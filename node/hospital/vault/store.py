@@ -161,11 +161,12 @@ class CustodyStore:
     @contextmanager
     def cached_reads(self) -> Iterator[None]:
         """Let this thread read each row once, and check once whether the files are in place, until it writes."""
-        self._thread.seen = {}
+        outer = self._thread.seen
+        self._thread.seen = {} if outer is None else outer
         try:
             yield
         finally:
-            self._thread.seen = None
+            self._thread.seen = outer
 
     @contextmanager
     def watching(self) -> Iterator[list[RowWatch]]:

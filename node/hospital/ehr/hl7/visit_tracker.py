@@ -18,6 +18,7 @@ from node.hospital.ehr.stays.visits import Evidence, Visit, apply_statement
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
+from node.hospital.people.mpi_store import find_chart_by_mrns
 
 _UNLINK = "A37"
 _NEWS_EVERY_S = 3600
@@ -68,12 +69,13 @@ class VisitTracker:
         for chart in filter(None, dict.fromkeys([await self._index.chart_of(each) for each in mrns])):
             await self._index.treatments.review(chart)
 
-    async def _mrns_of_person(self, mrns: Sequence[str]) -> tuple[list[str], list[str]]:
-        """Return some MRNs with the others of their chart; and these with those of the merged charts."""
-        if (chart := await self._index.chart_of(*mrns)) is None:
+    def _mrns_of_person(self, mrns: Sequence[str]) -> tuple[list[str], list[str]]:
+        """Return some MRNs with the others of their chart; and these with those of the merged charts. This blocks."""
+        store = self._index.store
+        if (chart := find_chart_by_mrns(store.mrn_index, mrns)) is None:
             return [*mrns], [*mrns]
-        own = [*dict.fromkeys((*mrns, *await self._synchroniser.mrns_of(chart)))]
-        return own, [*own, *await in_thread(self._index.matched_mrns, chart)]
+        own = [*dict.fromkeys((*mrns, *store.mrns_of(chart)))]
+        return own, [*own, *self._index.matched_mrns(chart)]
 
     def _history_and_key(self, mrns: Sequence[str], text: str) -> tuple[VisitHistory, str]:
         """Return a person's history, and the key that a visit or a message has in it. This blocks."""
@@ -83,7 +85,7 @@ class VisitTracker:
         self, notice: Hl7Event, subject: MessageSubject, position: int, update_index: Callable[[], Awaitable[None]]
     ) -> None:
         """Carry out an event for one patient, unless this message was carried out before."""
-        own, mrns = await self._mrns_of_person(subject.mrns)
+        own, mrns = await in_thread(self._mrns_of_person, subject.mrns)
         fingerprint = f"{notice.fingerprint} {position}"
         history, key = await in_thread(self._history_and_key, mrns, fingerprint)
         if key in history.messages:
@@ -104,7 +106,7 @@ class VisitTracker:
 
     async def _follow_clinical_message(self, notice: Hl7Event, subject: MessageSubject) -> bool:
         """Let a result or an order open or prolong an inpatient stay. Return whether it has changed one."""
-        _, mrns = await self._mrns_of_person(subject.mrns)
+        _, mrns = await in_thread(self._mrns_of_person, subject.mrns)
         history, key = await in_thread(self._history_and_key, mrns, notice.visit)
         visits = history.visits
         now_s = self._context.now_s()
@@ -203,8 +205,8 @@ class VisitTracker:
 
     async def _move_visits(self, notice: Hl7Event, former: str, subject: MessageSubject) -> None:
         """Move the visits with some numbers, or of an account, to their right patient. The desk checks both charts."""
-        _, source = await self._mrns_of_person([former])
-        _, target = await self._mrns_of_person(subject.mrns)
+        _, source = await in_thread(self._mrns_of_person, [former])
+        _, target = await in_thread(self._mrns_of_person, subject.mrns)
         history = await in_thread(self._store_move, notice, subject, source, target)
         await self._find_protections(subject)
         await self._register(subject, history, is_admission=True)

@@ -46,9 +46,10 @@ class MatchedChartFinder:
 
     def known_matches(self, chart: bytes) -> list[bytes]:
         """Return the matches that this hospital has stored, unless either side is held. This blocks."""
-        matched = self._index.person_of(chart).same
-        is_held = self._index.store.is_held
-        return [each for each in matched if not is_held(each) and not is_held(chart)][:LINKS_MAX]
+        with self._index.store.cached_reads():
+            matched = self._index.person_of(chart).same
+            is_held = self._index.store.is_held
+            return [each for each in matched if not is_held(each) and not is_held(chart)][:LINKS_MAX]
 
     def may_read(self, reader: bytes, chart: bytes) -> bool:
         """Tell whether somebody is a clinician who may read a chart now."""
@@ -163,6 +164,10 @@ class MatchedChartFinder:
         return bool(relations.unassigned) or any(chart in dict(each.unassigned) for each in separated)
 
     def _gap_causes(self, chart: bytes, is_own: bool) -> list[str]:
+        with self._index.store.cached_reads():
+            return self._read_gap_causes(chart, is_own)
+
+    def _read_gap_causes(self, chart: bytes, is_own: bool) -> list[str]:
         context = self._context
         store = self._index.store
         relations = self._index.relations.relations(chart)

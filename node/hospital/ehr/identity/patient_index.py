@@ -146,7 +146,8 @@ class MasterPatientIndex:
 
     def person_of(self, chart: bytes) -> Person:
         """Return the other charts of the person who has this one. This blocks."""
-        return person_of(self.relations, self._context.state, chart)
+        with self.store.cached_reads():
+            return person_of(self.relations, self._context.state, chart)
 
     def matched_mrns(self, chart: bytes) -> list[str]:
         """Return the MRNs of this hospital's other charts of the same person. This blocks."""

@@ -52,6 +52,16 @@ def test_a_thread_that_reads_each_row_once_sees_its_own_writes(store: CustodySto
         assert store.get(name(0)) == b"new"
 
 
+def test_nested_cached_reads_last_until_the_outer_ones_end(store: CustodyStore) -> None:
+    with store.cached_reads(), ThreadPoolExecutor(1) as other:
+        with store.cached_reads():
+            store.get(name(0))
+        other.submit(store.add, {name(0): b"new"}).result()
+
+        assert store.get(name(0)) is None
+    assert store.get(name(0)) == b"new"
+
+
 def test_after_an_erasure_no_file_has_the_key_of_the_row_or_of_its_earlier_values(
     store: CustodyStore, tmp_path: Path
 ) -> None:
