@@ -5,7 +5,12 @@ from dataclasses import dataclass, field
 from xml.etree.ElementTree import Element
 
 from node.formats.analysis.classification import category_of_code, names_imaging_study
-from node.formats.conversion.cda_contradictions import PASSAGE_CHARACTERS_MAX, check_medicine, check_negation
+from node.formats.conversion.cda_contradictions import (
+    PASSAGE_CHARACTERS_MAX,
+    check_medicine,
+    check_negation,
+    complete_allergy,
+)
 from node.formats.conversion.cda_entries import CdaEntryMapper, MappedStatement
 from node.formats.conversion.cda_passages import Passage, PassageMatching, find_element_topics, split_narrative
 from node.formats.conversion.cda_values import (
@@ -148,6 +153,8 @@ class _DocumentMapper:
                 if passage and len(passage.text) <= PASSAGE_CHARACTERS_MAX:
                     fact.resource = check_negation(fact.resource, passage)
                     fact.resource = check_medicine(fact.resource, passage) if is_medicine else fact.resource
+                    if fact.type == "AllergyIntolerance":
+                        fact.resource = complete_allergy(fact.resource, passage)
             if is_medicine:
                 fact.resource = self._place_medicine(fact.resource, _MEDICINE_LISTS.get(section_code, "current"))
                 fact.inherits_labels = _has_private_indication(statement.element)

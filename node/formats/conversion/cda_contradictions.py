@@ -10,6 +10,7 @@ from node.formats.conversion.cda_passages import Passage, name_stem
 from node.formats.conversion.cda_values import preserve_sensitive_topics
 from node.formats.conversion.datatypes import concept_key, concept_name, drop_empty, mark_contradiction
 from node.formats.conversion.facts import Json
+from node.formats.conversion.placeholders import is_no_known_allergy, is_placeholder, names_substance
 
 PASSAGE_CHARACTERS_MAX = 2000
 _MICROGRAMS = {
@@ -37,6 +38,8 @@ _DAYTIME = re.compile(
     r"\b(morning|(after)?noon|evening|breakfast|lunch|dinner|supper|q?(am|pm|ac)|hours?|repeat)\b|[&+]"
 )
 _HOURS = {"h": 1, "d": 24, "wk": 168}
+_ALLERGEN_HEADING = re.compile(r"(allerg(y|en)|substance|agent)( name)?|name", re.IGNORECASE)
+_REACTION_HEADING = re.compile(r"(adverse )?reaction(s|\(s\))?", re.IGNORECASE)
 _DENIAL = re.compile(r"\b(no|not|none|non|never|den(y|ies|ied)|negative|ruled|refuted|without|tolerat\w+)\b")
 
 
@@ -50,6 +53,26 @@ def check_negation(resource: Json, passage: Passage) -> Json:
     return mark_contradiction(
         drop_empty(resource | unsaid), "negation", "its text says active, but its entry is negated."
     )
+
+
+def complete_allergy(resource: Json, passage: Passage) -> Json:
+    """Add what only an allergy's row says: its reaction, and the substance if the code names another, as a brand."""
+    allergen = resource["code"]
+    if "verificationStatus" in resource or is_no_known_allergy(allergen):
+        return resource
+    coded = concept_name(allergen)
+    written = passage.cell_under(_ALLERGEN_HEADING)
+    is_named_alike = name_stem(written) in coded.casefold() or name_stem(coded) in written.casefold()
+    if _is_informative(written) and not is_named_alike:
+        resource = resource | {"code": allergen | {"text": f"{written} ({coded})"}}
+    reaction = passage.cell_under(_REACTION_HEADING)
+    if _is_informative(reaction) and "reaction" not in resource:
+        resource = resource | {"reaction": [{"manifestation": [{"text": reaction}]}]}
+    return resource
+
+
+def _is_informative(cell: str) -> bool:
+    return names_substance(cell) and not is_placeholder(cell)
 
 
 def check_medicine(resource: Json, passage: Passage) -> Json:

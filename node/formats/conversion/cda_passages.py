@@ -8,7 +8,7 @@ from functools import cached_property
 from xml.etree.ElementTree import Element
 
 from node.formats.analysis.classification import find_context_topics
-from node.formats.conversion.cda_values import CdaValueReader, read_time
+from node.formats.conversion.cda_values import CdaValueReader, preserve_sensitive_topics, read_time
 from node.formats.conversion.datatypes import build_coding
 from node.formats.conversion.written_dates import find_possible_days
 from node.formats.xml_tree import render_text
@@ -83,8 +83,14 @@ class Passage:
     @property
     def name(self) -> str:
         """The cell that names its subject, or else the whole text."""
-        columns = zip(self.headings, self.cells, strict=False)
-        return next((cell for heading, cell in columns if cell and _NAME_HEADING.fullmatch(heading)), self.text)
+        return self.cell_under(_NAME_HEADING) or self.text
+
+    def cell_under(self, wanted: re.Pattern[str]) -> str:
+        """Return the text under a heading; empty if there is none."""
+        for heading, text, cell in zip(self.headings, self.cells, self.element, strict=False):
+            if text and wanted.fullmatch(heading):
+                return preserve_sensitive_topics(text, cell)
+        return ""
 
     @cached_property
     def topics(self) -> frozenset[str]:
