@@ -319,8 +319,12 @@ _TO_DO = {
     "arriving": "receive the shipment first: caretrace product shipments",
     "packed": "take it out of its container first: caretrace product unpack",
 }
-_UNPROVABLE_VERDICTS = ("not-here", "cannot-say", "scan-again", "expired", "dispensed", "recalled")
-"""A node may give these although its proof says genuine: a proof lacks the holder, the present and local recalls."""
+_UNPROVABLE_VERDICTS = {
+    "genuine": ("not-here", "cannot-say", "scan-again", "expired", "dispensed", "recalled"),
+    "dispensed": ("recalled",),
+    "expired": ("recalled",),
+}
+"""What a node may say in place of each proven verdict: a proof lacks the holder, the present and local recalls."""
 _TAKEN_OUT = "do not use it: it was taken out of use for good"
 # The same in GS1's terms, or shown on a line of its own.
 _NOT_SHOWN = {"current", "data", "height", "proven", "reason", "responderGLN", "time", "verificationTimestamp"}
@@ -353,7 +357,7 @@ def fetch_pack_verdict(
     fields |= {"height": proven.height, "time": moment, "current": not warning}
     is_sound = proven.verdict == told.verdict == "genuine" and not warning
     word = f"yes: the ledger said so at {moment}, after block {proven.height}"
-    if told.verdict != proven.verdict == "genuine":
+    if told.verdict != proven.verdict and (proven.verdict == "genuine" or told.verdict == "recalled"):
         word = f"only the number: the ledger had it at {moment}, after block {proven.height}"
     failure = Exit.USAGE if told.verdict == "scan-again" else Exit.UNVERIFIED
     return _verdict_output(told, fields, word, warning, Exit.OK if is_sound else failure), proof
@@ -426,7 +430,7 @@ def check_verdict_against_proof(pack: PackIdentifier, told: answers.PackVerdict,
         true_verdict = "wrong-lot"
     elif pack.expiry is not None and not is_expiry(pack.expiry, proven.expiry_s):
         true_verdict = "wrong-expiry"
-    if verdict != true_verdict and not (true_verdict == "genuine" and verdict in _UNPROVABLE_VERDICTS):
+    if verdict not in (true_verdict, *_UNPROVABLE_VERDICTS.get(true_verdict, ())):
         raise _unproven(f"the node says {verdict}, but its proof says {true_verdict}")
     if (told.lot, told.maker) != (proven.lot, proven.maker):
         raise _unproven("the node's proof has another lot or manufacturer than its response")

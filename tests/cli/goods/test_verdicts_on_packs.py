@@ -44,6 +44,11 @@ def test_a_verdict_that_is_proven_is_believed() -> None:
     require_proven(ASKED, TOLD | {"verdict": "unknown"}, None)
 
 
+@pytest.mark.parametrize("proven", ["genuine", "dispensed", "expired"])
+def test_a_local_recall_contradicts_no_proof(proven) -> None:
+    require_proven(ASKED, TOLD | {"verdict": "recalled"}, replace(PROVEN, verdict=proven))
+
+
 @pytest.mark.parametrize(
     ("asked", "told", "proven"),
     [
