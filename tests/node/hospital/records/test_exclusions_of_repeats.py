@@ -165,6 +165,13 @@ def allergy(name, year):
     return json.dumps(resource).encode()
 
 
+@pytest.mark.parametrize("name", ["Other (see comments)", "Unknown"])
+async def test_a_hidden_entry_without_a_real_name_hides_no_later_one(town, name):
+    town.exclude(records=(await town.ingest(allergy(name, 2018)),))
+
+    assert await town.can_read(await town.ingest(allergy(name, 2022)))
+
+
 async def test_a_hidden_allergy_stays_hidden_when_it_is_recorded_again_and_others_do_not(town):
     town.exclude(
         records=(await town.ingest(allergy("Heparin", 2019)), await town.ingest(allergy("Drug allergy", 2018)))
