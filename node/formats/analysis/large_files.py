@@ -25,8 +25,11 @@ _ATTACHMENT = re.compile(rb"[A-Za-z0-9+/=\\]{1000,}")
 _ESCAPE = re.compile(rb"\\[nr]?")
 
 
-def read_stream_as_resource(chunks: Iterable[bytes]) -> dict[str, Any] | None:
-    """Like ``read_file_as_resource``, for a file of any size. It consumes no more chunks than it needs."""
+def read_stream_as_resource(chunks: Iterable[bytes], *, skips_large_zip: bool = False) -> dict[str, Any] | None:
+    """Like ``read_file_as_resource``, for a file of any size. It consumes no more chunks than it needs.
+
+    A zip archive needs all of them. With ``skips_large_zip``, a large one gives None instead.
+    """
     rest = iter(chunks)
     content = bytearray()
     for piece in rest:
@@ -34,6 +37,8 @@ def read_stream_as_resource(chunks: Iterable[bytes]) -> dict[str, Any] | None:
         if len(content) >= BEGINNING_BYTES and not is_classifiable(bytes(content[:BEGINNING_BYTES])):
             return None
         if len(content) > RESOURCE_BYTES_MAX:
+            if skips_large_zip and content.startswith(ZIP):
+                return None
             outline = LargeFileOutline()
             outline.add(bytes(content))
             while outline.wants_more and (more := next(rest, None)) is not None:

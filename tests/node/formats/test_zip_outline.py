@@ -6,6 +6,7 @@ from zipfile import ZIP_BZIP2, ZIP_DEFLATED, ZIP_STORED, ZipFile
 
 import pytest
 
+from node.formats.analysis.large_files import read_stream_as_resource
 from node.formats.analysis.zip_outline import ZipOutline
 from node.formats.conversion.dicom_studies import convert_studies
 from tests.support.clinical_files import dicom, zipped
@@ -61,6 +62,15 @@ def test_an_archive_is_not_unpacked_beyond_a_hundred_times_its_size(monkeypatch)
     monkeypatch.setattr("node.formats.analysis.zip_outline.RESOURCE_BYTES_MAX", 10_000)
 
     assert not outline_of(zipped(bytes(1 << 20))).is_complete
+
+
+def test_a_large_archive_can_be_skipped_without_reading_its_end(monkeypatch):
+    monkeypatch.setattr("node.formats.analysis.large_files.RESOURCE_BYTES_MAX", 10_000)
+    chunks = iter((study()[:20_000], b"end"))
+
+    assert read_stream_as_resource(chunks, skips_large_zip=True) is None
+    assert [*chunks] == [b"end"]
+    assert read_stream_as_resource([zipped(image("CT head"))], skips_large_zip=True)
 
 
 def test_the_unread_rest_of_a_study_is_a_gap():

@@ -229,9 +229,10 @@ class SearchIndex(Worker[bytes]):
     def _opened(self, index_entry: SearchIndexEntry) -> SearchFields:
         pieces = self._held.content(index_entry.record, self._entry(index_entry.record))
         first = next(filter(None, pieces), b"")
+        chunks = joined([first], pieces)
         try:
-            # A search does not look into PDFs, so their other chunks are not needed.
-            resource = None if first.startswith(PDF) else read_stream_as_resource(joined([first], pieces))
+            # A search does not look into PDFs, and no chart may wait until gigabytes of images are unpacked.
+            resource = None if first.startswith(PDF) else read_stream_as_resource(chunks, skips_large_zip=True)
         except FhirError:
             return AMBIGUOUS
         return search_fields_of(resource, index_entry.categories)
