@@ -60,7 +60,7 @@ def complete_allergy(resource: Json, passage: Passage) -> Json:
     allergen = resource["code"]
     if "verificationStatus" in resource or is_no_known_allergy(allergen):
         return resource
-    coded = concept_name(allergen)
+    coded = " ".join(concept_name(allergen).split())
     written = passage.cell_under(_ALLERGEN_HEADING)
     is_named_alike = name_stem(written) in coded.casefold() or name_stem(coded) in written.casefold()
     if _is_informative(written) and not is_named_alike:

@@ -29,6 +29,10 @@ def test_an_allergy_has_the_substance_of_its_row(written, name):
     assert allergy("Ecpirin", written, "Hives")["code"]["text"] == name
 
 
+def test_blanks_make_no_other_substance():
+    assert "(" not in allergy("Penicillin  G", "Penicillin G")["code"]["text"]
+
+
 @pytest.mark.parametrize(("written", "reactions"), [("Hives", ["Hives"]), ("Not recorded", []), ("--", [])])
 def test_an_allergy_without_a_coded_reaction_has_that_of_its_row(written, reactions):
     assert reactions_of(allergy("Latex", "Latex", written)) == reactions
