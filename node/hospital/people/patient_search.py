@@ -303,6 +303,10 @@ class PatientSearch:
         self._discoveries[who] += 1
         return self._discoveries[who] <= DISCOVERIES_PER_HOUR
 
+    def seconds_until_new_quotas(self) -> int:
+        """Return how long somebody who has reached an hourly limit must wait."""
+        return _HOUR_MS // 1000 - self._context.wall_ms() % _HOUR_MS // 1000
+
     def _renew_quotas(self) -> None:
         if self._hour != (hour := self._context.wall_ms() // _HOUR_MS):
             self._hour = hour

@@ -245,7 +245,8 @@ class MrnRoutes:
             # Care must not stop for this log: the ledger has each read.
             log.error("a look-up by %s, who may read that chart, is not logged: %s", encode_did(did), error)
         except PatientSearchError as error:
-            raise ProblemError(429, error.code, str(error), field="number") from None
+            wait_s = services.patient_search.seconds_until_new_quotas()
+            raise ProblemError(429, error.code, str(error), field="number", retry_after_s=wait_s) from None
 
     async def _owner_of_foreign_id(self, identifier: str) -> bytes | None:
         try:

@@ -82,7 +82,8 @@ class IdentityWorklistRoutes:
                 await services.patient_search.log_question(by, chart)
                 await services.ehr.discovery.ask_hospital(chart, member, by)
         except PatientSearchError as error:
-            raise ProblemError(429, error.code, str(error), field=error.field) from None
+            wait_s = services.patient_search.seconds_until_new_quotas()
+            raise ProblemError(429, error.code, str(error), field=error.field, retry_after_s=wait_s) from None
         except PatientDiscoveryError as error:
             raise ProblemError(409, "patient.not_discoverable", str(error)) from None
         log.info("%s has asked %s for a patient's chart", by, member)

@@ -1,23 +1,26 @@
 """Each look-up of a person is in the search log with who asked, and under the limits of searches."""
 
+from datetime import date
+
 import pytest
 
 from caretrace.keys.did import encode_did
 from node.hospital.people import patient_search
 from node.hospital.people.search_log import PatientSearchLog, SearchLogError
+from node.servers.gateway.token_socket import QUEUE_S
 from tests.support.two_ehrs import in_region
 
 pytestmark = pytest.mark.slow
 
 
 def logged(site):
-    search = site.node.patient_search
-    return [*search.search_log.read(search.today, search.today)][::-1]
+    return [*site.node.patient_search.search_log.read(date.min, date.max)][::-1]
 
 
 @in_region
 async def test_identifiers_are_logged_once_and_limited_except_for_a_clinicians_patients(north, monkeypatch):
     monkeypatch.setattr(patient_search, "NUMBERS_PER_HOUR", 2)
+    monkeypatch.setattr(patient_search, "_HOUR_MS", 1 << 60)  # The counts would begin again at a full hour.
     await north.register_with_key("101", "Ada Berg")
     await north.admit("104", "Bruno Klee")
     gateway = await north.gateway()
@@ -27,9 +30,12 @@ async def test_identifiers_are_logged_once_and_limited_except_for_a_clinicians_p
 
     async def look_up(mrn):
         query = {"sourceIdentifier": f"{north.system}|{mrn}"}
-        return (await gateway.send("ito", "GET", "/Patient/$ihe-pix", params=query)).status_code
+        return await gateway.send("ito", "GET", "/Patient/$ihe-pix", params=query)
 
-    assert [await look_up(each) for each in ("101", "101", "102", "103", "105")] == [200, 200, 404, 429, 200]
+    responses = [await look_up(each) for each in ("101", "101", "102", "103", "105")]
+
+    assert [each.status_code for each in responses] == [200, 200, 404, 429, 200]
+    assert int(responses[3].headers["retry-after"]) > QUEUE_S, "otherwise the gateway keeps asking its node"
     entries = logged(north)[before:]
     assert [(each.number[-3:], len(each.found)) for each in entries] == [("101", 1), ("102", 0), ("105", 1)]
     assert all(each.who.startswith("did:") for each in entries)
