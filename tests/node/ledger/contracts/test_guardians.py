@@ -9,6 +9,7 @@ from caretrace.protocol.people import (
     GuardianAppointed,
     GuardianshipEnded,
 )
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts.signers import DELEGATES, GUARDIANS
 from tests.support.fixtures.guardians_fixtures import DORA, SCOPES, appoint, end
 from tests.support.governance_ledger import vote_out
@@ -43,7 +44,14 @@ def test_a_guardian_attested_by_two_hospitals_reads_and_grants_until_the_end(sto
     assert read(story) == "identity.not_practitioner"
 
 
-@pytest.mark.parametrize(("member", "again"), [("north", "delegation.not_found"), ("south", "guardian.not_found")])
+@pytest.mark.parametrize(
+    ("protocol_version", "member", "again"),
+    [
+        (1, "north", "guardian.not_found"),
+        (RELEASED, "north", "delegation.not_found"),
+        (RELEASED, "south", "guardian.not_found"),
+    ],
+)
 def test_either_hospital_ends_it_and_nobody_elses(story: Story, member: str, again: str) -> None:
     appoint(story)
 

@@ -3,6 +3,7 @@ import pytest
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.record import RecordAmended
 from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.contracts import record as rules
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
@@ -82,8 +83,11 @@ def test_before_protocol_version_3_a_record_has_at_most_64_versions() -> None:
     assert story.amend(corrected_often(story, 64)[-1]).code == "record.too_many_versions"
 
 
-def test_from_version_3_on_all_versions_stay_listed_up_to_a_far_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    story = RecordStory()
+@pytest.mark.parametrize("version", [3, RELEASED])
+def test_from_version_3_on_all_versions_stay_listed_up_to_a_far_limit(
+    monkeypatch: pytest.MonkeyPatch, version: int
+) -> None:
+    story = RecordStory(version=version)
     monkeypatch.setattr(rules, "PAGED_VERSIONS_MAX", 130)
 
     versions = corrected_often(story, 130)

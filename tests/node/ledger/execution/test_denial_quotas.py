@@ -7,6 +7,7 @@ from caretrace.protocol.access import AccessDenied, RequestAccess, RequestReads,
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.transaction import Transaction, derived_id
+from caretrace.protocol.versions import RELEASED
 from node.ledger.execution.includable import (
     AdmissionError,
     BlockInvalidError,
@@ -181,8 +182,9 @@ def test_a_program_that_requests_many_refused_records_at_once_is_told_to_request
     assert [together(each) for each in groups] == ["access.too_many", "ok", "access.too_many", "ok"]
 
 
-def test_from_version_3_on_refusals_block_nothing_and_only_each_doubling_is_in_the_trail() -> None:
-    story = Story()
+@pytest.mark.parametrize("version", [3, RELEASED])
+def test_from_version_3_on_refusals_block_nothing_and_only_each_doubling_is_in_the_trail(version: int) -> None:
+    story = Story(version=version)
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",)))
 
     refused = ordered(story, asks(story, 200, purpose="HMARKT"))
@@ -221,9 +223,7 @@ def test_twenty_refused_calls_of_64_records_leave_32_lines_and_one_for_each_doub
 
 
 def test_more_people_of_a_member_that_is_beyond_its_limit_add_only_its_doublings() -> None:
-    story = Story(
-        Parameters(denials_per_pair_max=2, denials_per_member_max=4),
-    )
+    story = Story(Parameters(denials_per_pair_max=2, denials_per_member_max=4))
     records = [story.add_record("laboratory") for _ in range(4)]
     staff = [Actor(f"asker {n}") for n in range(8)]
     for each in staff:
@@ -235,9 +235,7 @@ def test_more_people_of_a_member_that_is_beyond_its_limit_add_only_its_doublings
 
 
 def test_a_call_that_permits_a_record_cannot_hide_a_doubling() -> None:
-    story = Story(
-        Parameters(denials_per_pair_max=2),
-    )
+    story = Story(Parameters(denials_per_pair_max=2))
     story.grant(provision(practitioners=(story.ben.key,), purposes=("TREAT",), categories=("condition",)))
     granted = story.add_record("condition")
     shut = story.add_record("laboratory")
