@@ -8,9 +8,9 @@ from caretrace.protocol.versions import RELEASED
 from testnet.fhir_client import FhirClient
 from testnet.histories import codes
 from tests.support.browser import browsing
-from tests.support.patience import until
 from tests.support.pilot_pages import open_chart_at_south
 from tests.support.running_network import running_network
+from tests.support.settled_charts import UnhurriedReader, await_charts
 from tests.support.tour_visitor import TourClient
 
 pytestmark = pytest.mark.cluster
@@ -20,12 +20,13 @@ pytestmark = pytest.mark.cluster
 def pilot(tmp_path_factory):
     folder = tmp_path_factory.mktemp("pilot") / "net"
     with running_network(folder, "--pilot", "--protocol", str(RELEASED), has_people=True) as network:
+        await_charts(network)
         yield network
 
 
 def search_rosa_at_south(pilot, kind, query=""):
     south = pilot.ask("testnet", "status")["nodes"][1]
-    with closing(FhirClient(south["fhir"], south["token"])) as physician:
+    with closing(UnhurriedReader(south["fhir"], south["token"])) as physician:
         return list(physician.matches(f"/{kind}?patient.identifier=urn:oid:2.999.2%7CS8001&{query}"))
 
 
@@ -38,7 +39,7 @@ def test_a_physician_at_south_finds_what_north_has_sent_by_mllp_and_ccda_beside_
     (allergy, *_) = search_rosa_at_south(pilot, "AllergyIntolerance")
 
     assert allergy["code"]["coding"][0]["code"] == codes.CEFTRIAXONE.code
-    until(lambda: creatinine_of_rosa(pilot) == {0.9, 2.6, 2.1, 1.6})
+    assert creatinine_of_rosa(pilot) == {0.9, 2.6, 2.1, 1.6}
     for name in ("north", "south"):
         assert pilot.ask("source", "problems", "--node", name)["problems"] == []
 

@@ -12,12 +12,12 @@ import tomlkit
 
 from node.home import Home
 from testnet.chart_page import ChartPageClient
-from testnet.cluster import await_gateways, choose_ports, gateway_pid, physician_token, read_metrics, start_gateways
+from testnet.cluster import await_gateways, choose_ports, gateway_pid, physician_token, start_gateways
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import send_by_mllp, vote_for_treatment_based_access
-from testnet.fhir_client import FhirClient
 from tests.support.past_release import RELEASE_0_8, past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
+from tests.support.settled_charts import UnhurriedReader, await_charts
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -79,9 +79,10 @@ class Hospital:
     def ask(self, *arguments: str) -> dict:
         return self.network.ask(*arguments, "--node", self.name)
 
-    def physician(self) -> closing[FhirClient]:
+    def physician(self) -> closing[UnhurriedReader]:
         place = self.network.place(self.name)
-        return closing(FhirClient(f"http://{place.gateway}/fhir", physician_token(self.network.cluster, place, 0)))
+        token = physician_token(self.network.cluster, place, 0)
+        return closing(UnhurriedReader(f"http://{place.gateway}/fhir", token))
 
     def search(self, kind: str) -> list[dict]:
         """Return the matches on all pages, which must name no gap."""
@@ -92,14 +93,6 @@ class Hospital:
         return found
 
 
-def wait_until_idle(network: RunningNetwork) -> None:
-    def is_idle(name: str) -> bool:
-        is_connected = all(peer["connected"] for peer in network.status(name)["peers"])
-        return is_connected and not read_metrics(network.place(name))['work_pending{follower="conversions"}']
-
-    until(lambda: network.is_level() and all(map(is_idle, MRNS)) and network.is_level(), every_s=0.3)
-
-
 def upgrade_gateway(network: RunningNetwork, name: str, processes: ExitStack) -> None:
     os.kill(gateway_pid(network.cluster, network.place(name)), signal.SIGKILL)
     until(lambda: [processes.enter_context(each) for each in start_gateways(network.cluster)])
@@ -107,7 +100,7 @@ def upgrade_gateway(network: RunningNetwork, name: str, processes: ExitStack) ->
 
 
 def read_in_both_directions(north: Hospital, south: Hospital) -> None:
-    wait_until_idle(north.network)
+    await_charts(north.network)
     for reader, other in ((north, south), (south, north)):
         values = [each["valueQuantity"]["value"] for each in reader.search("Observation")]
         assert sorted(values) == sorted((*north.results.values(), *south.results.values()))
@@ -142,7 +135,7 @@ def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(tmp_pat
         vote_for_treatment_based_access(DemoRunner(folder), old.cluster)
         for each in hospitals:
             each.connect_feed()
-        wait_until_idle(old)
+        await_charts(old)
         for each in hospitals:
             each.send_adt("A01")
             each.send_result(1)

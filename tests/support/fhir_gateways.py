@@ -35,16 +35,19 @@ class PresentChain(LiveChain):
 
     def wall_ms(self) -> int:
         """The machine's time, or a later one to which a test has moved the chain."""
-        self.time_ms = max(self.time_ms, int(time.time() * 1000))
+        # Threads call this too, and must not write back a time from before the newest block.
+        if (now_ms := int(time.time() * 1000)) > self.time_ms:
+            self.time_ms = now_ms
         return self.time_ms
 
 
 class Hospital:
     """One hospital's gateway, asked over HTTP; what it answers must be valid R4, and follow the profiles it claims."""
 
-    def __init__(self, client: httpx.AsyncClient, provider: OpenIdProvider) -> None:
+    def __init__(self, client: httpx.AsyncClient, provider: OpenIdProvider, chain: LiveChain) -> None:
         self.client = client
         self.provider = provider
+        self._chain = chain
         self._programs: dict[str, str] = {}
 
     async def token(self, who: str, **claims: Any) -> str:
@@ -55,9 +58,10 @@ class Hospital:
             await self.renew_token(who)
         return self._programs[who]
 
-    async def renew_token(self, program: str, **claims: Any) -> None:
-        """Log a program in, with other claims in its assertion."""
-        answer = await self.client.post(f"{URL}/services/token", data=token_form(program, **claims))
+    async def renew_token(self, program: str) -> None:
+        """Log a program in by the node's clock. The faster the machine, the further the blocks have moved it ahead."""
+        now_s = self._chain.wall_ms() // 1000
+        answer = await self.client.post(f"{URL}/services/token", data=token_form(program, iat=now_s, exp=now_s + 200))
         assert answer.status_code == 200, answer.text
         self._programs[program] = answer.json()["access_token"]
 
@@ -116,5 +120,5 @@ async def gateway_of(
     async with letting_logins_in(services, provider, folder, **settings):
         app = create_gateway(folder / "gateway.sock", drafts, folder, chain.wall_ms)
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), timeout=60) as client:
-            yield Hospital(client, provider)
+            yield Hospital(client, provider, chain)
     drafts.close()

@@ -59,10 +59,8 @@ class HistoryRoute:
             await self.region.settle()
 
     async def _log_in_laboratory(self, site):
-        # Each block moves the chain's clock ahead of the machine's.
-        now_s = self.region.chain.wall_ms() // 1000
         gateway = await site.gateway()
-        await gateway.renew_token(LABORATORY, iat=now_s, exp=now_s + 200)
+        await gateway.renew_token(LABORATORY)
         return gateway
 
     async def _send_to_gateway(self, site, visit):

@@ -7,11 +7,11 @@ from contextlib import closing
 import pytest
 
 from testnet.cluster import read_metrics
-from testnet.fhir_client import FhirClient
 from testnet.pilot.feeds import MllpSender
 from tests.support.clinical_files import hl7_message
 from tests.support.patience import PATIENCE_S, until
 from tests.support.running_network import running_network
+from tests.support.settled_charts import UnhurriedReader, await_charts
 
 pytestmark = pytest.mark.cluster
 
@@ -25,9 +25,10 @@ def result(value, about):
     return hl7_message("ORU^R01", *segments, person=about).decode()
 
 
-def values_in_chart(north, number):
+def values_in_chart(network, number):
     """A gap is an entry without a value."""
-    with closing(FhirClient(north["fhir"], north["token"])) as physician:
+    north = network.ask("testnet", "status")["nodes"][0]
+    with closing(UnhurriedReader(north["fhir"], north["token"])) as physician:
         pages = physician.pages(f"/Observation?patient.identifier=urn:oid:2.999.1%7CN{number}&_count=100")
         found = [each["resource"] for page in pages for each in page.get("entry", ())]
     return sorted(each.get("valueQuantity", {}).get("value", -1) for each in found)
@@ -53,8 +54,7 @@ def test_each_result_is_there_exactly_once(tmp_path, count, patients, outage_s):
             return read_metrics(network.place("north"))[name]
 
         def await_idle():
-            backlogs = ("inbox_waiting", 'work_pending{follower="conversions"}')
-            until(lambda: not any(map(metric, backlogs)), PATIENCE_S + count, every_s=0.5)
+            await_charts(network, PATIENCE_S + count)
 
         for number in range(patients):
             feed.send(hl7_message("ADT^A01", f"PV1|1|I{'|' * 17}V{number}", person=person(number)).decode())
@@ -78,6 +78,10 @@ def test_each_result_is_there_exactly_once(tmp_path, count, patients, outage_s):
                 network.signal(name, signal.SIGCONT)
         feed.send(result(count, person(0, "Greta")))
         await_idle()
+        # The node tries each parked message once more, at a read or else at a time of its own.
+        for number in (0, 1):
+            assert -1 in values_in_chart(network, number)
+        await_idle()
 
         *doubtful, stray = at_north("source", "inbox")["messages"]
         assert {(each["state"], *each["numbers"]) for each in doubtful} == {("parked", "urn:oid:2.999.1|N1")}
@@ -92,7 +96,6 @@ def test_each_result_is_there_exactly_once(tmp_path, count, patients, outage_s):
         at_north("patient", "worklist", "--same", task["task"])
         await_idle()
 
-        north = network.ask("testnet", "status")["nodes"][0]
         for number in range(patients):
-            assert values_in_chart(north, number) == [*range(number, count, patients)]
+            assert values_in_chart(network, number) == [*range(number, count, patients)]
         assert at_north("source", "inbox")["messages"] == []

@@ -17,9 +17,9 @@ pytestmark = pytest.mark.cluster
 
 
 def test_a_node_runs_while_its_ports_for_metrics_and_hl7_are_taken_and_opens_them_later(tmp_path_factory):
-    metrics = ("127.0.0.1", free_port())
-    mllp = ("127.0.0.1", free_port())
     with running_network(tmp_path_factory.mktemp("u"), "--nodes", "1", "--allow-fewer-than-four") as network:
+        metrics = ("127.0.0.1", free_port())
+        mllp = ("127.0.0.1", free_port())
         file = network.place("north").home / "config.toml"
         settings = {
             ("metrics_tcp",): f"127.0.0.1:{metrics[1]}",

@@ -6,10 +6,9 @@ import pytest
 
 from caretrace.protocol.versions import RELEASED
 from cli.settings_file import with_settings
-from testnet.fhir_client import FhirClient
 from tests.support.browser import browsing
-from tests.support.patience import until
 from tests.support.running_network import running_network
+from tests.support.settled_charts import UnhurriedReader, await_charts
 
 pytestmark = pytest.mark.cluster
 LAPTOP = (1366, 768)
@@ -26,7 +25,7 @@ def sites(tmp_path_factory):
         config = folder / "south" / "config.toml"
         config.write_text(with_settings(config.read_text(), {("gateway", "launch_origins"): [north["pages"]]}))
         network.restart("south")
-        until(network.is_level)
+        await_charts(network)
         yield south | {"ehr_page": north["pages"], "other_page": south["pages"]}
 
 
@@ -71,7 +70,7 @@ def test_a_link_from_another_origin_reads_nothing_and_an_unknown_mrn_is_named(si
 
 
 def test_her_summary_has_ward_orders_only_in_its_narrative_beside_the_text_of_the_list(sites):
-    with closing(FhirClient(sites["fhir"], sites["token"])) as physician:
+    with closing(UnhurriedReader(sites["fhir"], sites["token"])) as physician:
         profile = "http://hl7.org/fhir/uv/ips/StructureDefinition/Composition-uv-ips"
         bundle = physician.ask(f"/Patient/$summary?identifier=urn:oid:2.999.2%7CS8001&profile={profile}")
 

@@ -1,5 +1,6 @@
 """A new result, a search and an overview take no more work in a long chart, and the overview stays right."""
 
+import time
 from collections import Counter
 from contextlib import contextmanager
 from itertools import count
@@ -40,7 +41,7 @@ async def town(tmp_path):
 
         async def overview(which):
             request = client.build_request("GET", f"/v1/records?patient={DID}&overview={which}")
-            request.headers.update(signature(BEN, request, created=started_s + 1))
+            request.headers.update(signature(BEN, request, created=max(started_s + 1, int(time.time()))))
             response = await client.send(request)
             assert response.is_success, response.text
             return response.json()

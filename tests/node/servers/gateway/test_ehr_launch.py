@@ -12,7 +12,7 @@ HOUR_S = 3600
 
 async def follow_link(ward, user, age_s=HOUR_S):
     """Return the browser and where it ends, if Dr Ito logged in at the provider some time ago."""
-    ward.provider.id_claims = {"upn": "k.ito", "auth_time": ward.chain.time_s - age_s}
+    ward.provider.id_claims = {"upn": "k.ito", "auth_time": int(ward.provider.now_s()) - age_s}
     pc = await ward.pc()
     return pc, await pc.log_in("ito", path=f"/login?user={user}", age=age_s)
 

@@ -97,7 +97,9 @@ async def test_a_node_that_waits_for_the_login_provider_does_not_count_as_hangin
 async def test_a_node_that_dies_during_a_request_is_worth_a_retry_and_another_program_is_not(tmp_path, sent, status):
     async def die(stream):
         async with stream:
-            await stream.receive_some(4096)
+            async for received in stream:
+                if received.endswith(b"}"):  # Closing before the request's end would reset the connection.
+                    break
             await stream.send_all(sent)
 
     async with listening(tmp_path / "node.sock", die) as node:
