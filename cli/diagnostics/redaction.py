@@ -12,8 +12,8 @@ from pathlib import Path
 
 HIDDEN = "…"
 _PACKAGES = ("caretrace", "cli", "consensus", "node", "storage")
-_CLINICAL = "node/formats/"
-"""Its texts include the names of diagnoses and medicines."""
+_CLINICAL = ("node/formats/", "caretrace/protocol/codes.py")
+"""Their texts include the names of diagnoses, medicines and sensitive topics."""
 _PLACEHOLDER = re.compile(r"%[0-9.]*[sdrgf]|\{\w*\}")
 _WORDS_MIN = 2
 _SINGLE_WORDS = ("", "connected", "ready", "stopping")

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from caretrace.protocol.codes import SENSITIVITIES
 from cli.commands import doctor
 from cli.diagnostics.bundle import redact_log
 from cli.diagnostics.redaction import redact
@@ -42,6 +43,12 @@ def test_a_log_keeps_its_times_texts_and_code_lines_and_loses_all_values(form):
 
 def test_a_message_inside_a_message_is_kept_without_its_values():
     assert redact(f"{MESSAGE}the EHR cannot be read: {PERSON}") == f"{MESSAGE}the EHR cannot be read: …"
+
+
+def test_a_sensitive_topic_is_hidden_although_it_is_one_of_the_programs_texts():
+    topics = [name for _, name in SENSITIVITIES.values()]
+
+    assert [each for each in topics if each in redact(MESSAGE + each)] == []
 
 
 def test_the_bundle_of_a_stopped_node_has_no_person_and_no_secret_and_replaces_no_file(tmp_path, monkeypatch):
