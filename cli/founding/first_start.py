@@ -95,7 +95,11 @@ def _decide_sharing(me: JoiningMember, options: NewHospitalOptions, hospitals: S
         discard_typed_input()
         print_status(ABOUT_SHARING)
         shares = ask_briefly("Share for treatment, yes or no", click.BOOL, "Type yes or no.", _ANSWER_S)
-    if shares:
+    if me.has_joined and me.config.register_without_key and me.config.discovery_partners:
+        # A repeat must not bring back a founder that the operator has since removed from the partners.
+        if shares is False:
+            print_status("! --share-for-treatment no does not stop sharing. See docs/operating/found-and-join.md")
+    elif shares:
         save_sharing_settings(me.home, hospitals)
     elif shares is not None:
         save_settings(me.home, {"expect_sharing": False})

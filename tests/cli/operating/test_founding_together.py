@@ -2,6 +2,7 @@
 
 import pty
 import re
+import select
 import socket
 import sys
 from collections.abc import Callable, Iterator, Sequence
@@ -271,6 +272,7 @@ def test_a_founder_shares_only_after_a_yes_to_that_question(call: Call, monkeypa
     north = call.homes["north"]
     with open(keyboard, "wb", buffering=0) as keys, open(terminal) as stdin:
         keys.write(b"yes\n")  # Meant for the six words.
+        select.select([stdin], [], [], PATIENCE_S)
         monkeypatch.setattr(sys, "stdin", stdin)
         monkeypatch.setattr(first_start, "has_terminal", lambda: True)
         monkeypatch.setattr(first_start, "print_status", lambda _: keys.write(typed))

@@ -8,7 +8,7 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import load_file
 from caretrace.protocol.versions import FOUNDING
 from cli.founding.invitation import Invitation
-from cli.home import load_card
+from cli.home import load_card, save_settings
 from node.home import Home, load_config
 from tests.support.fixtures.homes_and_founding_fixtures import NAMES, founded, init
 from tests.support.full_disk import files_no_larger_than
@@ -347,3 +347,22 @@ def test_a_founding_is_repeated_only_for_the_same_network(tmp_path: Path) -> Non
         invitation = Invitation("founding", "/ip4/127.0.0.1/tcp/4101", node_key)
         assert exit_code("join", invitation.text(), "--if-needed") == code
     assert not load_config(Home(tmp_path / "north"), {}).register_without_key
+
+
+def test_a_repeated_founding_keeps_the_partners_and_says_that_a_no_stops_nothing(tmp_path: Path) -> None:
+    founded(tmp_path).rename(tmp_path / "north/genesis.json")
+    home = Home(tmp_path / "north")
+
+    def repeat(answer: str) -> str:
+        options = ("--home", "north", "--no-start", "--if-needed", "--share-for-treatment", answer)
+        done = caretrace("found", "--wait", "4", *options, folder=tmp_path, more={"PATH": ""})
+        assert done.returncode == 0, done.stderr
+        return done.stderr
+
+    repeat("yes")
+    assert load_config(home, {}).discovery_partners == ("east", "south", "west")
+    save_settings(home, {"discovery_partners": ("east",)})
+    before = home.config_file.read_bytes()
+
+    assert ["does not stop sharing" in repeat(each) for each in ("yes", "no")] == [False, True]
+    assert home.config_file.read_bytes() == before

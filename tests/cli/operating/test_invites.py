@@ -107,3 +107,17 @@ def test_a_founder_takes_an_invite_to_find_members_whose_keys_have_changed(
     join(folder, invited.with_name("south.invite"))
 
     assert load_invite(home.invite_file.read_bytes()).invite.name == "south"
+
+
+def test_a_script_repeats_a_join_in_either_form_and_changes_nothing(invited: Path, tmp_path: Path) -> None:
+    folder = tmp_path / "elsewhere"
+    folder.mkdir()
+    init(folder)
+    chain_id = join(folder, invited)["chain_id"]
+    before = {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+
+    for form in (str(invited), "--wait"):
+        options = ("--home", "harbour", "--no-start", "--if-needed", "--json")
+        assert answer_of(caretrace("join", form, *options, folder=folder, more={"PATH": ""}))["chain_id"] == chain_id
+
+    assert {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()} == before

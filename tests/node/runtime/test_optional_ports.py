@@ -1,0 +1,42 @@
+"""A node waits for an address that its machine does not have yet."""
+
+import httpx
+import pytest
+import trio
+from starlette.responses import PlainTextResponse
+from starlette.routing import Route, Router
+
+from node.runtime import optional_ports, process
+from node.servers.api.server import ListenError, listen_tcp
+from tests.support.libp2p_members import free_port
+from tests.support.patience import PATIENCE_S
+
+pytestmark = pytest.mark.slow
+
+
+async def test_http_is_served_once_the_machine_has_its_address(monkeypatch):
+    address = ("127.0.0.1", free_port())
+    ports = optional_ports.OptionalPorts()
+    is_open = trio.Event()
+    stop = trio.Event()
+
+    def listen_after_the_warning(host, port):
+        if "http_tcp" not in ports.warnings:
+            raise ListenError("Cannot assign requested address")
+        is_open.set()
+        return listen_tcp(host, port)
+
+    monkeypatch.setattr(process, "listen_tcp", listen_after_the_warning)
+    monkeypatch.setattr(optional_ports, "listen_tcp", listen_after_the_warning)
+    monkeypatch.setattr(optional_ports, "RETRY_S", 0)
+    assert process._listen_for_http(address) is None
+    server = process._Server("http_tcp", Router([Route("/", PlainTextResponse("served"))]), address)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(process._serve, server, ports, stop)
+        await is_open.wait()
+        async with httpx.AsyncClient(trust_env=False, timeout=PATIENCE_S) as client:
+            response = await client.get(f"http://127.0.0.1:{address[1]}/")
+        stop.set()
+
+    assert (response.text, ports.warnings) == ("served", {})
