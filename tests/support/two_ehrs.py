@@ -50,6 +50,7 @@ class Site:
         node.registrar.is_on = settings.pop("register_without_key", True)
         source = EhrSettings(fhir=self.ehr.base, fresh_seconds=3600, searches=(ALLERGY, DIAGNOSIS))
         usual = {"patient_number_system": self.system, "national_identifier_system": NATIONAL, "source": source}
+        usual["expect_sharing"] = False  # Most tests give a site no partners.
         node.source = node.new_source(Config(name=self.name, listen=(), **usual | settings), sleep=lambda _: None)
         region.chain.followers += node.source.workers
         self._gateway: Hospital | None = None

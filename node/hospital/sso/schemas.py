@@ -395,7 +395,8 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
     ``unsorted`` are all that may match at custodians who have not sorted theirs. Only their content tells their place.
     ``gaps`` say what the hospitals have not copied from their EHRs, and ``ehr_copies`` when they last asked them.
     ``unanswered`` are custodians who have not sorted their records, and have more than a page. They are gaps too.
-    The chart is listed as it was after the block ``height``.
+    The chart is listed as it was after the block ``height``. ``asked_nobody``: this hospital has no partners to ask for
+    the patient's other charts.
     """
 
     sorted: tuple[Candidate, ...]
@@ -405,6 +406,7 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
     ehr_copies: tuple[EhrCopy, ...] = ()
     height: int = 0
     unanswered: tuple[str, ...] = ()
+    asked_nobody: bool = False
 
 
 class DemographicsRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

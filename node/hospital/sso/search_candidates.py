@@ -103,6 +103,7 @@ async def list_search_candidates(services: NodeServices, user: LoggedInPerson, a
         ehr_copies=tuple(ehr_copies),
         height=hits.height,
         unanswered=tuple(hits.unanswered),
+        asked_nobody=await services.ehr.discovery.has_asked_nobody(patient),
     )
     await add_custodian_fields(services, [each.entry for each in (*response.sorted, *response.unsorted) if each.entry])
     return response

@@ -51,6 +51,7 @@ class SearchGaps:
     Attributes:
         as_of: when each hospital has last asked its EHR.
         is_counted: the matches can be counted, although something is missing.
+        asked_nobody: no other hospital was asked for its chart of the patient.
     """
 
     def __init__(self, kind: str) -> None:
@@ -60,6 +61,7 @@ class SearchGaps:
         self.as_of: dict[str, str] = {}
         self._refusal: ProblemError | None = None
         self.is_counted = True
+        self.asked_nobody = False
 
     @property
     def refusal(self) -> ProblemError | None:
@@ -92,6 +94,13 @@ class SearchGaps:
         gap = RecordGap(member=member, cause="unknown", types=[])
         detail = "this link is old, so records that have changed since may be missing or repeated. Search again"
         self._issues["search.old_link", member] = _Issue(gap, detail)
+
+    def explain_empty_result(self, member: str) -> None:
+        """Say if no other hospital was asked. That holds for most charts of ``member``, so only empty results warn."""
+        if self.asked_nobody:
+            gap = RecordGap(member=member, cause="unknown", types=[])
+            detail = f"{member} has asked no other hospital for its chart of this patient; ask the registration desk"
+            self._issues["search.not_asked", member] = _Issue(gap, detail)
 
     def members_with(self, cause: str) -> list[str]:
         """Return the hospitals whose EHR has a gap with a cause."""

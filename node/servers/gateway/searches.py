@@ -165,6 +165,8 @@ class RecordSearchHandlers:
         reports = [(each, page.origins[each["id"]]) for each in page.matches if has_results]
         results = await read_report_results(self._reading, request, reports, page.gaps)
         add_included_resources(request, bundle, page.custodians, results)
+        if page.total == 0:
+            page.gaps.explain_empty_result(request.configuration.member)
         page.gaps.write_into(bundle)
         return fhir_response(bundle)
 
@@ -239,6 +241,7 @@ class ChartSearchScan:
             gaps = [each for each in found.gaps if not self._named or each.as_of or self._named.keys() & each.records]
             result.gaps.add_ehr_gaps(gaps, found.ehr_copies)
             result.gaps.add_unanswered(found.unanswered)
+            result.gaps.asked_nobody |= found.asked_nobody and not self._named
             # A custodian that answers in only some rounds has its records in both lists.
             new = [each for each in (*found.sorted, *found.unsorted) if each.record not in opened]
             opened.update(each.record for each in new)

@@ -47,7 +47,7 @@ from node.hospital.records.release.guardian_limits import ADULT_AGE, age_on
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, is_member_or_successor, latest_successor_or_self
 from node.ledger.contracts.signers import DELEGATES, is_unclaimed_patient
-from node.ledger.contracts.treatment import other_treating_members
+from node.ledger.contracts.treatment import has_other_treating_member, other_treating_members
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
 DESK_WAIT_S = 8.0
@@ -213,6 +213,19 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         """Return the partners whose release could not compare a chart, unless the desk has matched one of theirs."""
         matched = {sponsor_of_chart(self._context.state, each) for each in relations.matched}
         return (self.partners() & relations.too_old) - matched
+
+    async def has_asked_nobody(self, chart: bytes) -> bool:
+        """Tell whether a treated patient was looked for at no other hospital, because no partner is configured."""
+        config = self._config
+        if config.discovery_partners or not (config.expect_sharing and config.patient_number_system):
+            return False
+        state = self._context.state
+        member = self._context.member
+        if sponsor_of_chart(state, chart) != member or self._treatments.current(chart) is None:
+            return False
+        relations = await in_thread(self._relations.relations, chart, reads_only=True)
+        is_asked = relations.discovered_at or relations.to_ask
+        return not is_asked and has_other_treating_member(state, member)
 
     def partners(self) -> set[str]:
         """Return the other hospitals that this one asks for each admitted patient."""
