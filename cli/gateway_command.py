@@ -5,6 +5,7 @@ Operators put options into drop-ins. Up to release 0.8.0, ``setup`` did so too, 
 
 import re
 import shlex
+from collections.abc import Iterable
 
 from node.gateway_config import GatewayConfig
 
@@ -40,6 +41,19 @@ def settings_in_command(command: str) -> dict[str, object]:
         else:
             settings[names[option]] = value
     return settings
+
+
+def without_settings(command: str, settings: Iterable[str]) -> str:
+    """Return a service's command line without the options of these settings."""
+    options = set(map(option_of, settings))
+    kept = []
+    words = iter(shlex.split(command))
+    for word in words:
+        if word in options:
+            next(words, "")
+        elif word.partition("=")[0] not in options:
+            kept.append(word)
+    return shlex.join(kept)
 
 
 def without_generated_command(text: str) -> str:

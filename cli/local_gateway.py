@@ -5,6 +5,8 @@ import shlex
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from caretrace.client.errors import CareTraceError, usage_error
 from cli.addresses import is_port_open
 from cli.gateway_command import (
@@ -13,6 +15,7 @@ from cli.gateway_command import (
     option_of,
     settings_in_command,
     without_generated_command,
+    without_settings,
 )
 from cli.prompts import print_status
 from cli.service import GATEWAY, BackgroundProcess, SystemdService, find_installed_service
@@ -22,6 +25,10 @@ from node.gateway_config import FILE_VARIABLE, GATEWAY_PREFIX, GatewayConfig, pa
 from node.home import Home
 
 _HEADING = "# The settings of the gateway; example-gateway.toml explains all of them.\n"
+_DROP_IN = "setup.conf"
+"""Its name comes after override.conf, which ``systemctl edit`` writes."""
+_REPLACES_COMMAND = "# This replaces the command of the unit and of earlier drop-ins. Change gateway.toml instead.\n"
+_LOW_PORTS = "CapabilityBoundingSet=CAP_NET_BIND_SERVICE\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n"
 # systemctl set-property writes the two names as networks.
 _EVERYBODY = {"any", "0.0.0.0/0", "::/0"}
 _THIS_MACHINE = {"localhost", "127.0.0.0/8", "::1/128"}
@@ -46,8 +53,7 @@ class LocalGateway:
         self.written: set[Path] = set()
         self._script = self.folder / "start.sh"
         self._environment: Mapping[str, str] = self.service.environment if self.service else os.environ
-        self._named_file = settings_in_command(self._command).get("config") or self._environment.get(FILE_VARIABLE)
-        self.file = Path(str(self._named_file or self.folder / "gateway.toml"))
+        self.file = Path(self._file_named_by(self._command) or self.folder / "gateway.toml")
         self._first_text = _HEADING
         if not self.service:
             self._first_text = with_settings(_HEADING, {("socket",): str(node_socket), ("data",): "data"})
@@ -103,20 +109,24 @@ class LocalGateway:
         changes = {name: value for name, value in settings.items() if getattr(self.config, name) != value}
         if self.is_set_up and not changes:
             return
-        if self.service and not self._named_file:
-            detail = f"the installed {GATEWAY}.service is of an earlier release, and does not read {self.file}"
-            raise usage_error(detail, "replace it with the one in share/caretrace")
-        command = self._command
-        if generated := self._find_generated_file():
-            changes = _options_in(command) | changes
-            command = self._command_without(generated)
+        is_generated = self._has_generated_command()
+        if is_generated:
+            changes = _options_in(self._command) | changes
         text = with_settings(self._text, {(name,): value for name, value in changes.items()})
-        config = self._parse(text, command)
-        self._require_in_force(changes, config, command)
+        if self.service is None:
+            command = "" if is_generated else self._command
+        else:
+            command = self._choose_command(self.service, text, changes, is_generated=is_generated)
+        self._require_in_force(changes, text, command)
         self.store_file(str(self.file.absolute()), text.encode(), is_secret=False)
-        self.config = config
-        if generated:
-            self._retire(generated)
+        self.config = self._parse(text, command)
+        if self.service is None:
+            if not command:
+                self._write_script()
+        elif command != self._command:
+            self._write_drop_in(self.service, command)
+        if is_generated:
+            print_status(f"The gateway's options have moved to {self.file}.")
 
     def find_ignored_lines(self) -> Iterator[str]:
         """Describe the restrictions in the service's drop-ins that have no effect."""
@@ -126,7 +136,9 @@ class LocalGateway:
             if "proxies" in settings_in_command(command) and not self.config.proxies:
                 yield f"--proxy has no effect, because a later drop-in replaces ExecStart. Set proxies in {self.file}"
         allowed = set(self.service.list_setting("IPAddressAllow="))
-        if allowed & _EVERYBODY and allowed - _EVERYBODY - _THIS_MACHINE:
+        # The drop-in of set-property also clears the lists that sort before it.
+        listed = set(" ".join(self.service.settings("IPAddressAllow=")).split())
+        if allowed & _EVERYBODY and listed - _EVERYBODY - _THIS_MACHINE:
             yield f"IPAddressAllow=any cancels your list of networks. See systemctl cat {GATEWAY}, and data-centre.md"
 
     @property
@@ -137,46 +149,93 @@ class LocalGateway:
     def _command(self) -> str:
         if self.service:
             return self.service.setting("ExecStart=")
-        return self._script.read_text("utf-8") if self._script.exists() else ""
+        return _read(self._script)
 
     def _parse(self, text: str, command: str) -> GatewayConfig:
         return parse_gateway_config(text.encode(), self.file, self._environment, _options_in(command))
 
-    def _require_in_force(self, changes: Mapping[str, object], config: GatewayConfig, command: str) -> None:
+    def _file_named_by(self, command: str) -> str:
+        return str(settings_in_command(command).get("config") or self._environment.get(FILE_VARIABLE, ""))
+
+    def _require_in_force(self, changes: Mapping[str, object], text: str, command: str) -> None:
+        config = self._parse(text, command)
         if problem := config.find_problem():
             raise usage_error(problem)
-        for name, value in changes.items():
-            if getattr(config, name) != value:
+        stored = parse_gateway_config(text.encode(), self.file, {}, {})
+        for name in changes:
+            if getattr(config, name) != getattr(stored, name):
                 winner = option_of(name) if name in _options_in(command) else GATEWAY_PREFIX + name.upper()
                 place = f"systemctl edit {GATEWAY}" if self.service else f"in {self._script}, or your environment"
                 raise usage_error(
                     f"the gateway starts with {winner}, which overrides {self.file}", f"remove it: {place}"
                 )
 
-    # --- Installations of release 0.8.0: the first change moves their options into gateway.toml -----------------------
+    # --- Command lines from before gateway.toml: a change of settings makes them give way to it -----------------------
 
-    def _find_generated_file(self) -> Path | None:
-        file = self.service.drop_in("setup.conf") if self.service else self._script
+    def _has_generated_command(self) -> bool:
+        text = _read(self.service.drop_in(_DROP_IN) if self.service else self._script)
         # Only systemd or the shell can expand what an operator has added with these characters.
         is_literal = not any("$" in word or "%" in word for word in gateway_arguments(self._command))
-        return file if is_literal and file.exists() and GENERATED_MARK in file.read_text("utf-8") else None
+        return is_literal and GENERATED_MARK in text
 
-    def _command_without(self, generated: Path) -> str:
-        if self.service is None:
-            return ""
-        unit = self.service.unit.replace(generated.read_text("utf-8"), "")
-        return SystemdService(GATEWAY, unit).setting("ExecStart=")
+    def _choose_command(
+        self, service: SystemdService, text: str, changes: Mapping[str, object], *, is_generated: bool
+    ) -> str:
+        """Return a command with which the changes, and no others, take effect. Prefer one that needs no drop-in."""
+        usual = _command_without_drop_in(service) if is_generated else self._command
+        found = self._parse(text, usual)
+        # A --proxy that the generated command has hidden applies from now on.
+        wanted = replace(self.config, **{"proxies": found.proxies, **changes})
+        if self._file_named_by(usual) and found == wanted:
+            return usual
+        for other in sorted(service.drop_in(_DROP_IN).parent.glob("*.conf")):
+            if other.name > _DROP_IN and SystemdService(GATEWAY, _read(other)).setting("ExecStart="):
+                hint = f"move its options to that file, and add --config {self.file}"
+                raise usage_error(f"the command in {other} would override {self.file}", hint)
+        command = without_settings(self._command, changes)
+        return command if self._file_named_by(command) else f"{command} --config {shlex.quote(str(self.file))}"
 
-    def _retire(self, generated: Path) -> None:
-        text = without_generated_command(generated.read_text("utf-8"))
-        if self.service is None:
-            # The operator's own boot script may call it.
-            text += f"exec caretrace gateway --config {shlex.quote(str(self.file))}\n"
-        mode = generated.stat().st_mode
-        write_if_changed(generated, text.encode())
-        generated.chmod(mode)
-        self.service = find_installed_service(GATEWAY) if self.service else None
-        print_status(f"The gateway's options have moved from {generated} to {self.file}.")
+    def _write_drop_in(self, service: SystemdService, command: str) -> None:
+        """Let the service start with this command. All other lines, and the operator's own files, stay."""
+        file = service.drop_in(_DROP_IN)
+        text = without_generated_command(_read(file)).replace(_REPLACES_COMMAND, "")
+        if command != _command_without_drop_in(service):
+            lines = f"[Service]\n{_REPLACES_COMMAND}ExecStart=\nExecStart={command}\n"
+            is_older_unit = FILE_VARIABLE not in self._environment
+            if is_older_unit and _LOW_PORTS not in text:
+                lines += _LOW_PORTS
+            text = lines + text.removeprefix("[Service]\n")
+            print_status(f"! {file} replaces the service's ExecStart, with which {self.file} would not apply.")
+        file.parent.mkdir(parents=True, exist_ok=True)
+        write_if_changed(file, text.encode())
+        file.chmod(0o644)
+        # Settings that the command has overridden are new to the gateway, also if the file had them before.
+        self.file.touch()
+        self.written.add(self.file)
+        self.service = service.reread()
+
+    def _write_script(self) -> None:
+        """Write the ``start.sh`` that boot scripts call. It has no settings, so it never changes again."""
+        # It holds the same lock as a background process, so that stop and restart find its gateway.
+        pid_file = shlex.quote(str(self.background.pid_file.absolute()))
+        text = f"exec 9<>{pid_file}\nflock -n 9 || {{ echo 'the gateway runs already' >&2; exit 1; }}\n"
+        text += f"echo $$ >{pid_file}\n"
+        mode = 0o600
+        if self._script.exists():
+            text = without_generated_command(_read(self._script))
+            mode = self._script.stat().st_mode
+        text += f"exec caretrace gateway --config {shlex.quote(str(self.file.absolute()))}\n"
+        write_if_changed(self._script, text.encode())
+        self._script.chmod(mode)
+
+
+def _read(file: Path) -> str:
+    return file.read_text("utf-8") if file.exists() else ""
+
+
+def _command_without_drop_in(service: SystemdService) -> str:
+    unit = service.unit.replace(_read(service.drop_in(_DROP_IN)), "")
+    return SystemdService(GATEWAY, unit).setting("ExecStart=")
 
 
 def _options_in(command: str) -> dict[str, object]:

@@ -51,22 +51,41 @@ class SystemdService:
 
     @property
     def environment(self) -> dict[str, str]:
-        """The variables that the unit and its drop-ins set."""
+        """The variables that the unit, its drop-ins and its environment files set. The files come first."""
         assignments = (each.partition("=") for each in self.list_setting("Environment="))
-        return {name: value for name, _, value in assignments}
+        found = {name: value for name, _, value in assignments}
+        for file in self.list_setting("EnvironmentFile="):
+            # It may be optional, or only for root, whereas anybody may run doctor.
+            with suppress(FileNotFoundError, PermissionError):
+                found |= _parse_environment_file(Path(file.removeprefix("-")).read_text("utf-8", "replace"))
+        return found
 
     def may_write(self, folder: Path) -> bool:
         """Tell whether the service's sandbox lets it write to a folder outside its home."""
         allowed = (Path(each.lstrip("-+")).resolve() for each in self.list_setting("ReadWritePaths="))
         return self.setting("ProtectSystem=") != "strict" or any(map(folder.resolve().is_relative_to, allowed))
 
-    def open_to_network(self) -> None:
-        """Let a service talk to other machines, unless the operator has a list of them.
+    def reread(self) -> "SystemdService":
+        """Return the service with the drop-ins that it has now. systemd lists a new one only after a reload."""
+        _run("systemctl", "daemon-reload")
+        return find_installed_service(self.name) or self
+
+    def open_to_network(self) -> bool:
+        """Let a service talk to other machines, unless the operator filters them. Tell whether that is a change.
 
         The unit cannot allow all addresses itself: that would cancel the lists in existing drop-ins.
         """
-        if self.settings("IPAddressAllow=") == ["localhost"]:
-            _run("systemctl", "set-property", self.name, "IPAddressAllow=any")
+        if self._has_own_filter() or self.reread()._has_own_filter():
+            return False
+        _run("systemctl", "set-property", self.name, "IPAddressAllow=any")
+        return True
+
+    def _has_own_filter(self) -> bool:
+        # An allowed address overrides each denial, also those of the service's slice.
+        if self.settings("IPAddressAllow=") != ["localhost"] or self.settings("IPAddressDeny=") != ["any"]:
+            return True
+        parent = find_installed_service(self.setting("Slice=") or "system.slice")
+        return bool(parent and parent.settings("IPAddress"))
 
     @property
     def passphrase_file(self) -> Path:
@@ -195,6 +214,17 @@ def find_stored_passphrase(home: Home) -> CliPassphraseSource | None:
     except (CareTraceError, KeyFileError, OSError):
         return None  # The caller asks for the passphrase, and reports a damaged key file.
     return stored
+
+
+def _parse_environment_file(text: str) -> dict[str, str]:
+    found = {}
+    for line in text.replace("\\\n", "").splitlines():
+        name, equals, value = map(str.strip, line.partition("="))
+        if equals and name.isidentifier():
+            # As in systemd, quotes count only at the beginning of a value.
+            with suppress(ValueError):
+                found[name] = "".join(shlex.split(value)) if value.startswith(("'", '"')) else value
+    return found
 
 
 def _run(*command: str) -> str:

@@ -4,11 +4,13 @@ import time
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, replace
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import click
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
+from caretrace.hosts import is_loopback
 from caretrace.keys.certificates import CertificateError
 from caretrace.operations.node import STATUS
 from cli.command import CliCommand, CommandResult
@@ -34,7 +36,7 @@ from cli.preflight import Risk, Severity, find_stop_risks, force_option, warn_or
 from cli.prompts import print_status
 from cli.service import BackgroundProcess, home_and_service, is_in_container
 from cli.summary import StatusMark, Summary
-from node.config import ConfigError
+from node.config import ConfigError, parse_host_port
 from node.hospital.backup.sets import BackupError
 
 _PARTS = {
@@ -225,8 +227,8 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
     for process, service in (("node", run.service), ("gateway", run.gateway.service)):
         if service and process in restarts:
             service.enable()
-    if run.gateway.service and url:
-        run.gateway.service.open_to_network()
+    if run.gateway.service and _needs_network(run) and run.gateway.service.open_to_network():
+        print_status("The gateway's service may now talk to all addresses. To limit them, see data-centre.md.")
     if "node" in restarts and running_pid(home):
         try:
             warn_or_refuse_on_risks(_find_restart_risks(run, force=force), force=force)
@@ -249,6 +251,18 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
     )
     fields["findings"] = [*map(asdict, findings)]
     return CommandResult(fields, summary.text(), exit_code=Exit.OK if is_well else Exit.UNHEALTHY)
+
+
+def _needs_network(run: SetupWizard) -> bool:
+    """Tell whether the gateway is new, or cannot work with this machine alone."""
+    settings = run.config.gateway
+    if not settings.url:
+        return False
+    places = map(parse_host_port, (run.gateway.config.listen, run.gateway.config.atna))
+    hosts = [place[0] for place in places if place]
+    if settings.client_id:
+        hosts.append(urlsplit(settings.issuer).hostname or "")
+    return not (run.first_config.gateway.url and all(map(is_loopback, hosts)))
 
 
 def _start_node(run: SetupWizard, arguments: list[str]) -> list[DiagnosticFinding]:

@@ -13,7 +13,7 @@ from cli.local_gateway import LocalGateway
 from cli.prompts import print_status, prompt_user
 from cli.service import SystemdService
 from cli.settings_file import SettingPath, with_settings, write_if_changed
-from node.config import Config, parse_config
+from node.config import ENVIRONMENT_PREFIX, Config, parse_config
 from node.home import Home, load_config
 
 NONE = "none"
@@ -36,7 +36,8 @@ class SetupWizard:
         self.home = home
         self.service = service
         self.is_unattended = is_unattended
-        self.environment = dict(os.environ) | (service.environment if service else {})
+        # A service does not get the variables of this command.
+        self.environment = service.environment if service else dict(os.environ)
         self.config = load_config(home, self.environment)
         self.first_config = self.config
         self.gateway = LocalGateway(home, service, home.gateway_socket(self.config))
@@ -104,7 +105,7 @@ class SetupWizard:
         """Write the settings that differ, to ``config.toml`` and to ``gateway.toml``."""
         config = self.preview_config(changes)
         text = self._text(changes)
-        if of_gateway:
+        if config.gateway.url:
             self.gateway.save(**of_gateway)
         with run_as_home_owner(self.home.path):
             write_if_changed(self.home.config_file, text)
@@ -125,8 +126,13 @@ class SetupWizard:
             raise usage_error(f"there is no answer to: {question}", f"give {option}")
         return default
 
+    def _is_saved(self, path: SettingPath, value: object) -> bool:
+        # A script may have the answer in a variable, which the node's next start lacks.
+        has_variable = ENVIRONMENT_PREFIX + "_".join(path).upper() in self.environment
+        return not has_variable and _value_at(self.config, path) == value
+
     def _text(self, changes: Changes) -> bytes:
-        new = {path: value for path, value in changes.items() if _value_at(self.config, path) != value}
+        new = {path: value for path, value in changes.items() if not self._is_saved(path, value)}
         file = self.home.config_file
         return with_settings(file.read_text("utf-8"), new).encode() if new else file.read_bytes()
 

@@ -24,6 +24,7 @@ from tests.support.service_user_homes import only_for_root
 from tests.support.statuses import status_with
 
 FEED = "setup hl7 --mllp 127.0.0.1:2575 --number-system urn:oid:2.999.1"
+OPENED = "systemctl set-property caretrace-gateway IPAddressAllow=any"
 RESTARTED = ["systemctl daemon-reload", "systemctl restart caretrace"]
 
 
@@ -165,10 +166,49 @@ def test_backups_go_only_where_the_service_may_write(live: Machine) -> None:
     assert live.ask(f"{typed} var/backups/caretrace")["restarted"]
 
 
-@pytest.mark.parametrize(("own", "opens"), [("", True), ("IPAddressAllow = 10.0.0.0/16", False)])
-def test_the_gateway_is_opened_to_all_addresses_unless_the_operator_lists_some(machine: Machine, own, opens) -> None:
-    unit = (machine.root / "caretrace-gateway.service").read_text()
+@pytest.mark.parametrize(
+    ("unit", "own", "opens"),
+    [
+        (service.GATEWAY, "", True),
+        (service.GATEWAY, "IPAddressAllow = 10.0.0.0/16", False),
+        (service.GATEWAY, "IPAddressDeny=\nIPAddressDeny=10.9.0.0/16", False),
+        ("system.slice", "IPAddressAllow=10.0.0.0/16", False),
+    ],
+)
+def test_a_filter_is_not_widened_even_if_systemd_has_not_loaded_it(machine: Machine, unit, own, opens) -> None:
+    loaded = service.find_installed_service(service.GATEWAY)
+    with (machine.root / f"{unit}.service").open("a") as file:
+        file.write(f"[Service]\n{own}\n")
 
-    service.SystemdService(service.GATEWAY, f"{unit}[Service]\n{own}\n").open_to_network()
+    loaded.open_to_network()
 
-    assert machine.typed == ["systemctl set-property caretrace-gateway IPAddressAllow=any"] * opens
+    assert (OPENED in machine.typed) == opens
+
+
+def test_a_gateway_that_needs_only_this_machine_stays_closed(live: Machine) -> None:
+    unit = live.root / "caretrace-gateway.service"
+    unit.write_text(unit.read_text().replace("IPAddressAllow=any", ""))
+
+    live.ask(FEED)
+    assert OPENED not in live.typed
+    (live.root / "etc/caretrace/gateway.toml").write_text('listen = "0.0.0.0:443"')
+    live.ask(FEED)
+    assert OPENED in live.typed
+
+
+def test_a_services_environment_file_overrides_its_other_variables(tmp_path: Path) -> None:
+    (tmp_path / "own").write_text('# C=3\nA = "one two"\nROLES={Arzt = "physician"}\n')
+    unit = f"EnvironmentFile=-{tmp_path}/missing\nEnvironmentFile={tmp_path}/own\nEnvironment=A=1 B=2\n"
+
+    found = service.SystemdService(service.NODE, unit).environment
+
+    assert found == {"A": "one two", "B": "2", "ROLES": '{Arzt = "physician"}'}
+
+
+def test_a_scripts_own_variable_does_not_hide_a_change(live: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CARETRACE_SOURCE_TIME_ZONE", "UTC")
+    run = SetupWizard(*service.home_and_service(live.home.path), {})
+
+    run.save({("source", "time_zone"): "UTC"})
+
+    assert find_restarts(run, ["hl7"]) == ["node"]

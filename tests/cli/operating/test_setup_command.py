@@ -1,5 +1,6 @@
 """``caretrace setup`` tests each answer before it saves it, and changes nothing else."""
 
+import re
 import shlex
 import tomllib
 from collections.abc import Iterator
@@ -15,7 +16,9 @@ from caretrace.keys.server_certificate import ServerCertificate
 from cli.command import CommandResult
 from cli.commands.setup import setup as setup_command
 from cli.commands.setup import steps as setup_parts
+from cli.commands.setup.wizard import SetupWizard
 from cli.gateway_command import GENERATED_MARK
+from cli.service import home_and_service
 from cli.settings_file import with_settings
 from node.hospital.backup.encryption import create_backup_key
 from node.hospital.sso.openid_client import OpenIdClient
@@ -273,13 +276,88 @@ def test_a_services_settings_go_into_its_file_and_no_drop_in_is_written(folder: 
     assert (folder / "etc/caretrace/gateway-tls.pem").stat().st_mode & 0o777 == 0o640
 
 
-def test_a_change_that_the_operators_drop_in_would_override_is_refused(folder: Path, drop_ins: Path) -> None:
-    command = "caretrace gateway --socket s --data d --listen=127.0.0.1:1"
-    (drop_ins / "override.conf").write_text(f"[Service]\nExecStart=\nExecStart={command}\n")
+def wizard_of(folder: Path) -> SetupWizard:
+    return SetupWizard(*home_and_service(folder / "north"), {})
+
+
+def test_a_change_applies_despite_the_operators_command_whose_other_options_stay(folder: Path, drop_ins: Path) -> None:
+    command = "nice caretrace gateway --socket /s --data /d --client-secret %d/secret"
+    own = f"[Service]\nExecStart=\nExecStart={command} --listen=127.0.0.1:1 --proxy 10.0.0.2\n"
+    (drop_ins / "override.conf").write_text(own)
+
+    assert setup(folder, "address --listen 127.0.0.1:2").returncode == 0
+    assert wizard_of(folder).gateway.config.proxies == ("10.0.0.2",)
+    assert setup(folder, "address --proxy 10.0.0.3").returncode == 0
+
+    gateway = wizard_of(folder).gateway
+    assert (gateway.config.listen, gateway.config.proxies) == ("127.0.0.1:2", ("10.0.0.3",))
+    assert (gateway.service.setting("ExecStart="), (drop_ins / "override.conf").read_text()) == (command, own)
+
+
+def test_a_unit_of_0_8_0_gets_the_file_and_port_443(folder: Path, drop_ins: Path) -> None:
+    unit = folder / "caretrace-gateway.service"
+    older = re.sub("Environment=CARETRACE_GATEWAY_CONFIG.*|CAP_NET_BIND_SERVICE", "", unit.read_text())
+    unit.write_text(older.replace("gateway --socket", "gateway --listen 127.0.0.1:8120 --socket"))
+    (folder / "etc/caretrace/gateway.toml").unlink()
+
+    assert setup(folder, "address --certificate front.pem --key front.key").returncode == 0
+
+    gateway = wizard_of(folder).gateway
+    assert gateway.config.listen == "0.0.0.0:443"
+    assert gateway.service.setting("ExecStart=").endswith(f"--config {gateway.file}")
+    assert gateway.service.setting("AmbientCapabilities=") == "CAP_NET_BIND_SERVICE"
+
+
+def test_options_that_setup_of_0_8_0_has_replaced_do_not_come_back(folder: Path, drop_ins: Path) -> None:
+    usual = "[Service]\nExecStart=\nExecStart=caretrace gateway --socket /s --data /d"
+    (drop_ins / "override.conf").write_text(f"{usual} --key /expired.key\n")
+    (drop_ins / "setup.conf").write_text(f"{GENERATED_MARK}{usual} --listen 127.0.0.1:1\nEnvironment=TZ=UTC\n")
+
+    assert setup(folder, "address --listen 127.0.0.1:2").returncode == 0
+
+    gateway = wizard_of(folder).gateway
+    assert (gateway.config.listen, gateway.config.key, gateway.config.data) == ("127.0.0.1:2", "", "/d")
+    assert gateway.service.environment["TZ"] == "UTC"
+
+
+@pytest.mark.parametrize(
+    ("line", "named"),
+    [
+        ("ExecStart=caretrace gateway --socket /s --data /d --listen=127.0.0.1:1", "zz.conf"),
+        ("Environment=CARETRACE_GATEWAY_LISTEN=127.0.0.1:1", "CARETRACE_GATEWAY_LISTEN"),
+    ],
+)
+def test_a_change_that_cannot_take_effect_is_refused(folder: Path, drop_ins: Path, line: str, named: str) -> None:
+    (drop_ins / "zz.conf").write_text(f"[Service]\n{line}\n")
 
     done = setup(folder, "address --listen 127.0.0.1:2")
 
-    assert (done.returncode, "starts with --listen" in done.stderr) == (2, True)
+    assert (done.returncode, named in done.stderr, (drop_ins / "setup.conf").exists()) == (2, True, False)
+
+
+def test_a_list_of_networks_that_a_later_drop_in_clears_is_named(folder: Path, drop_ins: Path) -> None:
+    (drop_ins / "10-own.conf").write_text("[Service]\nIPAddressAllow=10.1.0.0/16\n")
+    (drop_ins / "50-IPAddressAllow.conf").write_text("[Service]\nIPAddressAllow=\nIPAddressAllow=0.0.0.0/0\n")
+
+    assert "cancels your list" in setup(folder, "address").stderr
+
+
+def test_an_answer_is_saved_also_if_a_variable_has_it(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CARETRACE_GATEWAY_URL", f"https://{HOST}")
+
+    wizard_of(folder).save({("gateway", "url"): f"https://{HOST}"})
+
+    assert saved(folder)["gateway"] == {"url": f"https://{HOST}"}
+
+
+def test_any_part_leaves_a_start_script_for_a_gateway_that_has_an_address(folder: Path) -> None:
+    (folder / "north/config.toml").write_text(f'{SETTINGS}[gateway]\nurl = "https://{HOST}"\n')
+    file = folder / "north.gateway/gateway.toml"
+
+    assert setup(folder, "ehr --ehr none").returncode == 0
+
+    assert file.with_name("start.sh").read_text().endswith(f"exec caretrace gateway --config {file}\n")
+    assert tomllib.loads(file.read_text())["socket"] == str(folder / "north/run/gateway.sock")
 
 
 def test_the_drop_in_of_0_8_0_survives_a_renewal_and_loses_only_its_command_later(folder: Path, drop_ins: Path) -> None:
