@@ -89,7 +89,8 @@ def check_staff_name_or_contact(text: str) -> str:
 
 
 def _staff_output(session: Session, found: StaffNames, fields: Json) -> CommandResult:
-    rows = [[name, session.wallet.shown(did)] for did, name in found.names.items()]
+    # Staff with a login are in no wallet, and `practitioner revoke` needs their whole DID.
+    rows = [[name, session.wallet.names_by_did.get(did, did)] for did, name in found.names.items()]
     about = format_fields([("member", found.member), ("hospital", found.hospital), ("contact", found.contact)])
     people = format_table(["NAME", "PRACTITIONER"], rows, "there are no names yet: caretrace staff name WHO NAME")
     sentence = f"Patients see {found.member} as {found.hospital or found.member}."

@@ -174,6 +174,12 @@ def test_a_practitioner_can_be_named_when_they_are_enrolled(network: Operated) -
     assert list(network.ask("staff", "list", "--node", "south")["names"].values()) == ["Dora Lind"]
 
 
+def test_the_staff_list_has_the_whole_did_of_somebody_who_is_not_in_the_wallet(named: Operated, tmp_path) -> None:
+    (did,) = named.ask("staff", "list", "--node", "south")["names"]
+
+    assert did in named.run("staff", "list", "--node", "south", "--wallet", str(tmp_path)).stdout
+
+
 def test_only_their_own_member_names_a_practitioner(network: Operated) -> None:
     refused = network.refusal("staff", "name", "ben", "Somebody", "--node", "north", exit_code=4)
 
