@@ -14,6 +14,7 @@ class SourceStatus(Struct, kw_only=True):
 
     ``followed`` charts are kept in sync. ``waiting`` charts are not copied yet, the oldest since ``delay_seconds``.
     ``messages`` counts the clinical ones since the start: ``stored``, ``repeated``, ``withheld`` and ``discarded``.
+    Appointments, orders and bills count as ``ignored``.
     ``inbox_waiting`` and ``inbox_parked`` count those that are not carried out yet.
     ``not_permitted`` are the types that the EHR has refused for the charts in use; null if no chart is in use.
     """

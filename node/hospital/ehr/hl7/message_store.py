@@ -75,6 +75,7 @@ class Hl7MessageStore:
 
     Attributes:
         counts: the clinical messages since the start: ``stored``, ``repeated``, ``withheld`` or ``discarded``.
+            Those that say nothing for a chart, such as appointments and mere orders, are ``ignored``.
     """
 
     def __init__(
@@ -107,6 +108,8 @@ class Hl7MessageStore:
         if self._settings.fhir and not is_wanted:
             return
         if (clinical := await in_thread(self._convert, message, notice.kind)) is None:
+            if notice.kind != "ADT":
+                self.counts["ignored"] += 1
             return
         mrns = {each for some, _ in patients for each in some}
         is_only_stay = notice.kind == "ADT" and not clinical_segments(message)
@@ -162,7 +165,7 @@ class Hl7MessageStore:
             detail = f'clinical messages are acknowledged, but not stored. Add "{kind:.8}" to source.mllp_store'
             problem = make_sync_problem(f"Messages/{kind:.8}", DISCARDED, detail, self._components.wall_ms())
             await report_feed_problem(self._progress, problem)
-            self.counts["discarded"] += 1
+        self.counts["discarded" if types else "ignored"] += 1
 
     async def _store(self, clinical: _ClinicalMessage, notice: Hl7Event, patients: Sequence[_Patient]) -> str:
         if len({mrns[0] for mrns, _ in patients}) != 1:

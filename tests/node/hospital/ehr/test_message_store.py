@@ -48,6 +48,13 @@ async def test_each_type_reaches_a_physician_elsewhere_and_a_resend_adds_nothing
     assert town.north.source.messages.counts == {"stored": 5, "repeated": 1}
 
 
+async def test_appointments_and_mere_orders_are_counted_as_ignored(town):
+    await send(town, hl7_message("SIU^S12", "SCH|1"))
+    await send(town, hl7_message("ORM^O01", "ORC|NW|7", "OBR|1|7||^Blood count"))
+
+    assert town.north.source.messages.counts == {"ignored": 2}
+
+
 async def test_a_discarded_result_is_a_gap_and_a_problem_until_it_is_stored(town):
     await town.start(mllp=STORING["mllp"])
     assert await send(town, oru(POTASSIUM)) == "AA"
