@@ -8,6 +8,7 @@ from node.formats.fhir.relevance import clinical_relevance_of
 from node.formats.summary.entries import Json, SummaryEntry, SummaryRow
 from node.formats.summary.medicines import build_medicine_rows
 from node.formats.summary.narrative import build_narrative, format_excerpt, format_rows
+from node.formats.summary.outdated import find_contradicted_denials, find_replaced_results, without_outdated_stays
 from node.formats.summary.repeats import LOINC, merge_repeats
 from node.summary_definition import LIST_SECTIONS, TYPES
 
@@ -87,6 +88,7 @@ def build_sections(
 
     ``notices`` say, by resource type, what a section may lack. Some records of the types in ``unread`` were refused.
     """
+    entries = without_outdated_stays(entries)
     past_stays = [each for each in entries if each.is_stay and each.has_ended(now_ms)]
     for section in _SECTIONS:
         kinds = section.kinds
@@ -118,13 +120,23 @@ def build_sections(
 def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry]) -> list[SummaryRow]:
     rows = merge_repeats(own)
     diagnoses = [each for each in chart if each.kind == "Condition" and _holds(each)]
+    outdated = dict.fromkeys(find_replaced_results(own), "Replaced by the final report")
+    outdated |= dict.fromkeys(find_contradicted_denials(own), "Another entry names an allergy")
     for row in rows:
         first = row.entries[0]
         row.is_current = _holds(first)
+        if all(each.reference in outdated for each in row.entries):
+            row.is_current = False
+            row.remarks = [outdated[first.reference]]
         if first.is_stay:
             row.entries[0] = first._replace(title=_STAY_TITLES.get(first.title, first.title))
-            row.remarks = [*dict.fromkeys(each.title for each in diagnoses if each.names_stay(first))]
+            row.remarks = [*dict.fromkeys(_name_diagnosis(each) for each in diagnoses if each.names_stay(first))]
     return rows
+
+
+def _name_diagnosis(entry: SummaryEntry) -> str:
+    is_suspected = entry.texts("verificationStatus.coding.code") & {"unconfirmed", "provisional", "differential"}
+    return f"{entry.title} (suspected, not confirmed)" if is_suspected else entry.title
 
 
 def _is_only_of_stays(row: SummaryRow, stays: Sequence[SummaryEntry]) -> bool:

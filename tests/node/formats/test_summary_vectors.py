@@ -27,7 +27,7 @@ DOUBT = re.compile("Not on the|Stopped at|Ended .* at|Also current")
 
 def summarise(records):
     entries = [
-        SummaryEntry(each["resource"] | {"id": str(place)}, title_of(each["resource"]), each["hospital"])
+        SummaryEntry({"id": str(place)} | each["resource"], title_of(each["resource"]), each["hospital"])
         for place, each in enumerate(records)
     ]
     return {each["code"]["coding"][0]["code"]: each for each in build_sections(entries, {}, NOW_MS)}
@@ -53,6 +53,24 @@ def test_the_diagnosis_of_a_past_stay_is_an_entry_of_its_own_section():
 
     assert len(section["entry"]) == 1
     assert "Sepsis" in section["text"]["div"]
+
+
+def test_a_stay_names_a_working_diagnosis_as_suspected():
+    suspected = {"verificationStatus": {"coding": [{"code": "provisional"}]}}
+    records = [each | {"resource": each["resource"] | suspected} for each in records_of("the diagnosis of a past stay")]
+
+    assert "Sepsis (suspected, not confirmed)" in summarise(records)["46240-8"]["text"]["div"]
+
+
+@pytest.mark.parametrize(("categories", "count"), [(["medication"], 1), ([], 1), (["food"], 2)])
+def test_no_known_drug_allergy_is_no_entry_beside_an_allergy_that_may_be_to_a_drug(categories, count):
+    stated = [{"code": {"text": "Allergen"}, "category": categories}, {"code": {"coding": [{"code": "409137002"}]}}]
+    records = [{"hospital": "North", "resource": {"resourceType": "AllergyIntolerance"} | each} for each in stated]
+
+    entries = summarise(records)[CODES["allergies"]]["entry"]
+
+    assert len(entries) == count
+    assert {"reference": "AllergyIntolerance/0"} in entries
 
 
 def test_a_medicine_that_a_list_spells_differently_names_that_entry():

@@ -48,6 +48,11 @@ test('the chart begins with the last stay elsewhere, its letter, and what became
     + 'New Apixaban 5 mg Changed Metoprolol 25 mg before: Metoprolol 50 mg No longer listed Warfarin 5 mg as far as the list is shared');
 });
 
+test('the row of a narrative is not repeated under its own medicine', async () => {
+  const dosageInstruction = [{ text: 'Medication: Metformin; Instructions: with meals; Status: Active' }];
+  assert.equal((await seen([north(listed('Metformin', DISCHARGE, { dosageInstruction }))])).text.match(/with meals/g).length, 1);
+});
+
 test('no medicine is called new if nothing is known of the time before the stay', async () => {
   assert.doesNotMatch((await seen([STAY, listed('Metformin', DISCHARGE)].map(north))).text, /New/);
 });

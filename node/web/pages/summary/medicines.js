@@ -210,8 +210,9 @@ function medicineLine(same, related, find, now) {
   const prescriber = byWhom(find, entry, resource.requester, resource.informationSource, list(resource.performer).map((each) => each?.actor));
   const startDay = dayWords(start.when);
   const since = start.when && ![entry.dosage, facts.state, dayWords(entry.when)].some((each) => each.includes(startDay)) && words('dose.from', { start: startDay });
+  const ownWordings = dosagesIn(resource).map((each) => string(each?.text));
   const otherWordings = same.flatMap((other) => dosagesIn(other.resource).map((each) => string(each?.text))
-    .filter((text) => !entry.dosage.toLowerCase().includes(text.toLowerCase())).map((text) => `${other.hospital}: ${text}`));
+    .filter((text) => !ownWordings.includes(text) && !entry.dosage.toLowerCase().includes(text.toLowerCase())).map((text) => `${other.hospital}: ${text}`));
   const isSaidByHeading = state === 'completed' && !resource.effectivePeriod && yearsOld(entry.end, now) > 0;
   const status = !facts.isPlain && !isSaidByHeading && !['omitted', 'admission'].includes(state) && facts.state;
   return line(same, {

@@ -6,6 +6,7 @@ import { clinicalNotesOf, localTimeOf } from './derived.js';
 import {
   alike, codes, day, dayWords, grouped, inOrderOfAge, isWithdrawn, line, list, momentOf, named, notesOf, Section, specificCodes, statusWords, string, unique,
 } from './entries.js';
+import { replacedResults } from './interim_results.js';
 import { unknownModifiers } from './modifiers.js';
 import { PREGNANCY, PREGNANCY_YEARS } from './problems.js';
 import { seriesOf } from './series.js';
@@ -203,7 +204,9 @@ export function results(observations, reports, find) {
   const section = new Section('results');
   const nameOf = ({ resource }) => testName(resource.code);
   const inner = [...observations.filter((entry) => !isWithdrawn(entry)), ...reports].flatMap(containedResults);
-  const standing = section.without('chart.left.cancelled', section.valid([...observations, ...inner]), ({ resource }) => resource.status === 'cancelled', nameOf);
+  const performed = section.without('chart.left.cancelled', section.valid([...observations, ...inner]), ({ resource }) => resource.status === 'cancelled', nameOf);
+  const replaced = replacedResults(performed, reports, find);
+  const standing = section.without('chart.left.replaced', performed, (entry) => replaced.has(entry), nameOf);
   const isIndex = ({ resource }) => resource.hasMember && !resource.component && !measured(resource) && !resource.interpretation && !notesOf(resource).length;
   const isolateOf = isolateFinder(standing, find);
   const items = withPressures(section.without('chart.left.index', standing, isIndex, nameOf).flatMap((entry) => itemsOf(entry, find, isolateOf(entry))))

@@ -2,7 +2,7 @@
 import { ONGOING_STAY_STATUSES, STAY_CLASSES } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { dated, isBefore } from './dates.js';
-import { isDerived } from './derived.js';
+import { isDerived, senderOf } from './derived.js';
 import { alike, dayWords, inOrderOfAge, line, list, string, unique } from './entries.js';
 import { phaseOf } from './timing.js';
 
@@ -17,15 +17,32 @@ const CLASSES = new Map(Object.entries(STAY_CLASSES));
 export const stayClass = ({ class: stated }) => [stated?.code, stated?.display].map((each) => CLASSES.get(string(each).toUpperCase())).find(Boolean);
 
 /**
- * Return the entries of C-CDA encounter sections that repeat a numbered stay, each with that stay.
+ * Return the open stays that another record ends, each with that record. After a merge, admission and discharge are in two charts.
+ * @param {Entry[]} entries
+ * @returns {Map<Entry, Entry>}
+ */
+function outdatedStays(entries) {
+  const numbered = entries.filter(({ type, resource }) => type === 'Encounter' && isDerived(resource) && resource.identifier && stayClass(resource));
+  const visitOf = (/** @type {Entry} */ entry) => JSON.stringify([senderOf(entry), entry.resource.identifier]);
+  const ended = new Map(numbered.filter(({ resource }) => resource.status === 'finished').map((each) => [visitOf(each), each]));
+  const outdated = new Map();
+  for (const entry of numbered.filter(({ resource }) => resource.status !== 'finished')) {
+    const stay = ended.get(visitOf(entry));
+    if (stay && isBefore(entry, dated(string(stay.resource.period?.end), entry.now))) outdated.set(entry, stay);
+  }
+  return outdated;
+}
+
+/**
+ * Return the entries that repeat a numbered stay, each with that stay: outdated ones, and those of C-CDA encounter sections.
  * @param {Entry[]} entries
  * @returns {Map<Entry, Entry>}
  */
 export function repeatedStays(entries) {
-  const encounters = entries.filter(({ type, resource }) => type === 'Encounter' && isDerived(resource) && resource.period?.start);
+  const repeats = outdatedStays(entries);
+  const encounters = entries.filter((each) => each.type === 'Encounter' && isDerived(each.resource) && each.resource.period?.start && !repeats.has(each));
   const keyOf = (/** @type {Entry} */ { hospital, resource }) => `${hospital} ${string(resource.period.start).slice(0, 10)}`;
   const numbered = new Map(encounters.filter(({ resource }) => resource.identifier && stayClass(resource)).map((each) => [keyOf(each), each]));
-  const repeats = new Map();
   for (const entry of encounters.filter(({ resource }) => !resource.identifier)) {
     const stay = numbered.get(keyOf(entry));
     if (stay && ['UNK', stay.resource.class.code].includes(entry.resource.class?.code)) repeats.set(entry, stay);

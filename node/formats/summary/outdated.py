@@ -1,0 +1,58 @@
+"""Finds the entries that other records have overtaken, although their sender has not taken them back."""
+
+from collections.abc import Iterator, Sequence
+
+from node.formats.conversion.placeholders import denied_category
+from node.formats.summary.entries import StatedDate, SummaryEntry
+
+
+def without_outdated_stays(entries: Sequence[SummaryEntry]) -> list[SummaryEntry]:
+    """Omit each open stay that another record ends. After a merge, admission and discharge are in two charts."""
+    stays = [each for each in entries if each.is_stay and all(each.sender)]
+    ends = {
+        _identify_visit(each): StatedDate.read(each.resource, "period.end")
+        for each in stays
+        if "finished" in each.texts("status") and each.texts("identifier.value")
+    }
+    outdated = set[str]()
+    for stay in (each for each in stays if "finished" not in each.texts("status")):
+        end = ends.get(_identify_visit(stay))
+        if end and stay.date.is_before(end):
+            outdated.add(stay.reference)
+    return [each for each in entries if each.reference not in outdated]
+
+
+def _identify_visit(stay: SummaryEntry) -> tuple[str, ...]:
+    return *stay.sender, *sorted(stay.texts("identifier.value"))
+
+
+def find_replaced_results(entries: Sequence[SummaryEntry]) -> Iterator[str]:
+    """Yield the unflagged preliminary results whose order's final report has other results of their test instead."""
+    reports = (each for each in entries if each.texts("status") & {"final", "corrected"})
+    reported = {reference for each in reports for reference in each.texts("result.reference")}
+    results = [each for each in entries if each.kind == "Observation" and each.texts("identifier.value")]
+    answered = {_identify_test(each) for each in results if each.reference in reported}
+    for each in results:
+        is_interim = "preliminary" in each.texts("status") and not each.objects("interpretation")
+        if is_interim and each.reference not in reported and _identify_test(each) in answered:
+            yield each.reference
+
+
+def _identify_test(result: SummaryEntry) -> tuple[str, ...]:
+    return *result.sender, result.title, result.date.text, *sorted(result.texts("identifier.value"))
+
+
+def find_contradicted_denials(entries: Sequence[SummaryEntry]) -> Iterator[str]:
+    """Yield each "no known allergy" that may cover a current allergy."""
+    denials = dict[str, str]()
+    categories = set[str]()
+    for entry in (each for each in entries if each.kind == "AllergyIntolerance"):
+        denied = [each for each in map(denied_category, entry.texts("code.coding.code")) if each is not None]
+        statuses = entry.texts("clinicalStatus.coding.code", "verificationStatus.coding.code")
+        if denied and not entry.objects("reaction"):
+            denials[entry.reference] = min(denied)
+        elif statuses.isdisjoint(("inactive", "resolved", "refuted")):
+            categories |= entry.texts("category") or {""}
+    for reference, category in denials.items():
+        if categories and (not category or categories & {category, ""}):
+            yield reference

@@ -1,0 +1,23 @@
+// A laboratory sends "no growth so far", and later the organisms under other sub-ids. It never takes the first back.
+import { senderOf } from './derived.js';
+import { list, named } from './entries.js';
+
+/** @typedef {import('./contents.js').Entry} Entry */
+
+/** @type {(result: Entry) => string} */
+const testOf = (result) => JSON.stringify([senderOf(result), named(result.resource.code), result.when, result.resource.identifier]);
+
+/**
+ * Return the unflagged preliminary results whose order's final report has other results of their test instead.
+ * @param {Entry[]} results
+ * @param {Entry[]} reports
+ * @param {import('./stays.js').Find} find
+ * @returns {Set<Entry>}
+ */
+export function replacedResults(results, reports, find) {
+  const final = reports.filter(({ resource }) => ['final', 'corrected'].includes(resource.status));
+  const reported = new Set(final.flatMap((report) => list(report.resource.result).map((each) => find(report, each))));
+  const answered = new Set(results.filter(({ resource }) => resource.identifier && reported.has(resource)).map(testOf));
+  const interim = results.filter(({ resource }) => resource.status === 'preliminary' && !resource.interpretation && !reported.has(resource));
+  return new Set(interim.filter((each) => answered.has(testOf(each))));
+}
