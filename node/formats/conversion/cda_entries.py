@@ -226,7 +226,11 @@ class CdaEntryMapper:
         is_doubtful = (is_allergy and is_active) or read_time(entry) == read_time(entry, "effectiveTime/high")
         if stated:
             return stated
-        if self._has_ended(entry) and not is_doubtful:
+        # A problem is usually closed at the visit that the document is about.
+        is_closed = concern is not entry and _status(concern) == "completed" and not is_allergy
+        end = build_period(read_time(entry), read_time(entry, "effectiveTime/high"))["end"]
+        is_closed_today = is_closed and bool(end) and end[:10] == self._written.value[:10]
+        if (self._has_ended(entry) or is_closed_today) and not is_doubtful:
             return "inactive"
         return "active" if is_active else ""
 

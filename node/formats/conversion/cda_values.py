@@ -1,5 +1,6 @@
 """Reads CDA's data types, and the narrative that they refer to. The elements have no namespaces."""
 
+import re
 from xml.etree.ElementTree import Element
 
 from node.formats.analysis.sensitive_topics import find_sensitive_topics
@@ -19,6 +20,8 @@ COPIED_CHARACTERS_MAX = 16 << 20
 _ASSUMED_ZONE = "assumed zone"
 """An attribute that no document can have."""
 _XSI_TYPE = "http://www.w3.org/2001/XMLSchema-instance}type"
+_PRINTED_OBJECT = re.compile(r"null|undefined|\[object Object\]|([A-Za-z]{2,40}\.){4,12}[A-Z][\w@]{1,60}")
+"""What a sender's program writes by mistake in place of a name, such as the full name of a class."""
 _NULL_FLAVORS = "2.16.840.1.113883.5.1008"
 
 
@@ -88,8 +91,9 @@ class CdaValueReader:
         for each in document.findall(".//content[@revised='delete']"):
             each.text = ""
             each[:] = []
-        for each in document.findall(".//*[@displayName='null']"):
-            del each.attrib["displayName"]
+        for each in document.findall(".//*[@displayName]"):
+            if _PRINTED_OBJECT.fullmatch(each.attrib["displayName"]):
+                del each.attrib["displayName"]
         self._targets: dict[str, Element | None] = {}
         for each in [each for each in document.iter() if each.get("ID")]:
             self._targets[each.attrib["ID"]] = None if each.attrib["ID"] in self._targets else each

@@ -38,13 +38,17 @@ class ClinicalFactStatus(IntEnum):
 
 
 class OrderEvent(NamedTuple):
-    """The numbers of an order, and its new status. A prescription has none here. Stored: only append fields."""
+    """The numbers of an order, and its new status. A prescription has none here. Stored: only append fields.
+
+    A status that comes with a ``product`` is that of the order's other products, which this one replaces.
+    """
 
     placer: str
     filler: str
     status: str = ""
     placer_namespace: str = ""
     filler_namespace: str = ""
+    product: str = ""
 
 
 class StatedList(NamedTuple):

@@ -113,13 +113,16 @@ def _map_segments(segments: Sequence[Hl7Segment], found: Conversion) -> None:
 
 
 def _map_admission(segments: Sequence[Hl7Segment], found: Conversion) -> None:
-    """Add the stay. Its reason is a record of its own, unless the message has diagnoses."""
+    """Add the stay. Its reason is a record of its own, unless the message has diagnoses, and is cancelled with it."""
     if (stay := map_hl7_stay(segments)) is None:
         return
     found.facts.append(stay)
     visit = find_segment(segments, "PV1").value(19)
     reason = find_segment(segments, "PV2").concept(3)
-    if visit and stay.has_content and not (is_placeholder(concept_name(reason)) or find_segment(segments, "DG1").name):
+    key = (visit, "reason", "PV2")
+    if visit and not stay.has_content:
+        found.facts.append(_fact({"resourceType": "Condition"}, key, is_deleted=True))
+    elif visit and not (is_placeholder(concept_name(reason)) or find_segment(segments, "DG1").name):
         resource = {
             "resourceType": "Condition",
             "verificationStatus": build_hl7_concept("condition-ver-status", "provisional"),
@@ -128,7 +131,7 @@ def _map_admission(segments: Sequence[Hl7Segment], found: Conversion) -> None:
             "encounter": refer_to_stay(visit),
             "note": build_notes(["Reason for the visit."]),
         }
-        found.facts.append(_fact(resource, (visit, "reason", "PV2")))
+        found.facts.append(_fact(resource, key))
 
 
 def _report_unmapped(segments: Sequence[Hl7Segment], found: Conversion) -> None:
@@ -284,7 +287,10 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     bare: Json = {"resourceType": "DocumentReference"}
     with found.gap_on_failure("DocumentReference"):
         if event == "T11" or header.code(19) == "CA":
-            found.facts.append(_fact(bare, (own,), is_deleted=True))
+            # A cancellation states no reason, and it is how an EHR takes back a note in the wrong chart.
+            cancellation = _fact(bare, (own,), is_deleted=True)
+            cancellation.stage = ClinicalFactStatus.WRONG_PATIENT
+            found.facts.append(cancellation)
         elif content := build_attachments([each for each in segments if each.name == "OBX"]):
             resource = bare | {
                 "status": "superseded" if header.code(19) == "OB" else "current",

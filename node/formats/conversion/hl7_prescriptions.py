@@ -34,7 +34,10 @@ _ORDER_CONTROLS = {
     **dict.fromkeys(("HD", "OH", "HR"), "on-hold"),
 }
 _RELEASES = ("RL", "OE", "OR")
-_ACTIVE_CONTROLS = ("NW", "OK", "XO", "XX", "XR", "RO", *_RELEASES)
+_CHANGES = ("XO", "XX", "XR")
+_ACTIVE_CONTROLS = ("NW", "OK", "RO", *_CHANGES, *_RELEASES)
+_RESTATING_CONTROLS = (*_CHANGES, *_RELEASES, *_ORDER_CONTROLS)
+"""Their RXE says what an existing order is now."""
 _ORDER_STATUSES = {
     "CM": "completed",
     "DC": "stopped",
@@ -82,6 +85,8 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
                 fact.topics = topics
                 fact.inherits_labels = has_private_indication
                 found.facts.append(fact)
+                if fact.order and control.code(1) in _RESTATING_CONTROLS and not _may_name_parent(control):
+                    found.status_changes.append(fact.order._replace(status="stopped"))
 
 
 def _read_category(control: Hl7Segment, visit: Hl7Segment) -> str:
@@ -98,10 +103,13 @@ def _read_status_change(control: Hl7Segment) -> OrderEvent | None:
     if stated in ("", "active") and code != "SC":
         stated = "active" if code in _RELEASES else ""
     status = _ORDER_CONTROLS.get(code, stated)
-    # A child order, such as one dose, may have its parent's placer number. Its end must not end the parent.
+    return _read_order_event(control, status) if status and not _may_name_parent(control) else None
+
+
+def _may_name_parent(control: Hl7Segment) -> bool:
+    """A child order, such as one dose, may have its parent's placer number. Its end must not end the parent."""
     parent = control.value(8).partition("&")[0]
-    may_name_parent = parent == control.value(2) if parent else code == "CH"
-    return _read_order_event(control, status) if status and not may_name_parent else None
+    return parent == control.value(2) if parent else control.code(1) == "CH"
 
 
 def _read_order_event(control: Hl7Segment, status: str = "") -> OrderEvent:
@@ -123,7 +131,7 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment, visit: H
         "status": status or ("active" if control.code(1) in _ACTIVE_CONTROLS else "unknown"),
         "intent": "order",
         "identifier": [{"value": control.value(2) or control.value(3)}],
-        "medicationCodeableConcept": drug,
+        "medicationCodeableConcept": _name_mixture(drug, group),
         "authoredOn": control.time(15, 9).value,
         "reasonCode": order.concepts(27),
         "dosageInstruction": [_read_dosage(group, control)],
@@ -134,7 +142,18 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment, visit: H
     placed = with_medicine_category(
         drop_empty(resource), _read_category(control, visit), refer_to_stay(visit.value(19))
     )
-    return ClinicalFact(placed, (number, concept_key(drug)) if number else (), order=_read_order_event(control))
+    event = _read_order_event(control)._replace(product=concept_key(drug))
+    return ClinicalFact(placed, (number, event.product) if number else (), order=event)
+
+
+def _name_mixture(drug: Json, group: Sequence[Hl7Segment]) -> Json:
+    """Name an infusion by its additives, if its order names only the base solution."""
+    components = [each for each in group if each.name == "RXC" and each.concept(2)]
+    is_base = any(each.code(1) == "B" and concept_key(each.concept(2)) == concept_key(drug) for each in components)
+    additives = [concept_name(each.concept(2)) for each in components if each.code(1) == "A"]
+    if not (is_base and additives):
+        return drug
+    return drug | {"text": f"{' + '.join(additives)} in {concept_name(drug)}"}
 
 
 def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:
@@ -228,7 +247,8 @@ def _describe_old_timing(parts: list[str]) -> str:
 def _describe_pattern(pattern: str) -> str:
     """Return a repeat pattern in plain words, with its sender's text if that differs. A local code stays as it is."""
     code, text, *_ = *pattern.split("&"), ""
-    plain = " ".join(map(_spell_out, code.split()))
+    # Among other words, C means "with".
+    plain = "continuously" if code.upper() == "C" else " ".join(map(_spell_out, code.split()))
     return text if plain.casefold() in text.casefold() else f"{plain} {text and f'({text})'}".strip()
 
 

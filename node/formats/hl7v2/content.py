@@ -22,6 +22,8 @@ _TYPES_IN_KIND: dict[str, dict[bytes, tuple[str, ...]]] = {
 }
 _STATUS_FIELDS = {b"OBR": 25, b"OBX": 11}
 _TIME_FIELDS = {b"OBR": 7, b"OBX": 14}
+_MESSAGE_TYPE_FIELD = {b"MSH": 8}  # MSH-9, because the first separator counts as a field.
+_AVAILABILITY_FIELD = {b"TXA": 19}
 _COMMENTS = (b"NTE", b"IAR")
 
 
@@ -44,8 +46,10 @@ def clinical_segments(message: bytes) -> dict[str, list[bytes]]:
 
 
 def reports_wrong_patient(message: bytes) -> bool:
-    """Tell whether a result has the status W: it was sent for the wrong patient."""
-    return "W" in result_statuses(message)
+    """Tell whether a result has the status W, or a document is cancelled: it may be another patient's."""
+    has_event = any(each.upper()[4:7] == "T11" for each in _fields(message, _MESSAGE_TYPE_FIELD))
+    has_status = any(each.upper()[:2] == "CA" for each in _fields(message, _AVAILABILITY_FIELD))
+    return has_event or has_status or "W" in result_statuses(message)
 
 
 def result_statuses(message: bytes) -> set[str]:

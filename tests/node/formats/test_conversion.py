@@ -236,8 +236,43 @@ def test_a_document_is_replaced_and_cancelled_by_its_number_but_not_by_an_addend
     )
     assert (ids(mdm("T03", "D1")), convert_cda_or_hl7v2(mdm("T11", "D1"))[0].facts[0].stage) == (
         [],
-        ClinicalFactStatus.WITHDRAWN,
+        ClinicalFactStatus.WRONG_PATIENT,
     )
+
+
+@pytest.mark.parametrize(("ordered", "name"), [("NS^Saline", "Heparin in Saline"), ("7^Heparin drip", "Heparin drip")])
+def test_an_infusion_is_named_by_its_drug(ordered, name):
+    components = ("RXC|B|NS^Saline|250|mL", "RXC|A|H^Heparin|25000|units")
+
+    (found,) = convert(hl7_message("RDE^O11", "ORC|NW|7", f"RXE||{ordered}|250||mL", "TQ1|1||C", *components))
+
+    assert found["medicationCodeableConcept"]["text"] == name
+    assert found["dosageInstruction"][0]["text"] == "250 mL; continuously"
+
+
+@pytest.mark.parametrize(
+    ("display", "name"),
+    [("Vendor.Service.Api.Models.ED", "Hives"), ("[object Object]", "Hives"), ("Chr.Urt.NOS", "Chr.Urt.NOS")],
+)
+def test_a_printed_object_is_no_name(display, name):
+    value = f'<value code="1" codeSystem="2.999.9" displayName="{display}"><originalText>Hives</originalText></value>'
+
+    (found,) = convert(ccd((PROBLEMS, observation(value))))
+
+    assert found["code"]["text"] == name
+
+
+@pytest.mark.parametrize(
+    ("concern", "end", "abatement"),
+    [("completed", "20260301", "2026-03-01"), ("active", "20260301", None), ("completed", "20260302", None)],
+)
+def test_a_problem_that_is_closed_on_the_day_of_its_document_has_ended(concern, end, abatement):
+    problem = observation(every(f'<low value="20260220"/><high value="{end}"/>') + cda_code("Pneumonia", "value"))
+    act = f'<act><statusCode code="{concern}"/><entryRelationship typeCode="SUBJ">{problem}</entryRelationship></act>'
+
+    (found,) = convert(ccd((PROBLEMS, act), day="20260301"))
+
+    assert found.get("abatementDateTime") == abatement
 
 
 def test_pointers_other_message_types_and_second_patients_are_gaps():

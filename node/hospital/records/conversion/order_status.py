@@ -1,4 +1,4 @@
-"""Decides the status of a prescription whose order was stopped, held or released by its number alone. Pure.
+"""Decides the status of a prescription whose order a later message stops, holds, releases or changes. Pure.
 
 Each order number has a history in the derivation table. Its statements have no content, so they become no record.
 """
@@ -16,12 +16,12 @@ ENDED_STATUSES = ("stopped", "cancelled", "completed")
 
 
 def digest_order_numbers(event: OrderEvent, sender: str) -> OrderEvent:
-    """Replace an event's numbers by digests that differ between senders, and between placer and filler."""
-    placer, filler = (
+    """Replace an event's numbers and product by digests that differ between senders, and between placer and filler."""
+    placer, filler, product = (
         number and new_content_hasher(f"{sender} {role} {number}".encode()).hexdigest()[:32]
-        for role, number in (("placer", event.placer), ("filler", event.filler))
+        for role, number in (("placer", event.placer), ("filler", event.filler), ("product", event.product))
     )
-    return event._replace(placer=placer, filler=filler)
+    return event._replace(placer=placer, filler=filler, product=product)
 
 
 def encode_order_event(event: OrderEvent) -> str:
@@ -35,7 +35,12 @@ def find_counterparts(
     """Return the status changes of a prescription, or the prescriptions of a status change, in the sender's order."""
     current = sorted((each for each in statements if each.is_current), key=lambda each: each.rank)
     events = ((each, decode_order_event(each)) for each in current)
-    return {each: its for each, its in events if bool(its.status) != bool(event.status) and _is_same_order(event, its)}
+    return {each: its for each, its in events if _are_counterparts(event, its)}
+
+
+def _are_counterparts(one: OrderEvent, other: OrderEvent) -> bool:
+    is_same_product = bool(one.product) and one.product == other.product
+    return bool(one.status) != bool(other.status) and not is_same_product and _is_same_order(one, other)
 
 
 def decode_order_event(statement: SourceFactStatement) -> OrderEvent:
@@ -59,9 +64,11 @@ def apply_status_changes(
     """Return a prescription's status after the later changes. An ended order stays ended.
 
     A message that ends an order may also have its replacement under the same number.
+    Of two products with the same time, neither replaces the other.
     """
     for each, event in changes.items():
-        is_same_message = (each.original, each.rank) == (prescription.original, prescription.rank)
-        if each.rank >= prescription.rank and not is_same_message and status not in ENDED_STATUSES:
+        wins_tie = each.original != prescription.original and not event.product
+        is_later = each.rank > prescription.rank or (each.rank == prescription.rank and wins_tie)
+        if is_later and status not in ENDED_STATUSES:
             status = event.status
     return status

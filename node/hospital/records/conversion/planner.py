@@ -177,6 +177,7 @@ class ConversionPlanner:
         self._revised = dict[ClinicalFact, Json]()
         self._earlier_lists = set[SourceFactStatement]()
         self._order_statuses = dict[ClinicalFact, str]()
+        self._replacements = set[OrderEvent]()
         self._histories = dict[str, ClinicalFactHistory]()
         self._stored = dict[str, ClinicalFactHistory | None]()
         self._before = dict[str, FactResolution]()
@@ -440,6 +441,8 @@ class ConversionPlanner:
         if fact.stage >= ClinicalFactStatus.CORRECTED and self._fits_other_result(keys, sender, taken):
             return [ConversionGap(fact.type, _OTHER_TIME)]
         is_open = fact.type == "MedicationRequest" and self._order_statuses.get(fact) not in ENDED_STATUSES
+        if fact.order and digest_order_numbers(fact.order, sender) in self._replacements:
+            return []
         return (
             [ConversionGap(fact.type, _OTHER_PRODUCT)]
             if is_open and self._has_other_product(keys, sender, taken)
@@ -604,12 +607,13 @@ class ConversionPlanner:
         ]
         gaps = set[ConversionGap]()
         for fact, statement, histories in entered:
-            found = find_counterparts(
-                decode_order_event(statement), (one for each in histories for one in each.statements)
-            )
+            event = decode_order_event(statement)
+            found = find_counterparts(event, (one for each in histories for one in each.statements))
             if fact and found:
                 self._order_statuses[fact] = apply_status_changes(fact.resource["status"], statement, found)
-            elif not (fact or found):
+            elif event.product and found and all(each.rank < statement.rank for each in found):
+                self._replacements.add(event._replace(status=""))
+            elif not (event.product or found):
                 gaps.add(UNKNOWN_ORDER)
         self._plan.converted.gaps += gaps
         # Also for retired statements: the withdrawal of a message undoes its change.
@@ -621,7 +625,7 @@ class ConversionPlanner:
         self, conversion: Conversion, event: OrderEvent, sender: str
     ) -> tuple[SourceFactStatement, list[ClinicalFactHistory]]:
         event = digest_order_numbers(event, sender)
-        if event.status and event.filler and not event.placer:
+        if event.filler and not (event.placer or event.product):
             # The order's newest prescription may have only the placer's number.
             known = find_counterparts(event, self._open_history(ORDER_HISTORY + event.filler, sender).statements)
             if len(placers := {each.placer for each in known.values()} - {""}) == 1:

@@ -488,7 +488,7 @@ async def test_an_erased_message_is_not_imported_again_with_another_id_or_encodi
 
 
 @slow
-async def test_an_order_that_changes_its_product_is_a_gap(town):
+async def test_an_order_that_has_two_products_at_the_same_time_is_a_gap(town):
     for control, drug, found in [("NW|7", "A", ["A"]), ("NW|8", "B", ["A", "B"]), ("XO|7", "C", [*"ABC", "gap"])]:
         await town.ingest(hl7_message("RDE^O11", f"ORC|{control}", f"RXE||^{drug}|5||mg"))
 
@@ -689,12 +689,11 @@ def letter_message(hour, event, numbers, text=""):
     [
         (("T08", "D1", "Edited"), "superseded"),
         (("T10", "D2|D1", "Replaced"), "superseded"),
-        (("T11", "D1"), "superseded"),
         (("T03", "D1|||||||OB"), "superseded"),
         (("T06", "D2|D1", "Addendum"), "current"),
     ],
 )
-async def test_a_message_is_superseded_while_another_one_replaces_or_cancels_its_letter(town, later, status):
+async def test_a_message_is_superseded_while_another_one_replaces_its_letter(town, later, status):
     records = [await town.ingest(letter_message(*each)) for each in ((10, "T02", "D1", "Draft"), (11, *later))]
     async with town.reading_at_north():
         assert await listed_statuses(town, records) == [status, "current"]

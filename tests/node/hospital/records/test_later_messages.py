@@ -1,0 +1,80 @@
+"""A later message takes back or changes what an earlier one said, in whichever order they arrive."""
+
+import pytest
+
+from caretrace.protocol.ids import IdKind
+from node.formats.hl7v2.content import reports_wrong_patient
+from tests.support.clinical_files import hl7_message
+from tests.support.converting_town import converting_town
+
+
+@pytest.fixture
+async def town(tmp_path):
+    async with converting_town(tmp_path) as made:
+        yield made
+
+
+def at(hour, kind, *segments):
+    return hl7_message(kind, *segments, sent=f"20260301{hour}0000")
+
+
+def note(hour, event, text, availability="AV"):
+    return at(hour, f"MDM^{event}", f"TXA|1|PN||20260301||||||||D1|||||AU||{availability}", f"OBX|1|TX|||{text}")
+
+
+async def readable_texts(town):
+    found, _ = await town.resources("DocumentReference", filters={"status": "current,superseded,entered-in-error"})
+    return " ".join([(await town.town.gateway.send("ito", "GET", f"/Binary/{each['id']}")).text for each in found])
+
+
+@pytest.mark.parametrize(("event", "availability"), [("T11", ""), ("T04", "CA")])
+async def test_no_version_of_a_cancelled_note_opens_but_a_new_text_under_its_number_does(town, event, availability):
+    cancellation = note(11, event, "", availability)
+    await town.ingest(note(10, "T02", "Broken hip"))
+    (letter,), _ = await town.resources("DocumentReference")
+    assert "Broken hip" in await readable_texts(town)
+
+    await town.ingest(cancellation)
+
+    assert reports_wrong_patient(cancellation), "the inbox withholds the note while the cancellation waits"
+    assert not await town.can_read(IdKind.RECORD.parse(letter["id"]))
+    assert "Broken hip" not in await readable_texts(town)
+
+    await town.ingest(note(12, "T02", "Pneumonia"))
+
+    texts = await readable_texts(town)
+    assert "Pneumonia" in texts
+    assert "Broken hip" not in texts
+
+
+@pytest.mark.parametrize("order", [1, pytest.param(-1, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    ("messages", "expected"),
+    [
+        (["NW|7 A", "XO|7 B", "HD|7 B"], ["A stopped", "B on-hold"]),
+        (["NW|7 A", "XO|7 B", "XO|7 A"], ["A active", "B stopped"]),
+        (["NW||F A", "DC||F B"], ["A stopped", "B stopped"]),
+        (["NW|7 A", "NW|7 B"], ["A active", "B active", "gap"]),
+        (["NW|7 A", "XO|7||||||7 B"], ["A active", "B active", "gap"]),
+    ],
+)
+async def test_an_order_that_is_changed_to_another_product_stops_the_earlier_one(town, messages, expected, order):
+    for hour, message in [*enumerate(messages, 10)][::order]:
+        control, product = message.split()
+        await town.ingest(at(hour, "RDE^O11", f"ORC|{control}", f"RXE||^{product}|5||mg"))
+
+    found, gaps = await town.resources("MedicationRequest")
+
+    statuses = sorted(f"{each['medicationCodeableConcept']['text']} {each['status']}" for each in found)
+    assert statuses + ["gap"] * len(gaps) == expected
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_cancelled_visit_takes_its_reason_with_it(town, order):
+    visit = "PV1|1|P" + "|" * 17
+    await town.ingest(at(10, "ADT^A05", f"{visit}V1", "PV2|||^Cataract"))
+
+    for each in [at(11, "ADT^A05", f"{visit}V2", "PV2|||^Hip replacement"), at(12, "ADT^A38", f"{visit}V2")][::order]:
+        await town.ingest(each)
+
+    assert await town.search("Condition") == ["Cataract"]
