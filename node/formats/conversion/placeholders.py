@@ -51,11 +51,6 @@ def normalise_no_known_allergy(allergen: Json) -> Json:
     return next((build_no_known_allergy(_DENIALS[each]) for each in names if each in _DENIALS), allergen)
 
 
-def denied_category(code: str) -> str | None:
-    """Return the category of allergies that a code denies: empty for all, and None if it denies nothing."""
-    return _DENIALS.get(code)
-
-
 def is_no_known_allergy(allergen: Json) -> bool:
     """Tell whether a normalised allergen denies allergies."""
     return concept_key(allergen) in _DENIALS

@@ -2,8 +2,15 @@
 
 from collections.abc import Iterator, Sequence
 
-from node.formats.conversion.placeholders import denied_category
 from node.formats.summary.entries import StatedDate, SummaryEntry
+
+_DENIED_CATEGORIES = {
+    **dict.fromkeys(("716186003", "160244002", "no-known-allergies"), ""),
+    **dict.fromkeys(("409137002", "no-known-medication-allergies"), "medication"),
+    **dict.fromkeys(("429625007", "no-known-food-allergies"), "food"),
+    **dict.fromkeys(("428607008", "no-known-environmental-allergies"), "environment"),
+}
+"""By the codes of SNOMED CT and of the International Patient Summary. An empty category means all."""
 
 
 def without_outdated_stays(entries: Sequence[SummaryEntry]) -> list[SummaryEntry]:
@@ -47,7 +54,7 @@ def find_contradicted_denials(entries: Sequence[SummaryEntry]) -> Iterator[str]:
     denials = dict[str, str]()
     categories = set[str]()
     for entry in (each for each in entries if each.kind == "AllergyIntolerance"):
-        denied = [each for each in map(denied_category, entry.texts("code.coding.code")) if each is not None]
+        denied = [_DENIED_CATEGORIES[each] for each in entry.texts("code.coding.code") & _DENIED_CATEGORIES.keys()]
         statuses = entry.texts("clinicalStatus.coding.code", "verificationStatus.coding.code")
         if denied and not entry.objects("reaction"):
             denials[entry.reference] = min(denied)
