@@ -64,6 +64,7 @@ _PREGNANCY_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.15.3.8']"
 _POSSIBLE_PREGNANCY = ("102874004", "146799005")
 _ANY_PROBLEM = ("55607006", "64572001")
 _ANY_DRUG = "410942007"
+_INFORMATION_SOURCE = "48766-0"
 _NO_DRUG = "182849000"
 _NO_MEDICINES = re.compile(r"\bno ((known|current|active|home) ){1,2}medi(cation|cine)s?\.?", re.IGNORECASE)
 _ANY_ALLERGEN = {
@@ -471,6 +472,7 @@ class CdaEntryMapper:
         status = _RESULT_STATUSES.get(_status(entry), "unknown")
         time = time if time.value else read_time(organizer)
         period = build_period(time, read_time(entry, "effectiveTime/high"))
+        parts = (each for each in entry.iterfind(_RELATED) if _code(each) != _INFORMATION_SOURCE)
         ranges = entry.iterfind("referenceRange/observationRange")
         if _examination_category(self._values.read_concept(organizer.find("code"))) == "imaging":
             category = "imaging"
@@ -486,7 +488,7 @@ class CdaEntryMapper:
             "referenceRange": [
                 self._range(each) for each in ranges if read_attribute(each, "interpretationCode", "code") in ("", "N")
             ],
-            "component": [self._component(each) for each in entry.iterfind(_RELATED) if each.find("value") is not None],
+            "component": [self._component(each) for each in parts if each.find("value") is not None],
             "note": self._notes(entry, time.note, "" if values else self._values.read_text(entry.find("text"))),
         }
         if entry.find("entryRelationship/organizer") is not None:

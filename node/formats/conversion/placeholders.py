@@ -18,7 +18,8 @@ _NEGATIONS, _RECORDING, _FILLERS = (
         """applicable asked assess assessed available data documented entered file information obtain obtained provided
         recorded reviewed angabe angaben erfragt erhoben""",
         """about allergien allergies allergy are be been could for has have history is medication medications on patient
-        problem problems procedure procedures section status the there this to was were yet""",
+        problem problems procedure procedures section status the there this to was were yet immunization
+        immunizations result results sign signs smoking vital""",
     )
 )
 _KIND_OF_ALLERGY = re.compile(

@@ -275,6 +275,17 @@ def test_a_problem_that_is_closed_on_the_day_of_its_document_has_ended(concern, 
     assert found.get("abatementDateTime") == abatement
 
 
+def test_neither_the_source_of_a_result_nor_a_remark_on_missing_vaccines_is_a_fact():
+    source = f'<observation><code code="48766-0"/>{cda_code("Clinic", "value")}</observation>'
+    result = observation(f'<entryRelationship typeCode="REFR">{source}</entryRelationship>')
+    remark = '<code nullFlavor="NA"><originalText>No immunization data is applicable</originalText></code>'
+    vaccine = cda_medicine("").replace(cda_code(""), remark)
+
+    (found,) = convert(ccd((RESULTS, result), (VACCINES, vaccine)), gaps=["Immunization"])
+
+    assert "component" not in found
+
+
 def test_pointers_other_message_types_and_second_patients_are_gaps():
     assert convert(hl7_message("ORU^R01", "OBX|1|RP|X||http://127.0.0.1/x"), ["DiagnosticReport"]) == []
     assert convert(hl7_message("OUL^R22", "OBX|1|NM|K||4"), ["Observation"]) == []
