@@ -60,7 +60,12 @@ _ANNOTATIONS = (_COMMENT, "33999-4", "225773000", "SEV")
 """Comment, status, priority and severity describe another entry."""
 _REFERENCE_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.122']"
 _PROBLEM_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.22.4.4']"
-_PREGNANCY_TEMPLATE = "templateId[@root='2.16.840.1.113883.10.20.15.3.8']"
+_ASSERTIONS = {
+    "2.16.840.1.113883.10.20.15.3.8": "Pregnancy status",
+    "2.16.840.1.113883.10.20.22.4.78": "Smoking status",
+    "2.16.840.1.113883.10.20.22.4.85": "Tobacco use",
+}
+"""Only its template says what an observation with the code ASSERTION is about."""
 _POSSIBLE_PREGNANCY = ("102874004", "146799005")
 _ANY_PROBLEM = ("55607006", "64572001")
 _ANY_DRUG = "410942007"
@@ -225,7 +230,8 @@ class CdaEntryMapper:
         is_active = concern is not entry and _status(concern) == "active"
         # Some vendors write the time of recording as start and end. An allergy must not disappear in doubt.
         is_doubtful = (is_allergy and is_active) or read_time(entry) == read_time(entry, "effectiveTime/high")
-        if stated:
+        is_miscoded = stated == "active" and not is_allergy and _is_named_ended(entry)
+        if stated and not is_miscoded:
             return stated
         # A problem is usually closed at the visit that the document is about.
         is_closed = concern is not entry and _status(concern) == "completed" and not is_allergy
@@ -463,8 +469,7 @@ class CdaEntryMapper:
         values = [*filter(None, map(self._values.read_value, entry.findall("value")))]
         if len(values) > 1:
             raise UnconvertibleError("an observation has several values")
-        if _code(entry) == "ASSERTION" and entry.find(_PREGNANCY_TEMPLATE) is not None:
-            code = {"text": "Pregnancy status"} | code
+        code = _name_assertion(entry, code)
         coded = values[0].get("valueCodeableConcept") if values else None
         if coded and concept_key(coded) in _POSSIBLE_PREGNANCY and self._is_pregnancy_unknown:
             coded["text"] = f"Unknown (coded as: {concept_name(coded)})"
@@ -538,6 +543,20 @@ def _code(entry: Element) -> str:
 
 def _status(entry: Element) -> str:
     return read_attribute(entry, "statusCode", "code").lower()
+
+
+def _is_named_ended(entry: Element) -> bool:
+    """Tell whether the name of an entry's status says that it is over. Some vendors code each status as active."""
+    statuses = (each for each in entry.iterfind(f"{_RELATED}/value") if each.get("code") in _CLINICAL_STATUSES)
+    return any(each.get("displayName", "").casefold() in ("completed", "inactive", "resolved") for each in statuses)
+
+
+def _name_assertion(entry: Element, code: Json) -> Json:
+    if concept_name(code).upper() == "ASSERTION":
+        for template in entry.iterfind("templateId"):
+            if name := _ASSERTIONS.get(template.get("root", "")):
+                return code | {"text": name}
+    return code
 
 
 def _examination_category(code: Json) -> str:

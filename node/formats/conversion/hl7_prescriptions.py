@@ -36,8 +36,6 @@ _ORDER_CONTROLS = {
 _RELEASES = ("RL", "OE", "OR")
 _CHANGES = ("XO", "XX", "XR")
 _ACTIVE_CONTROLS = ("NW", "OK", "RO", *_CHANGES, *_RELEASES)
-_RESTATING_CONTROLS = (*_CHANGES, *_RELEASES, *_ORDER_CONTROLS)
-"""Their RXE says what an existing order is now."""
 _ORDER_STATUSES = {
     "CM": "completed",
     "DC": "stopped",
@@ -85,7 +83,8 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
                 fact.topics = topics
                 fact.inherits_labels = has_private_indication
                 found.facts.append(fact)
-                if fact.order and control.code(1) in _RESTATING_CONTROLS and not _may_name_parent(control):
+                # A stop or a hold replaces nothing: it may name the product that a change has replaced.
+                if fact.order and control.code(1) in _CHANGES and not _may_name_parent(control):
                     found.status_changes.append(fact.order._replace(status="stopped"))
 
 
@@ -153,7 +152,8 @@ def _name_mixture(drug: Json, group: Sequence[Hl7Segment]) -> Json:
     additives = [concept_name(each.concept(2)) for each in components if each.code(1) == "A"]
     if not (is_base and additives):
         return drug
-    return drug | {"text": f"{' + '.join(additives)} in {concept_name(drug)}"}
+    # With the code of their base, all infusions would count as one medicine.
+    return {"text": f"{' + '.join(additives)} in {concept_name(drug)}"}
 
 
 def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:

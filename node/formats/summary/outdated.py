@@ -1,7 +1,10 @@
 """Finds the entries that other records have overtaken, although their sender has not taken them back."""
 
+import re
 from collections.abc import Iterator, Sequence
 
+from node.formats.conversion.datatypes import concept_key
+from node.formats.conversion.placeholders import normalise_no_known_allergy
 from node.formats.summary.entries import StatedDate, SummaryEntry
 
 _DENIED_CATEGORIES = {
@@ -11,6 +14,12 @@ _DENIED_CATEGORIES = {
     **dict.fromkeys(("428607008", "no-known-environmental-allergies"), "environment"),
 }
 """By the codes of SNOMED CT and of the International Patient Summary. An empty category means all."""
+_NO_FINDING = re.compile(
+    r"((culture|results?) )?(pending|in progress|to follow|no growth)"
+    r"( (so far|to date|yet|(at|after) [0-9]+ \w+))?\.?",
+    re.IGNORECASE,
+)
+"""Any other text may name a germ that the final message does not repeat."""
 
 
 def without_outdated_stays(entries: Sequence[SummaryEntry]) -> list[SummaryEntry]:
@@ -34,13 +43,14 @@ def _identify_visit(stay: SummaryEntry) -> tuple[str, ...]:
 
 
 def find_replaced_results(entries: Sequence[SummaryEntry]) -> Iterator[str]:
-    """Yield the unflagged preliminary results whose order's final report has other results of their test instead."""
+    """Yield each preliminary "no growth" whose order's final report has other results of its test instead."""
     reports = (each for each in entries if each.texts("status") & {"final", "corrected"})
     reported = {reference for each in reports for reference in each.texts("result.reference")}
     results = [each for each in entries if each.kind == "Observation" and each.texts("identifier.value")]
     answered = {_identify_test(each) for each in results if each.reference in reported}
     for each in results:
-        is_interim = "preliminary" in each.texts("status") and not each.objects("interpretation")
+        is_empty = any(map(_NO_FINDING.fullmatch, each.texts("valueString", "valueCodeableConcept.text")))
+        is_interim = is_empty and "preliminary" in each.texts("status") and not each.objects("interpretation")
         if is_interim and each.reference not in reported and _identify_test(each) in answered:
             yield each.reference
 
@@ -54,7 +64,8 @@ def find_contradicted_denials(entries: Sequence[SummaryEntry]) -> Iterator[str]:
     denials = dict[str, str]()
     categories = set[str]()
     for entry in (each for each in entries if each.kind == "AllergyIntolerance"):
-        denied = [_DENIED_CATEGORIES[each] for each in entry.texts("code.coding.code") & _DENIED_CATEGORIES.keys()]
+        codes = entry.texts("code.coding.code") | {concept_key(normalise_no_known_allergy({"text": entry.title}))}
+        denied = [_DENIED_CATEGORIES[each] for each in codes & _DENIED_CATEGORIES.keys()]
         statuses = entry.texts("clinicalStatus.coding.code", "verificationStatus.coding.code")
         if denied and not entry.objects("reaction"):
             denials[entry.reference] = min(denied)

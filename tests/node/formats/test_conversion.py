@@ -247,7 +247,27 @@ def test_an_infusion_is_named_by_its_drug(ordered, name):
     (found,) = convert(hl7_message("RDE^O11", "ORC|NW|7", f"RXE||{ordered}|250||mL", "TQ1|1||C", *components))
 
     assert found["medicationCodeableConcept"]["text"] == name
+    assert "NS" not in str(found["medicationCodeableConcept"])
     assert found["dosageInstruction"][0]["text"] == "250 mL; continuously"
+
+
+@pytest.mark.parametrize(("display", "abatement"), [("Completed", "2007"), ("Active", None)])
+def test_a_status_that_is_coded_active_but_named_completed_keeps_no_ended_problem_open(display, abatement):
+    status = observation(f'<value code="55561003" displayName="{display}"/>')
+    problem = every('<low value="2006"/><high value="2007"/>') + cda_code("Overweight", "value")
+
+    (found,) = convert(ccd((PROBLEMS, observation(f"{problem}<entryRelationship>{status}</entryRelationship>"))))
+
+    assert found.get("abatementDateTime") == abatement
+
+
+@pytest.mark.parametrize("display", ["", 'displayName="Assertion"'])
+def test_an_assertion_is_named_by_its_template(display):
+    kind = f'<templateId root="2.16.840.1.113883.10.20.22.4.78"/><code code="ASSERTION" {display}/>'
+
+    (found,) = convert(ccd(("29762-2", f"<observation>{kind}{cda_code('Never', 'value')}</observation>")))
+
+    assert found["code"]["text"] == "Smoking status"
 
 
 @pytest.mark.parametrize(

@@ -73,6 +73,15 @@ def test_no_known_drug_allergy_is_no_entry_beside_an_allergy_that_may_be_to_a_dr
     assert {"reference": "AllergyIntolerance/0"} in entries
 
 
+def test_a_denial_in_words_does_not_contradict_a_coded_one():
+    codes = [{"text": "NKDA"}, {"coding": [{"code": "409137002"}]}]
+    allergies = [{"resourceType": "AllergyIntolerance", "code": each} for each in codes]
+
+    sections = summarise([{"hospital": "North", "resource": each} for each in allergies])
+
+    assert len(sections[CODES["allergies"]]["entry"]) == 2
+
+
 def test_a_medicine_that_a_list_spells_differently_names_that_entry():
     older, listed, _ = records_of("a prescription after the list")
     renamed = older | {"resource": older["resource"] | {"medicationCodeableConcept": {"text": "Apixaban 5 mg"}}}

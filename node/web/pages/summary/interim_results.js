@@ -1,14 +1,20 @@
 // A laboratory sends "no growth so far", and later the organisms under other sub-ids. It never takes the first back.
 import { senderOf } from './derived.js';
-import { list, named } from './entries.js';
+import { list, named, string } from './entries.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
+
+// Any other text may name a germ that the final message does not repeat.
+const NO_FINDING = /^((culture|results?) )?(pending|in progress|to follow|no growth)( (so far|to date|yet|(at|after) \d+ \w+))?\.?$/i;
+
+/** @type {(result: Entry) => boolean} */
+const isEmpty = ({ resource }) => NO_FINDING.test(string(resource.valueString ?? resource.valueCodeableConcept?.text));
 
 /** @type {(result: Entry) => string} */
 const testOf = (result) => JSON.stringify([senderOf(result), named(result.resource.code), result.when, result.resource.identifier]);
 
 /**
- * Return the unflagged preliminary results whose order's final report has other results of their test instead.
+ * Return each preliminary "no growth" whose order's final report has other results of its test instead.
  * @param {Entry[]} results
  * @param {Entry[]} reports
  * @param {import('./stays.js').Find} find
@@ -19,5 +25,5 @@ export function replacedResults(results, reports, find) {
   const reported = new Set(final.flatMap((report) => list(report.resource.result).map((each) => find(report, each))));
   const answered = new Set(results.filter(({ resource }) => resource.identifier && reported.has(resource)).map(testOf));
   const interim = results.filter(({ resource }) => resource.status === 'preliminary' && !resource.interpretation && !reported.has(resource));
-  return new Set(interim.filter((each) => answered.has(testOf(each))));
+  return new Set(interim.filter((each) => isEmpty(each) && answered.has(testOf(each))));
 }

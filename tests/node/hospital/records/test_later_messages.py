@@ -53,7 +53,7 @@ async def test_no_version_of_a_cancelled_note_opens_but_a_new_text_under_its_num
     [
         (["NW|7 A", "XO|7 B", "HD|7 B"], ["A stopped", "B on-hold"]),
         (["NW|7 A", "XO|7 B", "XO|7 A"], ["A active", "B stopped"]),
-        (["NW||F A", "DC||F B"], ["A stopped", "B stopped"]),
+        (["NW||F A", "XO||F B"], ["A stopped", "B active"]),
         (["NW|7 A", "NW|7 B"], ["A active", "B active", "gap"]),
         (["NW|7 A", "XO|7||||||7 B"], ["A active", "B active", "gap"]),
     ],
@@ -67,6 +67,17 @@ async def test_an_order_that_is_changed_to_another_product_stops_the_earlier_one
 
     statuses = sorted(f"{each['medicationCodeableConcept']['text']} {each['status']}" for each in found)
     assert statuses + ["gap"] * len(gaps) == expected
+
+
+@pytest.mark.parametrize("second", ["XO", "NW"])
+async def test_the_end_of_one_product_does_not_stop_the_other_one_of_its_order(town, second):
+    for hour, (control, product) in enumerate([("NW", "A"), (second, "B"), ("DC", "A")], 10):
+        await town.ingest(at(hour, "RDE^O11", f"ORC|{control}|7", f"RXE||^{product}|5||mg"))
+
+    found, _ = await town.resources("MedicationRequest")
+
+    statuses = {each["medicationCodeableConcept"]["text"]: each["status"] for each in found}
+    assert statuses == {"A": "stopped", "B": "active"}
 
 
 @pytest.mark.parametrize("order", [1, -1])
