@@ -39,7 +39,8 @@ def without_outdated_stays(entries: Sequence[SummaryEntry]) -> list[SummaryEntry
 
 
 def _identify_visit(stay: SummaryEntry) -> tuple[str, ...]:
-    return *stay.sender, *sorted(stay.texts("identifier.value"))
+    """One sender has another tag in each chart, so the hospital stands for it."""
+    return stay.hospital, *sorted(stay.texts("identifier.value"))
 
 
 def find_replaced_results(entries: Sequence[SummaryEntry]) -> Iterator[str]:

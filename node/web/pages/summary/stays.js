@@ -2,7 +2,7 @@
 import { ONGOING_STAY_STATUSES, STAY_CLASSES } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { dated, isBefore } from './dates.js';
-import { isDerived, senderOf } from './derived.js';
+import { isDerived } from './derived.js';
 import { alike, dayWords, inOrderOfAge, line, list, string, unique } from './entries.js';
 import { phaseOf } from './timing.js';
 
@@ -23,7 +23,7 @@ export const stayClass = ({ class: stated }) => [stated?.code, stated?.display].
  */
 function outdatedStays(entries) {
   const numbered = entries.filter(({ type, resource }) => type === 'Encounter' && isDerived(resource) && resource.identifier && stayClass(resource));
-  const visitOf = (/** @type {Entry} */ entry) => JSON.stringify([senderOf(entry), entry.resource.identifier]);
+  const visitOf = (/** @type {Entry} */ entry) => JSON.stringify([entry.hospital, entry.resource.identifier]);
   const ended = new Map(numbered.filter(({ resource }) => resource.status === 'finished').map((each) => [visitOf(each), each]));
   const outdated = new Map();
   for (const entry of numbered.filter(({ resource }) => resource.status !== 'finished')) {
