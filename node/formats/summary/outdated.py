@@ -3,8 +3,6 @@
 import re
 from collections.abc import Iterator, Sequence
 
-from node.formats.conversion.datatypes import concept_key
-from node.formats.conversion.placeholders import normalise_no_known_allergy
 from node.formats.summary.entries import StatedDate, SummaryEntry
 
 _DENIED_CATEGORIES = {
@@ -12,8 +10,10 @@ _DENIED_CATEGORIES = {
     **dict.fromkeys(("409137002", "no-known-medication-allergies"), "medication"),
     **dict.fromkeys(("429625007", "no-known-food-allergies"), "food"),
     **dict.fromkeys(("428607008", "no-known-environmental-allergies"), "environment"),
+    **dict.fromkeys(("nka", "no known allergies", "no known allergy"), ""),
+    **dict.fromkeys(("nkda", "no known drug allergies", "no known drug allergy"), "medication"),
 }
-"""By the codes of SNOMED CT and of the International Patient Summary. An empty category means all."""
+"""By the codes of SNOMED CT and of the International Patient Summary, or by name. An empty category means all."""
 _NO_FINDING = re.compile(
     r"((culture|results?) )?(pending|in progress|to follow|no growth)"
     r"( (so far|to date|yet|(at|after) [0-9]+ \w+))?\.?",
@@ -65,7 +65,7 @@ def find_contradicted_denials(entries: Sequence[SummaryEntry]) -> Iterator[str]:
     denials = dict[str, str]()
     categories = set[str]()
     for entry in (each for each in entries if each.kind == "AllergyIntolerance"):
-        codes = entry.texts("code.coding.code") | {concept_key(normalise_no_known_allergy({"text": entry.title}))}
+        codes = entry.texts("code.coding.code") | {entry.title.casefold().rstrip(".")}
         denied = [_DENIED_CATEGORIES[each] for each in codes & _DENIED_CATEGORIES.keys()]
         statuses = entry.texts("clinicalStatus.coding.code", "verificationStatus.coding.code")
         if denied and not entry.objects("reaction"):
