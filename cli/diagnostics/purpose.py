@@ -25,7 +25,7 @@ from node.hospital.ehr.fhir.presets import EhrSearchPlan
 from node.summary_definition import TYPES
 
 FEED_SILENT_HOURS = 2
-"""As in the Prometheus alert ``CareTraceFeedSilent``."""
+"""As in the Prometheus alert for a silent feed."""
 
 
 def diagnose_purpose(session: Session) -> Iterator[DiagnosticFinding]:
