@@ -39,7 +39,7 @@ class _PendingSetup(msgspec.Struct):
 
 
 def pilot_settings(cluster: Cluster, hospital: Hospital) -> dict[SettingPath, object]:
-    """Return what ``caretrace setup`` writes for North or South."""
+    """Return what ``caretrace setup`` writes for North or South. South also posts activation letters."""
     settings: dict[SettingPath, object] = {
         ("patient_number_system",): hospital.mrn_system,
         ("national_identifier_system",): NATIONAL_SYSTEM,
@@ -55,6 +55,7 @@ def pilot_settings(cluster: Cluster, hospital: Hospital) -> dict[SettingPath, ob
         settings["source", "sender_categories"] = {"LAB": "laboratory", "RIS": "imaging"}
     else:
         settings["source", "fhir"] = cluster.ehr_url
+        settings["activation_by_letter",] = True
     return settings
 
 

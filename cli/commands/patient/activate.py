@@ -37,7 +37,8 @@ def activate_chart(
     """Add your chart at another hospital to your account, without a visit.
 
     The hospital posts a code to the address that it has for you. Run the command again with that code. Your lists,
-    exports, new consents and patient close then cover that chart too.
+    exports, new consents and patient close then cover that chart too. All members can see, for good, that both DIDs
+    are one person's.
     """
     key = session.only_key(who)
     account = encode_did(key.did)

@@ -12,7 +12,7 @@ from caretrace.protocol.declaring import StateReader
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, StoredChartRelations
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.signers import is_unclaimed_patient
-from node.ledger.views.activations import is_activated_by
+from node.ledger.views.activations import activating_account, is_activated_by
 
 BY_MERGE = "a merge in the EHR"
 """Marks a link that only records what another hospital was told about a merged chart."""
@@ -140,6 +140,9 @@ def _restricting_charts(
     # No hospital can put a chart that began with a key under somebody else's exclusions.
     if same and was_registered_without_key(state, chart):
         candidates.update(same)
+    # A restore can lose the match, while the copies of her consents stay on the ledger.
+    if account := activating_account(state, chart):
+        candidates.add(account)
     possible = {each for candidate in candidates for each in store.linked(state, candidate)[0]}
     unanswered = own.unanswered
     if own.to_ask and is_unclaimed_patient(state, chart):

@@ -4,7 +4,7 @@ They find the consents that apply, check whether a permit is still valid, and fi
 ``policy`` evaluates the consents.
 """
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from operator import attrgetter
 
 from msgspec.structs import replace
@@ -48,6 +48,7 @@ from node.ledger.contracts.policy import (
     decide_as_holder,
     decide_emergency,
     evaluate_consents,
+    has_usage_limits,
 )
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import (
@@ -382,9 +383,17 @@ def permit_refusal_code(state: StateReader, access: AccessEntry, record: RecordE
 
 
 def is_denied_by_holder(
-    state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int, facts: RecordFacts
+    state: StateReader,
+    access: AccessEntry,
+    record: RecordEntry,
+    time_ms: int,
+    facts: RecordFacts,
+    void: Container[bytes] = (),
 ) -> bool:
-    """Tell whether a record holder denies a valid permit, given the ``facts`` facts. This is not a ledger rule."""
+    """Tell whether a record holder denies a valid permit, by ``facts`` and without the ``void`` grants.
+
+    This is not a ledger rule.
+    """
     if access.consent == BY_CLAIM:
         return False
     if _is_for_patient(access):
@@ -396,8 +405,20 @@ def is_denied_by_holder(
     if access.case is not None and not facts.required_categories <= {*load_emergency(state, access.case).categories}:
         return True
     ledgers = EMERGENCY if access.case is not None else PolicyDecision(True, "granted", access.consent)
-    consents = applicable_consents(state, record.patient, request)
+    consents = [each for each in applicable_consents(state, record.patient, request) if each[0] not in void]
     return not decide_with_delegate_exclusions(state, consents, request, facts, ledgers).is_permitted
+
+
+def find_other_ground(
+    state: StateReader, access: AccessEntry, record: RecordEntry, time_ms: int, void: Container[bytes]
+) -> bytes | None:
+    """Return the grant or treatment that would give a permit without the ``void`` grants. This is not a ledger rule."""
+    request = _request_of(state, access, record, time_ms)
+    consents = [each for each in applicable_consents(state, record.patient, request) if each[0] not in void]
+    # The ledger has counted no use of them.
+    limited = [name for name, each in consents if has_usage_limits(each)]
+    decision = evaluate_consents(consents, request, limited)
+    return decision.consent if decision.is_permitted else None
 
 
 def _is_for_patient(access: AccessEntry) -> bool:

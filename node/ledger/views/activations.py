@@ -12,7 +12,14 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import AppointGuardian
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, ConsentEntry, Patient
-from node.ledger.contracts.signers import DELEGATES, DELEGATIONS, FORMER_GUARDIANS, GUARDIANS, is_guardian
+from node.ledger.contracts.signers import (
+    DELEGATES,
+    DELEGATIONS,
+    FORMER_GUARDIANS,
+    GUARDIANS,
+    is_guardian,
+    is_unclaimed_patient,
+)
 from node.ledger.views.rendering import walk_linked_list
 
 ACTIVATION_END_S = 7_258_162_861
@@ -94,6 +101,16 @@ def compare_consents(state: StateReader, chart: bytes, account: bytes, time_s: i
             found.outdated[consent] = revoked_ms[entry.provision]
     found.missing.extend(consent for provision, consent in in_force.items() if provision not in copied)
     return found
+
+
+def outdated_copies(state: StateReader, chart: bytes, time_s: int) -> set[bytes]:
+    """Return a chart's copies of revoked consents. The ledger permits by them until they are revoked too."""
+    if not is_unclaimed_patient(state, chart):
+        return set()
+    # Not ``activating_account``: the activation ends for a moment before the hospital revokes a copy.
+    signers = {each.delegate for each in unexpired_grants(state, chart, time_s).values() if each.ended_ms is None}
+    accounts = (each for each in signers if each and was_activated_by(state, chart, each))
+    return {copy for each in accounts for copy in compare_consents(state, chart, each, time_s).outdated}
 
 
 def _is_copyable(consent: ConsentEntry) -> bool:

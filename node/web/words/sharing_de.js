@@ -56,6 +56,7 @@ export default {
   'elsewhere.lead': 'Fügen Sie sie diesem Konto hinzu. Dann sehen, teilen und speichern Sie alle Einträge an einem Ort.',
   'elsewhere.none': 'Ihr Krankenhaus kennt keine weitere Akte von Ihnen.',
   'elsewhere.how': 'Dieses Krankenhaus hat eine Akte von Ihnen. Es schickt Ihnen einen Code an die Anschrift, die Sie dort angegeben haben.',
+  'elsewhere.visible': 'Danach können alle Mitglieder des Netzes sehen, dass beide Akten zu einer Person gehören. Das lässt sich nicht rückgängig machen. Ihren Namen und den Inhalt erfahren sie dadurch nicht.',
   'elsewhere.order': 'Brief anfordern',
   'elsewhere.ordered': '{hospital} schickt Ihnen den Brief. Ist er in zehn Tagen nicht da, fordern Sie ihn hier erneut an.',
   'elsewhere.code': 'Der Code in Ihrem Brief',

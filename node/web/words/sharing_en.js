@@ -56,6 +56,7 @@ export default {
   'elsewhere.lead': 'Add them to this account. You then see, share and download all your records in one place.',
   'elsewhere.none': 'Your hospital knows of no other health record of yours.',
   'elsewhere.how': 'This hospital has a health record of yours. It posts you a code, to the address that you gave there.',
+  'elsewhere.visible': 'Once you add it, all members of the network can see that both health records belong to one person. That cannot be undone. It shows them neither your name nor your records.',
   'elsewhere.order': 'Send me the letter',
   'elsewhere.ordered': '{hospital} posts your letter. If it has not come in ten days, ask again here.',
   'elsewhere.code': 'The code in your letter',

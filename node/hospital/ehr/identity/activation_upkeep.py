@@ -35,7 +35,7 @@ from node.ledger.views.activations import (
 log = logging.getLogger("caretrace.custody")
 
 CLIENT_REVOKES_MS = 10_000
-"""How long the patient's own client has to revoke the copies of a consent."""
+"""How long the patient's own client has to revoke the copies of a consent. Meanwhile they open nothing."""
 _LIFETIME_S = 120
 _WAIT_S = 20.0
 _WRONG_MATCH = "an account had activated this chart by letter, and their match was undone"
@@ -123,7 +123,8 @@ class ActivationWorker(Worker[bytes]):
         grade = (await in_thread(self._relations.relations, chart, reads_only=True)).grade_of(account)
         is_in_force = activation.is_suspended or is_activated_by(context.state, chart, account)
         if is_in_force and grade == "distinct":
-            await self._holds.freeze(chart, ChangeAttribution(context.wall_ms(), "the node", _WRONG_MATCH))
+            cause = ChangeAttribution(context.wall_ms(), "the node", _WRONG_MATCH)
+            await self._holds.freeze_except_emergencies(chart, cause)
             log.warning("%s is frozen: %s. See: caretrace patient freezes", encode_did(chart), _WRONG_MATCH)
         if is_in_force and grade not in ("distinct", "ended") and is_unclaimed_patient(context.state, chart):
             return await self._revoke_outdated_copies(chart, activation)

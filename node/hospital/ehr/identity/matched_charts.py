@@ -152,9 +152,12 @@ class MatchedChartFinder:
         return await COUNT_SERVICE.try_request(context.peers, member, ChartIdentityRequest(chart, 0))
 
     @COUNT_SERVICE.handler
-    async def on_count_request(self, _peer: str, request: ChartIdentityRequest) -> int:
+    async def on_count_request(self, peer: str, request: ChartIdentityRequest) -> int:
         """Tell any member's auditor that a trail is not the whole person's, but not where the rest is."""
-        return len((await in_thread(self._index.person_of, request.chart, reads_only=True)).auditable)
+        charts = (await in_thread(self._index.person_of, request.chart, reads_only=True)).auditable
+        # Only a hospital that has one of them needs their number, to compare it with those that it knows.
+        has_one = any(sponsor_of_chart(self._context.state, each) == peer for each in charts)
+        return len(charts) if has_one else min(len(charts), 1)
 
     def _awaits_assignment(self, chart: bytes, relations: StoredChartRelations) -> bool:
         """Tell whether a record that came during a wrong merge, in either chart, may be this patient's."""

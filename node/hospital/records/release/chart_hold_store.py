@@ -25,7 +25,7 @@ _EMPTY_DIGEST = bytes(32)
 class ChartHold(Value, frozen=True):
     """A member's hold on a chart (a DID) or a record (its first version). The member's newest one applies.
 
-    For a chart, ``count`` is 1 while it is frozen. For a record, the first ``count`` versions are blocked.
+    For a chart, ``count`` is 0 unless it is frozen. For a record, the first ``count`` versions are blocked.
     """
 
     member: MemberName

@@ -50,6 +50,8 @@ log = logging.getLogger("caretrace.custody")
 
 PAGE_LENGTH = 512
 START_WAIT_S = 3.0
+_EXCEPT_EMERGENCIES = 2
+"""A chart's ``count`` that lets break-glass access through. Release 0.8.0 takes it for a full freeze."""
 
 
 _Page = Annotated[tuple[SignedHold, ...], msgspec.Meta(max_length=2 * PAGE_LENGTH)]
@@ -118,6 +120,10 @@ class ChartHolds(Worker[str]):
             for member in (each.signed.closure.member for each in self.freezes(patient))
         )
 
+    def permits_emergencies(self, patient: bytes) -> bool:
+        """Tell whether all freezes of a chart let break-glass access through."""
+        return all(each.signed.closure.count == _EXCEPT_EMERGENCIES for each in self.freezes(patient))
+
     def frozen_charts(self) -> list[StoredHold]:
         """Return the freezes of all charts that are in force, the newest first."""
         found = (each for each in self._holds.list_frozen() if each.signed.closure.count)
@@ -150,6 +156,12 @@ class ChartHolds(Worker[str]):
         """Freeze a chart for everybody, or end this member's freeze of it."""
         await self._close(patient, int(is_frozen), cause)
         self.on_freeze(patient)
+
+    async def freeze_except_emergencies(self, patient: bytes, cause: ChangeAttribution) -> None:
+        """Freeze a chart about which no person has decided yet. A freeze that is in force stays as it is."""
+        if not await in_thread(self.is_frozen, patient, reads_only=True):
+            await self._close(patient, _EXCEPT_EMERGENCIES, cause)
+            self.on_freeze(patient)
 
     async def mark_misfiled(self, versions: Sequence[bytes], count: int, right_patient: bytes | None) -> None:
         """Block the first ``count`` versions of another patient's record, and tell that patient who has read it."""

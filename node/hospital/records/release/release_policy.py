@@ -48,6 +48,7 @@ from node.ledger.contracts.access_decisions import (
     decide_for_delegate,
     decide_for_study,
     decide_with_delegate_exclusions,
+    find_other_ground,
     is_denied_by_holder,
     with_record_facts,
 )
@@ -68,6 +69,7 @@ from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.contracts.standing_denials import decide_by_standing_denials
 from node.ledger.contracts.study import RESEARCH_RULES, SEALED_RULES
 from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.activations import activating_account, outdated_copies, unexpired_grants
 
 log = logging.getLogger("caretrace.custody")
 
@@ -110,6 +112,8 @@ class RecordReleasePolicy:
         is_for_patient_only, through_originals, is_text: as in ``DerivedRecordRestrictions``.
         is_original: it is a C-CDA document or an HL7 v2 message, which not even a study with names gets.
         closed_to_others: the code of the reason why only the patient and the custodian's staff get it.
+        opens_in_emergency: it is ``closed`` only by a freeze that lets break-glass access through.
+        frozen_account: the account that has activated its chart, while that account's own chart is frozen.
     """
 
     record: bytes
@@ -125,11 +129,17 @@ class RecordReleasePolicy:
     is_text: bool = False
     is_original: bool = False
     closed_to_others: str = ""
+    opens_in_emergency: bool = False
+    frozen_account: bytes | None = None
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
         """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
+        if self.opens_in_emergency and self._has_broken_glass(state, permit, time_ms):
+            return self._unfrozen().for_permit(state, permit, time_ms)
         if self.closed or permit.consent == BY_CLAIM:
             return self.closed
+        if permit.requester == self.frozen_account:
+            return FROZEN
         if self.is_for_patient_only and permit.requester != self.entry.patient:
             return ERASED
         if self.through_originals:
@@ -141,11 +151,34 @@ class RecordReleasePolicy:
         codes = (decide(dataclasses.replace(self, known=each, through_originals=())) for each in self.through_originals)
         return min(codes, key=lambda code: (bool(code), code in SILENT))
 
+    def _has_broken_glass(self, state: StateReader, permit: AccessEntry, time_ms: int) -> bool:
+        """Clients cite an emergency only if nothing else permits, so the permit may name a treatment."""
+        reader = PEOPLE.get(state, permit.requester)
+        if permit.study or not isinstance(reader, Practitioner):
+            return False
+        return PractitionerChartRights(state, permit.requester, reader, self.entry.patient, time_ms).is_emergency
+
+    def _unfrozen(self) -> "RecordReleasePolicy":
+        return dataclasses.replace(self, closed="", opens_in_emergency=False)
+
+    def _void_grants(self, state: StateReader, time_s: int) -> set[bytes]:
+        """Return the grants of an activated chart by which only the ledger still permits."""
+        if self.frozen_account is None:
+            return outdated_copies(state, self.entry.patient, time_s)
+        grants = unexpired_grants(state, self.entry.patient, time_s)
+        return {name for name, each in grants.items() if each.delegate == self.frozen_account}
+
     def _for_reader(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
+        void = self._void_grants(state, time_ms // 1000)
+        if permit.consent in void:
+            ground = find_other_ground(state, permit, self.entry, time_ms, void)
+            if ground is None:
+                return FROZEN if self.frozen_account else DENIED
+            permit = replace(permit, consent=ground)
         if self.objected_ms is not None and self._is_permit_objected(state, permit, time_ms // 1000):
             return OBJECTED
-        if is_denied_by_holder(state, permit, self.entry, time_ms, self.known):
-            return self._denial(lambda known: not is_denied_by_holder(state, permit, self.entry, time_ms, known))
+        if is_denied_by_holder(state, permit, self.entry, time_ms, self.known, void):
+            return self._denial(lambda known: not is_denied_by_holder(state, permit, self.entry, time_ms, known, void))
         if (self.protection != "open" and permit.consent == BY_TREATMENT) or (
             self.protection == "closed" and permit.case
         ):
@@ -172,6 +205,8 @@ class RecordReleasePolicy:
 
         A message that has more than its derived records passes, so that the response names it as a gap.
         """
+        if self.opens_in_emergency and treatment.is_emergency:
+            return self._unfrozen().for_search(state, reader, treatment, time_s)
         code = self._by_rights(state, reader, treatment, time_s)
         if not code and self.closed_to_others == RAW_MESSAGE and (person := PEOPLE.get(state, reader)):
             return self.for_staff_of(state, person.member)
@@ -355,6 +390,7 @@ class _ChartFacts(NamedTuple):
     objected_ms: int | None
     protection: ProtectionPolicy
     related_charts: RelatedCharts
+    frozen_account: bytes | None = None
 
 
 _OPEN_CHART = _ChartFacts(False, None, "open", RelatedCharts())
@@ -431,8 +467,14 @@ class ReleasePolicyFactory:
             return DAMAGED
 
     def is_frozen(self, record: bytes, entry: RecordEntry) -> bool:
-        """Tell whether a record is in a frozen chart, and has not left it for the right patient's. This blocks."""
-        return self.holds.is_frozen(entry.patient, entry.custodian) and not self.holds.is_misfiled(record)
+        """Tell whether a record is in a frozen chart or account, and has not left for the right one. This blocks."""
+        is_frozen = self.holds.is_frozen(entry.patient, entry.custodian) or bool(self._frozen_account(entry.patient))
+        return is_frozen and not self.holds.is_misfiled(record)
+
+    def _frozen_account(self, chart: bytes) -> bytes | None:
+        """A frozen account may be in the wrong hands, so it must not reach the charts that it has activated."""
+        account = activating_account(self._context.state, chart)
+        return account if account and self.holds.is_frozen(account) else None
 
     def _of_chart(self, patient: bytes) -> _ChartFacts:
         state = self._context.state
@@ -448,7 +490,11 @@ class ReleasePolicyFactory:
         if relations.follows_restore and is_keyless and self._lost_mrns.hides_exclusions(state):
             files = files._replace(unanswered=files.unanswered | {self._context.member})
         return _ChartFacts(
-            bool(self.holds.freezes(patient)), objection.cause.time_ms if objection else None, protection, files
+            has_freeze=bool(self.holds.freezes(patient)),
+            objected_ms=objection.cause.time_ms if objection else None,
+            protection=protection,
+            related_charts=files,
+            frozen_account=self._frozen_account(patient) if is_keyless else None,
         )
 
     def _of_record(
@@ -468,11 +514,14 @@ class ReleasePolicyFactory:
             chart_facts = facts_of_chart(entry.patient)
             limits = derivations.limits_of(record, entry, facts)
             closed = limits.refusal_code or self._why_closed(record, entry, chart_facts)
+            is_only_frozen = closed == FROZEN and chart_facts.objected_ms is None
+            opens_in_emergency = is_only_frozen and self.holds.permits_emergencies(entry.patient)
             closed_to_others = self._messages.refusal_for_others(state, record, entry, facts) if is_held else None
         except _DAMAGE as error:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
             chart_facts = _OPEN_CHART
             closed = closed_to_others = DAMAGED
+            opens_in_emergency = False
             limits = NO_LIMITS
         return RecordReleasePolicy(
             record=record,
@@ -480,6 +529,8 @@ class ReleasePolicyFactory:
             known=facts,
             closed=closed,
             closed_to_others=closed_to_others or "",
+            opens_in_emergency=opens_in_emergency,
+            frozen_account=chart_facts.frozen_account,
             is_original=closed_to_others is not None,
             is_for_patient_only=limits.is_for_patient_only,
             through_originals=limits.through_originals,

@@ -3,17 +3,27 @@
 import pytest
 
 from caretrace.keys.did import encode_did
-from caretrace.protocol.consent import Grant, Provision, Revoke
+from caretrace.protocol.access import RequestAccess
+from caretrace.protocol.consent import Exclude, Grant, Provision, Revoke
 from caretrace.protocol.people import EndDelegation
 from caretrace.protocol.transaction import derived_id
 from node.hospital.ehr.identity import activation, activation_upkeep
-from node.ledger.contracts.entries import CONSENTS
-from tests.support.two_ehrs import WORKLIST, in_region
+from node.hospital.ehr.identity.discovery_messages import ChartIdentityRequest
+from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.people.linked_charts import StoredChartRelations
+from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.records.release.read_messages import RecordKeyRequest
+from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS
+from tests.support.small_ledger import Actor
+from tests.support.two_ehrs import ELI, WORKLIST, in_region
 
 pytestmark = pytest.mark.slow
 
 OFFERING = {"discovery_partners": ("north",), "activation_by_letter": True}
-FOR_EAST = Provision(effect="permit", members=("east",), actions=("read",), purposes=("TREAT",))
+SHARED = Provision(effect="permit", members=("east", "south"), actions=("read",), purposes=("TREAT",))
+OLA = Actor("ola")
+"""A physician of east, who has only the consent. Eli of south also treats the patient."""
+IN_DOUBT = ChangeAttribution(0, "Carla Roth", "claim in doubt")
 
 
 async def transferred(north, south, *, address="1 Elm Row^^Leith", is_checked=True, settings=OFFERING):
@@ -53,11 +63,33 @@ async def activated_at(north, ada):
 async def with_copied_consent(north, south):
     ada = await transferred(north, south)
     assert await ask(north, ada, code=await posted_code(north, south, ada)) == "activated"
-    grants = (Grant(FOR_EAST, None), Grant(FOR_EAST, None, south.chart("901"), dated="2026"))
+    north.region.chain.enrol(OLA, "east")
+    grants = (Grant(SHARED, None), Grant(SHARED, None, south.chart("901"), dated="2026"))
     original, copy = (derived_id(north.region.chain.do("consent.grant", each, [ada], "north").id) for each in grants)
     await north.region.settle()
     assert not is_revoked(south, copy)
     return ada, original, copy
+
+
+def allergy_at(south):
+    state = south.region.chain.ledger.state
+    record = PEOPLE.get(state, south.chart("901")).newest_record
+    while RECORDS.get(state, record).category != "allergy":
+        record = RECORDS.get(state, record).previous
+    return record
+
+
+async def read(south, reader, purpose="TREAT"):
+    """Present a permit that the ledger has given. No worker runs meanwhile."""
+    chain = south.region.chain
+    member = PEOPLE.get(chain.ledger.state, reader.key).member
+    permit = chain.do("access.request", RequestAccess(allergy_at(south), purpose), [reader], member)
+    assert permit.code == "ok"
+    try:
+        await south.node.gatekeeper.key(member, RecordKeyRequest(derived_id(permit.id), chain.kept.head.height))
+    except ReleaseRefusedError as error:
+        return error.code
+    return "ok"
 
 
 def is_revoked(site, consent):
@@ -152,3 +184,68 @@ async def test_giving_the_chart_back_ends_its_consents_and_freezes_nothing(north
 
     assert (await activated_at(north, ada), is_revoked(south, copy)) == ([], True)
     assert await south.see("901") == ["Latex", "Penicillin"]
+
+
+@in_region
+async def test_a_copy_opens_nothing_once_its_original_is_revoked_but_a_treatment_does(north, south):
+    ada, original, copy = await with_copied_consent(north, south)
+    assert await read(south, OLA) == "ok"
+
+    north.region.chain.do("consent.revoke", Revoke(original), [ada], "north")
+
+    assert (await read(south, OLA), await read(south, ELI)) == ("consent.denied", "ok")
+    assert not south.node.source.matches.may_read(OLA.key, south.chart("901"))
+    assert not is_revoked(south, copy)
+
+
+@in_region
+async def test_a_frozen_account_neither_reads_nor_shares_nor_erases_its_activated_chart(north, south):
+    ada, _, _ = await with_copied_consent(north, south)
+    record = allergy_at(south)
+    entry = RECORDS.get(south.region.chain.ledger.state, record)
+
+    for is_frozen, code in ((True, "file.frozen"), (False, "ok")):
+        await north.node.closures.freeze(ada.key, IN_DOUBT, is_frozen=is_frozen)
+        await north.node.closures.step()
+
+        assert (await read(south, ada, "PATRQT"), await read(south, OLA), await read(south, ELI)) == (code, code, "ok")
+        assert north.node.clearance.is_frozen(record, entry) == is_frozen
+
+
+@in_region
+async def test_her_exclusions_bind_the_chart_after_its_hospital_has_lost_the_match(north, south):
+    ada, _, _ = await with_copied_consent(north, south)
+    south.node.source.index.relations.change(south.chart("901"), lambda _: StoredChartRelations())
+
+    exclusion = Exclude(Provision(effect="deny", practitioners=(OLA.key,)), False)
+    north.region.chain.do("consent.exclude", exclusion, [ada], "north")
+
+    assert await read(south, OLA) == "record.in_doubt"
+
+
+@in_region
+async def test_an_emergency_reads_the_chart_of_an_undone_match_until_a_person_freezes_it(north, south):
+    await with_copied_consent(north, south)
+    gateway = await south.gateway()
+    allergies = f"/AllergyIntolerance?patient.identifier={south.system}|901"
+    patient = (await gateway.ask("ito", "GET", allergies))["entry"][0]["resource"]["patient"]["reference"]
+    await unlink(south, "901")
+    assert await read(south, ELI) == "file.frozen"
+
+    said = [{"name": "reason", "valueCode": "OVRER"}, {"name": "words", "valueString": "found unconscious"}]
+    parameters = {"resourceType": "Parameters", "parameter": said}
+    await gateway.ask("ito", "POST", f"/{patient}/$break-the-glass", 201, json=parameters)
+    assert "Latex" in (await gateway.send("ito", "GET", allergies)).text
+
+    await south.node.closures.freeze(south.chart("901"), IN_DOUBT)
+    assert "Latex" not in (await gateway.send("ito", "GET", allergies)).text
+
+
+@in_region
+async def test_only_a_hospital_with_one_of_her_charts_learns_their_number(north, south):
+    ada = await transferred(north, south)
+    await north.admit("102", "Ada Berg", national="X123")
+    await north.merge("102", "101")
+
+    count = north.node.source.matches.on_count_request
+    assert [await count(each, ChartIdentityRequest(ada.key, 0)) for each in ("south", "east")] == [2, 1]

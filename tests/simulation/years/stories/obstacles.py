@@ -15,6 +15,8 @@ def obstacles_to_chart(world: World, person: Person, hospital: str, kind: str) -
         yield "the node is down or damaged"
     if hospital == person.frozen_at:
         yield "the chart is frozen"
+    if hospital in person.activated and person.frozen_at == person.home:
+        yield "a frozen account reaches no chart that it has activated"
     if hospital == person.protected_at:
         yield "the EHR protects the person"
     if (hospital, kind) in world.ehr_faults:

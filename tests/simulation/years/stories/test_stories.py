@@ -101,6 +101,7 @@ MEETINGS = {
     "one account covers two charts": "get_key grant admit@south activate_by_letter@south revoke grant",
     "an activation outlasts a restore": "get_key admit@south activate_by_letter@south restore@south grant",
     "an activation outlasts her hospital's restore": "get_key admit@south activate_by_letter@south grant restore",
+    "a freeze covers an activation": "get_key admit@south activate_by_letter@south grant freeze_file",
     "a claim ends an activation": "get_key admit@south activate_by_letter@south grant link_second_file@south",
     "one erasure covers two charts": "get_key admit@south import_ccda@south activate_by_letter@south close_file",
     "an objection outlasts a wrong claim": "declare_treatment object_to_file correct_wrong_claim admit",
