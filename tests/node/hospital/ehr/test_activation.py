@@ -8,14 +8,13 @@ from caretrace.protocol.consent import Exclude, Grant, Provision, Revoke
 from caretrace.protocol.people import EndDelegation
 from caretrace.protocol.transaction import derived_id
 from node.hospital.ehr.identity import activation, activation_upkeep
-from node.hospital.ehr.identity.discovery_messages import ChartIdentityRequest
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.linked_charts import StoredChartRelations
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS
 from tests.support.small_ledger import Actor
-from tests.support.two_ehrs import ELI, WORKLIST, in_region
+from tests.support.two_ehrs import ELI, WORKLIST, Site, in_region
 
 pytestmark = pytest.mark.slow
 
@@ -247,5 +246,5 @@ async def test_only_a_hospital_with_one_of_her_charts_learns_their_number(north,
     await north.admit("102", "Ada Berg", national="X123")
     await north.merge("102", "101")
 
-    count = north.node.source.matches.on_count_request
-    assert [await count(each, ChartIdentityRequest(ada.key, 0)) for each in ("south", "east")] == [2, 1]
+    east = Site(north.region, "east", "2.999.3")
+    assert [await each.node.source.matches.count_at_sponsor(ada.key) for each in (south, east)] == [2, 1]

@@ -124,7 +124,7 @@ class Sockets:
         return answer
 
 
-async def _accept_nobody(*_: object) -> None:
+async def _accept_nobody(*_: object, **_options: object) -> None:
     """HL7 messages are handed to the node directly."""
     await trio.sleep_forever()
 
