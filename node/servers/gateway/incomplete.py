@@ -75,11 +75,15 @@ class SearchGaps:
         """Add those gaps of the hospitals' EHRs that may hide a match. Every record has a DocumentReference."""
         for copy in copies:
             if times := [time for kind, time in copy.as_of.items() if self._kind in (kind, DOCUMENT)]:
-                self.as_of.setdefault(copy.member, min(times))
+                oldest = min(times)
+                self.as_of[copy.member] = min(oldest, self.as_of.get(copy.member, oldest))
         for gap in gaps:
             if self._kind == DOCUMENT or gap.concerns(self._kind):
                 own = gap if self._kind == DOCUMENT else replace(gap, types=[self._kind])
-                self._issues[f"source.{gap.cause}", gap.member] = _Issue(own, own.words())
+                key = (f"source.{gap.cause}", gap.member)
+                if earlier := self._issues.get(key):
+                    own = _join_gaps(earlier.gap, own)
+                self._issues[key] = _Issue(own, own.words())
                 self.is_counted = False
 
     def add_unanswered(self, members: Iterable[str]) -> None:
@@ -155,6 +159,13 @@ def ehr_freshness_bundle_meta(searches: Iterable[SearchGaps]) -> Json:
     """Return the ``meta`` of a Bundle, with the oldest time at which each hospital has asked its EHR; or nothing."""
     oldest = dict(sorted((pair for each in searches for pair in each.as_of.items()), reverse=True))
     return {"meta": {"extension": [_copy_extension(*each) for each in sorted(oldest.items())]}} if oldest else {}
+
+
+def _join_gaps(first: RecordGap, second: RecordGap) -> RecordGap:
+    """Return one gap for two charts at the same hospital. A gap without types concerns all of them."""
+    types = [*dict.fromkeys((*first.types, *second.types))] if first.types and second.types else []
+    older = min(first, second, key=lambda each: each.as_of or "")
+    return replace(older, types=types, records=[*dict.fromkeys((*first.records, *second.records))])
 
 
 def _shown(code: str, issue: _Issue) -> Json:
