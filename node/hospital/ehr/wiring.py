@@ -165,6 +165,7 @@ class EhrConnector:
         index.withhold_since = self.unassigned.withhold
         directory = EhrPatientDirectory(context, self.ehr, index) if self.settings.fhir else None
         self.lost_mrns = ChartsMissingMrnScanner(context, registrar.lost_mrns)
+        self.lost_mrns.after_restore.append(self.activations.worker.recover_all)
         mismatches = MessageMismatchReview(context, self.inbox, index.store, self.progress)
         self.worklist = IdentityReviewWorklist(
             context,

@@ -4,7 +4,7 @@ An admission would give such a patient a second chart, without their exclusions.
 the unclaimed charts that were registered since the restore withhold their sensitive records.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from threading import Lock
 
 import msgspec
@@ -110,6 +110,7 @@ class ChartsMissingMrnScanner(SingleJobWorker):
 
     Attributes:
         backup_ms: the time of the backup that this home was just restored from; 0 if it was not.
+        after_restore: further repairs that need the whole ledger. After an interruption they run again.
     """
 
     name = "lost_mrns"
@@ -123,6 +124,7 @@ class ChartsMissingMrnScanner(SingleJobWorker):
         self._store = store
         self._count = 0
         self.backup_ms = 0
+        self.after_restore: list[Callable[[], Awaitable[None]]] = []
 
     @override
     async def do(self) -> bool:
@@ -130,6 +132,8 @@ class ChartsMissingMrnScanner(SingleJobWorker):
         if backup_ms := await in_thread(self._store.begin_scan, self.backup_ms):
             if not self._context.is_current():
                 return False
+            for repair in self.after_restore:
+                await repair()
             await in_thread(self._store.finish_scan, self._find_patients(backup_ms))
         self._count = len(await in_thread(self._store.patients, reads_only=True))
         return True

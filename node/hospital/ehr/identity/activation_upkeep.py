@@ -31,6 +31,7 @@ from node.ledger.views.activations import (
     unexpired_grants,
     was_activated_by,
 )
+from node.ledger.views.people import all_patients
 
 log = logging.getLogger("caretrace.custody")
 
@@ -81,6 +82,18 @@ class ActivationWorker(Worker[bytes]):
         """Let an account act for a chart. Tell whether the ledger has that."""
         await in_thread(self._rows.put, chart, _Activation(account))
         return await self._commit(activation_payload(chart, account))
+
+    async def recover_all(self) -> None:
+        """Store again what a restore has lost. Jobs from replayed blocks do not outlast the restart for a new key."""
+
+        def recover() -> list[bytes]:
+            context = self._context
+            charts = [did for did, _ in all_patients(context.ledger) if activating_account(context.state, did)]
+            for chart in charts:
+                self._restore_match(chart)
+            return [chart for chart in charts if self._load(chart)]
+
+        self.enqueue(*await in_thread(recover))
 
     def on_link_changed(self, chart: bytes) -> None:
         """Check a chart whose link has got another grade."""
