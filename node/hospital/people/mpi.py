@@ -30,11 +30,13 @@ class SuspectedOverlayHold(Struct, frozen=True):
     """An MRN seems overlaid with another ``person``. ``admission`` waits for the hold's end.
 
     If only a FHIR read has shown this (``is_read``), a read that fits again ends it. Otherwise only the desk does.
+    The desk must see the person as she was admitted, so a later ``correction`` of her waits too.
     """
 
     person: Demographics
     is_read: bool
     admission: Reason | None = None
+    correction: Demographics | None = None
 
 
 class MrnReview(Struct, frozen=True):
@@ -237,7 +239,7 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
         return _hold_mrn(entry, event) if event.may_hold else MpiTransition()
     has_no_baseline = entry.chart and entry.person == NOBODY and not event.may_hold
     if has_no_baseline or (state.hold and not (state.hold.is_read and event.is_read)):
-        return _hold_mrn(entry, event) if _updates_held_person(entry, event) else _keep_version_of_held(entry, event)
+        return _update_hold(entry, event)
     if entry.person == NOBODY or (is_overlay and not entry.chart):
         person = event.person
         baseline = NOBODY
@@ -258,7 +260,7 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
 def _updates_held_person(entry: MpiEntry, event: DemographicsReceived) -> bool:
     """Tell whether a message corrects the person of a hold. Otherwise the desk would confirm outdated demographics."""
     hold = entry.state.hold
-    if not hold or hold.admission or event.is_read or not (event.may_hold and event.real.birth_date):
+    if not hold or event.is_read or not (event.may_hold and event.real.birth_date):
         return False
     return not _is_overlay(replace(entry.changed(baseline=hold.person), person=hold.person), event)
 
@@ -298,14 +300,18 @@ def find_demographic_conflicts(
 def _hold_mrn(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     before = entry.state.hold or SuspectedOverlayHold(NOBODY, is_read=True)
     person = _with_versions_of(event.person, before.person)
-    hold = replace(before, person=person, is_read=before.is_read and event.is_read)
+    hold = replace(before, person=person, is_read=before.is_read and event.is_read, correction=None)
     return MpiTransition((entry.changed(hold=hold),))
 
 
-def _keep_version_of_held(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
+def _update_hold(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     hold = entry.state.hold
     if hold is None:
         return MpiTransition()
+    if _updates_held_person(entry, event):
+        if not hold.admission:
+            return _hold_mrn(entry, event)
+        hold = replace(hold, correction=event.real)
     return MpiTransition((entry.changed(hold=replace(hold, person=_with_versions_of(hold.person, event.real))),))
 
 
@@ -333,9 +339,11 @@ def _confirm_patient(entry: MpiEntry, event: IdentityConfirmedAtDesk) -> MpiTran
         # The admission that waits was the other person's.
         return _release_mrn(entry.changed(hold=entry.state.hold and replace(entry.state.hold, admission=None)))
     confirmed = entry.changed(baseline=fill_missing_traits(event.real, entry.state.baseline))
-    return _release_mrn(
-        replace(confirmed, person=apply_demographics_update(entry.person, event.person)), has_changed=True
-    )
+    person = apply_demographics_update(entry.person, event.person)
+    hold = entry.state.hold
+    if hold and hold.correction and event.person == hold.person:
+        person = apply_demographics_update(person, hold.correction)
+    return _release_mrn(replace(confirmed, person=person), has_changed=True)
 
 
 def _admit_patient(entry: MpiEntry, event: PatientAdmitted) -> MpiTransition:

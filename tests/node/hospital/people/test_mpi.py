@@ -104,6 +104,19 @@ def test_an_admission_waits_for_the_desk_and_counts_only_for_the_same_person(is_
     assert (effects, mpi.StartTreatmentEffect(admission) in decided.effects) == ((), is_same)
 
 
+def test_the_desk_sees_who_was_admitted_and_its_confirmation_keeps_a_later_correction():
+    admitted = "Ida,Alt,1991-02-09"
+    held = after(IDA, "Ida,Neu,1991-02-09", admitted)
+    (waiting,), _ = mpi.apply_mpi_event({"1": held}, mpi.PatientAdmitted("1", "inpatient"))
+    corrected = after(IDA, entry=waiting)
+    shown = corrected.state.hold.person
+
+    (confirmed,), _ = mpi.apply_mpi_event({"1": corrected}, mpi.IdentityConfirmedAtDesk("1", shown, shown))
+
+    assert shown.version == person(admitted).version
+    assert confirmed.person.version == person(IDA).version
+
+
 @pytest.mark.parametrize(
     ("how", "duplicate", "has_key", "grades"),
     [
