@@ -16,6 +16,7 @@ EXCERPT_PREFIX = "excerpt-"
 """Begins the resource id of an excerpt."""
 GAP_NOTICE_PREFIX = f"{EXCERPT_PREFIX}gap-"
 DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
+ENDED_STATUSES = ("stopped", "cancelled", "completed")
 FACTS_MAX = 10_000
 ANY_TYPE = "*"
 """The type of a gap that may hold facts of every type."""
@@ -40,7 +41,8 @@ class ClinicalFactStatus(IntEnum):
 class OrderEvent(NamedTuple):
     """The numbers of an order, and its new status. A prescription has none here. Stored: only append fields.
 
-    A status that comes with a ``product`` is that of the order's other products, which this one replaces.
+    A status with a ``product`` comes from a message with an RXE, and may be meant for another product of the order.
+    A change has two events for its product: the prescription, and ``stopped``. A stop has only the latter.
     """
 
     placer: str

@@ -14,6 +14,7 @@ from node.formats.conversion.datatypes import (
     with_medicine_category,
 )
 from node.formats.conversion.facts import (
+    ENDED_STATUSES,
     UNKNOWN_ORDER,
     ClinicalFact,
     Conversion,
@@ -35,7 +36,8 @@ _ORDER_CONTROLS = {
 }
 _RELEASES = ("RL", "OE", "OR")
 _CHANGES = ("XO", "XX", "XR")
-_ACTIVE_CONTROLS = ("NW", "OK", "RO", *_CHANGES, *_RELEASES)
+_NEW_ORDERS = ("NW", "OK", "RO")
+_ACTIVE_CONTROLS = (*_NEW_ORDERS, *_CHANGES, *_RELEASES)
 _ORDER_STATUSES = {
     "CM": "completed",
     "DC": "stopped",
@@ -83,9 +85,21 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
                 fact.topics = topics
                 fact.inherits_labels = has_private_indication
                 found.facts.append(fact)
-                # A stop or a hold replaces nothing: it may name the product that a change has replaced.
-                if fact.order and control.code(1) in _CHANGES and not _may_name_parent(control):
-                    found.status_changes.append(fact.order._replace(status="stopped"))
+                _add_status_change(fact, control, found)
+
+
+def _add_status_change(fact: ClinicalFact, control: Hl7Segment, found: Conversion) -> None:
+    """Note what a message with an RXE does to its order, which may be known under another product."""
+    code = control.code(1)
+    status = fact.resource["status"]
+    if fact.order is None or code in _NEW_ORDERS or _may_name_parent(control):
+        return
+    if status in ENDED_STATUSES:
+        fact.order = fact.order._replace(status=status)
+    elif code in _CHANGES:
+        found.status_changes.append(fact.order._replace(status="stopped"))
+    elif status == "on-hold" or code in _RELEASES:
+        found.status_changes.append(fact.order._replace(status=status))
 
 
 def _read_category(control: Hl7Segment, visit: Hl7Segment) -> str:

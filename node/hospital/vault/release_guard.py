@@ -11,11 +11,13 @@ EXCERPT_MARK = "derived-01"
 """The store has had excerpts. Release 0.8.0 would serve a narrative with an excluded or erased fact."""
 LINK_PAGE_MARK = "derived-02"
 """The store has pages of links. Release 0.8.0 reads none, and would serve a document with an erased fact."""
+ORDER_MARK = "derived-03"
+"""The store has events of HL7 v2 orders that release 0.8.0 cannot decode. It would leave stopped orders active."""
 INBOX = "inbox"
 """The kind of the waiting HL7 v2 messages. Release 0.8.0 would ignore their protections and their gaps."""
 
 # Release 0.7.0 knows schema version 0, and 0.8.0 knows 1. The highest one here is ``SCHEMA.marked_version``.
-_VERSION_BY_ROW = {DERIVED_MARK: 1, EXCERPT_MARK: 2, LINK_PAGE_MARK: 2}
+_VERSION_BY_ROW = {DERIVED_MARK: 1, EXCERPT_MARK: 2, LINK_PAGE_MARK: 2, ORDER_MARK: 2}
 _VERSION_BY_KIND = {INBOX: 2}
 
 

@@ -3,16 +3,16 @@
 Each order number has a history in the derivation table. Its statements have no content, so they become no record.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import groupby
 
 import msgspec
 
 from node.formats.analysis.identity_keys import new_content_hasher
-from node.formats.conversion.facts import OrderEvent
+from node.formats.conversion.facts import ENDED_STATUSES, OrderEvent
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 
-ORDER_HISTORY = "MedicationRequest/order-"
-ENDED_STATUSES = ("stopped", "cancelled", "completed")
+_Events = dict[SourceFactStatement, OrderEvent]
 
 
 def digest_order_numbers(event: OrderEvent, sender: str) -> OrderEvent:
@@ -27,20 +27,6 @@ def digest_order_numbers(event: OrderEvent, sender: str) -> OrderEvent:
 def encode_order_event(event: OrderEvent) -> str:
     """Return the ``value`` of a statement in an order's history."""
     return msgspec.json.encode(event).decode()
-
-
-def find_counterparts(
-    event: OrderEvent, statements: Iterable[SourceFactStatement]
-) -> dict[SourceFactStatement, OrderEvent]:
-    """Return the status changes of a prescription, or the prescriptions of a status change, in the sender's order."""
-    current = sorted((each for each in statements if each.is_current), key=lambda each: each.rank)
-    events = ((each, decode_order_event(each)) for each in current)
-    return {each: its for each, its in events if _are_counterparts(event, its)}
-
-
-def _are_counterparts(one: OrderEvent, other: OrderEvent) -> bool:
-    is_same_product = bool(one.product) and one.product == other.product
-    return bool(one.status) != bool(other.status) and not is_same_product and _is_same_order(one, other)
 
 
 def decode_order_event(statement: SourceFactStatement) -> OrderEvent:
@@ -58,17 +44,101 @@ def _is_same_order(one: OrderEvent, other: OrderEvent) -> bool:
     return all(own == its for own, its in pairs if own and its)
 
 
-def apply_status_changes(
-    status: str, prescription: SourceFactStatement, changes: dict[SourceFactStatement, OrderEvent]
-) -> str:
-    """Return a prescription's status after the later changes. An ended order stays ended.
+class OrderHistory:
+    """The current events under an order's numbers, in the sender's order."""
 
-    A message that ends an order may also have its replacement under the same number.
-    Of two products with the same time, neither replaces the other.
+    def __init__(self, statements: Iterable[SourceFactStatement]) -> None:
+        """Decode the statements."""
+        current = sorted((each for each in statements if each.is_current), key=lambda each: each.rank)
+        self._events = {each: decode_order_event(each) for each in current}
+        self._targets = dict[OrderEvent, dict[SourceFactStatement, str]]()
+
+    def find_prescriptions(self, event: OrderEvent) -> list[OrderEvent]:
+        """Return the events of an event's order that came with an RXE."""
+        return [each for each in self._events_of(event).values() if each.product or not each.status]
+
+    def find_affected_originals(self, event: OrderEvent) -> list[bytes]:
+        """Return the originals whose statuses or gaps may depend on an event."""
+        events = [event, *self._events.values()]
+        products = {each.product for each in events if not _is_for_whole_order(each)}
+        if len(products) > 1 and any(each.status and each.product for each in events):
+            return [each.original for each in self._events]
+        is_whole = _is_for_whole_order(event)
+        return [each.original for each, its in self._events_of(event).items() if _is_for_whole_order(its) != is_whole]
+
+    def _find_target(self, change: SourceFactStatement) -> str | None:
+        """Return the product that a status with a product is meant for; None if the history does not show it."""
+        numbers = self._events[change]._replace(status="", product="")
+        if numbers not in self._targets:
+            self._targets[numbers] = dict(_find_targets(self._events_of(numbers)))
+        return self._targets[numbers].get(change)
+
+    def is_explained(self, change: SourceFactStatement) -> bool:
+        """Tell whether a status with a product leaves no doubt about the order's other products."""
+        event = self._events[change]
+        target = self._find_target(change)
+        # After a hold under another name, one medicine has two prescriptions until they end.
+        statuses = (each.status for each in self._events_of(event).values() if each.product == event.product)
+        return target == event.product or (target is not None and any(each in ENDED_STATUSES for each in statuses))
+
+    def apply_status_changes(self, status: str, prescription: SourceFactStatement) -> str:
+        """Return a prescription's status after the later changes. An ended order stays ended.
+
+        A message that ends an order may also have its replacement under the same number.
+        """
+        own = self._events[prescription]
+        for each, event in self._events_of(own).items():
+            if not event.status or each.rank < prescription.rank or status in ENDED_STATUSES:
+                continue
+            if event.product:
+                # A message about its own product is a newer version of the prescription.
+                applies = event.product != own.product and self._find_target(each) == own.product
+            else:
+                applies = each.rank > prescription.rank or each.original != prescription.original
+            if applies:
+                status = event.status
+        return status
+
+    def _events_of(self, event: OrderEvent) -> _Events:
+        return {each: its for each, its in self._events.items() if _is_same_order(event, its)}
+
+
+def _is_for_whole_order(event: OrderEvent) -> bool:
+    return bool(event.status) and not event.product
+
+
+def _find_targets(events: _Events) -> Iterator[tuple[SourceFactStatement, str]]:
+    """Replay an order, and yield each status that came with a product, with the product that it is meant for.
+
+    That is its own, if the order has it. Otherwise it is the order's only product. Of several, none is guessed.
     """
-    for each, event in changes.items():
-        wins_tie = each.original != prescription.original and not event.product
-        is_later = each.rank > prescription.rank or (each.rank == prescription.rank and wins_tie)
-        if is_later and status not in ENDED_STATUSES:
-            status = event.status
-    return status
+    products = set[str]()
+    ended = set[str]()
+    for _, group in groupby(events, lambda each: each.rank):
+        simultaneous = {each: events[each] for each in group}
+        prescribed = {each.product for each in simultaneous.values() if not each.status}
+        may_mean_other = len(products) == 1 and products.isdisjoint(
+            each.product for each in simultaneous.values() if each.product
+        )
+        for statement, event in simultaneous.items():
+            is_end = event.status in ENDED_STATUSES
+            is_change = is_end and event.product in prescribed
+            if not (event.status and event.product):
+                ended |= products if is_end else set()
+                continue
+            # A stop may name the product that a change has replaced. A change to that product brings it back.
+            if event.product in products or (event.product in ended and not is_change):
+                target = event.product
+            elif may_mean_other:
+                (target,) = products
+            else:
+                continue
+            yield statement, target
+            if not is_end:
+                prescribed.discard(event.product)  # A hold or a release adds no product.
+            elif not (is_change and target == event.product):
+                ended.add(target)
+        if prescribed and products <= ended:
+            products.clear()
+        products |= prescribed
+        ended -= prescribed

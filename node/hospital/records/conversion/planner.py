@@ -26,6 +26,7 @@ from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.dicom_studies import shorten_studies
 from node.formats.conversion.disputes import DISPUTED_RESULT, build_dispute_excerpt
 from node.formats.conversion.facts import (
+    ENDED_STATUSES,
     UNKNOWN_ORDER,
     ClinicalFact,
     ClinicalFactStatus,
@@ -55,13 +56,10 @@ from node.hospital.records.conversion.list_status import (
     mark_omissions,
 )
 from node.hospital.records.conversion.order_status import (
-    ENDED_STATUSES,
-    ORDER_HISTORY,
-    apply_status_changes,
+    OrderHistory,
     decode_order_event,
     digest_order_numbers,
     encode_order_event,
-    find_counterparts,
 )
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.classification import classify_with_metadata
@@ -75,6 +73,7 @@ from node.hospital.records.store.derivation_rules import (
     resolve_fact_statements,
 )
 from node.hospital.records.store.derivation_table import (
+    ORDER_HISTORY,
     ClinicalFactHistory,
     ConversionRoleFlags,
     DerivationTable,
@@ -177,7 +176,7 @@ class ConversionPlanner:
         self._revised = dict[ClinicalFact, Json]()
         self._earlier_lists = set[SourceFactStatement]()
         self._order_statuses = dict[ClinicalFact, str]()
-        self._replacements = set[OrderEvent]()
+        self._explained_products = set[OrderEvent]()
         self._histories = dict[str, ClinicalFactHistory]()
         self._stored = dict[str, ClinicalFactHistory | None]()
         self._before = dict[str, FactResolution]()
@@ -441,7 +440,7 @@ class ConversionPlanner:
         if fact.stage >= ClinicalFactStatus.CORRECTED and self._fits_other_result(keys, sender, taken):
             return [ConversionGap(fact.type, _OTHER_TIME)]
         is_open = fact.type == "MedicationRequest" and self._order_statuses.get(fact) not in ENDED_STATUSES
-        if fact.order and digest_order_numbers(fact.order, sender) in self._replacements:
+        if fact.order and digest_order_numbers(fact.order._replace(status=""), sender) in self._explained_products:
             return []
         return (
             [ConversionGap(fact.type, _OTHER_PRODUCT)]
@@ -606,20 +605,26 @@ class ConversionPlanner:
             )
         ]
         gaps = set[ConversionGap]()
+        orders = dict[tuple[str, ...], OrderHistory]()
         for fact, statement, histories in entered:
             event = decode_order_event(statement)
-            found = find_counterparts(event, (one for each in histories for one in each.statements))
-            if fact and found:
-                self._order_statuses[fact] = apply_status_changes(fact.resource["status"], statement, found)
-            elif event.product and found and all(each.rank < statement.rank for each in found):
-                self._replacements.add(event._replace(status=""))
-            elif not (event.product or found):
+            names = tuple(each.name for each in histories)
+            if names not in orders:
+                orders[names] = OrderHistory(one for each in histories for one in each.statements)
+            order = orders[names]
+            if histories and fact and not event.status:
+                self._order_statuses[fact] = order.apply_status_changes(fact.resource["status"], statement)
+            elif histories and event.product:
+                if order.is_explained(statement):
+                    self._explained_products.add(event._replace(status=""))
+            elif not (event.product or order.find_prescriptions(event)):
                 gaps.add(UNKNOWN_ORDER)
         self._plan.converted.gaps += gaps
         # Also for retired statements: the withdrawal of a message undoes its change.
         for history in (each for name, each in self._histories.items() if name.startswith(ORDER_HISTORY)):
+            order = OrderHistory(history.statements)
             for event in {decode_order_event(each) for each in history.statements if each.original in self._versions}:
-                self._convert_again(each.original for each in find_counterparts(event, history.statements))
+                self._convert_again(order.find_affected_originals(event))
 
     def _enter_order_event(
         self, conversion: Conversion, event: OrderEvent, sender: str
@@ -627,8 +632,8 @@ class ConversionPlanner:
         event = digest_order_numbers(event, sender)
         if event.filler and not (event.placer or event.product):
             # The order's newest prescription may have only the placer's number.
-            known = find_counterparts(event, self._open_history(ORDER_HISTORY + event.filler, sender).statements)
-            if len(placers := {each.placer for each in known.values()} - {""}) == 1:
+            order = OrderHistory(self._open_history(ORDER_HISTORY + event.filler, sender).statements)
+            if len(placers := {each.placer for each in order.find_prescriptions(event)} - {""}) == 1:
                 event = event._replace(placer=placers.pop())
         statement = self._build_event(conversion, encode_order_event(event))
         histories = [self._open_history(ORDER_HISTORY + each, sender) for each in (event.placer, event.filler) if each]

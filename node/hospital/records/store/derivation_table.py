@@ -22,12 +22,15 @@ from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
-from node.hospital.vault.release_guard import DERIVED_MARK, EXCERPT_MARK
+from node.hospital.vault.release_guard import DERIVED_MARK, EXCERPT_MARK, ORDER_MARK
 from node.hospital.vault.table_rules import BY_RECORD, NO_NAMES, PART_OF_RECORD, Import, Key, Merger, With
 from node.hospital.vault.tables import MARK, Table, ValueFamily
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
 from node.ledger.contracts.record_state import load_holders, load_versions
 from node.ledger.views.rendering import walk_linked_list
+
+ORDER_HISTORY = "MedicationRequest/order-"
+"""Begins the name of an order number's history."""
 
 log = logging.getLogger("caretrace.custody")
 
@@ -176,6 +179,8 @@ class DerivationTable:
             mark_store(self._data_keys, DERIVED_MARK)
         if any(is_excerpt_name(each.name) for each in histories):
             mark_store(self._data_keys, EXCERPT_MARK)
+        if any(each.name.startswith(ORDER_HISTORY) for each in histories):
+            mark_store(self._data_keys, ORDER_MARK)
         for history in histories:
             HISTORIES.open(self._data_keys).put(self._data_keys.digest(history.name), history)
 
@@ -292,9 +297,9 @@ _TOMBSTONES = ValueFamily(
 )
 _STORE_MARK = Table(
     "derived",
-    Key[bytes]("`00` to `02`"),
+    Key[bytes]("`00` to `03`"),
     bytes,
-    content="says that the store has had derived records, excerpts, or pages of links",
+    content="says that the store has had derived records, excerpts, pages of links, or orders",
     on_damage="rebuild",
     at_merger=With("conversion of"),
     at_forget=NO_NAMES,

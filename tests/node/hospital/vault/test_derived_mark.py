@@ -68,13 +68,14 @@ def schema_version(data_keys):
         return database.execute("PRAGMA user_version").fetchone()[0]
 
 
-def test_a_store_is_too_new_for_release_0_8_while_a_message_waits_and_once_it_has_an_excerpt(tmp_path):
+@pytest.mark.parametrize("new", ["DocumentReference/excerpt-1", "MedicationRequest/order-1"])
+def test_a_store_is_too_new_for_release_0_8_while_a_message_waits_and_once_it_has_an_excerpt_or_an_order(tmp_path, new):
     north = Hospital(tmp_path)
     entry = InboxEntry(id="1", content="1", received_ms=0, size_bytes=3, kind="ADT", event="A01", control_id="1")
     with closing(north.book), closing(north.store):
         keys = north.data_keys(north.home)
         inbox = InboxStore(keys)
-        for fact, version in (("Observation/1", 1), ("DocumentReference/excerpt-1", 2)):
+        for fact, version in (("Observation/1", 1), (new, 2)):
             DerivationTable(keys).store_history(ClinicalFactHistory(fact, "sender"))
             assert schema_version(keys) == version
             inbox.add(entry, b"MSH")
