@@ -68,6 +68,8 @@ STAY_CLASSES = {each: each for each in ("IMP", "ACUTE", "NONAC", "EMER", "OBSENC
 STAY_CLASSES |= {"I": "IMP", "INPATIENT": "IMP", "STATIONÄR": "IMP", "E": "EMER", "EMERGENCY": "EMER"}
 """HL7's class of an Encounter that is a stay, by the code or name that a system may write, in upper case."""
 ONGOING_STAY_STATUSES = ("in-progress", "arrived", "triaged", "onleave")
+DISPOSITION_CODE = "55128-3"
+"""LOINC's code of the Observation that says where a patient went after a stay."""
 STOPPED_STATUSES = ("stopped", "cancelled", "not-taken", "declined", "not-done")
 PLANNED_STATUSES = ("draft", "intended", "preparation")
 PROPOSED_INTENTS = ("proposal", "plan", "option")

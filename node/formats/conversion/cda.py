@@ -22,6 +22,7 @@ from node.formats.conversion.cda_values import (
     read_time,
 )
 from node.formats.conversion.datatypes import build_coding, build_hl7_concept, concept_key, with_medicine_category
+from node.formats.conversion.dispositions import map_cda_disposition
 from node.formats.conversion.excerpts import build_excerpt, build_gap_excerpt
 from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES, ClinicalFact, Conversion, Json, StatedList
 from node.formats.conversion.placeholders import is_placeholder
@@ -200,6 +201,9 @@ class _DocumentMapper:
                 or stay.resource["period"]["start"][:10] not in days
             ):
                 self._found.facts.append(stay)
+            for encounter in self._document.iterfind("componentOf/encompassingEncounter"):
+                with self._found.gap_on_failure("Observation"):
+                    self._found.facts += map_cda_disposition(self._values, encounter, stay)
 
 
 def _find_heading_topics(part: Element) -> frozenset[str]:

@@ -26,7 +26,7 @@ def read_dosage(values: CdaValueReader, entry: Element) -> Json:
     instructions = entry.iterfind("entryRelationship[@typeCode='SUBJ']/act[@moodCode='INT']/text")
     text = "; ".join(filter(None, (values.read_text(each.find("text")) for each in sigs)))
     found: Json = {
-        "text": text or values.read_text(entry.find("text")),
+        "text": _format_fields(text or values.read_text(entry.find("text"))),
         "patientInstruction": "; ".join(filter(None, map(values.read_text, instructions))),
         "route": values.read_concept(entry.find("routeCode")),
         "site": values.read_concept(entry.find("approachSiteCode")),
@@ -52,6 +52,14 @@ def read_dosage(values: CdaValueReader, entry: Element) -> Json:
         "doseAndRate": [dose | {"rateQuantity": rate if "/" in rate.get("unit", "") else None}],
         "maxDosePerPeriod": limit if all(map(_positive, limit.values())) else None,
     }
+
+
+def _format_fields(text: str) -> str:
+    """Write a program's ``dose:5 mg|route:ORAL`` like a row of the narrative. Any other text stays as it is."""
+    fields = [each.strip().partition(":") for each in text.strip("|").split("|")]
+    if len(fields) < 2 or not all(colon and name.replace(" ", "").isalpha() for name, colon, _ in fields):
+        return text
+    return "; ".join(f"{name[0].upper()}{name[1:]}: {value.strip()}" for name, _, value in fields if value)
 
 
 def _has_steps(entry: Element, parts: list[Element]) -> bool:

@@ -27,6 +27,7 @@ from node.formats.conversion.datatypes import (
     mark_contradiction,
     require_concept,
 )
+from node.formats.conversion.dispositions import map_cda_disposition
 from node.formats.conversion.facts import (
     ANY_TYPE,
     FACTS_MAX,
@@ -457,7 +458,8 @@ class CdaEntryMapper:
             "period": period,
             "reasonCode": [found for each in reasons for found in self._concepts(each, "value")],
         }
-        self._add(entry, kind, resource)
+        stay = self._add(entry, kind, resource)
+        self._found.facts += map_cda_disposition(self._values, entry, stay)
 
     def _map_observation(self, category: str, entry: Element, organizer: Element) -> None:
         if entry.tag == "procedure" and organizer is not entry:

@@ -13,6 +13,7 @@ from node.formats.conversion.datatypes import (
     drop_empty,
     require_concept,
 )
+from node.formats.conversion.dispositions import map_hl7_disposition
 from node.formats.conversion.facts import (
     ANY_TYPE,
     ClinicalFact,
@@ -34,7 +35,7 @@ from node.formats.conversion.hl7_values import (
 )
 from node.formats.conversion.placeholders import is_placeholder, normalise_no_known_allergy
 from node.formats.conversion.settings import ConversionSettings
-from node.formats.conversion.stays import map_hl7_stay, refer_to_stay
+from node.formats.conversion.stays import cancels_discharge, map_hl7_stay, refer_to_stay
 from node.formats.hl7v2.parser import Hl7Message
 
 _ALLERGEN_TYPES = {"DA": "medication", "DRUG": "medication", "FA": "food", "FOOD": "food", "EA": "environment"}
@@ -117,6 +118,7 @@ def _map_admission(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     if (stay := map_hl7_stay(segments)) is None:
         return
     found.facts.append(stay)
+    found.facts += map_hl7_disposition(find_segment(segments, "PV1"), stay, is_reopened=cancels_discharge(segments))
     visit = find_segment(segments, "PV1").value(19)
     reason = find_segment(segments, "PV2").concept(3)
     key = (visit, "reason", "PV2")

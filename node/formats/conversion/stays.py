@@ -41,10 +41,19 @@ def _read_class(visit: Hl7Segment) -> str:
     )
 
 
+def _read_event(segments: Sequence[Hl7Segment]) -> str:
+    return segments[0].value(9, 2).upper() or find_segment(segments, "EVN").code(1)
+
+
+def cancels_discharge(segments: Sequence[Hl7Segment]) -> bool:
+    """Tell whether an ADT message reopens its stay."""
+    return _read_event(segments) == _CANCELLED_DISCHARGE
+
+
 def map_hl7_stay(segments: Sequence[Hl7Segment]) -> ClinicalFact | None:
     """Return the stay of an ADT message; None if it says nothing about one."""
     header = find_segment(segments, "EVN")
-    event = segments[0].value(9, 2).upper() or header.code(1)
+    event = _read_event(segments)
     visit = find_segment(segments, "PV1")
     if event not in _EVENTS or not visit.name or visit.code(2) == "N":
         return None

@@ -6,7 +6,7 @@ from typing import Any, Literal
 
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import LIST, OMITTED
-from node.summary_definition import ONGOING_STAY_STATUSES, STAY_CLASSES
+from node.summary_definition import DISPOSITION_CODE, ONGOING_STAY_STATUSES, STAY_CLASSES
 
 Relevance = Literal["paperwork", "lasting"]
 """A chart opens no ``paperwork``: bills and questionnaires. It opens ``lasting`` facts however old they are:
@@ -85,7 +85,7 @@ def _is_lasting(kind: str, resource: dict[str, Any]) -> bool:
                 {name.upper() for name in names} & _CRITICAL
                 or any(map(_CRITICAL_NAME.search, names))
                 or any(map(_CRITICAL_NAME.match, texts("conclusion")))
-                or texts("code.coding.code") & (_BLOOD_GROUP | {_PREGNANCY_STATUS})
+                or texts("code.coding.code") & (_BLOOD_GROUP | {_PREGNANCY_STATUS, DISPOSITION_CODE})
                 or any(map(_BLOOD_GROUP_NAME.search, texts("code.text", "code.coding.display")))
             )
     return False

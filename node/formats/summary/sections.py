@@ -3,14 +3,14 @@
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from node.formats.fhir.elements import make_codeable_concept
+from node.formats.fhir.elements import make_codeable_concept, values_at
 from node.formats.fhir.relevance import clinical_relevance_of
-from node.formats.summary.entries import Json, SummaryEntry, SummaryRow
+from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
 from node.formats.summary.medicines import build_medicine_rows
 from node.formats.summary.narrative import build_narrative, format_excerpt, format_rows
 from node.formats.summary.outdated import find_contradicted_denials, find_replaced_results, without_outdated_stays
 from node.formats.summary.repeats import LOINC, merge_repeats
-from node.summary_definition import LIST_SECTIONS, TYPES
+from node.summary_definition import DISPOSITION_CODE, LIST_SECTIONS, TYPES
 
 SUMMARY_TYPES = tuple(each.name for each in TYPES if each.is_in_ips)
 _EMPTY_REASONS = "http://terminology.hl7.org/CodeSystem/list-empty-reason"
@@ -131,7 +131,27 @@ def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry]) -> l
         if first.is_stay:
             row.entries[0] = first._replace(title=_STAY_TITLES.get(first.title, first.title))
             row.remarks = [*dict.fromkeys(_name_diagnosis(each) for each in diagnoses if each.names_stay(first))]
+            row.remarks += _describe_disposition(first, chart)
     return rows
+
+
+def _describe_disposition(stay: SummaryEntry, chart: Sequence[SummaryEntry]) -> list[str]:
+    """Say where the patient went. A converted disposition without a visit number has the time of its stay's end."""
+    concepts = stay.objects("hospitalization.dischargeDisposition")
+    end = StatedDate.read(stay.resource, "period.end").text
+    for each in chart:
+        if each.kind == "Observation" and DISPOSITION_CODE in each.texts("code.coding.code"):
+            is_at_end = each.hospital == stay.hospital and end in each.texts("effectiveDateTime")
+            if each.names_stay(stay) or is_at_end:
+                concepts += each.objects("valueCodeableConcept")
+    names = [*map(_name_concept, concepts), *sorted(stay.texts("hospitalization.destination.display"))]
+    text = ", ".join(dict.fromkeys(filter(None, names)))
+    return [f"Discharge: {text}"] if text else []
+
+
+def _name_concept(concept: Json) -> str:
+    names = (each for path in ("text", "coding.display", "coding.code") for each in values_at(concept, path))
+    return str(next(names, ""))
 
 
 def _name_diagnosis(entry: SummaryEntry) -> str:

@@ -44,3 +44,15 @@ def test_a_row_replaces_no_coded_reaction_and_adds_none_to_a_denial():
 
     assert reactions_of(allergy("Latex", "Latex", "see letter", coded)) == ["Shock"]
     assert reactions_of(allergy("", "NKDA", "None", attributes='negationInd="true"')) == []
+
+
+@pytest.mark.parametrize(
+    ("sent", "shown"),
+    [("dose:5 mg|route:|time:at 8:00", "Dose: 5 mg; Time: at 8:00"), ("8:00|20:00", "8:00|20:00"), ("1|0|1", "1|0|1")],
+)
+def test_directions_that_are_a_programs_fields_read_like_a_row(sent, shown):
+    material = f"<manufacturedMaterial>{cda_code('Ramipril')}</manufacturedMaterial>"
+    product = f"<consumable><manufacturedProduct>{material}</manufacturedProduct></consumable>"
+    entry = f'<substanceAdministration moodCode="EVN"><text>{sent}</text>{product}</substanceAdministration>'
+
+    assert first_resource("10160-0", entry)["dosage"][0]["text"] == shown

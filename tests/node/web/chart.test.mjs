@@ -179,7 +179,7 @@ const tagsOf = (page, section) => page.summary.all(`.warnings [data-section=${se
 
 test('the banner has allergies, alerts, forbidden medicines and the blood group', async () => {
   assert.deepEqual(['allergies', 'alerts', 'bloodGroup'].map((section) => tagsOf(otto, section)), [
-    ['Danger Penicillin: Anaphylaxis (severe) · high risk', 'Latex', 'An entry says “none”, despite the others · North, 1 Jan 2015'],
+    ['Danger Penicillin: Anaphylaxis (severe) · high risk', 'Latex'],
     ['Danger MRSA carrier: isolate', 'Danger Heparin · must NOT be given'], ['ABO and Rh group: O Rh negative · 1 May 2012 · North'],
   ]);
   const noResuscitation = { resourceType: 'Condition', code: { text: 'Do not resuscitate', coding: [{ code: 'Z66' }] } };

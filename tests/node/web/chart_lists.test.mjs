@@ -161,3 +161,29 @@ test('a stay that an encounters section repeats is one event, but an emergency v
     .map((each, place) => ({ type: 'Encounter', hospital: 'North', record: `r${place}`, when: each.period.start, resource: { ...each, meta } }));
   assert.deepEqual(eventsOf(entries).map(({ record, notes }) => [record, ...notes]), [['r0', 'Fever'], ['r2', 'Fall']]);
 });
+
+test('a stay says where the patient went, in its Encounter or in a converted record', async () => {
+  const place = { text: 'Nursing home' };
+  const converted = (more) => result('Discharge disposition', '55128-3', { valueCodeableConcept: place, ...more });
+  const forms = [[{ ...STAY, hospitalization: { dischargeDisposition: place } }], [STAY, converted()], [STAY, converted({ encounter: VISIT, effectiveDateTime: undefined })]];
+  for (const records of forms) assert.match((await seen(records.map(north))).text, /Discharge: Nursing home/);
+  assert.doesNotMatch((await seen([north(STAY), south(converted({ encounter: VISIT }))])).text, /Discharge: /);
+});
+
+test('"no known allergies" leaves the banner for a later allergy, unless it says more', async () => {
+  const allergy = (text, recordedDate, more) => north({ resourceType: 'AllergyIntolerance', code: { text }, recordedDate, ...more });
+  const countBeside = async (denial) => (await seen([denial, allergy('Penicillin', '2026-10-01')])).entries.length;
+  assert.equal(await countBeside(allergy('No known allergies', BEFORE)), 1);
+  assert.equal(await countBeside(allergy('No known allergies')), 1);
+  assert.equal(await countBeside(allergy('No known allergies', DISCHARGE)), 2);
+  assert.equal(await countBeside(allergy('No known allergies', BEFORE, { note: [{ text: 'But avoids latex' }] })), 2);
+});
+
+test('the texts of an imaging report are one line in its order, with the gravest mark', () => {
+  const part = (id, valueString, more) => result(id, id, { id, valueString, category: [coded('imaging')], ...more });
+  const parts = [part('Technique', 'Plain'), part('Findings', 'Dense crescent'), part('Impression', 'Hematoma', { interpretation: [coded('AA')] })];
+  const report = { resourceType: 'DiagnosticReport', code: { text: 'CT head' }, result: parts.map(({ id }) => ({ reference: `Observation/${id}` })) };
+  const records = [...parts, report].reverse().map((resource, place) => ({ record: `r${place}`, hospital: 'North', resource }));
+  const { lines } = summarise(records, VECTORS.now).sections.find(({ id }) => id === 'results');
+  assert.deepEqual(lines.map((each) => [each.title, each.value, each.mark]), [['CT head', 'Technique: Plain\nFindings: Dense crescent\nImpression: Hematoma', 'danger']]);
+});

@@ -10,6 +10,7 @@ from typing import NamedTuple
 from caretrace.protocol.ids import IdKind
 from node.config import EhrSettings
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
+from node.formats.conversion.dispositions import is_disposition
 from node.formats.conversion.facts import ClinicalFactStatus, Conversion
 from node.formats.conversion.originals import ParsedOriginal, assign_fact_ids, convert_cda_or_hl7v2, parse_original
 from node.formats.fhir.elements import FhirError
@@ -152,7 +153,9 @@ class Hl7MessageStore:
         settings = self._components.held.conversion_settings
         original = parse_original(message, settings)
         conversions = original.conversions if original else convert_cda_or_hl7v2(message, settings)
-        stated = {fact.type for each in conversions for fact in each.facts if not fact.is_excerpt}
+        facts = (fact for each in conversions for fact in each.facts if not fact.is_excerpt)
+        # A discharge that is not stored is no gap in the results.
+        stated = {"Encounter" if is_disposition(fact) else fact.type for fact in facts}
         types = sorted(stated.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS)
         return _ClinicalMessage(message, message_name(message), (*types,), original, conversions) if types else None
 

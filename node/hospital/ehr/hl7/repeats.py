@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from node.formats.conversion.dispositions import is_disposition
 from node.formats.conversion.facts import Conversion
 from node.formats.conversion.originals import encode_resource
 from node.formats.hl7v2.content import clinical_segments
@@ -50,7 +51,7 @@ def statements_in(message: bytes, conversion: Conversion, mrn: str, visit: str) 
     segments = clinical_segments(message)
     from_visit = dict[str, list[bytes]]()
     for fact in conversion.facts:
-        if fact.type in ("Encounter", "Condition"):
+        if fact.type in ("Encounter", "Condition") or is_disposition(fact):
             from_visit.setdefault(fact.type, []).append(encode_resource((fact.key, fact.stage, fact.resource)))
     contents = {
         repr((conversion.sender, kind, "" if kind == "AllergyIntolerance" else visit)): repr((mrn, said))

@@ -1,6 +1,7 @@
 // Allergies and intolerances: the highest risk first, past ones last.
 import { words } from '../../words/words.js';
-import { denialLines, isDenial } from './denials.js';
+import { isBefore } from './dates.js';
+import { denialLines, isDenial, saysOnlyNone } from './denials.js';
 import { contradictsNarrative } from './derived.js';
 import {
   aboutOther, alike, codedAs, codes, dayAndHospital, endAmong, hasCode, isRefuted, isWithdrawn, line, list, named, narrativeOf, notesOf, relating,
@@ -24,7 +25,11 @@ export function allergies(entries) {
   const all = section.valid(entries).map((entry) => ({ ...entry, ...allergyFacts([entry.resource]) }));
   const related = relating(all, ({ resource, title }) => [...specificCodes(resource.code), allergen(title)]);
   const standing = section.without('chart.left.refuted', all, isRefuted, ({ title }) => title);
-  section.lines.push(...denialLines(section.without('chart.left.over', standing.filter(saysNone), endOf)));
+  const current = standing.filter((each) => !saysNone(each) && !isNotAsked(each) && !endOf(each));
+  // A denial that is newer than all allergies stays in sight: its hospital does not know of them.
+  const isOutdated = (denial) => saysOnlyNone(denial) && current.some((each) => !isBefore(each, denial));
+  const denials = section.without('chart.left.over', standing.filter(saysNone), endOf);
+  section.lines.push(...denialLines(section.without('chart.left.denial', denials, isOutdated)));
   const wordsOf = (entry) => [entry.title, entry.signs, entry.isHigh, remarksOf(entry)];
   for (const same of alike(standing.filter((each) => !saysNone(each)), wordsOf)) section.lines.push(allergyLine(same, unique(same.flatMap(related))));
   return section.done();

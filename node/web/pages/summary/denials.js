@@ -18,6 +18,9 @@ const remarksOf = ({ signs, isHigh, resource }) => unique([signs, isHigh && word
 /** @type {(entry: Denial) => boolean} Whether somebody wrote more than "none", as in "No drug allergy. Latex: anaphylaxis". */
 const hasOwnWords = ({ title, resource }) => !WORDS.test(title) && title === string((resource.code ?? resource.medicationCodeableConcept)?.text);
 
+/** @type {(entry: Denial) => boolean} */
+export const saysOnlyNone = (entry) => !hasOwnWords(entry) && !remarksOf(entry).length;
+
 /**
  * A line for each hospital's denial, which names the hospital and the day.
  * @param {Denial[]} entries

@@ -6,7 +6,7 @@ import { grouped, inOrderOfAge, isRefuted, isWithdrawn, line, list, named, relat
 import { stoppedBy } from './medicines.js';
 import { written } from './notes.js';
 import { isSuspected } from './problems.js';
-import { namesStay, stayDates, stayTitle } from './stays.js';
+import { dispositionOf, namesStay, stayDates, stayTitle } from './stays.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {import('./dates.js').Dated} Dated */
@@ -111,6 +111,7 @@ export function describeStay(stay, { entries, medicines, notes, find }) {
   const course = own.find((each) => excerptOf(each) === 'hospital-course');
   return line([stay], {
     title: stayTitle(stay), date: stayDates(stay), value: reasonsOf(stay, entries, find).join('; '),
+    notes: [dispositionOf(stay, entries, find)],
     letters: dischargeLetters.length ? dischargeLetters : notes.filter(isOwn).slice(0, 1),
     course: course ? written(course).text : '',
     changes: medicineChanges(stay, medicines),

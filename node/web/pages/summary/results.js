@@ -13,6 +13,7 @@ import { seriesOf } from './series.js';
 import { sampleKey, specimenNotes, specimenOf, testName } from './specimens.js';
 import { momentWords } from './timing.js';
 import { judge, measured, NAMES_CRITICAL, saysCritical } from './values.js';
+import { withWrittenReports } from './written_reports.js';
 
 const [SYSTOLIC, DIASTOLIC] = ['8480-6', '8462-4'];
 // These never grow old: blood group and red cell antibodies.
@@ -139,6 +140,7 @@ function resultLine(same, ofTest) {
     title, value: amountOf(item), flag: flag || item.susceptibility, range, mark, group, hospitals: unique(sources.map(({ hospital }) => hospital)).sort(), moment: item.when,
     date: localTimeOf(item.resource) && `${dayWords(item.when)}, ${localTimeOf(item.resource)}`,
     isolate: item.isolate, order: string(list(item.resource.identifier)[0]?.value), ownRecords: sources.map(({ record }) => record),
+    texts: item.resource.valueString && !item.resource.component && !range && !earlier.length ? sources.map(({ resource }) => resource) : [],
     isProse: !range && (item.value.text.includes('\n') || item.value.text.length > VALUE_LETTERS_MAX),
     rank: RANKS[group || (isCritical && !newer ? 'critical' : mark && Number.isNaN(item.at) ? 'undated' : 'other')],
     notes: [...doubts, origin, ...remarks, ...wasCritical, !isLasting(item) && !(wasCritical.length && earlier[0].isCritical) && trendOf(item, earlier[0]), newer && words('chart.newer', { value: amountOf(newer), day: sourceWords(item, newer) })],
@@ -213,7 +215,7 @@ export function results(observations, reports, find) {
     .sort((a, b) => newestFirst(a, b) || a.record.localeCompare(b.record));
   const isUnanswered = (item) => item.isHistory && !item.hasValue && !item.flag && !clinicalNotesOf(item.resource).length;
   const tests = grouped(section.without('chart.left.unanswered', items, isUnanswered, ({ title }) => title), (item) => item.test || JSON.stringify([item.title, item.isolate, isLasting(item) || [amountOf(item), item.when]]));
-  section.lines.push(...toldApart(withAntibiograms([...tests.values()].flatMap(linesOfTest))));
+  section.lines.push(...toldApart(withAntibiograms(withWrittenReports([...tests.values()].flatMap(linesOfTest), reports, find))));
   for (const entry of reports) {
     const { conclusion, conclusionCode, presentedForm, status, result, contained } = entry.resource;
     const isEmpty = status !== 'cancelled' && ![presentedForm, result, contained].some((each) => list(each).length);

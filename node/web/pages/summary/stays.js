@@ -3,7 +3,7 @@ import { ONGOING_STAY_STATUSES, STAY_CLASSES } from '../../js/summary_definition
 import { words } from '../../words/words.js';
 import { dated, isBefore } from './dates.js';
 import { isDerived } from './derived.js';
-import { alike, dayWords, inOrderOfAge, line, list, string, unique } from './entries.js';
+import { alike, dayWords, hasCode, inOrderOfAge, isWithdrawn, line, list, named, string, unique } from './entries.js';
 import { phaseOf } from './timing.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
@@ -11,6 +11,8 @@ import { phaseOf } from './timing.js';
 /** @typedef {Entry & { end: import('./dates.js').Dated, goesOn: boolean, isOver: boolean, isEmergency: boolean }} Stay */
 /** @typedef {(entry: Entry, reference: Fhir) => Fhir | undefined} Find */
 
+// As in node/summary_definition.py.
+const DISPOSITION_CODE = '55128-3';
 const CLASSES = new Map(Object.entries(STAY_CLASSES));
 
 /** @type {(resource: Fhir) => string | undefined} */
@@ -77,6 +79,22 @@ export function namesStay(entry, stay, find) {
 /** @type {(entry: Entry, stays: Stay[], find: Find) => Stay | undefined} The stay that an entry names, or else its hospital's stay at that time. */
 export const stayOf = (entry, stays, find) => stays.find((stay) => namesStay(entry, stay, find))
   ?? stays.find((stay) => stay.hospital === entry.hospital && stay.at <= entry.until && (stay.goesOn || (stay.end.when && !isBefore(stay.end, entry))));
+
+/**
+ * Say where the patient went; empty if nobody has stated it. A converted disposition without a visit number has the time of its stay's end.
+ * @type {(stay: Entry, entries: Entry[], find: Find) => string}
+ */
+export function dispositionOf(stay, entries, find) {
+  const { hospitalization, period } = stay.resource;
+  const { dischargeDisposition, destination } = hospitalization ?? {};
+  const converted = entries.filter((each) => each.type === 'Observation' && hasCode(each.resource.code, DISPOSITION_CODE) && !isWithdrawn(each))
+    .filter((each) => namesStay(each, stay, find) || (each.hospital === stay.hospital && each.when === period?.end));
+  const names = unique([
+    named(dischargeDisposition), ...converted.map(({ resource }) => named(resource.valueCodeableConcept)).sort(),
+    string(destination?.display) || string(find(stay, destination)?.name),
+  ]);
+  return names.length ? words('chart.disposition', { place: names.join(', ') }) : '';
+}
 
 /** @param {Stay} stay */
 export function stayDates({ when, end, goesOn }) {

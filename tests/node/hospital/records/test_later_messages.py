@@ -89,3 +89,42 @@ async def test_a_cancelled_visit_takes_its_reason_with_it(town, order):
         await town.ingest(each)
 
     assert await town.search("Condition") == ["Cataract"]
+
+
+@pytest.mark.parametrize("order", [1, pytest.param(-1, marks=pytest.mark.slow)])
+@pytest.mark.parametrize(
+    ("messages", "expected"),
+    [
+        (["NW AB", "XO A"], ["A active", "B active"]),
+        (["NW AB", "DC A", "XO A"], ["A active", "B active"]),
+        (["NW AB", "XO C"], ["A active", "B active", "C active", "gap"]),
+        (["NW AB", "DC C"], ["A active", "B active", "C stopped", "gap"]),
+        (["NW A", "DC B"], ["A stopped", "B stopped"]),
+        (["NW A", "HD B", "CA B"], ["A cancelled", "B cancelled"]),
+        (["NW A", "XO B", "DC A"], ["A stopped", "B active"]),
+    ],
+)
+async def test_a_change_or_stop_is_for_the_product_that_it_names_or_else_the_only_one(town, messages, expected, order):
+    for hour, message in [*enumerate(messages, 10)][::order]:
+        control, products = message.split()
+        await town.ingest(at(hour, "RDE^O11", *(f"ORC|{control}|7\rRXE||^{each}|5||mg" for each in products)))
+
+    found, gaps = await town.resources("MedicationRequest")
+
+    statuses = sorted(f"{each['medicationCodeableConcept']['text']} {each['status']}" for each in found)
+    assert statuses + ["gap"] * len(gaps) == expected
+
+
+async def test_the_discharge_disposition_outlasts_an_update_but_not_a_cancelled_discharge(town):
+    steps = [
+        ("A03", "03|&Elm House", ["skilled nursing facility (standard meaning of code 03), Elm House"]),
+        ("A08", "H^Home|", ["Home"]),
+        ("A08", "|", ["Home"]),
+        ("A13", "H^Home|", []),
+    ]
+    for hour, (event, fields, expected) in enumerate(steps, 10):
+        await town.ingest(at(hour, f"ADT^{event}", f"PV1|1|I{'|' * 17}V1{'|' * 17}{fields}{'|' * 7}20260220|20260301"))
+
+        found, gaps = await town.resources("Observation")
+        assert [each["valueCodeableConcept"]["text"] for each in found] == expected
+        assert not gaps
