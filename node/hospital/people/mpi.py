@@ -31,12 +31,14 @@ class SuspectedOverlayHold(Struct, frozen=True):
 
     If only a FHIR read has shown this (``is_read``), a read that fits again ends it. Otherwise only the desk does.
     The desk must see the person as she was admitted, so a later ``correction`` of her waits too.
+    ``updated_s`` is the event time of the newest message about her.
     """
 
     person: Demographics
     is_read: bool
     admission: Reason | None = None
     correction: Demographics | None = None
+    updated_s: int = 0
 
 
 class MrnReview(Struct, frozen=True):
@@ -102,6 +104,10 @@ class DemographicsReceived(Struct, frozen=True, kw_only=True):
     may_hold: bool = True
     on_file: Literal["", "known", "contradicted"] = ""
     describes_another: bool = False
+
+    def is_older_than(self, time_s: int) -> bool:
+        """Tell whether it has arrived late. A report without an event time counts as current."""
+        return 0 < self.event_s < time_s
 
 
 class PatientAdmitted(Struct, frozen=True):
@@ -232,7 +238,7 @@ def apply_mpi_event(entries: Mapping[str, MpiEntry], event: IndexEvent) -> MpiTr
 def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     state = entry.state
     real = event.real
-    if not entry.may_store or event.person == NOBODY or 0 < event.event_s < state.updated_s:
+    if not entry.may_store or event.person == NOBODY or event.is_older_than(state.updated_s):
         return MpiTransition()
     is_overlay = _is_overlay(entry, event)
     if is_overlay and entry.chart and event.on_file != "known":
@@ -262,7 +268,8 @@ def _updates_held_person(entry: MpiEntry, event: DemographicsReceived) -> bool:
     hold = entry.state.hold
     if not hold or event.is_read or not (event.may_hold and event.real.birth_date):
         return False
-    return not _is_overlay(replace(entry.changed(baseline=hold.person), person=hold.person), event)
+    held = filter(None, (hold.person, hold.correction))
+    return any(not _is_overlay(replace(entry.changed(baseline=each), person=each), event) for each in held)
 
 
 def _is_overlay(entry: MpiEntry, event: DemographicsReceived) -> bool:
@@ -299,8 +306,14 @@ def find_demographic_conflicts(
 
 def _hold_mrn(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     before = entry.state.hold or SuspectedOverlayHold(NOBODY, is_read=True)
-    person = _with_versions_of(event.person, before.person)
-    hold = replace(before, person=person, is_read=before.is_read and event.is_read, correction=None)
+    hold = replace(before, is_read=before.is_read and event.is_read)
+    if not _is_alike(event.person, before.person):
+        hold = replace(hold, person=event.person, correction=None, updated_s=event.event_s)
+    elif event.is_older_than(before.updated_s):
+        hold = replace(hold, person=_with_versions_of(before.person, event.real))
+    else:
+        person = _with_versions_of(event.person, before.person)
+        hold = replace(hold, person=person, correction=None, updated_s=max(before.updated_s, event.event_s))
     return MpiTransition((entry.changed(hold=hold),))
 
 
@@ -308,17 +321,23 @@ def _update_hold(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     hold = entry.state.hold
     if hold is None:
         return MpiTransition()
-    if _updates_held_person(entry, event):
+    if _updates_held_person(entry, event) and not event.is_older_than(hold.updated_s):
         if not hold.admission:
             return _hold_mrn(entry, event)
-        hold = replace(hold, correction=event.real)
+        correction = apply_demographics_update(hold.correction, event.real) if hold.correction else event.real
+        hold = replace(hold, correction=correction, updated_s=max(hold.updated_s, event.event_s))
     return MpiTransition((entry.changed(hold=replace(hold, person=_with_versions_of(hold.person, event.real))),))
+
+
+def _is_alike(person: Demographics, other: Demographics) -> bool:
+    """Tell whether two reports with names and birth dates may be about the same held person."""
+    is_complete = all(person.version) and all(other.version)
+    return is_complete and compare(replace(person, family=other.family), other).verdict != "different"
 
 
 def _with_versions_of(person: Demographics, other: Demographics) -> Demographics:
     """Add another report of the same held person. If the desk confirms her, results under either version are hers."""
-    is_alike = compare(replace(person, family=other.family), other).verdict != "different"
-    if not (is_alike and all(person.version) and all(other.version)):
+    if not _is_alike(person, other):
         return person
     versions = dict.fromkeys((*person.earlier, *other.earlier, other.version))
     return replace(person, earlier=tuple(each for each in versions if each != person.version)[-KEPT_MAX:])
@@ -341,8 +360,10 @@ def _confirm_patient(entry: MpiEntry, event: IdentityConfirmedAtDesk) -> MpiTran
     confirmed = entry.changed(baseline=fill_missing_traits(event.real, entry.state.baseline))
     person = apply_demographics_update(entry.person, event.person)
     hold = entry.state.hold
-    if hold and hold.correction and event.person == hold.person:
-        person = apply_demographics_update(person, hold.correction)
+    if hold and event.person == hold.person:
+        confirmed = confirmed.changed(updated_s=max(entry.state.updated_s, hold.updated_s))
+        if hold.correction:
+            person = apply_demographics_update(person, hold.correction)
     return _release_mrn(replace(confirmed, person=person), has_changed=True)
 
 

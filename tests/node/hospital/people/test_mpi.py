@@ -1,5 +1,7 @@
 """The pure rules of the master patient index: the overlay check, late messages, merges, and grades."""
 
+from itertools import permutations
+
 import pytest
 
 from node.formats.fhir.patient_matching import Demographics
@@ -115,6 +117,46 @@ def test_the_desk_sees_who_was_admitted_and_its_confirmation_keeps_a_later_corre
 
     assert shown.version == person(admitted).version
     assert confirmed.person.version == person(IDA).version
+
+
+def confirmed_at_desk(entry):
+    shown = entry.state.hold.person
+    return mpi.apply_mpi_event({"1": entry}, mpi.IdentityConfirmedAtDesk("1", shown, shown)).entries[0]
+
+
+def with_admission(entry):
+    return mpi.apply_mpi_event({"1": entry}, mpi.PatientAdmitted("1", "inpatient")).entries[0]
+
+
+@pytest.mark.parametrize("is_admitted", [False, True])
+@pytest.mark.parametrize(
+    "versions",
+    [
+        ("Eva,Alt,1991-02-01", "Eva,Neu,1991-02-01", "Eva,Neu,1991-02-09"),
+        ("Ida,Neu,1991-02-09", "Ida,Neu,1991-02-07", "Ida,Neu,1991-02-01"),
+        ("Ida,Neu,1991-02-09", "Ida,Alt,1991-02-09", "Ida,Roth,1991-02-09"),
+    ],
+)
+def test_the_newest_report_of_a_held_person_counts_in_any_order_of_arrival(versions, is_admitted):
+    held = after(IDA, versions[0], event_s=1)
+    for arrivals in permutations(enumerate(versions, start=1)):
+        entry = with_admission(held) if is_admitted else held
+        for event_s, text in arrivals:
+            entry = after(text, entry=entry, event_s=event_s)
+
+        confirmed = confirmed_at_desk(entry)
+
+        assert confirmed.person.version == person(versions[-1]).version, arrivals
+        assert after(versions[1], entry=confirmed, event_s=2) == confirmed
+
+
+def test_a_second_correction_during_a_hold_builds_on_the_first():
+    waiting = with_admission(after(IDA, "Ida,Neu,1991-02-09"))
+
+    corrected = after("Ida,Neu,1991-02-01,x1", IDA, entry=waiting)
+
+    confirmed = confirmed_at_desk(corrected).person
+    assert (confirmed.version, confirmed.national_id) == (person(IDA).version, "x1")
 
 
 @pytest.mark.parametrize(
