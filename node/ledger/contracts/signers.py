@@ -370,6 +370,19 @@ def may_act_for_patient(state: StateReader, patient: bytes, delegate: bytes, sco
     )
 
 
+ACTIVATION_END_S = 7_258_162_861
+"""2200-01-01T12:21:01Z. A guardianship with this end stands for an activation by letter. No ledger rule uses this."""
+
+
+def was_activated_by(state: StateReader, chart: bytes, account: bytes) -> bool:
+    """Tell whether an account has activated a chart. That may have ended since."""
+    delegation = DELEGATIONS.get(state, chart, account)
+    if delegation is None or delegation.until_s != ACTIVATION_END_S:
+        return False
+    attested_by = GUARDIANS.get(state, chart, account) or FORMER_GUARDIANS.get(state, chart, account)
+    return len({*attested_by}) == 1
+
+
 def is_guardian(state: StateReader, patient: bytes, did: bytes) -> bool:
     """Tell whether hospitals have appointed a person for a patient, and nobody has ended that. It may have expired."""
     return bool(GUARDIANS.get(state, patient, did))

@@ -29,6 +29,7 @@ from node.ledger.contracts.policy import (
     applies_to_every_actor,
     evaluate_consents,
 )
+from node.ledger.contracts.signers import was_activated_by
 from node.ledger.contracts.treatment import TREATMENT_GROUND, TREATMENT_PURPOSE
 
 _PURPOSES = frozenset((TREATMENT_PURPOSE, *purposes_above(TREATMENT_PURPOSE)))
@@ -55,22 +56,39 @@ class StandingDenial(NamedTuple):
 
 def find_standing_denials(state: StateReader, patient: bytes) -> list[StandingDenial]:
     """Return those that a patient has not lifted, the newest first. There are none while treatments permit nothing."""
+    denials = _all_denials(state, patient)
+    return [each for each, is_lifted in denials if not (is_lifted or _is_original_lifted(state, each))]
+
+
+def _is_original_lifted(state: StateReader, denial: StandingDenial) -> bool:
+    """An activated chart has copies of its account's consents. The patient sees and lifts only the originals."""
+    copy = denial.grant
+    account = copy.delegate
+    if account is None or copy.dated is None or not was_activated_by(state, copy.patient, account):
+        return False
+    lifted = [
+        is_lifted
+        for original, is_lifted in _all_denials(state, account)
+        if original.grant.provision == copy.provision and original.provision == denial.provision
+    ]
+    return bool(lifted) and all(lifted)
+
+
+def _all_denials(state: StateReader, patient: bytes) -> Iterator[tuple[StandingDenial, bool]]:
+    """Yield the exceptions in a chart's grants, each with whether it was lifted in that chart."""
     person = PEOPLE.get(state, patient)
     if not isinstance(person, Patient) or TREATMENT_GROUND.get(state) is None:
-        return []
-    standing = list[StandingDenial]()
+        return
     lifted_ms = dict[Provision, int]()
     consent = person.newest_consent
     while consent and (entry := CONSENTS.get(state, consent)):
         if not entry.is_exclusion:
             for path, provision in _exceptions_in(state, entry, entry.provision, (), _EVERYTHING):
                 denial = StandingDenial(consent, entry, path, _with_present_members(state, provision))
-                if not denial.may_be_lifted(lifted_ms.get(denial.provision, 0)):
-                    standing.append(denial)
+                yield denial, denial.may_be_lifted(lifted_ms.get(denial.provision, 0))
         elif entry.ended_ms is not None:
             lifted_ms.setdefault(_with_present_members(state, entry.provision), entry.time_ms)
         consent = entry.previous
-    return standing
 
 
 def decide_by_standing_denials(

@@ -13,17 +13,14 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import AppointGuardian
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, ConsentEntry, Patient
 from node.ledger.contracts.signers import (
+    ACTIVATION_END_S,
     DELEGATES,
-    DELEGATIONS,
-    FORMER_GUARDIANS,
-    GUARDIANS,
     is_guardian,
     is_unclaimed_patient,
+    was_activated_by,
 )
 from node.ledger.views.rendering import walk_linked_list
 
-ACTIVATION_END_S = 7_258_162_861
-"""2200-01-01T12:21:01Z."""
 _ALL = 1 << 40
 
 
@@ -46,15 +43,6 @@ class ConsentCopies(NamedTuple):
 def activation_payload(chart: bytes, account: bytes) -> AppointGuardian:
     """Return what the chart's hospital signs."""
     return AppointGuardian(chart, account, tuple(DELEGATED), ACTIVATION_END_S)
-
-
-def was_activated_by(state: StateReader, chart: bytes, account: bytes) -> bool:
-    """Tell whether an account has activated a chart. That may have ended since."""
-    delegation = DELEGATIONS.get(state, chart, account)
-    if delegation is None or delegation.until_s != ACTIVATION_END_S:
-        return False
-    attested_by = GUARDIANS.get(state, chart, account) or FORMER_GUARDIANS.get(state, chart, account)
-    return len({*attested_by}) == 1
 
 
 def is_activated_by(state: StateReader, chart: bytes, account: bytes) -> bool:

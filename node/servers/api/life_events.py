@@ -14,8 +14,13 @@ from node.hospital.people.unclaimed import IdentityCheckStore
 from node.hospital.records.release.guardian_limits import ADULT_AGE, age_on
 from node.ledger.contracts.entries import CONSENTS
 from node.ledger.contracts.protocol import version_in_force
-from node.ledger.contracts.signers import DELEGATIONS, FORMER_GUARDIANS, GUARDIANS, is_unclaimed_patient
-from node.ledger.views.activations import ACTIVATION_END_S
+from node.ledger.contracts.signers import (
+    ACTIVATION_END_S,
+    DELEGATIONS,
+    FORMER_GUARDIANS,
+    GUARDIANS,
+    is_unclaimed_patient,
+)
 
 _DAY_S = 86_400
 _CENTURY_S = 36_525 * _DAY_S

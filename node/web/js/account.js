@@ -11,7 +11,7 @@ import { get } from './node.js';
  */
 /** @typedef {{ me: any, network?: any, patient: string }} Signer */
 
-// The same as ACTIVATION_END_S in node/ledger/views/activations.py.
+// The same as ACTIVATION_END_S in node/ledger/contracts/signers.py.
 const ACTIVATION_END_S = 7_258_162_861;
 
 /**

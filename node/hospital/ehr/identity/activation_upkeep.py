@@ -22,14 +22,13 @@ from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Merge, prefer_
 from node.hospital.vault.tables import Table
 from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.contracts.people import sponsor_and_custodians
-from node.ledger.contracts.signers import GUARDIANS, is_unclaimed_patient
+from node.ledger.contracts.signers import GUARDIANS, is_unclaimed_patient, was_activated_by
 from node.ledger.views.activations import (
     activating_account,
     activation_payload,
     compare_consents,
     is_activated_by,
     unexpired_grants,
-    was_activated_by,
 )
 from node.ledger.views.people import all_patients
 

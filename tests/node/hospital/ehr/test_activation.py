@@ -1,18 +1,21 @@
 """A patient adds her chart at another hospital to her account by letter. A wrong match gives nobody a chart."""
 
 import pytest
+from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.access import RequestAccess
-from caretrace.protocol.consent import Exclude, Grant, Provision, Revoke
+from caretrace.protocol.consent import EndExclusion, Exclude, Grant, Provision, Revoke
 from caretrace.protocol.people import EndDelegation
 from caretrace.protocol.transaction import derived_id
 from node.hospital.ehr.identity import activation, activation_upkeep
-from node.hospital.member.custodian import ReleaseRefusedError
+from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
 from node.hospital.people.linked_charts import StoredChartRelations
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS
+from node.ledger.contracts.standing_denials import find_standing_denials
+from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import ELI, WORKLIST, Site, in_region
 
@@ -59,11 +62,11 @@ async def activated_at(north, ada):
     ]
 
 
-async def with_copied_consent(north, south):
+async def with_copied_consent(north, south, shared=SHARED):
     ada = await transferred(north, south)
     assert await ask(north, ada, code=await posted_code(north, south, ada)) == "activated"
     north.region.chain.enrol(OLA, "east")
-    grants = (Grant(SHARED, None), Grant(SHARED, None, south.chart("901"), dated="2026"))
+    grants = (Grant(shared, None), Grant(shared, None, south.chart("901"), dated="2026"))
     original, copy = (derived_id(north.region.chain.do("consent.grant", each, [ada], "north").id) for each in grants)
     await north.region.settle()
     assert not is_revoked(south, copy)
@@ -132,6 +135,18 @@ async def test_a_letter_needs_an_identity_check_an_address_the_setting_and_a_mat
     ada = await transferred(north, south, **case)
 
     assert (await ask(north, ada), await south.tasks()) == (refusal, [])
+
+
+@in_region
+async def test_a_hospital_whose_release_lacks_the_service_offers_no_letter(north, south):
+    ada = await transferred(north, south)
+
+    async def as_older_release(*_):
+        raise PeerUnreachableError(NO_SUCH_SERVICE)
+
+    north.node.peers.request = as_older_release
+
+    assert await ask(north, ada) == "activation.not_offered"
 
 
 @pytest.mark.parametrize("event", ["expiry", "protection", "unlinking"])
@@ -248,3 +263,20 @@ async def test_only_a_hospital_with_one_of_her_charts_learns_their_number(north,
 
     east = Site(north.region, "east", "2.999.3")
     assert [await each.node.source.matches.count_at_sponsor(ada.key) for each in (south, east)] == [2, 1]
+
+
+@in_region
+async def test_she_lifts_an_exception_once_for_both_charts(north, south):
+    chain = north.region.chain
+    allergies = Provision(effect="deny", categories=("allergy",))
+    ada, *consents = await with_copied_consent(north, south, replace(SHARED, provisions=(allergies,)))
+    for each in consents:
+        chain.do("consent.revoke", Revoke(each), [ada], "north")
+    assert await read(south, ELI) == "consent.denied"
+
+    at_east, at_south = (each.provision for each in find_standing_denials(chain.ledger.state, ada.key))
+    lift = chain.do("consent.exclude", Exclude(at_south, False), [ada], "north")
+    chain.do("consent.end_exclusion", EndExclusion(derived_id(lift.id)), [ada], "north")
+
+    assert await south.see("901") == ["Latex", "Penicillin"]
+    assert [each.provision for each in find_standing_denials(chain.ledger.state, south.chart("901"))] == [at_east]
