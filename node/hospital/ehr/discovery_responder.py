@@ -15,7 +15,7 @@ from node.hospital.ehr.identity.consenting import has_treatment_consent_for_memb
 from node.hospital.ehr.identity.discovery import (
     PatientDiscoveryWorker,
     discoverable_demographics,
-    is_sponsor_or_custodian,
+    is_hospital_of_chart,
 )
 from node.hospital.ehr.identity.discovery_messages import (
     DESK_DISCOVERY_SERVICE,
@@ -66,6 +66,7 @@ class DiscoveryResponder:
         self._config = config
         self._discovery = discovery
         self._directory = directory
+        self._index = index
         self._store = index.store
         self._relations = index.relations
         self._search = search
@@ -80,7 +81,7 @@ class DiscoveryResponder:
         state = self._context.state
         links = (await in_thread(self._relations.relations, request.chart)).graded
         # A peer can state a link by itself. Only one with compared traits shows that it knows the person.
-        is_linked = any(is_sponsor_or_custodian(state, peer, each.chart) and each.traits for each in links)
+        is_linked = any(is_hospital_of_chart(state, peer, each.chart) and each.traits for each in links)
         may_learn = is_linked or has_treatment_consent_for_member(state, request.chart, peer, self._context.wall_ms())
         person = await discoverable_demographics(self._store, request.chart) if may_learn else None
         return name_birth_and_sex_of(person) if person else PatientTraits()
@@ -97,9 +98,7 @@ class DiscoveryResponder:
 
     async def _discover(self, peer: str, request: DiscoveryRequest, by: str) -> DiscoveryResponse | None:
         context = self._context
-        if not await context.catch_up(request.height) or not is_sponsor_or_custodian(
-            context.state, peer, request.chart
-        ):
+        if not await context.catch_up(request.height) or not is_hospital_of_chart(context.state, peer, request.chart):
             return None
         if not treats_patients(peer, context.state) or not self._is_within_quota(peer, request):
             return None
@@ -137,7 +136,7 @@ class DiscoveryResponder:
         """Only their owner links two charts that both began with a key."""
         state = self._context.state
         is_keyless = was_registered_without_key(state, own) or was_registered_without_key(state, other)
-        return own != other and is_keyless and is_sponsor_or_custodian(state, self._context.member, own)
+        return own != other and is_keyless and is_hospital_of_chart(state, self._context.member, own)
 
     def _own_mrns_in(self, queried: Demographics) -> list[str]:
         systems = {self._store.system, self._config.source.mllp_authority} - {""}
@@ -155,13 +154,22 @@ class DiscoveryResponder:
         for known in await in_thread(self._find_candidates, queried, mrns):
             try:
                 if known.did:
-                    charts.append(known.did)
+                    charts.append(await self._linkable_chart(known.did, known.person))
                 elif await in_thread(registrar.protections.policy_for, known.mrns) == "open":
                     charts.append(await registrar.register_for_search(known.mrns, known.person))
             except PatientRegistrationError as error:
                 log.debug("a patient whom another hospital has admitted gets no chart here: %s", error.code)
                 is_complete &= not error.is_transient
         return charts, is_complete
+
+    async def _linkable_chart(self, chart: bytes, person: Demographics) -> bytes:
+        """If the desk has only scanned another hospital's patient, give her a chart here, as an admission would."""
+        if is_hospital_of_chart(self._context.state, self._context.member, chart):
+            return chart
+        mrns = await in_thread(self._store.mrns_of, chart)
+        if not mrns or not await discoverable_demographics(self._store, chart):
+            return chart
+        return await self._index.writable_chart(chart, mrns[0], person)
 
     def _find_candidates(self, queried: Demographics, mrns: Sequence[str]) -> list[PatientWithDemographics]:
         names = self._store.names

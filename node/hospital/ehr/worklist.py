@@ -19,7 +19,7 @@ from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
 from node.hospital.ehr.fhir.unassigned import UnassignedRecords
 from node.hospital.ehr.hl7.mismatches import MessageMismatchReview, MismatchedMessages
 from node.hospital.ehr.identity.activation import ChartActivationService, StoredLetter
-from node.hospital.ehr.identity.discovery import sponsor_of_chart
+from node.hospital.ehr.identity.discovery import present_and_former_sponsors, sponsor_of_chart
 from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest
 from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
@@ -354,15 +354,26 @@ class IdentityReviewWorklist:
             return self._store.load(mrns[0])
         return mpi.MpiEntry(mrn="", chart=chart, has_key=not is_unclaimed_patient(self._context.state, chart))
 
+    async def _fetch_demographics(self, chart: bytes, silent: set[str]) -> Demographics | None:
+        """Ask a chart's hospitals for its patient's name. One that she has chosen since may not know it."""
+        context = self._context
+        request = ChartIdentityRequest(chart, context.ledger.head.height)
+        for member in present_and_former_sponsors(context.state, chart):
+            if member in (context.member, *silent):
+                continue
+            traits = await TRAITS_SERVICE.try_request(context.peers, member, request)
+            if traits is None:
+                silent.add(member)
+            elif (person := traits.to_demographics()) != Demographics():
+                return person
+        return None
+
     async def _show_person(self, entry: mpi.MpiEntry, silent: set[str]) -> WorklistPerson:
         context = self._context
         person = entry.person
         member = sponsor_of_chart(context.state, entry.chart) if entry.chart and not entry.mrn else context.member
-        if entry.chart and member not in (context.member, *silent):
-            request = ChartIdentityRequest(entry.chart, context.ledger.head.height)
-            traits = await TRAITS_SERVICE.try_request(context.peers, member, request)
-            silent.update(() if traits else (member,))
-            person = traits.to_demographics() if traits else Demographics()
+        if entry.chart and not entry.mrn:
+            person = await self._fetch_demographics(entry.chart, silent) or person
         return WorklistPerson(
             member=member,
             patient=encode_did(entry.chart) if entry.chart else None,

@@ -10,7 +10,7 @@ from caretrace.keys.did import encode_did
 from caretrace.operations import worklist as operations
 from caretrace.operations.worklist import HospitalToAsk, TaskDecision
 from node.formats.fhir.patient_matching import sanitise_text
-from node.hospital.ehr.identity.discovery import PatientDiscoveryError, is_sponsor_or_custodian, sponsor_of_chart
+from node.hospital.ehr.identity.discovery import PatientDiscoveryError, is_hospital_of_chart, sponsor_of_chart
 from node.hospital.ehr.identity.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
@@ -89,7 +89,7 @@ class IdentityWorklistRoutes:
         log.info("%s has asked %s for a patient's chart", by, member)
         known = await in_thread(services.ehr.index.relations.relations, chart)
         state = services.ledger.state
-        grades = {each.grade for each in known.graded if is_sponsor_or_custodian(state, member, each.chart)}
+        grades = {each.grade for each in known.graded if is_hospital_of_chart(state, member, each.chart)}
         otherwise = "waiting" if member in known.to_ask else "none"
         return DiscoveryResult(
             member=member, outcome=next((e for e in ("possible", "match") if e in grades), otherwise)

@@ -45,7 +45,14 @@ from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.release.guardian_limits import ADULT_AGE, age_on
 from node.hospital.vault.data_keys import DataKeyStore
-from node.ledger.contracts.entries import CUSTODIANS, PEOPLE, Patient, is_member_or_successor, latest_successor_or_self
+from node.ledger.contracts.entries import (
+    CUSTODIANS,
+    PEOPLE,
+    Patient,
+    former_hospitals,
+    is_member_or_successor,
+    latest_successor_or_self,
+)
 from node.ledger.contracts.signers import DELEGATES, is_unclaimed_patient
 from node.ledger.contracts.treatment import has_other_treating_member, other_treating_members
 from node.ledger.network.peers import NO_SUCH_SERVICE
@@ -68,12 +75,16 @@ def sponsor_of_chart(state: StateReader, chart: bytes) -> str:
     return latest_successor_or_self(person.member, state) if isinstance(person, Patient) else ""
 
 
-def is_sponsor_or_custodian(state: StateReader, member: str, chart: bytes) -> bool:
-    """Tell whether a member sponsors a chart, or has records in it. It may link no other."""
-    sponsor = sponsor_of_chart(state, chart)
-    return bool(sponsor) and any(
-        is_member_or_successor(member, each, state) for each in (sponsor, *CUSTODIANS.get(state, chart))
-    )
+def present_and_former_sponsors(state: StateReader, chart: bytes) -> list[str]:
+    """Return a chart's sponsors, the latest first. A former one keeps the patient's MRN, name and links."""
+    former = (latest_successor_or_self(each, state) for each in former_hospitals(state, chart))
+    return [*dict.fromkeys(filter(None, (sponsor_of_chart(state, chart), *former)))]
+
+
+def is_hospital_of_chart(state: StateReader, member: str, chart: bytes) -> bool:
+    """Tell whether a member is or was a chart's sponsor, or has records in it. It may link no other."""
+    hospitals = (*present_and_former_sponsors(state, chart), *CUSTODIANS.get(state, chart))
+    return any(is_member_or_successor(member, each, state) for each in hospitals)
 
 
 async def discoverable_demographics(store: MpiStore, chart: bytes) -> Demographics | None:
@@ -128,7 +139,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         """
         state = self._context.state
         relations = await in_thread(self._relations.relations, chart)
-        members = {sponsor_of_chart(state, each.chart) for each in relations.graded}
+        members = {name for each in relations.graded for name in present_and_former_sponsors(state, each.chart)}
         if is_visit and not is_first:
             self.consenting.retry_newest_unnamed()
             await self._flag_duplicates(chart)
@@ -137,7 +148,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             members |= await in_thread(self.consenting.hospitals_for, traits.to_demographics())
         members &= {*other_treating_members(state, self._context.member)}
         members -= relations.discovered_at | relations.to_ask if is_first else set()
-        if members and is_sponsor_or_custodian(state, self._context.member, chart):
+        if members and is_hospital_of_chart(state, self._context.member, chart):
             await self._mark_to_ask(chart, members)
             self.enqueue(chart)
 
@@ -155,7 +166,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             async with lock:
                 relations = await in_thread(self._relations.relations, chart, reads_only=True)
                 members = self._overdue_partners(relations) - relations.to_ask
-                if is_sponsor_or_custodian(self._context.state, self._context.member, chart):
+                if is_hospital_of_chart(self._context.state, self._context.member, chart):
                     # A partner may have been added during the stay.
                     members |= self.partners() - relations.discovered_at - relations.to_ask
                 if members and await self._traits_of(chart):
@@ -191,7 +202,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         hospitals = other_treating_members(state, own)
         if member not in hospitals:
             raise PatientDiscoveryError(f"name another hospital that treats patients: {', '.join(hospitals)}")
-        if not (self._index.system and is_sponsor_or_custodian(state, own, chart)):
+        if not (self._index.system and is_hospital_of_chart(state, own, chart)):
             raise PatientDiscoveryError("this patient has no writable chart here, or patient_number_system is not set")
         if not await self._traits_of(chart):
             raise PatientDiscoveryError(
@@ -336,7 +347,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         context = self._context
         if member in silent or member not in other_treating_members(context.state, context.member):
             return member not in silent
-        links = (each for each in relations.graded if is_sponsor_or_custodian(context.state, member, each.chart))
+        links = (each for each in relations.graded if is_hospital_of_chart(context.state, member, each.chart))
         decided = tuple((each.chart, each.grade) for each in links if each.by or each.grade == "ended")
         traits = await self._traits_of(chart)
         needs_desk = await in_thread(self.needs_desk, chart)
@@ -380,7 +391,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         for found in response.charts:
             before = relations.link_to(found.chart)
             is_refused = before is not None and before.grade == "distinct" and bool(before.by)
-            if is_refused or found.chart == chart or not is_sponsor_or_custodian(state, member, found.chart):
+            if is_refused or found.chart == chart or not is_hospital_of_chart(state, member, found.chart):
                 continue
             kept = before if before and before.grade == found.grade else ChartLink(chart=found.chart, grade=found.grade)
             link = replace(kept, traits=found.traits, is_review=found.grade == "possible")

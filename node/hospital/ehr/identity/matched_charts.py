@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from caretrace.answers.gaps import RecordGap
 from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
-from node.hospital.ehr.identity.discovery import is_sponsor_or_custodian, sponsor_of_chart
+from node.hospital.ehr.identity.discovery import is_hospital_of_chart, sponsor_of_chart
 from node.hospital.ehr.identity.discovery_messages import (
     COUNT_SERVICE,
     LINKS_MAX,
@@ -79,7 +79,7 @@ class MatchedChartFinder:
         found = {context.member: await in_thread(self.known_matches, chart, reads_only=True)}
         request = ChartIdentityRequest(chart, context.ledger.head.height, reader)
         for member in sorted({each.member for each in gaps if each.cause == LINKED} - {context.member}):
-            if is_sponsor_or_custodian(context.state, member, chart):
+            if is_hospital_of_chart(context.state, member, chart):
                 named = await MATCHES_SERVICE.try_request(context.peers, member, request)
                 if named and all(sponsor_of_chart(context.state, each) for each in named):
                     found[member] = [each for each in named if each != chart]
@@ -175,7 +175,7 @@ class MatchedChartFinder:
         store = self._index.store
         relations = self._index.relations.relations(chart)
         mrns = store.mrns_of(chart)
-        if not mrns and not (relations.graded and is_sponsor_or_custodian(context.state, context.member, chart)):
+        if not mrns and not (relations.graded and is_hospital_of_chart(context.state, context.member, chart)):
             return []
         states = [*filter(None, map(store.state_of, mrns))]
         person = self._index.person_of(chart)

@@ -335,12 +335,12 @@ class MasterPatientIndex:
                 return
             raise
         await in_thread(self._registrar.record_readmission, chart, stated, person)
-        chart = await self._writable_chart(chart, entry.mrn, person)
+        chart = await self.writable_chart(chart, entry.mrn, person)
         if admission.is_arriving:
             await self.discovery.request(chart, is_visit=True)
         self.treatments.enqueue(chart)
 
-    async def _writable_chart(self, chart: bytes, mrn: str, person: Demographics) -> bytes:
+    async def writable_chart(self, chart: bytes, mrn: str, person: Demographics) -> bytes:
         """Return the chart for this hospital's records. Another hospital's patient gets one that is matched to theirs.
 
         A patient who has let this hospital add records, and has withdrawn that, gets none.

@@ -4,19 +4,21 @@ import pytest
 from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.consent import CLOSING, Exclude
 from caretrace.protocol.own_log import log_fetch_grant_signing_bytes
-from caretrace.protocol.people import Delegate
+from caretrace.protocol.people import ChooseMember, Delegate
 from caretrace.protocol.signatures import sign
 from node.hospital.ehr.identity import discovery
 from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.records.ingest.planner import IngestError, IngestErrorKind
 from node.hospital.vault.errors import VaultUnreachableError
+from node.ledger.contracts.entries import PEOPLE
 from tests.support.mock_ehr import entry
-from tests.support.small_ledger import Actor
+from tests.support.small_ledger import Actor, service
 from tests.support.sso_hospital import LABORATORY
-from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, HIV, WORKLIST, in_region
+from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, ELI, HIV, WORKLIST, Site, in_region
 
 pytestmark = pytest.mark.slow
 
@@ -327,3 +329,51 @@ async def test_a_partners_mrn_finds_only_a_patient_whom_both_hospitals_know(nort
     assert await cross_reference("101", north.system) == 403
     del south.region.nodes["north"]
     assert await cross_reference("101") == 503
+
+
+@in_region
+async def test_a_former_hospital_without_shared_records_is_matched_named_and_told_of_the_desks_decisions(north, south):
+    south.start(discovery_partners=("north",))
+    Site(north.region, "east", "2.999.3")
+    ada = await north.register_with_key("101", "Ada Berg", allergy="Penicillin")
+    north.region.chain.do("identity.choose_member", ChooseMember(None), [ada, service("east")], "east")
+
+    await south.admit("901", "Ada Berg", allergy="Latex")
+
+    assert await south.see("901") == ["Latex", "source.possible_match"]
+    assert [each["second"]["name"] for each in await south.tasks()] == ["Ada Berg"]
+    await south.decide("match", "same")
+    assert await south.see("901") == ["Latex", "source.identity", "source.not_copied"], "east lacks her MRN"
+    assert north.node.source.index.person_of(ada.key).same == (south.chart("901"),)
+
+
+@in_region
+async def test_a_partner_whose_desk_has_only_scanned_her_code_shares_its_records(north, south):
+    north.start(discovery_partners=("south",))
+    ada = await north.register_with_key("101", "Ada Berg", "X123", allergy="Penicillin")
+    south.put_patient("901", "Ada Berg", national="X123")
+    south.put_fact("901", "Latex")
+    await south.scan_code("901", ada)
+
+    await north.report("A01", "101")
+
+    assert await north.see("101") == ["Latex", "Penicillin"]
+
+
+@in_region
+async def test_a_physicians_recent_patients_say_which_charts_are_one_persons(north, south):
+    chain = north.region.chain
+    south.start(discovery_partners=("north",))
+    await north.admit("101", "Ada Berg", national="X123", allergy="Penicillin")
+    await south.admit("901", "Ada Berg", national="X123", allergy="Latex")
+    assert await south.see("901") == ["Latex", "Penicillin"]
+    charts = (north.chart("101"), south.chart("901"))
+    for each in charts:
+        chain.do(
+            "access.request", RequestAccess(PEOPLE.get(chain.ledger.state, each).newest_record, "TREAT"), [ELI], "south"
+        )
+
+    recent = (await south.desk(f"/v1/practitioners/{encode_did(ELI.key)}/patients"))["recent"]
+
+    first, second = map(encode_did, charts)
+    assert {each["patient"]: each["same_person"] for each in recent} == {first: [second], second: [first]}
