@@ -76,6 +76,8 @@ def close_chart_and_request_erasure(
     gaps = [each for each in listed if each.cause == "linked"]
     left = [*map(describe_uncovered, account.uncovered), *(each.words() for each in gaps)]
     notes = [f"not erased: {printable(each)}" for each in dict.fromkeys(left)]
+    if any(each.status == "unclaimed" for each in account.uncovered):
+        notes.append("once that chart's records are in your account, run this command again to erase them")
     signers = (key, *account.linked_keys, *(key for _ in account.activated))
     for signer, closed in zip(signers, (fields, *others), strict=True):
         command = f"caretrace consent end-exclusion {closed['exclusion']} --as {shlex.quote(signer.name)}"

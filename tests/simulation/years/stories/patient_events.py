@@ -8,6 +8,7 @@ from node.ledger.contracts.protocol import version_in_force
 from tests.simulation.years.stories import scene
 from tests.simulation.years.stories.model import Asker, Exclusion, Key, Person
 from tests.simulation.years.stories.scene import Scene
+from tests.simulation.years.stories.town import hospital_of
 from tests.simulation.years.stories.ways_out import file_at
 
 CHECKED = "--seen photo-id --checked-by 'Carla Roth' --yes"
@@ -227,12 +228,18 @@ async def close_file(s: Scene) -> None:
     is_reported = hospitals == {*s.person.keys} or s.person.is_child or closed.get("not_erased")
     s.judge.require(is_reported, 2, "patient close", f"another chart of {s.person} is neither erased nor named")
     hospitals |= {*s.person.activated}
+    erased = {record for chart in (closed, *closed.get("linked", ())) for record in chart["erasures"]}
+    named = {hospital_of(each["member"]) for each in (*closed.get("not_erased", ()), *closed.get("incomplete", ()))}
     # Hospitals copy nothing more, not even for the patient.
     s.person.undecided |= {*s.person.numbers}
     for fact in s.world.facts_of(s.person):
         # A guardian cannot erase what the hospital hides from them. The command must say so.
         is_hidden = closed.get("withheld") and fact.now.labels and fact.record not in closed["erasures"]
-        if (fact.record or fact.is_imported) and fact.hospital in hospitals and not is_hidden:
+        # The ledger lets no key erase in an unclaimed duplicate. The command must name its hospital.
+        is_left = (
+            fact.is_only_in_duplicate and fact.awaits_move and fact.hospital in named and fact.record not in erased
+        )
+        if (fact.record or fact.is_imported) and fact.hospital in hospitals and not (is_hidden or is_left):
             fact.is_erased = True
             fact.is_lost = False
 

@@ -106,6 +106,7 @@ MEETINGS = {
     "one erasure covers two charts": "get_key admit@south import_ccda@south activate_by_letter@south close_file",
     "an objection outlasts a wrong claim": "declare_treatment object_to_file correct_wrong_claim admit",
     "a study hears of a former hospital": "get_key change_hospital join_study",
+    "a former hospital is found": "get_key change_hospital admit@south identify_trauma_patient",
     "a moved number is found by name": "declare_treatment restore correct_wrong_claim bring_to_emergency_ward",
     "a moved number stays moved": "admit restore correct_wrong_claim change_hospital pass_hours restore",
     "a rollback does not undo a move": "admit restore correct_wrong_claim pass_hours roll_back",
@@ -232,6 +233,18 @@ def test_neither_a_guardian_nor_an_undone_merge_gets_in_a_physicians_way(events:
     report = short_story(events, seed=WITH_A_CHILD)
 
     assert (len(report.steps), report.breaches) == (len(events.split()), {}), str(report)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("draw", [1, 2], ids=["the entry stays in the duplicate", "the EHR moves the entry"])
+def test_a_duplicate_that_is_emptied_after_a_closure_brings_back_nothing_erased_and_can_be_erased(draw: int) -> None:
+    events = ("get_key", "identify_trauma_patient", "close_file", "work_off_tasks", "close_file")
+
+    report = live(ALWAYS_ASKING, [Step(each, "annie", "north", draw) for each in events])
+
+    assert not report.breaches, str(report)
+    named = [[each["status"] for each in closed["not_erased"]] for closed in answers(report, "patient close")]
+    assert ("unclaimed" in named[0], "emptied" in named[1]) == (True, True)
 
 
 @pytest.mark.slow
