@@ -9,7 +9,7 @@ WORKERS = (
     *("registrations", "conversions", "discovery", "treatments"),
 )
 """What stands between an acknowledged message and its reader. Older releases lack some of them."""
-LATE_ANSWERS = ("custodian.unreachable", "source.unreachable", "source.copying")
+LATE_ANSWERS = ("custodian.unreachable", "source.unreachable", "source.copying", "source.matching")
 
 
 def await_charts(network, within_s=PATIENCE_S):

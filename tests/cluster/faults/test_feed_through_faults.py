@@ -25,13 +25,14 @@ def result(value, about):
     return hl7_message("ORU^R01", *segments, person=about).decode()
 
 
-def values_in_chart(network, number):
-    """A gap is an entry without a value."""
+def values_and_gaps(network, number):
     north = network.ask("testnet", "status")["nodes"][0]
     with closing(UnhurriedReader(north["fhir"], north["token"])) as physician:
         pages = physician.pages(f"/Observation?patient.identifier=urn:oid:2.999.1%7CN{number}&_count=100")
         found = [each["resource"] for page in pages for each in page.get("entry", ())]
-    return sorted(each.get("valueQuantity", {}).get("value", -1) for each in found)
+    values = sorted(each["valueQuantity"]["value"] for each in found if each["resourceType"] != "OperationOutcome")
+    gaps = [issue["details"]["coding"][0]["code"] for each in found for issue in each.get("issue", ())]
+    return [*values, *gaps]
 
 
 @pytest.mark.parametrize(
@@ -80,7 +81,7 @@ def test_each_result_is_there_exactly_once(tmp_path, count, patients, outage_s):
         await_idle()
         # The node tries each parked message once more, at a read or else at a time of its own.
         for number in (0, 1):
-            assert -1 in values_in_chart(network, number)
+            assert "source.refused" in values_and_gaps(network, number)
         await_idle()
 
         *doubtful, stray = at_north("source", "inbox")["messages"]
@@ -97,5 +98,5 @@ def test_each_result_is_there_exactly_once(tmp_path, count, patients, outage_s):
         await_idle()
 
         for number in range(patients):
-            assert values_in_chart(network, number) == [*range(number, count, patients)]
+            assert values_and_gaps(network, number) == [*range(number, count, patients)]
         assert at_north("source", "inbox")["messages"] == []
