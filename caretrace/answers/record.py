@@ -105,7 +105,8 @@ class RecordOverview(Struct, kw_only=True):
     """A patient's current records, counted by category, with those of one category or of the summary.
 
     ``newest`` is the record that was added or corrected last. ``scope`` names the categories that a practitioner's
-    consents cover, unless they cover all.
+    consents cover, unless they cover all. ``asked_nobody``: this hospital treats the patient, and has asked no other
+    one for its chart.
     """
 
     kinds: list[CategoryCount]
@@ -117,6 +118,7 @@ class RecordOverview(Struct, kw_only=True):
     scope: Omittable[list[str]] = UNSET
     incomplete: Omittable[list[RecordGap]] = UNSET
     ehr_copies: Omittable[list[EhrCopy]] = UNSET
+    asked_nobody: Omittable[bool] = UNSET
 
 
 class RecordRelease(Struct, kw_only=True):

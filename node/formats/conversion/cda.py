@@ -10,6 +10,7 @@ from node.formats.conversion.cda_contradictions import (
     check_medicine,
     check_negation,
     complete_allergy,
+    complete_stop,
 )
 from node.formats.conversion.cda_entries import CdaEntryMapper, MappedStatement
 from node.formats.conversion.cda_passages import Passage, PassageMatching, find_element_topics, split_narrative
@@ -153,7 +154,8 @@ class _DocumentMapper:
                 _name_bare_code(fact, passage or matching.remaining_passage(statement.element))
                 if passage and len(passage.text) <= PASSAGE_CHARACTERS_MAX:
                     fact.resource = check_negation(fact.resource, passage)
-                    fact.resource = check_medicine(fact.resource, passage) if is_medicine else fact.resource
+                    if is_medicine:
+                        fact.resource = complete_stop(check_medicine(fact.resource, passage), passage)
                     if fact.type == "AllergyIntolerance":
                         fact.resource = complete_allergy(fact.resource, passage)
             if is_medicine:

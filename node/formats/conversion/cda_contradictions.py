@@ -40,6 +40,7 @@ _DAYTIME = re.compile(
 _HOURS = {"h": 1, "d": 24, "wk": 168}
 _ALLERGEN_HEADING = re.compile(r"(allerg(y|en)|substance|agent)( name)?|name", re.IGNORECASE)
 _REACTION_HEADING = re.compile(r"(adverse )?reaction(s|\(s\))?", re.IGNORECASE)
+_STOPPED = ("stopped", "discontinued")
 _DENIAL = re.compile(r"\b(no|not|none|non|never|den(y|ies|ied)|negative|ruled|refuted|without|tolerat\w+)\b")
 
 
@@ -73,6 +74,13 @@ def complete_allergy(resource: Json, passage: Passage) -> Json:
 
 def _is_informative(cell: str) -> bool:
     return names_substance(cell) and not is_placeholder(cell)
+
+
+def complete_stop(resource: Json, passage: Passage) -> Json:
+    """Stop a medicine whose passage has that status. Vendors code a stop and a finished course alike as completed."""
+    parts = passage.cells if passage.is_row else passage.text.rsplit(",", 1)[1:]
+    is_stopped = any(each.strip(" .").casefold() in _STOPPED for each in parts)
+    return resource | {"status": "stopped"} if is_stopped and resource["status"] == "completed" else resource
 
 
 def check_medicine(resource: Json, passage: Passage) -> Json:

@@ -46,7 +46,8 @@ _SAFETY_TYPES = ("AllergyIntolerance", "Flag", "MedicationRequest", "MedicationS
 _STAY = "Encounter"
 _CUT_TYPES = ("Observation", "DiagnosticReport", _STAY)
 _IPS_PROFILES = [f"http://hl7.org/fhir/uv/ips/StructureDefinition/{each}-uv-ips" for each in ("Composition", "Bundle")]
-_ALERT = "Flag"
+_ALERT_NAMES = {"Flag": "alerts", "Consent": "advance directives", "ServiceRequest": "orders that limit treatment"}
+_NOBODY_ASKED = "No other hospital was asked for its chart of this patient."
 _COMMENT_SECTION = "48767-8"
 _DOCUMENT_TYPES = (DOCUMENT, "Composition")
 
@@ -117,7 +118,7 @@ class ChartOperationHandlers:
         pages += await run_concurrently([partial(search, kind) for kind in kinds if kind not in _SAFETY_TYPES])
         if dict(pages)["Observation"].next_page:  # A day of vital signs must not displace the laboratory results.
             pages.append(await search("Observation", ("category", "laboratory")))
-        without_alerts = dict(pages)[_ALERT].gaps.members_with("not_copied")
+        uncopied = {kind: page.gaps.members_with("not_copied") for kind, page in pages}
         for kind, page in pages:
             page.gaps.discard("only_directives")  # A summary has no other orders.
             if kind not in CHART_TYPES:  # Many hospitals copy none, so each of their summaries would warn.
@@ -128,7 +129,7 @@ class ChartOperationHandlers:
         tags = (tag for _, page in pages for each in page.matches for tag in values_at(each, "meta.tag.system"))
         narratives = await self._find_narratives(request, patient) if SENDER_SYSTEM in tags else []
         subject = await _build_patient_entry(request, patient)
-        notices = _format_notices(pages, without_alerts)
+        notices = _format_notices(pages, uncopied)
         return fhir_response(_build_summary(request, subject, pages, narratives, notices))
 
     async def _find_narratives(self, request: FhirRequest, patient: LocalPatient) -> list[SummaryEntry]:
@@ -296,15 +297,20 @@ def _build_summary(
     }
 
 
-def _format_notices(pages: list[tuple[str, SearchPage]], without_alerts: list[str]) -> Mapping[str, str]:
+def _format_notices(pages: list[tuple[str, SearchPage]], uncopied: Mapping[str, list[str]]) -> Mapping[str, str]:
     """Return, by resource type, the sentences that say what its sections lack."""
     notices = {
         kind: f"Only the newest entries were read. Search {kind} for older ones."
         for kind, page in pages
         if page.next_page
     }
-    if without_alerts:
-        notices[_ALERT] = f"The alerts in the EHR of {', '.join(without_alerts)} are not included."
+    for kind, name in _ALERT_NAMES.items():
+        if members := uncopied.get(kind):
+            notices[kind] = f"The {name} in the EHR of {', '.join(members)} are not included."
+    # Most summaries of a hospital without partners say this, so it is no gap.
+    for kind, page in pages:
+        if page.gaps.asked_nobody and kind in _SAFETY_TYPES and kind not in _ALERT_NAMES:
+            notices[kind] = f"{notices.get(kind, '')} {_NOBODY_ASKED}".strip()
     for kind in {kind for kind, page in pages if page.gaps.issues()}:
         notices[kind] = f"This section may be incomplete: see Missing information. {notices.get(kind, '')}".strip()
     if _STAY not in dict(pages):

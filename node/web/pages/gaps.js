@@ -24,7 +24,7 @@ const KINDS = new Map(Object.entries({
 
 /** @typedef {import('../js/bundle.js').Gap & { holders?: string[] }} Gap `holders` are the hospitals of a possible match. */
 /** @typedef {{ member: string, as_of: Record<string, string> }} EhrCopy */
-/** @typedef {{ kinds: { category: string, count: number }[], newest?: string, incomplete?: Gap[], ehr_copies?: EhrCopy[] }} Overview */
+/** @typedef {{ kinds: { category: string, count: number }[], newest?: string, incomplete?: Gap[], ehr_copies?: EhrCopy[], asked_nobody?: boolean }} Overview */
 /** @typedef {{ me: object, names: { hospital: (member: string) => string } }} Here */
 
 /**
@@ -102,7 +102,9 @@ export function gapWarning(here, patient, first, onRecords) {
     shown = text;
     place.hidden = !gaps.length;
     ages.replaceChildren(...ageLines(here, overview.ehr_copies ?? []));
-    ages.hidden = !overview.ehr_copies;
+    // Most charts of a hospital without partners have this line, so it is no warning.
+    if (overview.asked_nobody) ages.append(h('p', { class: 'soft' }, words('gap.askedNobody')));
+    ages.hidden = !ages.childElementCount;
     const waitMs = Math.min(...gaps.map(({ cause }) => AGAIN_MS.get(cause) ?? Infinity));
     if (waitMs < Infinity) setTimeout(() => again(overview), waitMs);
   }

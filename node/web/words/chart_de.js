@@ -423,6 +423,8 @@ export default {
   'banner.breakGlass': 'Notfall: ohne Einwilligung öffnen',
   'banner.none': 'Kein Eintrag in den geladenen Daten',
   'banner.unknown': 'Kein Eintrag in den freigegebenen Daten',
+  'banner.uncopiedBoth': 'Warnhinweise und Patientenverfügungen von {hospitals} sind nicht enthalten',
+  'banner.uncopiedDirectives': 'Patientenverfügungen von {hospitals} können fehlen',
   'banner.uncopiedAlerts': 'Warnhinweise von {hospitals} sind nicht enthalten',
   'banner.notOpened': 'Noch nicht geladen',
   'banner.died': 'Verstorben am {day}, laut {hospital}',

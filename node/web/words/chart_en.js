@@ -423,6 +423,8 @@ export default {
   'banner.breakGlass': 'Emergency: open without consent',
   'banner.none': 'None in loaded records',
   'banner.unknown': 'None in shared records',
+  'banner.uncopiedBoth': 'Alerts and advance directives of {hospitals} are not included',
+  'banner.uncopiedDirectives': 'Advance directives of {hospitals} may be missing',
   'banner.uncopiedAlerts': 'Alerts of {hospitals} are not included',
   'banner.notOpened': 'Not loaded yet',
   'banner.died': 'Died {day}, as recorded at {hospital}',

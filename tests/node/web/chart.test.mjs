@@ -307,5 +307,8 @@ test('the alerts name a hospital that copies none, in a plain note', async () =>
   const copies = [{ member: 'North', as_of: { Condition: read } }, { member: 'South', as_of: { Condition: read, Flag: read } }];
   const { summary } = await pageOf([order()], 0, { copies });
   const notes = summary.all('[data-section=alerts]')[0].all('.note').map(({ textContent }) => textContent);
-  assert.deepEqual(notes, ['None in shared records', 'Alerts of North are not included']);
+  assert.deepEqual(notes, ['None in shared records', 'Alerts of North are not included', 'Advance directives of North and South may be missing']);
+
+  Object.assign(copies[1].as_of, { Consent: read, ServiceRequest: read });
+  assert.match((await pageOf([order()], 0, { copies })).summary.wording, /Alerts and advance directives of North are not included/);
 });

@@ -99,3 +99,10 @@ test('a possible match has one notice, which names the hospital of the other cha
 
   assert.match(drawn(gapLines(here, overview.incomplete)).wording, /^A chart at East[^.]*\. Ask your registration desk to check it\. Allergies may be missing\.$/);
 });
+
+test('a file says in a plain line that no other hospital was asked', () => {
+  const page = drawn(arrivingRecords(here, PIA, { ...EMPTY, asked_nobody: true }, () => []));
+
+  assert.equal(page.all('[role=alert]')[0].hidden, true);
+  assert.match(page.all('#ehr-copies:not([hidden])')[0].wording, /^No other hospital was asked/);
+});

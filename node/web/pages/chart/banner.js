@@ -68,8 +68,11 @@ const groupOf = (id, gaps, tags, more) => html`<section data-section=${id}><h2>$
  * Each chart of such a hospital has this note, so it is no warning.
  * @param {Contents} contents
  */
-function uncopiedAlertsOf({ hospitalsWithoutAlerts: hospitals }) {
-  return hospitals.length ? html`<p class="note">${words('banner.uncopiedAlerts', { hospitals: listed(hospitals) })}</p>` : omitted;
+function uncopiedAlertsOf(contents) {
+  const alerts = contents.hospitalsWithout('Flag');
+  const directives = contents.hospitalsWithout('Consent', 'ServiceRequest');
+  const notes = listed(alerts) === listed(directives) ? { 'banner.uncopiedBoth': alerts } : { 'banner.uncopiedAlerts': alerts, 'banner.uncopiedDirectives': directives };
+  return Object.entries(notes).map(([key, hospitals]) => (hospitals.length ? html`<p class="note">${words(key, { hospitals: listed(hospitals) })}</p>` : omitted));
 }
 
 /**

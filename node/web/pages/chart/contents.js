@@ -111,13 +111,17 @@ export class Contents {
     return !category || (this.file.overview.scope?.includes(category) ?? true);
   }
 
-  /** The hospitals that copy this chart from their EHR without its alerts, unless a gap says so already. */
-  get hospitalsWithoutAlerts() {
+  /**
+   * Return the hospitals that copy this chart from their EHR without one of some types of alerts, unless a gap says so already.
+   * @param {string[]} types
+   * @returns {string[]}
+   */
+  hospitalsWithout(...types) {
     if (!this.isShared('document')) return [];
     /** @type {import('../gaps.js').EhrCopy[]} */
     const copies = this.file.overview.ehr_copies ?? [];
-    const withGap = this.gaps.filter((gap) => concerns(gap, 'Flag')).map(({ member }) => member);
-    const lacking = copies.filter((copy) => !copy.as_of.Flag && !withGap.includes(copy.member));
+    const hasGap = (/** @type {string} */ member, /** @type {string} */ type) => this.gaps.some((gap) => gap.member === member && concerns(gap, type));
+    const lacking = copies.filter((copy) => types.some((type) => !copy.as_of[type] && !hasGap(copy.member, type)));
     return unique(lacking.map(({ member }) => this.file.here.names.hospital(member))).sort();
   }
 

@@ -187,6 +187,8 @@ async def test_a_hospital_that_copies_no_optional_types_has_a_gap_only_in_their_
     summary = await town.gateway.ask("ito", "GET", "/Patient/$summary", params=query)
     assert "OperationOutcome" not in str(summary)
     assert "alerts in the EHR of north are not included" in summary["entry"][0]["resource"]["section"][0]["text"]["div"]
+    assert "advance directives in the EHR of north are not included" in str(summary)
+    assert "orders that limit treatment in the EHR of north are not included" in str(summary)
     (ehr_copy,) = (await town.south.gaps.find(PIA.key)).ehr_copies
     assert "Flag" not in ehr_copy.as_of
     assert (await lacks(town.south), await town.problems()) == ([], [])
