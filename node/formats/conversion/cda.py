@@ -1,6 +1,7 @@
 """Converts a C-CDA document section by section, and keeps each fact's list, stay, passage and sensitive context."""
 
 import re
+from collections import defaultdict
 from dataclasses import dataclass, field
 from xml.etree.ElementTree import Element
 
@@ -9,6 +10,7 @@ from node.formats.conversion.cda_contradictions import (
     PASSAGE_CHARACTERS_MAX,
     check_medicine,
     check_negation,
+    check_status,
     complete_allergy,
     complete_stop,
 )
@@ -101,6 +103,7 @@ class _DocumentMapper:
                 self._map_section(section, code)
                 for fact in self._found.facts[count:]:
                     fact.topics |= topics
+        _share_names(self._found.facts)
         self._state_lists()
         self._map_stay()
         return self._found
@@ -153,7 +156,7 @@ class _DocumentMapper:
             if len(statement.facts) == 1:
                 _name_bare_code(fact, passage or matching.remaining_passage(statement.element))
                 if passage and len(passage.text) <= PASSAGE_CHARACTERS_MAX:
-                    fact.resource = check_negation(fact.resource, passage)
+                    fact.resource = check_status(check_negation(fact.resource, passage), passage)
                     if is_medicine:
                         fact.resource = complete_stop(check_medicine(fact.resource, passage), passage)
                     if fact.type == "AllergyIntolerance":
@@ -233,6 +236,18 @@ def _name_bare_code(fact: ClinicalFact, passage: Passage | None) -> None:
     if passage and fact.concept and "text" not in fact.concept and len(passage.name) <= PASSAGE_CHARACTERS_MAX:
         is_whole = passage.name == passage.text
         fact.concept["text"] = preserve_sensitive_topics(passage.text, passage.element) if is_whole else passage.name
+
+
+def _share_names(facts: list[ClinicalFact]) -> None:
+    """Give a bare code the one name that other entries have for it. A local code may stand for any free text."""
+    names = defaultdict[tuple[str, str], set[str]](set)
+    for coding in (each for fact in facts for each in fact.concept.get("coding", ())):
+        if "display" in coding and coding.get("system", "").startswith("http"):
+            names[coding["system"], coding["code"]].add(coding["display"])
+    for concept in (each.concept for each in facts if each.concept and "text" not in each.concept):
+        found = names[concept["coding"][0].get("system", ""), concept_key(concept)]
+        if len(found) == 1:
+            (concept["text"],) = found
 
 
 def _has_private_indication(medicine: Element) -> bool:

@@ -6,9 +6,16 @@ The comparisons know English, and mark only what cannot be read in another way.
 import re
 from decimal import Decimal
 
+from node.formats.conversion.cda_dosage import has_only_unread_values
 from node.formats.conversion.cda_passages import Passage, name_stem
 from node.formats.conversion.cda_values import preserve_sensitive_topics
-from node.formats.conversion.datatypes import concept_key, concept_name, drop_empty, mark_contradiction
+from node.formats.conversion.datatypes import (
+    build_hl7_concept,
+    concept_key,
+    concept_name,
+    drop_empty,
+    mark_contradiction,
+)
 from node.formats.conversion.facts import Json
 from node.formats.conversion.placeholders import is_no_known_allergy, is_placeholder, names_substance
 
@@ -23,6 +30,8 @@ _COMPOUND = re.compile(r"g ?/|[0-9] ?(?:[-/,]|to) ?[0-9.]+ ?(?:m|mc|u)?g\b|ml\b|
 """A concentration, a combination, a range, or a number with a comma."""
 _PIECES = re.compile(r"\b(tab|cap|puff|spray|pill|patch|actuat)")
 _PIECES_MAX = 12
+_SOLID_FORM = re.compile(r"\b(tab(let)?|cap(sule)?)s?\b", re.IGNORECASE)
+_PARTS_OF_TABLET_MAX = 8
 _AS_NEEDED = re.compile(r"(?<!not )(?<!and )\b(prn|(as|if|when) (needed|required))\b")
 _COUNTS = {"once": 1, "one": 1, "twice": 2, "two": 2, "three": 3, "four": 4, "bid": 2, "tid": 3, "qid": 4}
 _FREQUENCY = re.compile(
@@ -40,6 +49,8 @@ _DAYTIME = re.compile(
 _HOURS = {"h": 1, "d": 24, "wk": 168}
 _ALLERGEN_HEADING = re.compile(r"(allerg(y|en)|substance|agent)( name)?|name", re.IGNORECASE)
 _REACTION_HEADING = re.compile(r"(adverse )?reaction(s|\(s\))?", re.IGNORECASE)
+_STATUS_HEADING = re.compile(r"(\w{1,20} )?status", re.IGNORECASE)
+_NOT_GIVEN = ("refused", "declined", "cancelled", "canceled", "not given", "not administered", "not done")
 _STOPPED = ("stopped", "discontinued")
 _DENIAL = re.compile(r"\b(no|not|none|non|never|den(y|ies|ied)|negative|ruled|refuted|without|tolerat\w+)\b")
 
@@ -54,6 +65,20 @@ def check_negation(resource: Json, passage: Passage) -> Json:
     return mark_contradiction(
         drop_empty(resource | unsaid), "negation", "its text says active, but its entry is negated."
     )
+
+
+def check_status(resource: Json, passage: Passage) -> Json:
+    """End an active problem, and take back a vaccination or a procedure, if the status in its row says so."""
+    written = passage.cell_under(_STATUS_HEADING).casefold()
+    kind = resource["resourceType"]
+    is_active = concept_key(resource.get("clinicalStatus", {})) == "active"
+    if kind == "Condition" and is_active and written in ("resolved", "inactive"):
+        resource = resource | {"clinicalStatus": build_hl7_concept("condition-clinical", written)}
+    elif kind in ("Immunization", "Procedure") and resource["status"] == "completed" and written in _NOT_GIVEN:
+        resource = resource | {"status": "not-done"}
+    else:
+        return resource
+    return mark_contradiction(resource, "status", f"its text says {written}, but its entry does not.")
 
 
 def complete_allergy(resource: Json, passage: Passage) -> Json:
@@ -95,7 +120,7 @@ def check_medicine(resource: Json, passage: Passage) -> Json:
     if written_name := _find_other_strength(name, dose, passage):
         resource = resource | {"medicationCodeableConcept": {"text": written_name}}
         disputed.append("strength")
-    elif _contradicts_dose(dose, words):
+    elif _contradicts_dose(dose, words) or _is_too_small(dose, name, words):
         disputed.append("dose")
     if disputed:
         dosage["doseAndRate"] = None
@@ -108,10 +133,12 @@ def check_medicine(resource: Json, passage: Passage) -> Json:
         disputed.append("frequency")
     if lacks_condition or "frequency" in disputed:
         dosage["timing"] = {"repeat": {"boundsPeriod": repeat.get("boundsPeriod")}}
-    lacks_directions = dosage.get("text", name).casefold() == name.casefold()
+    text = dosage.get("text", name)
+    unread = [text] if has_only_unread_values(text) else []
+    lacks_directions = bool(unread) or text.casefold() == name.casefold()
     says_more = passage.is_listed and (passage.is_row or "period" not in repeat) and words != name.casefold()
     if disputed or lacks_condition or (lacks_directions and says_more):
-        dosage["text"] = preserve_sensitive_topics(passage.text, passage.element)
+        dosage["text"] = "; ".join((preserve_sensitive_topics(passage.text, passage.element), *unread))
     for each in disputed:
         resource = mark_contradiction(resource, each, f"the coded {each} differs from its text, and is left out.")
     return drop_empty(resource | {element: [dosage]})
@@ -142,6 +169,13 @@ def _contradicts_dose(dose: Json, words: str) -> bool:
         # The text may give the strength, and count whole tablets, halves or quarters.
         written = {each * quarters / 4 for each in written for quarters in range(1, 4 * _PIECES_MAX + 1)}
     return bool(coded and written) and coded.isdisjoint(written)
+
+
+def _is_too_small(dose: Json, name: str, words: str) -> bool:
+    """Tell whether only the entry has a dose that no tablet can be split into. One vendor codes each tablet as 1 mg."""
+    coded = _read_masses(f"{dose.get('value')} {dose.get('unit')}") - _read_masses(words)
+    strengths = _read_masses(name)
+    return bool(coded and strengths and _SOLID_FORM.search(name)) and max(coded) * _PARTS_OF_TABLET_MAX < min(strengths)
 
 
 def _contradicts_period(repeat: Json, words: str) -> bool:

@@ -12,6 +12,7 @@ _PER_DAY = {"h": 24, "d": 1}
 _EVENTS = ("HS", "WAKE", "C", "CM", "CD", "CV", "AC", "ACM", "ACD", "ACV", "PC", "PCM", "PCD", "PCV")
 _FREE_TEXT_SIG = "76662-6"
 _DOSES = {"doseQuantity": "dose", "doseQuantity/low": "lowest dose", "doseQuantity/high": "highest dose"}
+_UNITS = frozenset(("g", "gm", "mg", "mcg", "ug", "ml"))
 _ROUNDING = Decimal("0.05")
 
 
@@ -59,7 +60,14 @@ def _format_fields(text: str) -> str:
     fields = [each.strip().partition(":") for each in text.strip("|").split("|")]
     if len(fields) < 2 or not all(colon and name.replace(" ", "").isalpha() for name, colon, _ in fields):
         return text
-    return "; ".join(f"{name[0].upper()}{name[1:]}: {value.strip()}" for name, _, value in fields if value)
+    # One vendor writes the unit in place of the amount. The entry has the dose.
+    stated = ((name, value.strip()) for name, _, value in fields if not _UNITS.issuperset(value.lower().split()))
+    return "; ".join(f"{name[0].upper()}{name[1:]}: {value}" for name, value in stated)
+
+
+def has_only_unread_values(text: str) -> bool:
+    """Tell whether a dosage's text has no directions, but only the coded values that FHIR cannot state."""
+    return all(" as sent: " in each for each in text.split("; "))
 
 
 def _has_steps(entry: Element, parts: list[Element]) -> bool:
@@ -123,7 +131,8 @@ def _read_repeat(values: CdaValueReader, entry: Element) -> Json:
 def _read_as_needed(values: CdaValueReader, entry: Element) -> Json:
     for criterion in entry.iterfind("precondition/criterion"):
         if reason := values.read_concept(criterion.find("value"), criterion.find("text")):
-            return {"asNeededCodeableConcept": reason}
+            is_reason = reason.get("text", "").casefold() not in ("as needed", "prn")
+            return {"asNeededCodeableConcept": reason} if is_reason else {"asNeededBoolean": True}
         # HL7 writes "as needed" without a reason so. Some vendors give every medicine an unknown (UNK) precondition.
         if criterion.find("value[@nullFlavor='NI']") is not None:
             return {"asNeededBoolean": True}

@@ -13,6 +13,8 @@ from node.formats.conversion.hl7_values import Hl7Segment, find_segment
 
 _CLASSES = {"I": "IMP", "B": "IMP", "E": "EMER", "O": "AMB", "R": "AMB", "P": "PRENC"}
 _CDA_CLASSES = (*_CLASSES.values(), "ACUTE", "NONAC", "OBSENC", "SS", "HH", "VR", "FLD")
+_HOSPITAL_ADMISSION = "32485007"
+"""In SNOMED CT."""
 _ARRIVALS = ("A01", "A04")
 _PLANS = ("A05", "A14")
 _CANCELLATIONS = ("A11", "A27", "A38")
@@ -98,8 +100,9 @@ def map_cda_stay(document: Element, *, is_discharge_summary: bool) -> ClinicalFa
         return None
     end = read_time(encounter, "effectiveTime/high")
     number = read_cda_visit_number(document)
-    codes = (read_attribute(encounter, path, "code") for path in ("code", "code/translation"))
-    stay_class = next((each for each in codes if each in _CDA_CLASSES), "IMP" if is_discharge_summary else "")
+    codes = [read_attribute(encounter, path, "code") for path in ("code", "code/translation")]
+    is_inpatient = is_discharge_summary or _HOSPITAL_ADMISSION in codes
+    stay_class = next((each for each in codes if each in _CDA_CLASSES), "IMP" if is_inpatient else "")
     resource = _build_encounter(number, stay_class, "unknown", start, end)
     # The ADT feed knows better: some summaries end a running stay with their own time. So only a discharge summary
     # counts as of the end. Other documents count in minutes, which keeps their order but puts them before all messages.

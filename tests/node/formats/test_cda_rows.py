@@ -3,7 +3,7 @@
 import pytest
 
 from node.formats.conversion.originals import convert_cda_or_hl7v2
-from tests.support.clinical_files import ccd, cda_allergy, cda_code
+from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine
 
 
 def first_resource(*section):
@@ -48,11 +48,65 @@ def test_a_row_replaces_no_coded_reaction_and_adds_none_to_a_denial():
 
 @pytest.mark.parametrize(
     ("sent", "shown"),
-    [("dose:5 mg|route:|time:at 8:00", "Dose: 5 mg; Time: at 8:00"), ("8:00|20:00", "8:00|20:00"), ("1|0|1", "1|0|1")],
+    [
+        ("dose:5 mg|route:|time:at 8:00", "Dose: 5 mg; Time: at 8:00"),
+        ("8:00|20:00", "8:00|20:00"),
+        ("dose:MG mg|route:ORAL", "Route: ORAL"),
+    ],
 )
 def test_directions_that_are_a_programs_fields_read_like_a_row(sent, shown):
-    material = f"<manufacturedMaterial>{cda_code('Ramipril')}</manufacturedMaterial>"
-    product = f"<consumable><manufacturedProduct>{material}</manufacturedProduct></consumable>"
-    entry = f'<substanceAdministration moodCode="EVN"><text>{sent}</text>{product}</substanceAdministration>'
+    entry = cda_medicine("Ramipril", f"<text>{sent}</text>")
 
     assert first_resource("10160-0", entry)["dosage"][0]["text"] == shown
+
+
+def table(name, heading, cell):
+    rows = f"<tr><th>Name</th><th>{heading}</th></tr><tr><td>{name}</td><td>{cell}</td></tr>"
+    return f"<text><table>{rows}</table></text>"
+
+
+def test_an_unreadable_dose_does_not_displace_the_directions_of_its_row():
+    entry = cda_medicine("Aranesp", '<doseQuantity value="0"/>')
+
+    (dosage,) = first_resource("10160-0", table("Aranesp", "Directions", "Weekly"), entry)["dosage"]
+
+    assert dosage["text"] == "Name: Aranesp; Directions: Weekly; dose as sent: 0"
+
+
+@pytest.mark.parametrize(
+    ("name", "directions", "is_kept"),
+    [
+        ("A 500 MG TABLET", "Daily", False),
+        ("A 500 MG TABLET", "1 mg daily", True),
+        ("A 4 MG TABLET", "Daily", True),
+        ("A 500 MG VIAL", "Daily", True),
+    ],
+)
+def test_a_coded_dose_that_no_tablet_can_be_split_into_is_left_out(name, directions, is_kept):
+    entry = cda_medicine(name, '<doseQuantity value="1" unit="mg"/>')
+
+    found = first_resource("10160-0", table("A", "Directions", directions), entry)
+
+    assert ("doseAndRate" in found["dosage"][0]) == is_kept
+
+
+@pytest.mark.parametrize(("written", "status"), [("Refused", "not-done"), ("Completed", "completed")])
+def test_a_vaccine_whose_row_says_refused_was_not_given(written, status):
+    assert first_resource("11369-6", table("MMR", "Status", written), cda_medicine("MMR"))["status"] == status
+
+
+@pytest.mark.parametrize(("written", "status"), [("Resolved", "resolved"), ("Not resolved", "active")])
+def test_a_problem_whose_row_says_resolved_has_ended(written, status):
+    problem = f"<entryRelationship><observation>{cda_code('Gout', 'value')}</observation></entryRelationship>"
+    concern = f'<act><statusCode code="active"/>{problem}</act>'
+
+    found = first_resource("11450-4", table("Gout", "Problem Status", written), concern)
+
+    assert found["clinicalStatus"]["coding"][0]["code"] == status
+
+
+@pytest.mark.parametrize(("system", "name"), [("2.16.840.1.113883.6.96", "Fever"), ("2.999.9", None)])
+def test_a_bare_standard_code_has_the_name_that_another_entry_gives_it(system, name):
+    bare = f'<observation><value code="386661006" codeSystem="{system}"/></observation>'
+
+    assert first_resource("11450-4", bare, bare.replace("/>", ' displayName="Fever"/>'))["code"].get("text") == name

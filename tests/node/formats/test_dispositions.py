@@ -30,9 +30,10 @@ def describe_stays(resources):
     [
         discharge("65^Elm House"),
         ccd().replace(b"</ClinicalDocument>", HEADER.encode()),
+        ccd().replace(b"</ClinicalDocument>", HEADER.replace("IMP", "32485007").encode()),
         ccd(("46240-8", f"<encounter>{STAY}</encounter>")),
     ],
-    ids=["PV1", "header", "entry"],
+    ids=["PV1", "header", "hospital admission", "entry"],
 )
 def test_a_psychiatric_destination_is_a_labelled_record_beside_the_stay(original):
     (found,) = convert_cda_or_hl7v2(original)

@@ -145,6 +145,7 @@ test('a dose that is a row of a table loses only the cells that the line repeats
     medicationCodeableConcept: { text: 'Torsemide', ...coded('198371') }, dosageInstruction: [{ text, doseAndRate: [{ doseQuantity: { value } }] }],
   }))])).entries[0].amount;
   assert.equal(await amountOf('RxNorm: 198371; Medication: torsemide; Dose: 20 MG; Status: Active', 20), 'Dose: 20 MG');
+  assert.equal(await amountOf('Material: Torsemide, [RxNorm: 198371]; RXnormCode: RxNorm: 198371; Dose: 20 MG', 20), 'Dose: 20 MG');
   assert.equal(await amountOf('Drug: Demadex; Dose: 20 MG; Status: Held', 40), 'Drug: Demadex; Dose: 20 MG; Status: Held (40 (no unit stated))');
 });
 

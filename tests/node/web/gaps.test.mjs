@@ -104,5 +104,7 @@ test('a file says in a plain line that no other hospital was asked', () => {
   const page = drawn(arrivingRecords(here, PIA, { ...EMPTY, asked_nobody: true }, () => []));
 
   assert.equal(page.all('[role=alert]')[0].hidden, true);
-  assert.match(page.all('#ehr-copies:not([hidden])')[0].wording, /^No other hospital was asked/);
+  const [note] = page.all('p.soft');
+  assert.match(note.wording, /^No other hospital was asked/);
+  assert.equal(note.parentElement.hidden, false);
 });

@@ -9,7 +9,7 @@ import { momentWords, phaseOf, timingWords } from './timing.js';
 
 const COUNT_MAX = 2;
 const COUNTED_UNIT = /^\{?(tab(lets?|letten?)?|tbl|cap(sules?)?)\}?$/i;
-const IDENTIFYING_HEADING = /^(medication|medicine|drug|product|name|rxnorm|code|status)[a-z ]*: /;
+const IDENTIFYING_HEADING = /^((medication|medicine|material|drug|product|generic|name|rxnorm|code|status)[a-z ]*: )+|,? \[rxnorm: \d+\]$/g;
 const BY_MOUTH = /^(oral( route( of administration)?)?|by mouth|po|c38288)$/i;
 
 /**

@@ -43,5 +43,5 @@ async def test_the_summary_and_the_page_say_so_without_a_warning(north, south):
 
         assert ("No other hospital was asked" in str(summary)) == is_said
         assert overview.get("asked_nobody", False) == is_said
-        assert "OperationOutcome" not in str(summary)
+        assert "search.not_asked" not in str(summary)
         await south.node.source.discovery.ask_hospital(south.chart("901"), north.name, "the desk")
