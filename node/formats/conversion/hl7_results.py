@@ -44,6 +44,8 @@ _REPORT_STATUSES = _STATUSES | {
     "A": ("partial", ClinicalFactStatus.PRELIMINARY),
     "S": ("registered", ClinicalFactStatus.PRELIMINARY),
 }
+_INHERITED_STATUSES = ("P", "R", "C", "X")
+"""What OBR-25 says for a result without OBX-11. Not F: such a sender may correct a value by sending it again."""
 _UNKNOWN = ("unknown", ClinicalFactStatus.STATED)
 _OBSERVATION_CATEGORIES = ("laboratory", "vital-signs", "imaging", "procedure")
 _MODALITIES = ("BMD", "CR", "DX", "MG", "MR", "MRI", "NM", "PET", "RF", "RG", "US", "XA", "XR")
@@ -135,6 +137,7 @@ class _OrderMapper:
         self._key = (self._number, concept_key(self._test), self._time.key, *parent) if self._number else ()
         self._specimen, self._specimen_note = _describe_specimens(order, [each for each in group if each.name == "SPM"])
         self._issued_s = order.time(22).seconds
+        self._default_status = order.code(25) if order.code(25) in _INHERITED_STATUSES else ""
 
     def map(self, visit: str) -> None:
         facts = list[ClinicalFact]()
@@ -168,15 +171,16 @@ class _OrderMapper:
             # Some senders count the lines of a text in OBX-4.
             is_line = is_written_report and each.code(2) in (*TEXT_TYPES, "ST")
             form = "value" if each.code(2) in (*_PLAIN_TYPES, *_CODED_TYPES) else each.code(2)
-            removal = each.code(11) if each.code(11) in ("D", "W", "X") else ""
+            status = each.code(11) or self._default_status
+            removal = status if status in ("D", "W", "X") else ""
             key = (each.text(3), None if is_line else each.text(4), each.time(14).key, form, removal)
             results.setdefault(key, []).append(each)
         return [*results.values()]
 
     def _read_status(self, lines: Sequence[Hl7Segment]) -> tuple[str, ClinicalFactStatus]:
         """One corrected line corrects the whole result. Otherwise it is as final as its least final line."""
-        usual = "P" if self._order.code(25) == "P" else ""
-        stated = sorted((_STATUSES.get(each.code(11) or usual, _UNKNOWN) for each in lines), key=lambda each: each[1])
+        codes = (each.code(11) or self._default_status for each in lines)
+        stated = sorted((_STATUSES.get(each, _UNKNOWN) for each in codes), key=lambda each: each[1])
         return stated[-1] if stated[-1][1] >= ClinicalFactStatus.CORRECTED else stated[0]
 
     def _map_result(self, lines: Sequence[Hl7Segment], *, is_file: bool) -> ClinicalFact:

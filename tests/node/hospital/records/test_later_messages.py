@@ -128,3 +128,17 @@ async def test_the_discharge_disposition_outlasts_an_update_but_not_a_cancelled_
         found, gaps = await town.resources("Observation")
         assert [each["valueCodeableConcept"]["text"] for each in found] == expected
         assert not gaps
+
+
+@pytest.mark.parametrize(
+    ("status", "expected"), [("C", ("corrected", "138")), ("X", ("cancelled", None)), ("R", ("final", "118"))]
+)
+async def test_a_result_without_a_status_has_that_of_its_report(town, status, expected):
+    order = f"OBR|1||7|^Sodium|||20260301{'|' * 18}"
+    await town.ingest(at(10, "ORU^R01", f"{order}F", "OBX|1|ST|^Sodium||118||||||F"))
+    await town.ingest(at(11, "ORU^R01", f"{order}{status}", "OBX|1|ST|^Sodium||138"))
+
+    (found,), gaps = await town.resources("Observation")
+
+    assert (found["status"], found.get("valueString")) == expected
+    assert not gaps
