@@ -4,6 +4,7 @@ import re
 from collections.abc import Sequence
 
 from node.formats.conversion.datatypes import (
+    Hl7Time,
     build_notes,
     build_period,
     concept_key,
@@ -46,6 +47,8 @@ _ORDER_STATUSES = {
     "HD": "on-hold",
     "IP": "active",
 }
+_HALTS = {"stopped": "stop", "cancelled": "cancellation", "on-hold": "hold"}
+_STOP_DELAY_MAX_S = 6 * 3600
 _PATTERNS = {
     "QD": "once a day",
     "BID": "twice a day",
@@ -81,7 +84,7 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
             if not (find_segment(group, "TQ1").name or group[0].text(1)) and len(groups) == 1:
                 group.extend(each for each in ordered if each.name == "TQ1")
             with found.gap_on_failure("MedicationRequest"):
-                fact = _map_prescription(group, control, visit)
+                fact = _map_prescription(group, control, visit, segments[0].time(7))
                 fact.topics = topics
                 fact.inherits_labels = has_private_indication
                 found.facts.append(fact)
@@ -129,10 +132,13 @@ def _read_order_event(control: Hl7Segment, status: str = "") -> OrderEvent:
     return OrderEvent(control.value(2), control.value(3), status, control.value(2, 2), control.value(3, 2))
 
 
-def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment, visit: Hl7Segment) -> ClinicalFact:
+def _map_prescription(
+    group: Sequence[Hl7Segment], control: Hl7Segment, visit: Hl7Segment, sent: Hl7Time
+) -> ClinicalFact:
     order = group[0]
     drug = require_concept(group[0].concept(2))
-    status = _ORDER_CONTROLS.get(control.code(1)) or _ORDER_STATUSES.get(control.code(5))
+    status = _ORDER_CONTROLS.get(control.code(1)) or _ORDER_STATUSES.get(control.code(5), "")
+    stop = _read_stop_time(control, sent) if status in ("stopped", "cancelled") else Hl7Time()
     comments = (comment for each in (control, *group) if each.name != "OBX" for comment in each.comments)
     parts = (
         f"Contains {concept_name(each.concept(2))}: {each.value(3)} {each.unit(4)}"
@@ -147,8 +153,8 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment, visit: H
         "medicationCodeableConcept": _name_mixture(drug, group),
         "authoredOn": control.time(15, 9).value,
         "reasonCode": order.concepts(27),
-        "dosageInstruction": [_read_dosage(group, control)],
-        "note": build_notes((*parts, *comments)),
+        "dosageInstruction": [_read_dosage(group, control, stop)],
+        "note": build_notes((_describe_reason(control, status), *parts, *comments)),
     }
     # The placer's number comes first here: a new order has no filler's number yet, but its discontinuation has.
     number = control.value(2) or control.value(3)
@@ -157,6 +163,20 @@ def _map_prescription(group: Sequence[Hl7Segment], control: Hl7Segment, visit: H
     )
     event = _read_order_event(control)._replace(product=concept_key(drug))
     return ClinicalFact(placed, (number, event.product) if number else (), order=event)
+
+
+def _read_stop_time(control: Hl7Segment, sent: Hl7Time) -> Hl7Time:
+    """Return when an order was stopped. A time long before the message may be that of the order itself."""
+    times = (control.time(15), control.time(9))
+    recent = (each for each in times if each.value and sent.value and sent.seconds - each.seconds <= _STOP_DELAY_MAX_S)
+    return max(recent, key=lambda each: each.seconds, default=Hl7Time())
+
+
+def _describe_reason(control: Hl7Segment, status: str) -> str:
+    """Return ORC-16 as a note. It names its event, since a later message without an RXE changes only the status."""
+    event = _HALTS.get(status, "change" if control.code(1) in _CHANGES else "")
+    reason = concept_name(control.concept(16))
+    return f"Reason for the {event}: {reason}" if event and reason else ""
 
 
 def _name_mixture(drug: Json, group: Sequence[Hl7Segment]) -> Json:
@@ -170,7 +190,7 @@ def _name_mixture(drug: Json, group: Sequence[Hl7Segment]) -> Json:
     return {"text": f"{' + '.join(additives)} in {concept_name(drug)}"}
 
 
-def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:
+def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment, stop: Hl7Time) -> Json:
     """Return the Dosage of an RXE. Before version 2.5, the schedule was in RXE-1 or ORC-7 instead of TQ1."""
     order = group[0]
     route = find_segment(group, "RXR")
@@ -179,13 +199,17 @@ def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:
         schedule = [_describe_timing(each, has_dates=len(steps) > 1) for each in steps]
         count = steps[0].value(2)
         codes = f"{steps[0].text(3)} {steps[0].text(9)}"
-        period = build_period(steps[0].time(7), steps[-1].time(8))
+        start = steps[0].time(7)
+        end = steps[-1].time(8)
     else:
         old = order.repetitions(1) or control.repetitions(7) or [[""] * 6]
         schedule = [*map(_describe_old_timing, old)]
         count = old[0][0]
         codes = f"{old[0][1]} {old[0][5]}"
-        period = build_period(parse_time(old[0][3], order.zone), parse_time(old[-1][4], order.zone))
+        start = parse_time(old[0][3], order.zone)
+        end = parse_time(old[-1][4], order.zone)
+    if stop.value and start.seconds < stop.seconds and (not end.value or stop.seconds < end.seconds):
+        end = stop
     amount, dose = _read_amount(order)
     routes = [concept_name(each.concept(1)) for each in group if each.name == "RXR"]
     texts = (
@@ -201,7 +225,7 @@ def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment) -> Json:
     is_simple = len(schedule) == 1 and not order.value(22) and count.partition("&")[0] in ("", "1")
     return {
         "text": "; ".join(filter(None, texts)),
-        "timing": {"repeat": {"boundsPeriod": period}},
+        "timing": {"repeat": {"boundsPeriod": build_period(start, end)}},
         "asNeededBoolean": bool(len(schedule) == 1 and _AS_NEEDED.search(codes.upper())) or None,
         **({"route": route.concept(1), "site": route.concept(2)} if len(routes) == 1 else {}),
         "doseAndRate": [dose] if is_simple else None,

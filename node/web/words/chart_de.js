@@ -158,6 +158,7 @@ export default {
   'chart.otherDose': 'auch in anderer Dosis aktuell ({hospital})',
   'chart.conflict': '{state} ({hospital})',
   'chart.conflictBecause': '{state} ({hospital}): {reason}',
+  'chart.startDate': 'Therapiebeginn {start}',
   'chart.ordered': 'verordnet {day}',
   'chart.reported': 'Einnahme laut Angabe',
   'chart.future': 'in die Zukunft datiert',

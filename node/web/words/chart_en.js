@@ -158,6 +158,7 @@ export default {
   'chart.otherDose': 'also current in another dose ({hospital})',
   'chart.conflict': '{state} at {hospital}',
   'chart.conflictBecause': '{state} at {hospital}: {reason}',
+  'chart.startDate': 'start date {start}',
   'chart.ordered': 'ordered {day}',
   'chart.reported': 'reported as taken',
   'chart.future': 'dated in the future',

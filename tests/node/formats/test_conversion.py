@@ -48,6 +48,30 @@ def every(period, attributes=""):
     return f"<effectiveTime {attributes}>{period}</effectiveTime>"
 
 
+@pytest.mark.parametrize(
+    ("control", "day", "planned_end", "end", "event"),
+    [
+        ("DC", "05", "", "2026-03-05", "stop"),
+        ("DC", "05", "20260309", "2026-03-05", "stop"),
+        ("DC", "05", "20260304", "2026-03-04", "stop"),
+        ("DC", "01", "", "", "stop"),
+        ("HD", "05", "", "", "hold"),
+        ("XO", "05", "", "", "change"),
+    ],
+)
+def test_an_order_says_why_it_changed_and_when_it_stopped(control, day, planned_end, end, event):
+    segments = (
+        f"ORC|{control}|7|||||||202603{day}0900|||||||^Bleeding",
+        "RXE||^Heparin",
+        f"TQ1|||||||20260301|{planned_end}",
+    )
+
+    (found,) = convert(hl7_message("RDE^O11", *segments, sent="20260305090100"))
+
+    assert found["dosageInstruction"][0]["timing"]["repeat"]["boundsPeriod"].get("end", "")[:10] == end
+    assert found["note"] == [{"text": f"Reason for the {event}: Bleeding"}]
+
+
 def test_medicines_that_share_an_id_stay_different_drugs():
     document = ccd((MEDICINES, cda_medicine("Everolimus"), cda_medicine("Prednisolone", attributes='moodCode="INT"')))
 

@@ -188,3 +188,11 @@ test('the texts of an imaging report are one line in its order, with the gravest
   const { lines } = summarise(records, VECTORS.now).sections.find(({ id }) => id === 'results');
   assert.deepEqual(lines.map((each) => [each.title, each.value, each.mark]), [['CT head', 'Technique: Plain\nFindings: Dense crescent\nImpression: Hematoma', 'danger']]);
 });
+
+test('the start of a medicine does not read as its stop, nor the stop as its order', async () => {
+  const order = (status, end) => north(medicine('Heparin', { status, authoredOn: DISCHARGE, dosageInstruction: [{ text: '5000 units', timing: { repeat: { boundsPeriod: { start: '2026-12-10', ...end } } } }] }));
+  assert.match((await seen([order('on-hold')])).text, /start date 10 Dec/);
+  const { text } = await seen([order('stopped', { end: DISCHARGE })]);
+  assert.match(text, /from 10 Dec 2026 until 17 Dec/);
+  assert.doesNotMatch(text, /ordered/);
+});

@@ -206,10 +206,13 @@ function medicineLine(same, related, find, now) {
   // Most long-term prescriptions are old, so their age gets no colour.
   const age = state === 'current' && years > 0 && words(entry.lastList ? 'chart.lastListed' : 'chart.stillTaken', { count: years });
   const isStop = GROUPS[state] === 'stopped';
+  const isDatedByStop = entry.end.at <= entry.at;
   const isContradicted = contradictsNarrative(entry);
   const prescriber = byWhom(find, entry, resource.requester, resource.informationSource, list(resource.performer).map((each) => each?.actor));
   const startDay = dayWords(start.when);
-  const since = start.when && ![entry.dosage, facts.state, dayWords(entry.when)].some((each) => each.includes(startDay)) && words('dose.from', { start: startDay });
+  // After "stopped" or "on hold", a mere "from" reads as the day of that.
+  const startWords = words(facts.isPlain ? 'dose.from' : 'chart.startDate', { start: startDay });
+  const since = start.when && ![entry.dosage, facts.state, dayWords(entry.when)].some((each) => each.includes(startDay)) && startWords;
   const ownWordings = dosagesIn(resource).map((each) => string(each?.text));
   const otherWordings = same.flatMap((other) => dosagesIn(other.resource).map((each) => string(each?.text))
     .filter((text) => !ownWordings.includes(text) && !entry.dosage.toLowerCase().includes(text.toLowerCase())).map((text) => `${other.hospital}: ${text}`));
@@ -225,7 +228,7 @@ function medicineLine(same, related, find, now) {
     isUnlisted: missingFrom.length > 0,
     mark: state === 'forbidden' ? 'danger' : doubts.length || !entry.name || isContradicted ? 'check' : '',
     // Without this word, the day of the order reads as the day of the stop.
-    date: isStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
+    date: isStop && !isDatedByStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
     notes: [entry.form, entry.contents, status, state === 'current' && entry.isInpatient && words('chart.wardOrder'), isReported(resource) && words('chart.reported'),
       ...same.map((each) => each.facts.reason), ...said, ...doubts, ...otherWordings, age, since, prescriber],
     stressed: [!['given', 'ward'].includes(state) && !(entry.lastList && resource.status === 'unknown') && facts.state,
