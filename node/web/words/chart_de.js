@@ -224,6 +224,7 @@ export default {
   'chart.change.stopped': 'Beendet',
   'chart.change.unlisted': 'Nicht mehr aufgeführt',
   'chart.disposition': 'Entlassung: {place}',
+  'chart.addendum': '{title}: Nachtrag',
   'chart.course': 'Verlauf',
   'chart.narratives': 'Originaltext:',
   'chart.susceptibility': 'Antibiogramm',

@@ -224,6 +224,7 @@ export default {
   'chart.change.stopped': 'Ended',
   'chart.change.unlisted': 'No longer listed',
   'chart.disposition': 'Discharge: {place}',
+  'chart.addendum': '{title}: addendum',
   'chart.course': 'Hospital course',
   'chart.narratives': 'Original text:',
   'chart.susceptibility': 'Susceptibility',

@@ -196,3 +196,11 @@ test('the start of a medicine does not read as its stop, nor the stop as its ord
   assert.match(text, /from 10 Dec 2026 until 17 Dec/);
   assert.doesNotMatch(text, /ordered/);
 });
+
+test('an addendum does not pass for its letter', async () => {
+  for (const sign of [{ description: 'Addendum' }, { relatesTo: [{ code: 'appends' }] }]) {
+    const resource = { resourceType: 'DocumentReference', type: { text: 'Discharge summary' }, date: DISCHARGE, ...sign };
+    assert.match((await seen([north(resource)])).text, /Discharge summary: addendum/);
+    assert.equal(eventsOf([{ resource, type: resource.resourceType, when: DISCHARGE }])[0].title, 'Discharge summary: addendum');
+  }
+});

@@ -4,7 +4,7 @@ import { words } from '../../words/words.js';
 import { excerptOf, isMessage } from './derived.js';
 import { finder, grouped, instant, isWithdrawn, list, named, statusWords, string, unique, unknownWords } from './entries.js';
 import { reasonsOf } from './last_stay.js';
-import { withoutEnvelopes } from './notes.js';
+import { withAddendumMark, withoutEnvelopes } from './notes.js';
 import { isOperation, isRoutine } from './procedures.js';
 import { dispositionOf, repeatedStays, stayClass } from './stays.js';
 
@@ -63,7 +63,7 @@ export function eventsOf(entries) {
     const status = AS_EXPECTED.includes(resource.status) ? '' : statusWords(resource.status);
     const reasons = kind === 'stay' ? [...reasonsOf(entry, entries, find), ...detailsOf(entry), dispositionOf(entry, entries, find)] : list(resource.reasonCode).map(named);
     return [{
-      kind, hospital, record, title: title && title !== type ? title : words(`timeline.kind.${kind}`),
+      kind, hospital, record, title: title && title !== type ? withAddendumMark(title, resource) : words(`timeline.kind.${kind}`),
       start: instant(when) ? when : '', end: instant(end) > instant(when) ? end : '', goesOn: resource.status === 'in-progress' && !end,
       notes: unique([...reasons, status, unknownWords([entry])]),
     }];

@@ -15,13 +15,22 @@ function opening(text) {
   return first.length > OPENING_MAX ? `${first.slice(0, OPENING_MAX)}…` : first;
 }
 
+const ADDENDUM = /\b(addendum|nachtrag)\b/i;
+
+/** An addendum has the type of its letter, and must not pass for a newer version of it. */
+export function withAddendumMark(title, resource) {
+  const { description, relatesTo } = resource;
+  const isAddendum = string(description).search(ADDENDUM) === 0 || list(relatesTo).some((each) => each?.code === 'appends');
+  return isAddendum && !ADDENDUM.test(title) ? words('chart.addendum', { title }) : title;
+}
+
 export function written(entry) {
   const { resource = {} } = entry;
   const files = [...list(resource.presentedForm), ...list(resource.content).map((each) => each?.attachment)].filter(Boolean);
   const blocks = [[entry.text], ...files.map(({ contentType, data }) => blocksOfFile(string(data), string(contentType))),
     sectionsOf(resource).flatMap(sectionBlocks), [string(resource.summary)]].find(([first]) => first) ?? [];
   const title = named(resource.type) || named(resource.code) || [resource.title, resource.description, files[0]?.title].map(string).find(Boolean);
-  return { ...entry, blocks, text: flatten(blocks), fileType: string(files[0]?.contentType), title: title || words(isMessage(entry) ? 'chart.message' : 'chart.note') };
+  return { ...entry, blocks, text: flatten(blocks), fileType: string(files[0]?.contentType), title: withAddendumMark(title || words(isMessage(entry) ? 'chart.message' : 'chart.note'), resource) };
 }
 
 /** A DocumentReference that holds only a C-CDA is no letter of its own. */
