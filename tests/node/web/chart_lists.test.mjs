@@ -204,3 +204,10 @@ test('an addendum does not pass for its letter', async () => {
     assert.equal(eventsOf([{ resource, type: resource.resourceType, when: DISCHARGE }])[0].title, 'Discharge summary: addendum');
   }
 });
+
+test('a medicine that is stopped and ordered again has changed only if its dose has', async () => {
+  const order = (status, text, boundsPeriod) => medicine('Ramipril', { status, authoredOn: boundsPeriod.start, dosageInstruction: [{ text, timing: { repeat: { boundsPeriod } } }] });
+  const after = async (dose) => (await seen([STAY, order('stopped', '5 mg', { start: BEFORE, end: '2026-12-11' }), order('active', dose, { start: DISCHARGE })].map(north))).text;
+  assert.doesNotMatch(await after('5 mg'), /Changed/);
+  assert.match(await after('10 mg'), /Changed/);
+});

@@ -2,6 +2,7 @@
 import { words } from '../../words/words.js';
 import { isBefore } from './dates.js';
 import { excerptOf, originalOf } from './derived.js';
+import { dosagesIn, regimenOf } from './dosage.js';
 import { grouped, inOrderOfAge, isRefuted, isWithdrawn, line, list, named, relating, string, unique } from './entries.js';
 import { stoppedBy } from './medicines.js';
 import { written } from './notes.js';
@@ -32,8 +33,16 @@ function wasTakenBefore(medicine, stay) {
   return LISTED.includes(state) || (ENDED.includes(state) && stoppedBy(medicine).until >= stay.at);
 }
 
+/** @type {(medicine: Medicine) => string} An order that ends, and is written again with its dose, is no change. */
+function doseOf({ resource, state, regimen, now }) {
+  if (!ENDED.includes(state) || dosagesIn(resource).length !== 1) return regimen;
+  const undated = structuredClone(resource);
+  delete dosagesIn(undated)[0]?.timing?.repeat?.boundsPeriod;
+  return regimenOf(undated, now);
+}
+
 /** @type {(a: Medicine, b: Medicine) => boolean} A missing dose is no change. */
-const areSame = (a, b) => a.products.some((/** @type {string} */ each) => b.products.includes(each)) && (a.regimen === b.regimen || !a.regimen || !b.regimen);
+const areSame = (a, b) => a.products.some((/** @type {string} */ each) => b.products.includes(each)) && (doseOf(a) === doseOf(b) || !doseOf(a) || !doseOf(b));
 
 /** @type {(kind: string, medicine: Medicine, earlier?: Medicine[]) => Change} */
 const changeOf = (kind, medicine, earlier = []) => ({
