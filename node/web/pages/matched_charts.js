@@ -55,7 +55,7 @@ export async function personOverview(me, query) {
 async function accountOverview(me, query, first) {
   // Without this list, the gap of the first overview stays.
   const own = await ownCharts({ me, patient: me.did }).catch(() => null);
-  if (!own?.activated.length) return first;
+  if (!own || !(own.activated.length || own.charts.length)) return first;
   const others = await Promise.all(own.activated.map(async ({ patient }) => {
     /** @type {Overview} */
     const overview = await get(me, '/v1/records', { ...query, patient });

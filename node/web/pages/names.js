@@ -29,6 +29,9 @@ export class Names {
   hospital(member) {
     return this.#hospitals.get(member)?.name ?? words('hospital.unnamed', { member: capitals(member) });
   }
+  hasHospital(member) {
+    return this.#hospitals.has(member);
+  }
   contact(member) {
     return this.#hospitals.get(member)?.ask ?? null;
   }

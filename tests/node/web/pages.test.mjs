@@ -46,6 +46,25 @@ const said = (provision, kind = 'exclusion', more = {}) => page('allowed', {
   ...nobody, '/v1/status': status, '/v1/consents': { consents: [{ consent: 'x-1', kind, status: 'active', ...more, provision: { ...PROVISION, ...provision } }] },
 }).then((drawing) => drawing.all('article')[0].textContent);
 
+test('a patient is sent to the hospital that has her other chart, and not to the one that knows of it', async () => {
+  const gapAt = (member) => [{ member, cause: 'linked', types: [] }];
+  const answers = {
+    '/v1/records': { kinds: [], incomplete: gapAt('north') },
+    '/v1/patient-files/own': { charts: [{ member: 'south', status: 'unclaimed' }] },
+    '/v1/status': { member: 'north' },
+  };
+  globalThis.fetch = async (path) => new Response(JSON.stringify(answers[path.split('?')[0]]));
+  const { personOverview } = await load('pages/matched_charts.js');
+  const overview = await personOverview({ kind: 'staff', did: PIA }, { patient: PIA, overview: 'true' });
+  assert.deepEqual(overview.incomplete, gapAt('south'));
+});
+
+test('a hospital that the log knows only by its id is shown by its name', async () => {
+  const { staffMember } = await load('pages/looks.js');
+  const nameOf = (actor) => staffMember(new Names({}, [NORTH]), { member: 'south', actor, actor_name: actor, source: 'caretrace-offices' }).name;
+  assert.deepEqual(['north', 'eva'].map(nameOf), ['North Hospital', 'eva']);
+});
+
 test('an exclusion of some records is not shown as one of all', async () => {
   assert.match(await said({}), /may not read your records through CareTrace\./);
   assert.match(await said({ categories: ['genetics'] }), /may not read your genetic results through CareTrace\./);
