@@ -63,7 +63,7 @@ export default {
   'judge.others': 'Werden von anderen Krankenhäusern beurteilt',
   'judge.by': '{hospitals}, bis zum {day}',
 
-  'complaints.onlyOurs': 'Diese Person ist hier nicht angemeldet. Die Liste enthält nur die Zugriffe, die dieses Krankenhaus betreffen. Ihr eigenes Krankenhaus hat alle.',
+  'complaints.onlyOurs': 'Diese Person hat eine Akte in einem anderen Krankenhaus. Die Liste enthält nur die Zugriffe, die dieses Krankenhaus betreffen. Fragen Sie das andere nach den übrigen.',
   'table.when': 'Wann',
   'table.who': 'Wer',
   'table.what': 'Was',

@@ -63,7 +63,7 @@ export default {
   'judge.others': 'Reviewed by other hospitals',
   'judge.by': '{hospitals}, by {day}',
 
-  'complaints.onlyOurs': 'This patient is not registered here. The list has only the accesses that concern this hospital. The patient\'s own hospital has all of them.',
+  'complaints.onlyOurs': 'This patient has a chart at another hospital. The list has only the accesses that concern this hospital. Ask the other one for the rest.',
   'table.when': 'When',
   'table.who': 'Who',
   'table.what': 'What',

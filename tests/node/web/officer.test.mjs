@@ -89,9 +89,9 @@ test('the list of a patient has each disclosure with its purpose, and tells a pe
 });
 
 test('the list of a patient says if it is only a part', async () => {
-  assert.doesNotMatch((await logOf([READ])).wording, /only the newer part|not registered here/);
+  assert.doesNotMatch((await logOf([READ])).wording, /only the newer part|has a chart at another hospital/);
   assert.match((await logOf([READ], { history_from: 900 })).wording, /only the newer part/);
-  assert.match((await logOf([READ], { headers: { 'caretrace-only-for': 'north' } })).wording, /not registered here/);
+  assert.match((await logOf([READ], { headers: { 'caretrace-only-for': 'north' } })).wording, /has a chart at another hospital/);
 });
 
 test('the readings of the last days have their basis, and leave out patients who read their own records', async () => {
