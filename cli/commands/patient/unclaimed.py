@@ -79,7 +79,7 @@ def record_registration_opt_out(session: Session, number: str, withdraw: bool) -
     done, fields = call_operation(session, CHANGE_OBJECTION, ObjectionChange(number, withdraw, current_os_user_name()))
     text = f"{'withdrawn' if withdraw else 'recorded'} for {printable(format_mrn(done.number))}"
     if withdraw:
-        note = ""
+        note = "HL7 v2 messages that came during the objection were not stored: have them sent again"
     elif done.unclaimed:
         note = f"the chart {done.patient} exists, and is now closed; the patient can claim it, and ask for erasure"
     elif done.closed:

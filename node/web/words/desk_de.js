@@ -169,7 +169,7 @@ export default {
   'unclaimed.closedWithKey': 'Der Widerspruch für Patientennummer {number} ist vermerkt. Die Akte ist jetzt gesperrt, außer für die Person selbst und alle, denen sie ab jetzt das Lesen erlaubt.',
   'unclaimed.stillObjected': 'Diese Person hat der Akte widersprochen. Das gilt weiter: Kein Notfall und keine Behandlung öffnet sie, bis die Person den Widerspruch zurücknimmt.',
   'unclaimed.noEffect': 'Die Person mit Patientennummer {number} hat ein Konto, ein Widerspruch ändert also nichts. Sie entscheidet auf ihrer eigenen Seite.',
-  'unclaimed.withdrawn': 'Der Widerspruch für Patientennummer {number} ist zurückgenommen.',
+  'unclaimed.withdrawn': 'Der Widerspruch für Patientennummer {number} ist zurückgenommen. Sagen Sie es Ihrer IT: Befunde und Briefe aus dieser Zeit müssen vielleicht neu gesendet werden.',
   'trouble.visitor.has_file': 'Diese Person hat schon eine Akte, und mit diesem Code erhält sie sie nicht. Wählen Sie „Brief zeigen“. Die Person beginnt auf dem Telefon von vorn und scannt den Brief.',
   'trouble.visitor.has_account': 'Diese Person hat schon ein Konto, und dieser Code würde ein zweites anlegen. Sie kann sich anmelden. Wenn nicht, wählen Sie „Portalzugang zurücksetzen“.',
   'trouble.visitor.nothing_to_do': 'Das ist das Konto der Person, und es ist schon verbunden.',

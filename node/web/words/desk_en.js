@@ -169,7 +169,7 @@ export default {
   'unclaimed.closedWithKey': 'The opt-out for MRN {number} is recorded. The chart is now closed, except to the patient and those with whom they share it from now on.',
   'unclaimed.stillObjected': 'This patient has objected to the chart. That stays so afterwards: no emergency or treatment opens it until the patient withdraws the opt-out.',
   'unclaimed.noEffect': 'The patient with MRN {number} has an account, so an opt-out changes nothing. They decide on their own page.',
-  'unclaimed.withdrawn': 'The opt-out for MRN {number} is withdrawn.',
+  'unclaimed.withdrawn': 'The opt-out for MRN {number} is withdrawn. Tell your IT: results and letters of that time may have to be sent again.',
   'trouble.visitor.has_file': 'This person has a chart already, and this code would not give it to them. Choose “Show the letter”. They choose “Start again” on their phone, and scan the letter.',
   'trouble.visitor.has_account': 'This person has an account already, and this code would make a second one. They can sign in. If they cannot, choose “Reset portal access”.',
   'trouble.visitor.nothing_to_do': 'This is the person’s account, and it is linked already.',

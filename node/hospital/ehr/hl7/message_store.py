@@ -129,8 +129,12 @@ class Hl7MessageStore:
             if notice.kind == "ADT" and (chart := await self._index.chart_of(*mrns)):
                 await in_thread(self._repeats.reset, chart)
             raise (StayNotStoredError(error.code, str(error)) if is_only_stay else error) from None
+        digest = self._data_keys.digest(clinical.name)
+        if outcome != "withheld" or not await self._may_opt_back_in(mrns):
+            await in_thread(self._discarded.remove, mrns, digest)
+        elif not is_only_stay:
+            await in_thread(self._discarded.add, mrns, digest, clinical.types)
         self.counts[outcome] += 1
-        await in_thread(self._discarded.remove, mrns, self._data_keys.digest(clinical.name))
         await clear_feed_problem(self._progress, f"Messages/{notice.kind}")
 
     def misfiled_by(self, chart: bytes, message: bytes) -> Iterator[bytes]:
@@ -230,6 +234,14 @@ class Hl7MessageStore:
             raise Hl7MessageError(error.code, str(error), is_transient=error.is_transient) from None
         await self._index.run_effects([mpi.RematchChartEffect(chart, was_held=False)])
         return chart
+
+    async def _may_opt_back_in(self, mrns: set[str]) -> bool:
+        """Tell whether an opt-out closes a chart that can reopen. It must not look complete then."""
+        registrar = self._index.store.registrar
+        chart = await self._index.chart_of(*mrns)
+        if chart is None or await registrar.is_closed(chart) or await in_thread(registrar.is_forgotten, [*mrns]):
+            return False
+        return await registrar.has_objected(chart)
 
     def _must_have_no_chart(self, mrns: Sequence[str]) -> bool:
         registrar = self._index.store.registrar

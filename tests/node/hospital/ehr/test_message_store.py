@@ -4,6 +4,7 @@ import hl7
 import pytest
 
 from node.config import CONVERTED_MESSAGES, ConfigError, parse_config
+from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.records.ingest.uploads import UploadError
 from node.ledger.contracts.entries import PEOPLE
 from tests.support.clinical_files import hl7_message, oru
@@ -65,6 +66,29 @@ async def test_a_discarded_result_is_a_gap_and_a_problem_until_it_is_stored(town
     await send(town, oru(POTASSIUM))
 
     assert (await town.search("Observation"), await town.town.problems()) == (["K 6.9"], [])
+
+
+async def test_a_result_that_came_during_an_opt_out_is_a_gap_after_it_until_it_is_sent_again(town):
+    await town.start(registers=True, **STORING)
+    ida = "9123||Holm^Ida||19800101"
+    mrn = f"{SYSTEM}|9123"
+    result = oru(POTASSIUM, person=ida)
+    await send(town, hl7_message("ADT^A01", "PV1|1|I", person=ida))
+    chart = await town.north.source.index.chart_of(mrn)
+
+    async def lacks_results():
+        gaps = (await town.north.gaps.find(chart, SyncCoverageQuery(is_own=True))).gaps
+        return any(each.cause == "refused" and "Observation" in each.types for each in gaps)
+
+    await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=False)
+    assert await send(town, result) == "AA"
+    assert not (await town.north.gaps.find(chart)).gaps
+
+    await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=True)
+    assert await lacks_results()
+
+    await send(town, result)
+    assert not await lacks_results()
 
 
 @pytest.mark.slow
