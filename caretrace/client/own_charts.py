@@ -42,7 +42,7 @@ def find_account(session: Session, key: Key) -> PatientAccount:
     found = fetch_own_charts(session, own)
     charts = found.charts
     keys = session.wallet.keys()
-    wallet = {encode_did(each.did): each for each in keys}
+    wallet = {encode_did(each.did) for each in keys}
     signed = [each for each in dict.fromkeys(linked_dids(session, own).values()) if each]
     # The other key may have sent the link.
     for did in (each.patient for each in charts if each.status == "linked" and each.patient):
@@ -54,7 +54,7 @@ def find_account(session: Session, key: Key) -> PatientAccount:
     ]
     covered = [each for each in signed if each in wallet]
     uncovered = [each for each in charts if each.patient not in covered]
-    return PatientAccount([wallet[each] for each in covered], uncovered, tuple(found.activated))
+    return PatientAccount([*map(session.key, covered)], uncovered, tuple(found.activated))
 
 
 def readable_here(session: Session, account: PatientAccount) -> PatientAccount:

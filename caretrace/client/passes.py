@@ -33,8 +33,9 @@ def sign_passes(
         own = session.wallet.keys()
     except (CareTraceError, OSError, RuntimeError):
         return []  # Without a wallet, the access history says which hospitals were not asked.
-    keys = {encode_did(key.did): key for key in own}
     first = fetch_coverage(session, patient, [])
+    signers = {encode_did(key.did) for key in own}.intersection((*first.patients, session.caller or ""))
+    keys = {did: session.key_of_did(did) for did in sorted(signers)}
     passes = []
     for did in (each for each in first.patients if only is None or each in only):
         key = keys.get(did) or (signer or keys.get(session.caller or "") if did == patient else None)

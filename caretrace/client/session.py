@@ -154,14 +154,35 @@ class Session:
         require_person_key(keys[0])
         return keys[0]
 
+    def key_of_did(self, did: str) -> Key | None:
+        """Return the wallet's key of a DID. After a recovery, the wallet may still have the replaced one too."""
+        keys = self.wallet.keys()
+        own = [each for each in keys if encode_did(each.did) == did]
+        if len(own) < 2:
+            return next(iter(own), None)
+        # The newest file is tried first, because the passphrase of the replaced key may be forgotten.
+        own.sort(key=lambda each: each.file.path.stat().st_mtime_ns, reverse=True)
+        return next((each for each in own[:-1] if not self._is_replaced(each)), own[-1])
+
+    def _is_replaced(self, key: Key) -> bool:
+        """Tell whether the node knows a later key of the same person. A revocation is signed without a node too."""
+        try:
+            self.require_node()
+            person = self._asking_with(key).node.get(PERSON.path(did=encode_did(key.did)), Person, keys="true")
+        except CareTraceError as error:
+            return error.code == "signature.unknown_key"
+        return from_hex(person.signing_key) != key.signing_key
+
     def asking_as(self, did: str) -> "Session":
         """Return a session that asks the same node as another DID, if the wallet has its key. The node sees both."""
-        keys = self.wallet.keys()
+        key = self.key_of_did(did)
+        return self._asking_with(key) if key else copy(self)
+
+    def _asking_with(self, key: Key) -> "Session":
         other = copy(self)
-        if key := next((key for key in keys if encode_did(key.did) == did), None):
-            other.view = MemberFilterState(self.view.viewer and f"member {did}")
-            vars(other).pop("node", None)
-            vars(other)["_asking"] = key
+        other.view = MemberFilterState(self.view.viewer and f"member {encode_did(key.did)}")
+        vars(other).pop("node", None)
+        vars(other)["_asking"] = key
         return other
 
     @cached_property
@@ -290,6 +311,8 @@ class Session:
             KeyFileError: there are none, or they cannot be used.
         """
         key = self.wallet.key(who, self.status.member)
+        if who == encode_did(key.did):
+            key = self.key_of_did(who) or key
         require_person_key(key)
         return key
 
