@@ -46,6 +46,7 @@ from node.ledger.contracts.people import has_enrolled_practitioners
 from node.ledger.contracts.signers import DELEGATES, enrolment_refusal_code, is_unclaimed_patient, may_act_for_patient
 from node.ledger.contracts.treatment import TREATING
 from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.activations import is_activated_by
 
 log = logging.getLogger("caretrace.custody")
 
@@ -458,11 +459,12 @@ class PatientSearch:
         return [self._access(who, each) for each in self._restricting_charts(self._context.state, patient)]
 
     def _can_answer_requests(self, patient: bytes) -> bool:
-        """Tell whether a patient has a key, or a guardian who may consent."""
+        """Tell whether a patient has a key, or a guardian who may consent. An activating account is no guardian."""
         state = self._context.state
         now_s = self._context.now_s()
         return not is_unclaimed_patient(state, patient) or any(
-            may_act_for_patient(state, patient, each, "consent", now_s) for each in DELEGATES.get(state, patient)
+            may_act_for_patient(state, patient, each, "consent", now_s) and not is_activated_by(state, patient, each)
+            for each in DELEGATES.get(state, patient)
         )
 
     def _is_blocked(self, who: bytes, patient: bytes) -> bool:
