@@ -7,7 +7,7 @@ import msgspec
 
 from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.codec import Uint, Value
-from node.hospital.ehr.progress import STAY_UNREAD, WHOLE_CHART, ChartSyncState, SyncProblem
+from node.hospital.ehr.progress import LOST_ORIGINAL, STAY_UNREAD, WHOLE_CHART, ChartSyncState, SyncProblem
 from node.ledger.views.rendering import format_time_ms
 
 FRESH_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement")
@@ -24,7 +24,7 @@ _Kind = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z]{1,64}\Z")]
 Kinds = Annotated[tuple[_Kind, ...], msgspec.Meta(max_length=64)]
 """FHIR types. Empty means all."""
 
-_CAUSES = {"source.partial": "withheld"}
+_CAUSES = {"source.partial": "withheld", LOST_ORIGINAL: "lost"}
 """The cause of a gap, by the code of a problem with one type or entry. All other such problems are ``refused``."""
 
 

@@ -24,6 +24,7 @@ FAILED = "source.failed"
 """The code of a failed request, which the node repeats by itself."""
 RETRY_MS_MIN = 10_000
 RETRY_MS_MAX = 86_400_000
+LOST_ORIGINAL = "source.lost_original"
 STAY_UNREAD = "source.stay_unread"
 EXPORT_FAILED = "source.export_failed"
 NOT_EXPORTED = "source.not_exported"

@@ -28,7 +28,14 @@ from node.formats.fhir.file_formats import parse_resource
 from node.formats.fhir.patient_matching import PatientReferenceMatcher
 from node.hospital.ehr.fhir.patients import EhrPerson
 from node.hospital.ehr.fhir.replaced_server import pair_resources
-from node.hospital.ehr.progress import SyncedResource, SyncedResourceIndex, SyncProblem, make_sync_problem
+from node.hospital.ehr.progress import (
+    LOST_ORIGINAL,
+    SyncedResource,
+    SyncedResourceIndex,
+    SyncProblem,
+    make_sync_problem,
+)
+from node.hospital.ehr.sync_triggers import types_in_categories
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
@@ -41,6 +48,7 @@ from node.hospital.records.labels.service import InvalidLabelError
 from node.hospital.records.store.record_identity import DeliveryOptions
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
+from node.ledger.contracts.record_state import load_holders, members_with_valid_copy, require_record
 
 NEW = "new"
 NOT_PERMITTED = "record.not_permitted"
@@ -206,6 +214,27 @@ class EhrIngester:
         known = self._components.fact_store
         lost = await in_thread(lambda: known.lost.for_patient(patient, known.index_of(patient)))
         return [known.first_of(each) for each in lost if known.is_erased(each)]
+
+    async def lost_originals(self, patient: bytes, kinds: Collection[str]) -> list[SyncProblem]:
+        """Report the lost records of some types that the EHR has not sent again, while another member serves a copy.
+
+        The EHR may have corrected or moved their resources, whose ids are lost too. So readers must be warned.
+        """
+        known = self._components.fact_store
+        lost = await in_thread(lambda: known.lost.for_patient(patient, known.index_of(patient)))
+        state = self._components.ledger.state
+        problems = list[SyncProblem]()
+        for version, summary in lost.items():
+            holders = load_holders(state, version, require_record(state, version))
+            if len(members_with_valid_copy(state, version, holders)) > 1 and not known.is_erased(version):
+                record = IdKind.RECORD.id(version)
+                detail = (
+                    "it is lost here, and the EHR has not sent it again, but another hospital serves a copy. Fetch it: "
+                    f"caretrace vault verify --fetch. If it is no longer right: caretrace record withdraw {record}"
+                )
+                concerned = types_in_categories(summary.categories, kinds)
+                problems += (self.problem(f"{kind}/{record}", LOST_ORIGINAL, detail) for kind in concerned)
+        return problems
 
     async def unreadable(self, target: ChartSyncTarget, names: Collection[str]) -> list[str]:
         """Decrypt the current records of some copied resources. Return those whose record is lost or damaged."""

@@ -327,6 +327,7 @@ class ChartSynchroniser:
             await self._refresh_parts(target, reader, full, unchanged, sync_result)
             if not sync_result.problems and (erased := await self._ingester.lost_erasures(patient)):
                 target.copies.ruled_out = target.copies.ruled_out | dict.fromkeys(full, erased)
+            sync_result.problems.extend(await self._ingester.lost_originals(patient, readings))
             last = (await self._progress.of(patient)).readings
             kept = {kind: replace(last[kind], notices=readings[kind].notices) for kind in readings if kind in last}
             await self._finish(patient, kept | full, sync_result, began_ms)

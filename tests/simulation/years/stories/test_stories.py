@@ -101,6 +101,8 @@ MEETINGS = {
     "one account covers two charts": "get_key grant admit@south activate_by_letter@south revoke grant",
     "an activation outlasts a restore": "get_key admit@south activate_by_letter@south restore@south grant",
     "an activation outlasts her hospital's restore": "get_key admit@south activate_by_letter@south grant restore",
+    "a consent is asked of her account": "get_key admit@south activate_by_letter@south search_for_consent",
+    "a recovered key covers a link": "admit get_key recover_at_desk link_second_file@south",
     "a freeze covers an activation": "get_key admit@south activate_by_letter@south grant freeze_file",
     "a claim ends an activation": "get_key admit@south activate_by_letter@south grant link_second_file@south",
     "one erasure covers two charts": "get_key admit@south import_ccda@south activate_by_letter@south close_file",
@@ -245,6 +247,24 @@ def test_a_duplicate_that_is_emptied_after_a_closure_brings_back_nothing_erased_
     assert not report.breaches, str(report)
     named = [[each["status"] for each in closed["not_erased"]] for closed in answers(report, "patient close")]
     assert ("unclaimed" in named[0], "emptied" in named[1]) == (True, True)
+
+
+@pytest.mark.slow
+def test_a_copy_whose_original_is_lost_and_gone_from_the_ehr_has_a_gap(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def copy_move_and_restore(s: Scene) -> None:
+        """East copies {s.record}. The EHR moves it to {s.other} just before the disk of {s.at} dies"""
+        await EVENTS["copy_record"].happen(s)
+        s.entry = s.record
+        await EVENTS["move_entry"].happen(s)
+        await EVENTS["restore"].happen(s)
+
+    monkeypatch.setitem(EVENTS, "copy_move_and_restore", Event(copy_move_and_restore, bool, 0))
+
+    report = short_story("get_key copy_move_and_restore")
+
+    assert not report.breaches, str(report)
+    gaps = answers(report, "patient export")[-1]["incomplete"]
+    assert [each["types"] for each in gaps if each["cause"] == "lost"] == [["AllergyIntolerance"]]
 
 
 @pytest.mark.slow
