@@ -33,6 +33,12 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
     yield from obstacles_to_chart(world, person, fact.hospital, "" if fact.is_imported else fact.kind)
     if asker is Asker.WARD and person.frozen_at == "north":
         yield "a frozen chart passes its treatment on to no other"
+    if (
+        asker is Asker.PATIENT
+        and fact.hospital in person.activated
+        and person.keys[person.home].node in world.broken_nodes
+    ):
+        yield "her key reads an activated chart only through her own hospital's node"
     if asker is Asker.CLINIC:
         yield from obstacles_to_chart(world, person, "south", "")
     if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):
