@@ -195,3 +195,17 @@ test('German has words for every case, and its own numbers and dates', async () 
   assert.doesNotMatch(text, /chart\.|undefined|NaN|high risk|usual /);
   assert.match(text, /6,1 mmol\/L.*gestiegen von 4,2 \(01\.05\.2024\).*3,5–5,1/);
 });
+
+test('a number is folded as in its range only if it was compared with one', () => {
+  const lineOf = (value, text, flag) => summarise(atNorth([{
+    resourceType: 'Observation', code: { text: 'Urine' }, valueQuantity: { value }, referenceRange: text && [{ text }], interpretation: flag && [{ coding: [{ code: flag }] }],
+  }]), NOW).sections.find(({ id }) => id === 'results').lines[0];
+  assert.deepEqual([undefined, 'NEGATIVE', '0-200'].map((range) => lineOf(100, range, 'N').group), ['', '', 'usual']);
+  assert.deepEqual([1.015, 1.04, 1015].map((value) => lineOf(value, '1.005 - 1.030')).map(({ group, mark }) => group || mark), ['usual', 'abnormal', 'check']);
+});
+
+test('a discharge disposition is among the results only if its stay is missing', () => {
+  const went = { resourceType: 'Observation', code: { coding: [{ code: '55128-3' }] }, valueCodeableConcept: { text: 'Home' }, effectiveDateTime: '2020-01-05' };
+  const stay = { resourceType: 'Encounter', class: { code: 'IMP' }, period: { start: '2020-01-01', end: '2020-01-05' } };
+  assert.deepEqual([linesOf(went).length, linesOf(went, stay).length], [1, 0]);
+});

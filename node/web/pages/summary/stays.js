@@ -80,15 +80,18 @@ export function namesStay(entry, stay, find) {
 export const stayOf = (entry, stays, find) => stays.find((stay) => namesStay(entry, stay, find))
   ?? stays.find((stay) => stay.hospital === entry.hospital && stay.at <= entry.until && (stay.goesOn || (stay.end.when && !isBefore(stay.end, entry))));
 
+/** @type {(entry: Entry, stay: Entry, find: Find) => boolean} A converted disposition without a visit number has the time of its stay's end. */
+export const isDispositionOf = (entry, stay, find) => entry.type === 'Observation' && hasCode(entry.resource.code, DISPOSITION_CODE)
+  && Boolean(entry.resource.valueCodeableConcept) && !isWithdrawn(entry)
+  && (namesStay(entry, stay, find) || (entry.hospital === stay.hospital && entry.when === stay.resource.period?.end));
+
 /**
- * Say where the patient went; empty if nobody has stated it. A converted disposition without a visit number has the time of its stay's end.
+ * Say where the patient went; empty if nobody has stated it.
  * @type {(stay: Entry, entries: Entry[], find: Find) => string}
  */
 export function dispositionOf(stay, entries, find) {
-  const { hospitalization, period } = stay.resource;
-  const { dischargeDisposition, destination } = hospitalization ?? {};
-  const converted = entries.filter((each) => each.type === 'Observation' && hasCode(each.resource.code, DISPOSITION_CODE) && !isWithdrawn(each))
-    .filter((each) => namesStay(each, stay, find) || (each.hospital === stay.hospital && each.when === period?.end));
+  const { dischargeDisposition, destination } = stay.resource.hospitalization ?? {};
+  const converted = entries.filter((each) => isDispositionOf(each, stay, find));
   const names = unique([
     named(dischargeDisposition), ...converted.map(({ resource }) => named(resource.valueCodeableConcept)).sort(),
     string(destination?.display) || string(find(stay, destination)?.name),

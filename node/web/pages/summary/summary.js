@@ -24,7 +24,7 @@ import { passages } from './passages.js';
 import { problems } from './problems.js';
 import { devices, immunisations, procedures } from './procedures.js';
 import { results } from './results.js';
-import { currentStays, staysOf } from './stays.js';
+import { currentStays, isDispositionOf, staysOf } from './stays.js';
 
 const OTHERS = [
   ['chart.left.visits', /^(Encounter|EpisodeOfCare|Appointment)/], ['chart.left.bills', /^(Claim|ExplanationOfBenefit|Coverage|Invoice|Account|ChargeItem)/],
@@ -49,9 +49,10 @@ export function summarise(records, now) {
   const stays = staysOf(inSection('stays'));
   const lists = newestLists(valid.filter((entry) => SECTIONS.medicines.types.includes(entry.type) || excerptOf(entry) === 'medicines'));
   const allMedicines = readMedicines(inSection('medicines'), lists, stays, find);
+  const observations = of('Observation').filter((entry) => !stays.some((stay) => isDispositionOf(entry, stay, find)));
   const sections = [
     alerts(inSection('alerts')), allergies(inSection('allergies')), medicines(allMedicines, find, now),
-    problems(inSection('problems'), stays, find, now), results(of('Observation'), reports.filter((entry) => !isWithdrawn(entry)), find),
+    problems(inSection('problems'), stays, find, now), results(observations, reports.filter((entry) => !isWithdrawn(entry)), find),
     devices(inSection('devices'), inSection('procedures'), find), procedures(inSection('procedures')), immunisations(inSection('immunisations')),
   ];
   // The excerpt of an open document, or one that a section shows, would only be repeated by a note.

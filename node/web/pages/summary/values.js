@@ -50,12 +50,12 @@ export function measured(source) {
 const endUnit = (end) => unitWords(end?.unit || end?.code);
 const isNormal = ({ type, text }) => (type ? hasCode(type, 'normal') || /^normal/i.test(named(type)) : !NAMES_LIMIT.test(string(text)));
 /** Whether a value in this range is usual. Beside other words, such as "Adult" or "Reportable", it may not be. */
-const vouches = ({ text }) => !string(text) || NAMES_USUAL.test(text) || Object.keys(rangeInText(string(text))).length > 0;
+const vouches = ({ text }, value) => !string(text) || NAMES_USUAL.test(text) || Object.keys(rangeInText(string(text), value.number)).length > 0;
 
 /** How a value stands to one range: `outside` is "H", "L" or empty. A range for another purpose, such as a toxic one, is not compared. */
 function compare(range, value, unitCode) {
   const isTarget = !NAMES_LIMIT.test(string(range.text)) && (isNormal(range) || hasCode(range.type, ...TARGETS));
-  const { low, high, isExclusive } = !isTarget ? {} : range.low || range.high ? range : rangeInText(string(range.text));
+  const { low, high, isExclusive } = !isTarget ? {} : range.low || range.high ? range : rangeInText(string(range.text), value.number);
   const hasSameUnit = (end) => !endUnit(end) || isSameUnit(endUnit(end), value.unit) || (!end.unit && end.code === unitCode);
   const [least, most] = [low, high].map((end) => (isNumber(end?.value) && value.number !== undefined && hasSameUnit(end) ? numeric(end.value) : undefined));
   // "<14" may be anything below.
@@ -64,7 +64,7 @@ function compare(range, value, unitCode) {
   return {
     limits: { low: least, high: most },
     outside: smallest > most || isAtLimit(most) ? 'H' : largest < least || isAtLimit(least) ? 'L' : '',
-    isWithin: Boolean(low || high) && vouches(range) && (!low || smallest >= least) && (!high || largest <= most),
+    isWithin: Boolean(low || high) && vouches(range, value) && (!low || smallest >= least) && (!high || largest <= most),
   };
 }
 
@@ -94,6 +94,8 @@ export function judge(source, value) {
   const isJudged = Boolean(flag) || stated.some(named) || isWithin;
   return {
     limits, range, flag, isJudged, isCritical: CRITICAL.includes(code) || stated.some((each) => NAMES_CRITICAL.test(named(each))),
+    // Some senders call every number normal, also without a range, or beside the range "negative".
+    lacksLimits: value.number !== undefined && !isWithin && limits.low === undefined && limits.high === undefined,
     isUncompared: !isJudged && Boolean(range) && value.number !== undefined && limits.low === undefined && limits.high === undefined,
   };
 }
