@@ -8,10 +8,12 @@ from functools import partial
 from typing import NamedTuple
 
 from caretrace.protocol.codes import DELEGATED
-from caretrace.protocol.consent import Provision
+from caretrace.protocol.consent import ALWAYS, Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import AppointGuardian
+from node.ledger.contracts.access_decisions import applicable_consents
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, ConsentEntry, Patient
+from node.ledger.contracts.policy import PolicyRequest
 from node.ledger.contracts.signers import (
     ACTIVATION_END_S,
     DELEGATES,
@@ -99,6 +101,22 @@ def outdated_copies(state: StateReader, chart: bytes, time_s: int) -> set[bytes]
     signers = {each.delegate for each in unexpired_grants(state, chart, time_s).values() if each.ended_ms is None}
     accounts = (each for each in signers if each and was_activated_by(state, chart, each))
     return {copy for each in accounts for copy in compare_consents(state, chart, each, time_s).outdated}
+
+
+def blocks_of_account(state: StateReader, chart: bytes, request: PolicyRequest) -> list[tuple[bytes, ConsentEntry]]:
+    """Return the exclusions by which an activated chart's account may shut a requester out of all records.
+
+    Holders apply all its exclusions to the content. These also hide which records there are.
+    """
+    account = activating_account(state, chart)
+    rules = applicable_consents(state, account, request) if account else []
+    return [(name, each) for name, each in rules if each.is_exclusion and _concerns_all_records(each.provision)]
+
+
+def _concerns_all_records(provision: Provision) -> bool:
+    return (
+        _fits_any_chart(provision) and not (provision.categories or provision.provisions) and provision.days == ALWAYS
+    )
 
 
 def _is_copyable(consent: ConsentEntry) -> bool:

@@ -16,6 +16,7 @@ from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS
 from node.ledger.contracts.standing_denials import find_standing_denials
 from node.ledger.network.peers import NO_SUCH_SERVICE
+from node.ledger.views.access import PractitionerChartRights
 from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import ELI, WORKLIST, Site, in_region
 
@@ -280,3 +281,21 @@ async def test_she_lifts_an_exception_once_for_both_charts(north, south):
 
     assert await south.see("901") == ["Latex", "Penicillin"]
     assert [each.provision for each in find_standing_denials(chain.ledger.state, south.chart("901"))] == [at_east]
+
+
+@in_region
+async def test_a_clinician_whom_her_account_excludes_is_shown_no_record_of_the_activated_chart(north, south):
+    chain = north.region.chain
+    ada, _, _ = await with_copied_consent(north, south)
+
+    def is_listed_for(reader):
+        state = chain.ledger.state
+        about = (reader.key, PEOPLE.get(state, reader.key), south.chart("901"), chain.ledger.head.header.time_ms)
+        return PractitionerChartRights(state, *about).covers(allergy_at(south))
+
+    assert is_listed_for(ELI)
+
+    chain.do("consent.exclude", Exclude(Provision(effect="deny", practitioners=(ELI.key,)), False), [ada], "north")
+
+    assert (is_listed_for(ELI), is_listed_for(OLA)) == (False, True)
+    assert await south.see("901") == ["Latex", "Penicillin"]
