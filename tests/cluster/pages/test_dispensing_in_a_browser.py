@@ -115,8 +115,12 @@ def give_out_only_what_waits(pc: Browser) -> None:
     press(pc, ENTER)
     assert pc.see("#verdict", "One pack was dispensed").endswith("0003"), "not the undone pack, nor that put back"
     pc.write("#scan", "(01)03007812345678(21)1" + ENTER)
-    pc.see("#verdict.amber", "does not cover")
+    pc.see("#verdict.amber", "This code has no lot")
+    pc.write("#scan", "(01)03007812345678(10)A(21)2" + ENTER)
+    pc.see("#verdict:not(.green)", "its manufacturer is not in this network")
     check(pc)
+    press(pc, ESCAPE)
+    pc.see("#verdict", "Ready")
 
 
 def read_with_other_keyboards_and_the_camera(pc: Browser) -> None:
