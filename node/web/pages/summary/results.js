@@ -135,7 +135,8 @@ function resultLine(same, ofTest) {
     .map((each) => words('chart.wasCritical', { value: amountOf(each), flag: each.flag || each.wholeFlag, day: sourceWords(item, each) })) : [];
   const sources = same.flatMap((each) => [each, ...each.repeats]);
   const isQuiet = !mark && !wasCritical.length && !item.susceptibility && !item.isolate && !isPregnancy && !remarks.length && !isLasting(item) && !item.isFuture && !item.unknown.length;
-  const group = isQuiet && isJudged && !(item.parts ?? [item]).some(({ lacksLimits }) => lacksLimits) ? 'usual' : isQuiet && item.isHistory ? 'history' : '';
+  const isInRange = isJudged && !(item.parts ?? [item]).some(({ lacksLimits }) => lacksLimits);
+  const group = isQuiet && isInRange ? 'usual' : isQuiet && item.isHistory ? 'history' : '';
   return line([...sources, ...earlier.flatMap((each) => [each, ...each.repeats])].flatMap((each) => each.parts ?? [each]), {
     title, value: amountOf(item), flag: flag || item.susceptibility, range, mark, group, hospitals: unique(sources.map(({ hospital }) => hospital)).sort(), moment: item.when,
     date: localTimeOf(item.resource) && `${dayWords(item.when)}, ${localTimeOf(item.resource)}`,

@@ -11,7 +11,7 @@ export const FAULTS = {
   'a stop that may be recent is in sight with its reason': ['summary/medicines.js', 'yearsOld(stoppedBy(entry), now)', 'yearsOld(entry, now)'],
   'a medicine names its stop at another hospital, with the reason': ['summary/medicines.js', 'hospital !== entry.hospital', 'isBefore(entry, other)'],
   'a critical result is in sight and marked': ['summary/results.js', 'item.isCritical ? !isNormal(newest)', 'item.isCritical ? false'],
-  'a result is folded only if it is normal, or a newer one of its test replaces it': ['summary/results.js', "isQuiet && isJudged ? 'usual'", "isQuiet ? 'usual'"],
+  'a result is folded only if it is normal, or a newer one of its test replaces it': ['summary/results.js', "isQuiet && isInRange ? 'usual'", "isQuiet ? 'usual'"],
   'a result is compared only with its own test, and only if both have a date': ['summary/dates.js', 'isFuture ? NaN : first', 'first'],
   'a dose or value names its own hospital, and no other': ['summary/results.js', 'hospitals: unique(sources.map(({ hospital }) => hospital)).sort(), ', ''],
   'a missing or future date is marked': ['summary/entries.js', 'resource.issued]', 'resource.issued, resource.meta?.lastUpdated]'],
