@@ -44,6 +44,7 @@ def patient_resource(person: Person, hospital: Hospital) -> Resource:
         "telecom": [{"system": "phone", "value": person.phone}],
         "gender": person.sex,
         "birthDate": person.born.isoformat(),
+        "address": [{"line": [person.street], "city": person.city}],
     }
     if kin := person.next_of_kin:
         contact = {

@@ -86,6 +86,7 @@ def generate_person(seed: int) -> Person:
         national_id=_nhs_number(seed),
         mrns={NORTH: f"N{10_000 + seed}", SOUTH: f"S{20_000 + seed}"},
         phone=_phone_number(chance),
+        street=f"{seed + 1} Damson Lane",
         next_of_kin=Relative(chance.choice(_WOMEN + _MEN), family, _phone_number(chance)),
     )
 

@@ -157,6 +157,7 @@ def _pid(person: Person, visit: Visit) -> str:
         5: f"{person.family}^{person.given}",
         7: f"{person.born:%Y%m%d}",
         8: person.sex[0].upper(),
+        11: f"{person.street}^^{person.city}",
         13: person.phone,
     }
     return _segment("PID", fields)

@@ -77,6 +77,8 @@ class Person(Struct, frozen=True, kw_only=True):
     national_id: str
     mrns: dict[Hospital, str]
     phone: str
+    street: str
+    city: str = "London"
     next_of_kin: Relative | None = None
 
 

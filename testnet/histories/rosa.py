@@ -36,6 +36,7 @@ ROSA = Person(
     national_id="9990000018",
     mrns={NORTH: "N5001", SOUTH: "S8001"},
     phone="020 7946 0142",
+    street="14 Quince Walk",
     next_of_kin=Relative("Maja", "Lindqvist", "020 7946 0177"),
 )
 _LETTER = (

@@ -38,6 +38,7 @@ IVES = Person(
     national_id="9990000026",
     mrns={NORTH: PATIENT_MRN, SOUTH: PATIENT_MRN},
     phone="020 7946 0123",
+    street="3 Medlar Row",
     next_of_kin=Relative("Tom", "Dummett", "020 7946 0456"),
 )
 _LETTER = (

@@ -4,10 +4,12 @@ from datetime import date
 
 import pytest
 
+from node.formats.fhir.patient_matching import demographics_of
 from node.home import Home, load_config
 from testnet.commands import create_network
-from testnet.histories.fhir import visit_updates
+from testnet.histories.fhir import patient_resource, visit_updates
 from testnet.histories.generator import generate_history, generate_person
+from testnet.histories.hl7 import adt_messages
 from testnet.histories.model import NATIONAL_SYSTEM, NORTH, ZONE, Culture, ImagingReport, Panel
 from testnet.pilot.network import configure_pilot
 from tests.support.fhir_profiles import faults
@@ -19,6 +21,16 @@ TODAY = date(2026, 12, 31)
 def test_a_seed_gives_one_history_and_a_person_of_its_own():
     assert generate_history(7, TODAY) == generate_history(7, TODAY) != generate_history(8, TODAY)
     assert len({generate_person(seed).national_id for seed in range(500)}) == 500
+
+
+def test_the_feed_and_the_ehr_give_an_address_for_the_activation_letter():
+    history = generate_history(7, TODAY)
+
+    admission, *_ = adt_messages(history.person, history.visits[0])
+
+    (pid,) = (each.split("|") for each in admission.split("\r") if each.startswith("PID|"))
+    assert pid[11] == "8 Damson Lane^^London"
+    assert demographics_of([patient_resource(history.person, NORTH)]).address == "8 Damson Lane, London"
 
 
 def test_ten_histories_have_each_kind_of_event():
