@@ -19,6 +19,12 @@ class Mrn(NamedTuple):
         system, bar, value = text.partition("|")
         return cls(system, value) if bar else cls("", text)
 
+    @classmethod
+    def parse_at_last_bar(cls, text: str) -> "Mrn":
+        """Read an MRN as stored indexes and the seeds of unclaimed charts do. Their bytes must not change."""
+        system, _, value = text.rpartition("|")
+        return cls(system, value)
+
     @property
     def normalised(self) -> str:
         """The value without letter case, separators and leading zeros."""
@@ -42,5 +48,4 @@ def is_resource_id(identifier: str) -> bool:
 
 def normalise_mrn(text: str) -> str:
     """Return the form under which an MRN is found in any system and spelling."""
-    # Stored indexes have only what follows the last bar.
-    return Mrn("", text.rpartition("|")[2]).normalised
+    return Mrn.parse_at_last_bar(text).normalised

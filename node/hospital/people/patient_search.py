@@ -320,6 +320,11 @@ class PatientSearch:
         return self._matches(query, is_for_others=True)
 
     def _matches(self, query: PatientQuery, is_for_others: bool) -> list[MatchedPatient]:
+        """Rank the candidates for a typed search.
+
+        This must be wider than ``identity_rules.compare``: a name typed in an emergency is one text, often partial or
+        misspelt. A hit joins no charts. It is only offered to the clinician, or brings another chart's exclusions.
+        """
         days = parse_birth_dates(query.birth_date, self.today)
         ranked: list[tuple[int, PatientWithDemographics]] = []
         for each in self.names.by_typed_mrn(query.number) if query.number else ():

@@ -614,8 +614,9 @@ class PatientRegistrar:
 
     def _derive_seeds(self, mrn: str, person: Demographics) -> list[bytes]:
         given = name_tokens(person.given)[:1]
-        # These bytes must stay as they are, also for a value with a bar.
-        about = msgspec.json.encode((mrn.rpartition("|")[0], normalise_mrn(mrn), person.birth_date, given))
+        parsed = Mrn.parse_at_last_bar(mrn)
+        # These bytes must stay as they are.
+        about = msgspec.json.encode((parsed.system, parsed.normalised, person.birth_date, given))
         return [hmac.digest(key, about, "sha256") for key in _seed_keys(self._data_keys)]
 
     async def _commit(self, seed: bytes, timeout_s: float) -> None:
