@@ -42,6 +42,18 @@ _REFUSALS = {
 }
 
 
+async def find_activated_charts(services: NodeServices, person: Person) -> list[bytes]:
+    """Return the charts that an account has activated."""
+    candidates = {*person.same, *person.possible}
+    # Only her first hospital has her links. Others need the ledger's index, for which no consent should wait.
+    with trio.move_on_after(CATCH_UP_S), suppress(IndexUnavailableError):
+        candidates.update(await services.ledger_index.patients_of(person.chart))
+    state = services.ledger.state
+    # The hospital of a chart that has got a key is about to end its activation.
+    unclaimed = (each for each in sorted(candidates) if is_unclaimed_patient(state, each))
+    return [each for each in unclaimed if is_activated_by(state, each, person.chart)]
+
+
 class OwnChartRoutes:
     """The routes about the charts of the patient who asks."""
 
@@ -56,7 +68,7 @@ class OwnChartRoutes:
         account = parse_did_param(patient, "patient")
         relations = services.release_policies.relation_store
         person = await in_thread(person_of, relations, services.ledger.state, account, reads_only=True)
-        activated = await self._activated_charts(person)
+        activated = await find_activated_charts(services, person)
         matches = {each: await services.ehr.matches.of_activated_chart(each, account) for each in activated}
         same = [*person.same, *(each for found in matches.values() for each in found or ())]
         state = services.ledger.state
@@ -72,16 +84,6 @@ class OwnChartRoutes:
             ],
             activated=[self._show(each, account, matches_known=found is not None) for each, found in matches.items()],
         )
-
-    async def _activated_charts(self, person: Person) -> list[bytes]:
-        """Only her first hospital has her links. Others need the ledger's index, for which no consent should wait."""
-        candidates = {*person.same, *person.possible}
-        with trio.move_on_after(CATCH_UP_S), suppress(IndexUnavailableError):
-            candidates.update(await self._services.ledger_index.patients_of(person.chart))
-        state = self._services.ledger.state
-        # The hospital of a chart that has got a key is about to end its activation.
-        unclaimed = (each for each in sorted(candidates) if is_unclaimed_patient(state, each))
-        return [each for each in unclaimed if is_activated_by(state, each, person.chart)]
 
     def _show(self, chart: bytes, account: bytes, *, matches_known: bool) -> ActivatedChart:
         state = self._services.ledger.state

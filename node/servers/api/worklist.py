@@ -15,8 +15,10 @@ from node.hospital.ehr.identity.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import PatientSearchError
+from node.hospital.people.person import Person
 from node.hospital.services import NodeServices
 from node.servers.api import authorization
+from node.servers.api.own_charts import find_activated_charts
 from node.servers.api.patient_index import build_change_attribution, require_patient_did, translate_mpi_errors
 from node.servers.api.responses import PatientDid, ProblemError, parse_did_param, read_body
 from node.servers.api.routes import DESK, JSON, OWN_DATA, DisclosureLevel, route
@@ -101,13 +103,14 @@ class IdentityWorklistRoutes:
     async def matched_charts(self, request: Request, patient: PatientDid) -> LinkedFiles:
         """The same person's other charts, for a clinician who may read this chart or one of them; otherwise none.
 
-        ``unanswered`` names the hospitals that may know more. The operator gets the matches that this hospital has.
+        ``unanswered`` names the hospitals that may know more. The operator gets the matches that this hospital has,
+        and the charts that the patient has activated.
         """
         chart = parse_did_param(patient, "patient")
         finder = self._services.ehr.matches
         context = request.scope.get("asked")
         if context is None and "login" not in request.scope:
-            return LinkedFiles(linked=self._show_charts(await in_thread(finder.known_matches, chart)), unanswered=[])
+            return await self._matches_for_operator(chart)
         if context is None or not context.is_own_staff:
             return LinkedFiles(linked=[], unanswered=[])
         reader = context.caller.did
@@ -123,6 +126,17 @@ class IdentityWorklistRoutes:
             person = await in_thread(self._services.ehr.index.person_of, chart, reads_only=True)
             response.possible_at = sorted({each.member for each in self._show_charts([*person.possible])})
         return response
+
+    async def _matches_for_operator(self, chart: bytes) -> LinkedFiles:
+        """Other hospitals name their matches only to a clinician. But an activation is on the ledger."""
+        services = self._services
+        known = await in_thread(services.ehr.matches.known_matches, chart)
+        relations = await in_thread(services.ehr.index.relations.relations, chart, reads_only=True)
+        activated = await find_activated_charts(services, Person(chart=chart))
+        # This hospital's own link counts more: it may be held, or undone.
+        further = [each for each in activated if each not in known and not relations.link_to(each)]
+        unasked = [sponsor_of_chart(services.ledger.state, chart)] if further else []
+        return LinkedFiles(linked=self._show_charts([*known, *further]), unanswered=unasked)
 
     def _show_charts(self, charts: list[bytes]) -> list[LinkedFile]:
         state = self._services.ledger.state

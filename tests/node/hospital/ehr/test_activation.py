@@ -299,3 +299,17 @@ async def test_a_clinician_whom_her_account_excludes_is_shown_no_record_of_the_a
 
     assert (is_listed_for(ELI), is_listed_for(OLA)) == (False, True)
     assert await south.see("901") == ["Latex", "Penicillin"]
+
+
+@in_region
+async def test_a_third_hospitals_socket_names_the_activated_chart_and_who_may_know_more(north, south):
+    ada, _, _ = await with_copied_consent(north, south)
+    east = Site(north.region, "east", "2.999.3")
+    path = f"/v1/patient-files/matches?patient={encode_did(ada.key)}"
+
+    at_north = await north.desk(path)
+    at_east = await east.desk(path)
+
+    assert [each["patient"] for each in at_east["linked"]] == [encode_did(south.chart("901"))]
+    assert at_north["linked"] == at_east["linked"]
+    assert (at_north["unanswered"], at_east["unanswered"]) == ([], ["north"])
