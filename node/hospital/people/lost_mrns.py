@@ -67,8 +67,12 @@ class ChartsMissingMrnStore:
         return [each for each in self._load().patients if not self.has_mrn(each)]
 
     def has_mrn(self, patient: bytes) -> bool:
-        """Tell whether a chart, or one that is matched with it, has an MRN here."""
-        return any(map(self._mrn_index.mrns_of, (patient, *self._relations.relations(patient).matched)))
+        """Tell whether a chart, or one that is matched or merged with it, has an MRN here."""
+        relations = self._relations.relations(patient)
+        survivor = self._mrn_index.current_chart(patient)
+        # Without a former link, the MRN was only mistyped, and the patient may have got the right one since.
+        merged = [survivor] if relations.grade_of(survivor) == "ended" else []
+        return any(map(self._mrn_index.mrns_of, (patient, *relations.matched, *merged)))
 
     def is_open(self) -> bool:
         """Tell whether a new unclaimed chart may belong to one of these patients."""

@@ -199,6 +199,23 @@ async def test_the_ward_reads_late_reports_after_a_death_and_during_the_follow_u
     assert round((treatment.end_s - north.region.chain.time_s) / 86_400) == days_left
 
 
+@pytest.mark.parametrize("is_merged", [True, False])
+@in_region
+async def test_a_restore_asks_for_the_mrn_of_an_emptied_account_unless_it_was_merged_away(north, is_merged):
+    survivor = await north.register_with_key("131", "Uwe Kern")
+    await north.keep_private(await north.register_with_key("132", "Uwe Karl Kern"))
+    if is_merged:
+        await north.merge("132", "131")
+    move = {"numbers": [f"{north.system}|132"], "patient": encode_did(survivor.key), "reason": "moved"}
+    await north.desk("/v1/patient-numbers/moves", **move)
+    assert north.chart("132") == survivor.key
+
+    north.start()
+    north.node.source.lost_mrns.backup_ms = north.region.chain.wall_ms()
+
+    assert [each["kind"] for each in await north.tasks()] == ([] if is_merged else ["lost_mrn"])
+
+
 @in_region
 async def test_a_restore_reports_no_lost_mrn_at_a_hospital_that_makes_no_unclaimed_charts(north):
     north.start(register_without_key=False)
