@@ -92,6 +92,31 @@ async def test_a_result_that_came_during_an_opt_out_is_a_gap_after_it_until_it_i
 
 
 @pytest.mark.slow
+async def test_the_ward_reads_again_after_an_opt_out_and_is_told_of_the_missing_result(town):
+    town.town.vote_for_treatments()
+    await town.start(registers=True, **STORING)
+    ida = "9123||Holm^Ida||19800101"
+    mrn = f"{SYSTEM}|9123"
+    result = oru(POTASSIUM, person=ida)
+    await send(town, hl7_message("ADT^A01", "PV1|1|I", person=ida))
+    await town.town.settle()
+    chart = await town.north.source.index.chart_of(mrn)
+    assert town.north.source.index.treatments.current(chart)
+    await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=False)
+    await send(town, result)
+    await town.town.settle()
+    assert town.north.source.index.treatments.current(chart) is None
+
+    await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=True)
+    await town.town.settle()
+
+    async with town.reading_at_north():
+        assert await town.search("Observation", chart) == ["gap"]
+        await send(town, result)
+        assert await town.search("Observation", chart) == ["K 6.9"]
+
+
+@pytest.mark.slow
 async def test_a_result_that_came_before_its_patient_is_a_gap_until_it_is_sent_again(town):
     early = oru(POTASSIUM, person="9123||Holm^Ida||19800101")
     ida = Actor("ida")
