@@ -24,8 +24,8 @@ from node.formats.analysis.identity_keys import (
     medication_name_of,
 )
 from node.formats.fhir.elements import FhirError, values_at
-from node.formats.fhir.file_formats import parse_resource
-from node.formats.fhir.patient_matching import PatientReferenceMatcher
+from node.formats.fhir.file_formats import parse_resource, read_file_as_resource
+from node.formats.fhir.patient_matching import PatientReferenceMatcher, subject_references_of
 from node.hospital.ehr.fhir.patients import EhrPerson
 from node.hospital.ehr.fhir.replaced_server import pair_resources
 from node.hospital.ehr.progress import (
@@ -40,6 +40,7 @@ from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import COMMIT_S, IngestExecutor
+from node.hospital.records.ingest.medicines import read_record_json
 from node.hospital.records.ingest.planner import IngestEntryError, IngestError, IngestErrorKind, IngestItem
 from node.hospital.records.ingest.request import EHR_SYSTEM, IngestComponents, IngestEntry, IngestOptions, IngestResult
 from node.hospital.records.ingest.service import IngestService
@@ -229,12 +230,32 @@ class EhrIngester:
             if len(members_with_valid_copy(state, version, holders)) > 1 and not known.is_erased(version):
                 record = IdKind.RECORD.id(version)
                 detail = (
-                    "it is lost here, and the EHR has not sent it again, but another hospital serves a copy. Fetch it: "
-                    f"caretrace vault verify --fetch. If it is no longer right: caretrace record withdraw {record}"
+                    "it is lost here, and the EHR has not sent it again, but another hospital serves a copy. Fetch it, "
+                    "so that the next sync can compare it with the EHR: caretrace vault verify --fetch"
                 )
                 concerned = types_in_categories(summary.categories, kinds)
                 problems += (self.problem(f"{kind}/{record}", LOST_ORIGINAL, detail) for kind in concerned)
         return problems
+
+    def fetched_back(self, target: ChartSyncTarget, kinds: Collection[str]) -> dict[str, str]:
+        """Return the recovered records that refer to the EHR's Patient, but that the copy index lacks. This blocks."""
+        components = self._components
+        known = components.fact_store
+        versions = [each for each, facts in known.fetched_back(target.patient).items() if facts.type in kinds]
+        if not versions:
+            return {}
+        chart = IngestRecordLookup(known, target.patient)
+        indexed = {each.record for each in target.copies.entries.values()}
+        found = {}
+        for version in versions:
+            record = known.first_of(version)
+            if record in indexed or version not in chart.current(record):
+                continue
+            content = read_record_json(components.ledger, components.held, version)
+            resource = read_file_as_resource(content) if content else None
+            if resource and "id" in resource and _refers_to(target.person, resource):
+                found[f"{resource['resourceType']}/{resource['id']}"] = record
+        return found
 
     async def unreadable(self, target: ChartSyncTarget, names: Collection[str]) -> list[str]:
         """Decrypt the current records of some copied resources. Return those whose record is lost or damaged."""
@@ -377,6 +398,12 @@ class EhrIngester:
         if refusal and refusal[0].startswith("tx."):
             raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
         return refusal
+
+
+def _refers_to(person: EhrPerson, resource: dict[str, Any]) -> bool:
+    """Tell whether a resource names its patient by the EHR's id. Other senders use the MRN too."""
+    names = PatientReferenceMatcher(frozenset(person.ids))
+    return any(names.judge(named, {}) == "this" for _, named in subject_references_of(resource))
 
 
 def _count_spare_formats(resource: dict[str, Any]) -> int:

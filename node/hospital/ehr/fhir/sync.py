@@ -55,6 +55,7 @@ from node.hospital.ehr.fhir.replaced_server import (
 from node.hospital.ehr.fhir.searches import search_resource_type
 from node.hospital.ehr.progress import (
     FAILED,
+    LOST_ORIGINAL,
     RETRY_MS_MIN,
     WHOLE_CHART,
     SyncedResource,
@@ -363,6 +364,7 @@ class ChartSynchroniser:
         recognise_moved_server(copies, person, found)
         kinds = fully_searched - {each.entry for each in sync_result.problems if each.code != PARTIAL}
         partial = {each.entry for each in sync_result.problems}
+        await self._index_fetched_records(target, kinds, found, sync_result)
 
         async def read_missing(names: Iterable[str]) -> dict[str, bytes]:
             read = dict[str, bytes]()
@@ -397,6 +399,22 @@ class ChartSynchroniser:
             if not is_of_former_server(name, copies, person):
                 release_id(copies, name)
         return {name: each for name, each in found.items() if name not in changed}
+
+    async def _index_fetched_records(
+        self, target: ChartSyncTarget, kinds: set[str], found: Mapping[str, bytes], sync_result: SyncResult
+    ) -> None:
+        """Let the records that came back from another holder after a restore follow the EHR again."""
+        entries = target.copies.entries
+        for name, record in (await in_thread(self._ingester.fetched_back, target, kinds)).items():
+            if name in entries:
+                detail = f"a restore has left a second record. If it is outdated: caretrace record withdraw {record}"
+            elif name not in found and await run_ehr_request(_is_unknown, self._ehr, name):
+                # Another system may have sent it, so this does not show a deletion.
+                detail = f"it came back after a restore. Enter it in the EHR, or: caretrace record withdraw {record}"
+            else:
+                entries[name] = SyncedResource(digest="", record=record, server="")
+                continue
+            sync_result.problems.append(self._ingester.problem(name, LOST_ORIGINAL, detail))
 
     async def _refresh_parts(
         self,
@@ -645,19 +663,19 @@ def _in_order_of_attempt(resources: Mapping[str, bytes], failed_ms: Mapping[str,
     return {name: resources[name] for name in names}
 
 
+def _is_unknown(ehr: EhrClient, name: str) -> bool:
+    try:
+        return ehr.read(name, (404,)) is None
+    except EhrRefusedError:
+        return False
+
+
 def _never_known(ehr: EhrClient, entries: Mapping[str, SyncedResource]) -> set[str]:
     """Return the entries of a server that was replaced under the same address. This blocks.
 
     The new one answers 404 for them and for their Patient. A server that has deleted or merged her still knows her.
     """
-
-    @cache
-    def is_unknown(name: str) -> bool:
-        try:
-            return ehr.read(name, (404,)) is None
-        except EhrRefusedError:
-            return False
-
+    is_unknown = cache(lambda name: _is_unknown(ehr, name))
     return {name for name, each in entries.items() if is_unknown(f"Patient/{each.patient}") and is_unknown(name)}
 
 

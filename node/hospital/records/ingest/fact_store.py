@@ -249,6 +249,15 @@ class DeduplicationFactStore:
         """Return the records of any patient that were last delivered under a name of this resource."""
         return {found for name in _pointers(facts) if (found := _POINTERS.open(self.data_keys).get(name))}
 
+    def fetched_back(self, patient: bytes) -> dict[bytes, DeduplicationKeys]:
+        """Return the lost versions that another holder has returned. Their content does not say who had sent them."""
+        found = {}
+        for version in self.lost.maybe_fetched_back(patient, self.index_of(patient)):
+            known = self._find_or_read(version)
+            if known and known.facts and not known.facts.address.system:
+                found[version] = known.facts
+        return found
+
     def with_lost_address(self, document: VersionedRecord, new: DeduplicationKeys) -> VersionedRecord:
         """Give a record a resource's address if it came under that before.
 

@@ -22,6 +22,11 @@ def new_blob_id(digest: KeyedDigest, resource_id: str) -> bytes:
     return _with_check(digest, random(_RANDOM_BYTES), resource_id) if resource_id else random(BLOB_ID_BYTES)
 
 
+def has_id_check(digest: KeyedDigest, blob: bytes) -> bool:
+    """Tell whether a blob id was made for a resource with a stable id. Older releases made none."""
+    return _with_check(digest, blob[:_RANDOM_BYTES], "")[:-_CHECK_BYTES] == blob[:-_CHECK_BYTES]
+
+
 def is_blob_id_of_other_resource(digest: KeyedDigest, blob: bytes, resource_id: str) -> bool:
     """Tell whether a blob id has a check, and was made for another resource than this one."""
     own = _with_check(digest, blob[:_RANDOM_BYTES], resource_id)

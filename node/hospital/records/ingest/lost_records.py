@@ -12,7 +12,7 @@ from threading import Lock
 from weakref import WeakKeyDictionary
 
 from node.formats.analysis.identity_keys import DeduplicationKeys
-from node.hospital.records.ingest.id_checks import is_blob_id_of_other_resource
+from node.hospital.records.ingest.id_checks import has_id_check, is_blob_id_of_other_resource
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
 from node.hospital.records.store.held_records import HeldRecords
@@ -22,7 +22,7 @@ from node.hospital.records.store.lost_exclusions import LedgerRecordSummary, is_
 from node.hospital.records.store.record_identity import stable_resource_id
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
-from node.ledger.contracts.record_state import load_versions
+from node.ledger.contracts.record_state import load_holders, load_versions, members_with_valid_copy
 from node.ledger.views.rendering import walk_linked_list
 from storage.ledger import Ledger
 
@@ -42,6 +42,7 @@ class LostRecords:
         self._found = WeakKeyDictionary[
             StoredDeduplicationIndex, tuple[bytes | None, dict[bytes, LedgerRecordSummary]]
         ]()
+        self._copied = WeakKeyDictionary[StoredDeduplicationIndex, tuple[bytes | None, list[bytes]]]()
         self._looking = Lock()
 
     def for_patient(self, patient: bytes, index: StoredDeduplicationIndex) -> dict[bytes, LedgerRecordSummary]:
@@ -58,6 +59,17 @@ class LostRecords:
         # Another holder or a backup may have brought one back.
         missing = (each for each in lost if not self._data_keys.has(each))
         return {each: lost[each] for each in missing if load_versions(state, each)[-1] == each}
+
+    def maybe_fetched_back(self, patient: bytes, index: StoredDeduplicationIndex) -> list[bytes]:
+        """Return a patient's resources that may have been lost, and have come back from another holder."""
+        person = PEOPLE.get(self._ledger.state, patient)
+        if not (index.has_old_records and isinstance(person, Patient)):
+            return []
+        with self._looking:
+            seen, copied = self._copied.get(index, (None, []))
+            copied = [*copied, *self._copied_between(person.newest_record, seen)]
+            self._copied[index] = person.newest_record, copied
+        return [*filter(self._data_keys.has, copied)]
 
     def is_unreadable(self, version: bytes) -> bool:
         """Tell whether the key or the content of a version is missing or damaged. This reads all of it.
@@ -77,6 +89,17 @@ class LostRecords:
     def had_other_id(self, lost: LedgerRecordSummary, new: DeduplicationKeys) -> bool:
         """Tell whether the ledger shows that a lost version was another resource than a new one."""
         return is_blob_id_of_other_resource(self._data_keys.digest, lost.blob, stable_resource_id(new))
+
+    def _copied_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[bytes]:
+        state = self._ledger.state
+        knowledge = self._held.knowledge()
+        for version, entry in walk_linked_list(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+            if version == seen:
+                return
+            holders = members_with_valid_copy(state, version, load_holders(state, version, entry))
+            outline = knowledge.outline(version) if len(holders) > 1 else None
+            if outline and has_id_check(self._data_keys.digest, outline.blob):
+                yield version
 
     def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, LedgerRecordSummary]]:
         state = self._ledger.state
