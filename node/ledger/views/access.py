@@ -77,7 +77,7 @@ from node.ledger.contracts.record_state import (
 from node.ledger.contracts.rule import StateOverlay
 from node.ledger.contracts.signers import enrolment_refusal_code, may_read_as_patient_or_delegate
 from node.ledger.contracts.standing_denials import find_standing_denials
-from node.ledger.views.activations import blocks_of_account, outdated_copies
+from node.ledger.views.activations import exclusions_of_account, outdated_copies
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.rendering import format_id, format_time_ms, show_permit_basis
 
@@ -466,7 +466,7 @@ class PractitionerChartRights:
         )
         outdated = outdated_copies(state, patient, self._asked.time_s)
         self._consents = [each for each in applicable_consents(state, patient, self._asked) if each[0] not in outdated]
-        self._consents += blocks_of_account(state, patient, self._asked)
+        self._consents += exclusions_of_account(state, patient, self._asked)
         # The lists of consents only name hospitals, not people, and include consents that have not begun. So check each
         # consent.
         self._grants = [

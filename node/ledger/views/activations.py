@@ -103,20 +103,19 @@ def outdated_copies(state: StateReader, chart: bytes, time_s: int) -> set[bytes]
     return {copy for each in accounts for copy in compare_consents(state, chart, each, time_s).outdated}
 
 
-def blocks_of_account(state: StateReader, chart: bytes, request: PolicyRequest) -> list[tuple[bytes, ConsentEntry]]:
-    """Return the exclusions by which an activated chart's account may shut a requester out of all records.
+def exclusions_of_account(state: StateReader, chart: bytes, request: PolicyRequest) -> list[tuple[bytes, ConsentEntry]]:
+    """Return the exclusions of people and categories that an activated chart's account has made.
 
     Holders apply all its exclusions to the content. These also hide which records there are.
     """
     account = activating_account(state, chart)
     rules = applicable_consents(state, account, request) if account else []
-    return [(name, each) for name, each in rules if each.is_exclusion and _concerns_all_records(each.provision)]
+    return [(name, each) for name, each in rules if each.is_exclusion and _ledger_can_decide(each.provision)]
 
 
-def _concerns_all_records(provision: Provision) -> bool:
-    return (
-        _fits_any_chart(provision) and not (provision.categories or provision.provisions) and provision.days == ALWAYS
-    )
+def _ledger_can_decide(provision: Provision) -> bool:
+    """Only its holder knows a record's day."""
+    return _fits_any_chart(provision) and not provision.provisions and provision.days == ALWAYS
 
 
 def _is_copyable(consent: ConsentEntry) -> bool:

@@ -283,21 +283,22 @@ async def test_she_lifts_an_exception_once_for_both_charts(north, south):
     assert [each.provision for each in find_standing_denials(chain.ledger.state, south.chart("901"))] == [at_east]
 
 
+def is_allergy_listed(south, reader):
+    ledger = south.region.chain.ledger
+    about = (reader.key, PEOPLE.get(ledger.state, reader.key), south.chart("901"), ledger.head.header.time_ms)
+    return PractitionerChartRights(ledger.state, *about).covers(allergy_at(south))
+
+
 @in_region
 async def test_a_clinician_whom_her_account_excludes_is_shown_no_record_of_the_activated_chart(north, south):
     chain = north.region.chain
     ada, _, _ = await with_copied_consent(north, south)
 
-    def is_listed_for(reader):
-        state = chain.ledger.state
-        about = (reader.key, PEOPLE.get(state, reader.key), south.chart("901"), chain.ledger.head.header.time_ms)
-        return PractitionerChartRights(state, *about).covers(allergy_at(south))
-
-    assert is_listed_for(ELI)
+    assert is_allergy_listed(south, ELI)
 
     chain.do("consent.exclude", Exclude(Provision(effect="deny", practitioners=(ELI.key,)), False), [ada], "north")
 
-    assert (is_listed_for(ELI), is_listed_for(OLA)) == (False, True)
+    assert (is_allergy_listed(south, ELI), is_allergy_listed(south, OLA)) == (False, True)
     assert await south.see("901") == ["Latex", "Penicillin"]
 
 
@@ -313,3 +314,14 @@ async def test_a_third_hospitals_socket_names_the_activated_chart_and_who_may_kn
     assert [each["patient"] for each in at_east["linked"]] == [encode_did(south.chart("901"))]
     assert at_north["linked"] == at_east["linked"]
     assert (at_north["unanswered"], at_east["unanswered"]) == ([], ["north"])
+
+
+@in_region
+async def test_a_category_that_her_account_excludes_is_not_listed_in_the_activated_chart(north, south):
+    chain = north.region.chain
+    ada, _, _ = await with_copied_consent(north, south)
+
+    for category, is_listed in (("imaging", True), ("allergy", False)):
+        chain.do("consent.exclude", Exclude(Provision(effect="deny", categories=(category,)), False), [ada], "north")
+
+        assert is_allergy_listed(south, ELI) == is_listed
