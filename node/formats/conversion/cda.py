@@ -8,11 +8,13 @@ from xml.etree.ElementTree import Element
 from node.formats.analysis.classification import category_of_code, names_imaging_study
 from node.formats.conversion.cda_contradictions import (
     PASSAGE_CHARACTERS_MAX,
+    PlaceholderDoses,
     check_medicine,
     check_negation,
     check_status,
     complete_allergy,
     complete_stop,
+    mark_continued,
 )
 from node.formats.conversion.cda_entries import CdaEntryMapper, MappedStatement
 from node.formats.conversion.cda_passages import Passage, PassageMatching, find_element_topics, split_narrative
@@ -24,7 +26,13 @@ from node.formats.conversion.cda_values import (
     read_id,
     read_time,
 )
-from node.formats.conversion.datatypes import build_coding, build_hl7_concept, concept_key, with_medicine_category
+from node.formats.conversion.datatypes import (
+    build_coding,
+    build_hl7_concept,
+    concept_key,
+    concept_name,
+    with_medicine_category,
+)
 from node.formats.conversion.dispositions import map_cda_disposition
 from node.formats.conversion.excerpts import build_excerpt, build_gap_excerpt
 from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES, ClinicalFact, Conversion, Json, StatedList
@@ -81,6 +89,7 @@ class _DocumentMapper:
         self._found = Conversion(format="ccda", sender=sender, issued_s=self._written.seconds)
         self._entries = CdaEntryMapper(self._values, self._written, self._found)
         self._lists = dict[tuple[str, str], _ListSections]()
+        self._placeholder_doses = PlaceholderDoses()
 
     def convert(self) -> Conversion:
         document = self._document
@@ -104,6 +113,7 @@ class _DocumentMapper:
                 for fact in self._found.facts[count:]:
                     fact.topics |= topics
         _share_names(self._found.facts)
+        self._placeholder_doses.remove()
         self._state_lists()
         self._map_stay()
         return self._found
@@ -153,6 +163,10 @@ class _DocumentMapper:
         passage = matching.own_passage(statement.element)
         for fact in statement.facts:
             is_medicine = fact.type.startswith("Medication")
+            if is_medicine:
+                rows = [passage] if passage else matching.named_passages(statement.element, concept_name(fact.concept))
+                fact.resource = mark_continued(fact.resource, rows)
+                self._placeholder_doses.add(fact, rows)
             if len(statement.facts) == 1:
                 _name_bare_code(fact, passage or matching.remaining_passage(statement.element))
                 if passage and len(passage.text) <= PASSAGE_CHARACTERS_MAX:

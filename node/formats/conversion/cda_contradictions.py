@@ -4,20 +4,23 @@ The comparisons know English, and mark only what cannot be read in another way.
 """
 
 import re
+from collections import defaultdict
 from decimal import Decimal
 
 from node.formats.conversion.cda_dosage import has_only_unread_values
 from node.formats.conversion.cda_passages import Passage, name_stem
 from node.formats.conversion.cda_values import preserve_sensitive_topics
 from node.formats.conversion.datatypes import (
+    add_mark,
     build_hl7_concept,
     concept_key,
     concept_name,
     drop_empty,
     mark_contradiction,
 )
-from node.formats.conversion.facts import Json
+from node.formats.conversion.facts import ENDED_STATUSES, ClinicalFact, Json
 from node.formats.conversion.placeholders import is_no_known_allergy, is_placeholder, names_substance
+from node.formats.fhir.extensions import CONTINUED
 
 PASSAGE_CHARACTERS_MAX = 2000
 _MICROGRAMS = {
@@ -51,6 +54,7 @@ _ALLERGEN_HEADING = re.compile(r"(allerg(y|en)|substance|agent)( name)?|name", r
 _REACTION_HEADING = re.compile(r"(adverse )?reaction(s|\(s\))?", re.IGNORECASE)
 _STATUS_HEADING = re.compile(r"(\w{1,20} )?status", re.IGNORECASE)
 _NOT_GIVEN = ("refused", "declined", "cancelled", "canceled", "not given", "not administered", "not done")
+_CONTINUED = ("continue", "continued", "continue taking", "unchanged")
 _STOPPED = ("stopped", "discontinued")
 _DENIAL = re.compile(r"\b(no|not|none|non|never|den(y|ies|ied)|negative|ruled|refuted|without|tolerat\w+)\b")
 
@@ -108,9 +112,51 @@ def complete_stop(resource: Json, passage: Passage) -> Json:
     return resource | {"status": "stopped"} if is_stopped and resource["status"] == "completed" else resource
 
 
+def mark_continued(resource: Json, passages: list[Passage]) -> Json:
+    """Mark a medicine whose row has that status, so that a chart does not call it new for its start."""
+    is_continued = any(each.cell_under(_STATUS_HEADING).casefold() in _CONTINUED for each in passages)
+    if is_continued and resource["status"] not in ENDED_STATUSES:
+        return add_mark(resource, {"url": CONTINUED, "valueBoolean": True}, "Listed as continued.")
+    return resource
+
+
+class PlaceholderDoses:
+    """Finds a coded dose that is impossible for several tablets of a document. It says nothing about the rest."""
+
+    def __init__(self) -> None:
+        """Begin without medicines."""
+        self._unconfirmed = defaultdict[Decimal, list[ClinicalFact]](list)
+        self._impossible_for = defaultdict[Decimal, set[str]](set)
+
+    def add(self, medicine: ClinicalFact, passages: list[Passage]) -> None:
+        """Note a medicine's coded dose, unless a text confirms it. Call this before ``check_medicine``."""
+        dosage = medicine.resource.get(_dosage_element(medicine.resource), [{}])[0]
+        dose = dosage.get("doseAndRate", [{}])[0].get("doseQuantity", {})
+        name = concept_name(medicine.concept)
+        texts = (dosage.get("text", ""), *(each.text for each in passages))
+        words = " | ".join(each[:PASSAGE_CHARACTERS_MAX] for each in texts)
+        for mass in _read_masses(f"{dose.get('value')} {dose.get('unit')}") - _read_masses(words):
+            self._unconfirmed[mass].append(medicine)
+            if _is_too_small(dose, name, words):
+                self._impossible_for[mass].add(name)
+
+    def remove(self) -> None:
+        """Take such a dose from the medicines that still have it."""
+        placeholders = (mass for mass, names in self._impossible_for.items() if len(names) > 1)
+        for medicine in (each for mass in placeholders for each in self._unconfirmed[mass]):
+            dosage = medicine.resource.get(_dosage_element(medicine.resource), [{}])[0]
+            if dosage.pop("doseAndRate", None):
+                detail = "the same coded dose is impossible for other medicines, and is left out."
+                medicine.resource = mark_contradiction(drop_empty(medicine.resource), "dose", detail)
+
+
+def _dosage_element(medicine: Json) -> str:
+    return "dosage" if medicine["resourceType"] == "MedicationStatement" else "dosageInstruction"
+
+
 def check_medicine(resource: Json, passage: Passage) -> Json:
     """Return a medicine with its passage as directions, unless it has some, and without what that contradicts."""
-    element = "dosage" if resource["resourceType"] == "MedicationStatement" else "dosageInstruction"
+    element = _dosage_element(resource)
     dosage = dict(resource.get(element, [{}])[0])
     name = concept_name(resource["medicationCodeableConcept"])
     dose = dosage.get("doseAndRate", [{}])[0].get("doseQuantity", {})

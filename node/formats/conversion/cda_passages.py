@@ -160,6 +160,10 @@ class PassageMatching:
         found = self._matches[statement]
         return found[0] if len(found) == 1 and self._claims[found[0]] == 1 else None
 
+    def named_passages(self, statement: Element, name: str) -> list[Passage]:
+        """Return those of a statement's passages that have exactly its name. Several tables may list it."""
+        return [each for each in self._matches[statement] if name in each.cells]
+
     def remaining_passage(self, statement: Element) -> Passage | None:
         """Return the only row or item that can be about a statement which has no passage by link, name or code."""
         return self._remaining.get(statement)

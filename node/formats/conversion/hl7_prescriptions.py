@@ -14,6 +14,7 @@ from node.formats.conversion.datatypes import (
     require_concept,
     with_medicine_category,
 )
+from node.formats.conversion.excerpts import build_excerpt
 from node.formats.conversion.facts import (
     ENDED_STATUSES,
     UNKNOWN_ORDER,
@@ -29,6 +30,7 @@ from node.formats.conversion.hl7_values import (
     group_segments,
 )
 from node.formats.conversion.stays import is_in_hospital, refer_to_stay
+from node.formats.fhir.extensions import ORDER
 
 _ORDER_CONTROLS = {
     **dict.fromkeys(("DC", "OD", "DR", "RP", "RQ", "RU"), "stopped"),
@@ -76,6 +78,7 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
         if not any(each[0].text(2) for each in groups) and (change := _read_status_change(control)):
             found.status_changes.append(change)
             found.gaps.append(UNKNOWN_ORDER)
+            found.facts += _quote_halt(control, change, segments[0].time(7))
             continue
         if control.name and not groups:
             found.add_gap("an order has no RXE segment", "MedicationRequest")
@@ -89,6 +92,26 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
                 fact.inherits_labels = has_private_indication
                 found.facts.append(fact)
                 _add_status_change(fact, control, found)
+
+
+def _quote_halt(control: Hl7Segment, change: OrderEvent, sent: Hl7Time) -> list[ClinicalFact]:
+    """Return the day and reason of a stop or hold without an RXE, if it states one.
+
+    They are an excerpt with the labels of their own message, which the prescription does not have.
+    """
+    reasons = [*filter(None, (_describe_reason(control, change.status), *control.comments))]
+    if change.status not in _HALTS or not (reasons or control.time(15, 9).value):
+        return []
+    event = _HALTS[change.status]
+    number = change.placer or change.filler
+    day = _read_stop_time(control, sent).value[:10]
+    when = f"Day of the {event}: {day}" if day else _describe_report_day(change.status, sent)
+    title = {"text": f"{event.capitalize()} of medication order {number}"}
+    excerpt = build_excerpt("order-status", title, ("medication",), "\n".join(filter(None, (when, *reasons))), sent)
+    parts = [{"url": "number", "valueString": number}, {"url": "status", "valueCode": change.status}]
+    if number:
+        excerpt.resource["extension"] = [{"url": ORDER, "extension": parts}]
+    return [excerpt]
 
 
 def _add_status_change(fact: ClinicalFact, control: Hl7Segment, found: Conversion) -> None:
@@ -138,7 +161,9 @@ def _map_prescription(
     order = group[0]
     drug = require_concept(group[0].concept(2))
     status = _ORDER_CONTROLS.get(control.code(1)) or _ORDER_STATUSES.get(control.code(5), "")
-    stop = _read_stop_time(control, sent) if status in ("stopped", "cancelled") else Hl7Time()
+    has_stop_time = status in ("stopped", "cancelled") and bool(control.time(15, 9).value)
+    stop = _read_stop_time(control, sent) if has_stop_time else Hl7Time()
+    reported = _describe_report_day(status, sent) if has_stop_time and not stop.value else ""
     comments = (comment for each in (control, *group) if each.name != "OBX" for comment in each.comments)
     parts = (
         f"Contains {concept_name(each.concept(2))}: {each.value(3)} {each.unit(4)}"
@@ -154,7 +179,7 @@ def _map_prescription(
         "authoredOn": control.time(15, 9).value,
         "reasonCode": order.concepts(27),
         "dosageInstruction": [_read_dosage(group, control, stop)],
-        "note": build_notes((_describe_reason(control, status), *parts, *comments)),
+        "note": build_notes((_describe_reason(control, status), reported, *parts, *comments)),
     }
     # The placer's number comes first here: a new order has no filler's number yet, but its discontinuation has.
     number = control.value(2) or control.value(3)
@@ -168,8 +193,17 @@ def _map_prescription(
 def _read_stop_time(control: Hl7Segment, sent: Hl7Time) -> Hl7Time:
     """Return when an order was stopped. A time long before the message may be that of the order itself."""
     times = (control.time(15), control.time(9))
-    recent = (each for each in times if each.value and sent.value and sent.seconds - each.seconds <= _STOP_DELAY_MAX_S)
+    recent = (each for each in times if each.value and sent.value and _is_recent(each, sent))
     return max(recent, key=lambda each: each.seconds, default=Hl7Time())
+
+
+def _is_recent(time: Hl7Time, sent: Hl7Time) -> bool:
+    # A bare day counts from midnight. It still fits a message of that evening.
+    return time.value == sent.value[:10] or sent.seconds - time.seconds <= _STOP_DELAY_MAX_S
+
+
+def _describe_report_day(status: str, sent: Hl7Time) -> str:
+    return sent.value and f"The {_HALTS[status]} was reported on {sent.value[:10]}"
 
 
 def _describe_reason(control: Hl7Segment, status: str) -> str:

@@ -72,6 +72,7 @@ export default {
   'chart.stillTaken': { one: 'zuletzt vor {count} Jahr verordnet: noch eingenommen?', other: 'zuletzt vor {count} Jahren verordnet: noch eingenommen?' },
   'chart.onHold': 'pausiert',
   'chart.markedAt': 'als {status} vermerkt am {day} ({hospital})',
+  'chart.markedUndated': 'als {status} vermerkt ({hospital})',
   'chart.activeYetEnded': 'als aktiv vermerkt, aber beendet am {day}',
   'chart.endInWords': 'Ende: {text}',
   'chart.neverClosed': 'vor langer Zeit erfasst und nie abgeschlossen',

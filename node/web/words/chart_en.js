@@ -72,6 +72,7 @@ export default {
   'chart.stillTaken': { one: 'last prescribed {count} year ago: still taken?', other: 'last prescribed {count} years ago: still taken?' },
   'chart.onHold': 'on hold',
   'chart.markedAt': 'marked {status} {day} at {hospital}',
+  'chart.markedUndated': 'marked {status} at {hospital}',
   'chart.activeYetEnded': 'marked active, yet ended {day}',
   'chart.endInWords': 'end: {text}',
   'chart.neverClosed': 'recorded long ago and never closed',

@@ -110,3 +110,20 @@ def test_a_bare_standard_code_has_the_name_that_another_entry_gives_it(system, n
     bare = f'<observation><value code="386661006" codeSystem="{system}"/></observation>'
 
     assert first_resource("11450-4", bare, bare.replace("/>", ' displayName="Fever"/>'))["code"].get("text") == name
+
+
+@pytest.mark.parametrize(("tablets", "text", "is_kept"), [("AB", "", False), ("AB", "1 mg", True), ("A", "", True)])
+def test_a_dose_that_is_impossible_for_two_tablets_counts_only_where_a_text_confirms_it(tablets, text, is_kept):
+    dose = '<doseQuantity value="1" unit="mg"/>'
+    others = (cda_medicine(f"{each} 500 MG TABLET", dose) for each in tablets)
+
+    found = first_resource("10160-0", cda_medicine("C 10 GM VIAL", f"<text>{text} daily</text>{dose}"), *others)
+
+    assert ("doseAndRate" in found["dosage"][0]) == is_kept
+
+
+@pytest.mark.parametrize(("status", "is_marked"), [("Continue", True), ("Do not continue", False)])
+def test_a_medicine_whose_row_says_continue_is_marked(status, is_marked):
+    found = first_resource("10160-0", table("Ramipril", "Status", status), cda_medicine("Ramipril"))
+
+    assert ("urn:caretrace:continued" in str(found)) == is_marked

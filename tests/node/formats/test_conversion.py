@@ -69,7 +69,14 @@ def test_an_order_says_why_it_changed_and_when_it_stopped(control, day, planned_
     (found,) = convert(hl7_message("RDE^O11", *segments, sent="20260305090100"))
 
     assert found["dosageInstruction"][0]["timing"]["repeat"]["boundsPeriod"].get("end", "")[:10] == end
-    assert found["note"] == [{"text": f"Reason for the {event}: Bleeding"}]
+    reported = ["The stop was reported on 2026-03-05"] if day == "01" else []
+    assert [each["text"] for each in found["note"]] == [f"Reason for the {event}: Bleeding", *reported]
+
+
+def test_a_stop_with_a_bare_day_keeps_it_in_a_message_of_that_evening():
+    (found,) = convert(hl7_message("RDE^O11", "ORC|DC|7|||||||20260305", "RXE||^Heparin", sent="20260305210000"))
+
+    assert found["dosageInstruction"][0]["timing"]["repeat"]["boundsPeriod"] == {"end": "2026-03-05"}
 
 
 def test_medicines_that_share_an_id_stay_different_drugs():

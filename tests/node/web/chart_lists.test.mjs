@@ -211,3 +211,24 @@ test('a medicine that is stopped and ordered again has changed only if its dose 
   assert.doesNotMatch(await after('5 mg'), /Changed/);
   assert.match(await after('10 mg'), /Changed/);
 });
+
+test('a continued medicine is not new for the day of its prescription', async () => {
+  const dosageInstruction = [{ timing: { repeat: { boundsPeriod: { start: '2026-12-12' } } } }];
+  const textWith = async (extension) => (await seen([STAY, listed('Ramipril', DISCHARGE, { dosageInstruction, extension })].map(north))).text;
+  assert.match(await textWith([]), /New/);
+  assert.doesNotMatch(await textWith([{ url: 'urn:caretrace:continued', valueBoolean: true }]), /New/);
+});
+
+test('the reason of a stop that names only its order stands with that medicine', async () => {
+  const extension = [{ url: 'urn:caretrace:order', extension: [{ url: 'number', valueString: '7' }, { url: 'status', valueCode: 'stopped' }] }];
+  const order = (name, value) => medicine(name, { status: 'stopped', authoredOn: DISCHARGE, identifier: [{ value }] });
+  const { text } = await seen([north(order('Heparin', '7')), north(order('Insulin', '8')), south(order('Ramipril', '7')), north(excerpt('order-status', 'Bleeding', DISCHARGE, { extension }))]);
+  assert.match(text, /Heparin((?!Insulin|Ramipril).)*Bleeding/);
+  assert.equal(text.match(/Bleeding/g).length, 1);
+});
+
+test('a converted report that was replaced is not counted as an error', async () => {
+  const report = { resourceType: 'DiagnosticReport', status: 'entered-in-error', code: { text: 'CT chest' } };
+  assert.match((await seen([north(report)])).text, /entered in error/);
+  assert.doesNotMatch((await seen([north({ ...report, meta: { tag: coded('hl7v2', 'urn:caretrace:derived').coding } })])).text, /entered in error/);
+});

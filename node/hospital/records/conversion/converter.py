@@ -94,9 +94,16 @@ class RecordConverter:
                 and not (again or self._components.fact_store.is_erased(newest))
             ):
                 return row
-            for each in waiting:
+            outdated = list[bytes]()
+            for place, each in enumerate(waiting):
                 cache = ConversionCache(parsed if each == first else None, self._components.held.conversion_settings)
                 waiting += await self._convert_one(entry.patient, each, cache) - {*waiting}
+                if cache.has_replaced_order_events:
+                    outdated = waiting[:place]
+            # These were planned with an earlier release's events, in which a stop looks like a prescription.
+            for each in outdated:
+                cache = ConversionCache(None, self._components.held.conversion_settings)
+                await self._convert_one(entry.patient, each, cache)
             # Only now, so that an interruption leaves none of the others behind.
             for each in reversed(waiting[1:]):
                 await in_thread(self._mark_done, each)

@@ -24,14 +24,22 @@ def digest_order_numbers(event: OrderEvent, sender: str) -> OrderEvent:
     return event._replace(placer=placer, filler=filler, product=product)
 
 
-def encode_order_event(event: OrderEvent) -> str:
-    """Return the ``value`` of a statement in an order's history."""
+def encode_order_event(event: OrderEvent, *, is_change: bool) -> str:
+    """Return the ``value`` of a statement in an order's history.
+
+    Release 0.8.1 takes each status with a product for a change, and gives it to the order's other products.
+    So any other status is stored behind its product, and that release reads a mere prescription.
+    """
+    if event.status and event.product and not is_change:
+        event = event._replace(status="", product=f"{event.product} {event.status}")
     return msgspec.json.encode(event).decode()
 
 
 def decode_order_event(statement: SourceFactStatement) -> OrderEvent:
     """Return what a statement in an order's history says."""
-    return msgspec.json.decode(statement.value, type=OrderEvent)
+    event = msgspec.json.decode(statement.value, type=OrderEvent)
+    product, _, status = event.product.partition(" ")
+    return event._replace(status=status or event.status, product=product)
 
 
 def _is_same_order(one: OrderEvent, other: OrderEvent) -> bool:
@@ -80,6 +88,12 @@ class OrderHistory:
         # After a hold under another name, one medicine has two prescriptions until they end.
         statuses = (each.status for each in self._events_of(event).values() if each.product == event.product)
         return target == event.product or (target is not None and any(each in ENDED_STATUSES for each in statuses))
+
+    def is_ambiguous(self, change: SourceFactStatement) -> bool:
+        """Tell whether a status with a product may be meant for any of several earlier products."""
+        events = self._events_of(self._events[change])
+        earlier = {its.product for each, its in events.items() if each.rank < change.rank and not its.status}
+        return len(earlier) > 1 and self._find_target(change) is None
 
     def apply_status_changes(self, status: str, prescription: SourceFactStatement) -> str:
         """Return a prescription's status after the later changes. An ended order stays ended.

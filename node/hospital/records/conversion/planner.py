@@ -175,6 +175,7 @@ class ConversionPlanner:
         self._earlier_gaps = {each.why for each in self._plan.converted.gaps}
         self._revised = dict[ClinicalFact, Json]()
         self._earlier_lists = set[SourceFactStatement]()
+        self._earlier_order_events = set[SourceFactStatement]()
         self._order_statuses = dict[ClinicalFact, str]()
         self._explained_products = set[OrderEvent]()
         self._histories = dict[str, ClinicalFactHistory]()
@@ -354,6 +355,8 @@ class ConversionPlanner:
             if name.startswith(LIST_HISTORY):
                 self._earlier_lists.update(each for each in history.statements if each.original in self._versions)
             for place, each in enumerate(history.statements):
+                if name.startswith(ORDER_HISTORY) and each.original == self._newest and each.is_current:
+                    self._earlier_order_events.add(each)
                 # An erasure must bring back neither a corrected value nor a stopped or omitted medicine.
                 stays = self._is_erased and (is_order or each.stage >= ClinicalFactStatus.FINAL)
                 if each.original in self._versions and not stays:
@@ -597,13 +600,16 @@ class ConversionPlanner:
     def _enter_orders(self, conversions: Iterable[Conversion], scope: str) -> None:
         """Give prescriptions the status that other messages have set. A status change without one is a gap."""
         entered = [
-            (fact, *self._enter_order_event(each, event, _digest_sender(each, scope)))
+            (fact, *self._enter_order_event(each, event, _digest_sender(each, scope), fact))
             for each in conversions
             for fact, event in (
                 *((fact, fact.order) for fact in each.facts if fact.order),
                 *((None, change) for change in each.status_changes),
             )
         ]
+        events = {statement for _, statement, histories in entered if histories}
+        if events and self._earlier_order_events and events != self._earlier_order_events:
+            self._cache.has_replaced_order_events = True
         gaps = set[ConversionGap]()
         orders = dict[tuple[str, ...], OrderHistory]()
         for fact, statement, histories in entered:
@@ -617,6 +623,9 @@ class ConversionPlanner:
             elif histories and event.product:
                 if order.is_explained(statement):
                     self._explained_products.add(event._replace(status=""))
+                elif order.is_ambiguous(statement):
+                    # Release 0.8.1 stopped them all, without a gap. They must not become active without one.
+                    self._earlier_gaps.add(_OTHER_PRODUCT)
             elif not (event.product or order.find_prescriptions(event)):
                 gaps.add(UNKNOWN_ORDER)
         self._plan.converted.gaps += gaps
@@ -627,7 +636,7 @@ class ConversionPlanner:
                 self._convert_again(order.find_affected_originals(event))
 
     def _enter_order_event(
-        self, conversion: Conversion, event: OrderEvent, sender: str
+        self, conversion: Conversion, event: OrderEvent, sender: str, fact: ClinicalFact | None
     ) -> tuple[SourceFactStatement, list[ClinicalFactHistory]]:
         event = digest_order_numbers(event, sender)
         if event.filler and not (event.placer or event.product):
@@ -635,7 +644,8 @@ class ConversionPlanner:
             order = OrderHistory(self._open_history(ORDER_HISTORY + event.filler, sender).statements)
             if len(placers := {each.placer for each in order.find_prescriptions(event)} - {""}) == 1:
                 event = event._replace(placer=placers.pop())
-        statement = self._build_event(conversion, encode_order_event(event))
+        is_change = fact is None and event.status == "stopped"
+        statement = self._build_event(conversion, encode_order_event(event, is_change=is_change))
         histories = [self._open_history(ORDER_HISTORY + each, sender) for each in (event.placer, event.filler) if each]
         for history in histories:
             _add_statement(history, statement)

@@ -1,7 +1,7 @@
 // What happened at a stay: why the patient was there, its letter, and what became of the medicines.
 import { words } from '../../words/words.js';
 import { isBefore } from './dates.js';
-import { excerptOf, originalOf } from './derived.js';
+import { excerptOf, extensionsOf, originalOf } from './derived.js';
 import { dosagesIn, regimenOf } from './dosage.js';
 import { grouped, inOrderOfAge, isRefuted, isWithdrawn, line, list, named, relating, string, unique } from './entries.js';
 import { stoppedBy } from './medicines.js';
@@ -79,7 +79,8 @@ function medicineChanges(stay, medicines) {
     const replaced = earlier.filter((each) => !after.some((other) => areSame(each, other)));
     if (replaced.length) return [changeOf('changed', medicine, replaced)];
     // Without a start or an earlier list, it may have been taken for years.
-    const isNew = medicine.start.when ? !isBefore(medicine.start, stay) : before.length > 0;
+    const hasStart = medicine.start.when && !extensionsOf(medicine.resource, 'continued').length;
+    const isNew = hasStart ? !isBefore(medicine.start, stay) : before.length > 0;
     return isNew ? [changeOf('new', medicine)] : [];
   });
   const gone = before.filter((each) => !relatedAfter(each).length);

@@ -62,9 +62,11 @@ export function problems(entries, stays, find, now) {
 /** What another entry says against a current problem; else empty. An end before the problem came back is only history. */
 function conflictWords(entry, other) {
   const end = abated(other) || other.when;
-  if (isRefuted(other)) return aboutOther(entry, other, words('chart.refutedAt', dayAndHospital(other)));
+  if (isRefuted(other)) return aboutOther(entry, other, words('chart.refutedAt', dayAndHospital(other, other.resource.recordedDate ?? '')));
   if (isOver(entry) || !isOver(other) || (other.hospital === entry.hospital && isBefore(dated(end, entry.now), entry))) return '';
-  return aboutOther(entry, other, words('chart.markedAt', { status: words(`chart.${endOf(other)}`), ...dayAndHospital(other, end) }));
+  // An entry may have no other date than its onset.
+  const isDated = abated(other) || day(end) !== started(other);
+  return aboutOther(entry, other, words(isDated ? 'chart.markedAt' : 'chart.markedUndated', { status: words(`chart.${endOf(other)}`), ...dayAndHospital(other, end) }));
 }
 
 /** Nobody says whether it goes on: it may be a sepsis, or a diabetes. */

@@ -14,12 +14,13 @@ import { words } from '../../words/words.js';
 import { alerts } from './alerts.js';
 import { allergies } from './allergies.js';
 import { entriesOf } from './contents.js';
-import { excerptOf, isConvertedMessage, newestLists, originalOf } from './derived.js';
+import { excerptOf, isConvertedMessage, isDerived, newestLists, originalOf } from './derived.js';
 import { dayWords, finder, grouped, isWithdrawn, list, Section, string, unique } from './entries.js';
 import { describeStay } from './last_stay.js';
 import { medicines, readMedicines } from './medicines.js';
 import { narrativesOf } from './narratives.js';
 import { notes } from './notes.js';
+import { withOrderNotes } from './order_notes.js';
 import { passages } from './passages.js';
 import { problems } from './problems.js';
 import { devices, immunisations, procedures } from './procedures.js';
@@ -32,7 +33,9 @@ const OTHERS = [
   ['chart.left.files', /^$/], ['chart.left.others', /./],
 ];
 const DOCUMENTS = /^(Binary|Bundle|Composition|DocumentReference|List|Media|)$/;
-const isSource = (entry) => isConvertedMessage(entry) || Boolean(excerptOf(entry));
+// A converted report only lists its results, and is also withdrawn when a fuller one replaces it. A wrong result is counted itself.
+const isFormerReport = (entry) => entry.type === 'DiagnosticReport' && isWithdrawn(entry) && isDerived(entry.resource);
+const isSource = (entry) => isConvertedMessage(entry) || Boolean(excerptOf(entry)) || isFormerReport(entry);
 
 /**
  * Summarise records, each `{record, hospital, resource}`; a file of plain text has `text` instead of a resource.
@@ -48,7 +51,8 @@ export function summarise(records, now) {
   const valid = all.filter((entry) => !isWithdrawn(entry));
   const stays = staysOf(inSection('stays'));
   const lists = newestLists(valid.filter((entry) => SECTIONS.medicines.types.includes(entry.type) || excerptOf(entry) === 'medicines'));
-  const allMedicines = readMedicines(inSection('medicines'), lists, stays, find);
+  const { noted, quoted } = withOrderNotes(inSection('medicines'), valid);
+  const allMedicines = readMedicines(noted, lists, stays, find);
   const observations = of('Observation').filter((entry) => !stays.some((stay) => isDispositionOf(entry, stay, find)));
   const sections = [
     alerts(inSection('alerts')), allergies(inSection('allergies')), medicines(allMedicines, find, now),
@@ -57,7 +61,6 @@ export function summarise(records, now) {
   ];
   // The excerpt of an open document, or one that a section shows, would only be repeated by a note.
   const shown = new Set(records.map(({ record }) => record));
-  const quoted = new Set();
   for (const section of sections) {
     const ofOriginals = passages(section.id, valid);
     const { inSight, folded } = narrativesOf(section.id, valid, ofOriginals.flatMap((each) => each.records));
@@ -67,7 +70,7 @@ export function summarise(records, now) {
   }
   const isNote = (entry) => !excerptOf(entry) || !(LIST_SECTIONS.includes(excerptOf(entry)) || shown.has(originalOf(entry)) || quoted.has(entry.record));
   const letters = notes([...inSection('notes').filter(isNote), ...of('').filter((entry) => entry.text && !isConvertedMessage(entry)),
-    ...reports.filter((entry) => isWithdrawn(entry) || list(entry.resource.presentedForm).length)], find);
+    ...reports.filter((entry) => (isWithdrawn(entry) && !isFormerReport(entry)) || list(entry.resource.presentedForm).length)], find);
   sections.push(letters);
   const handled = new Set(sections.flatMap(({ lines, leftOut }) => [...lines, ...leftOut]).flatMap((each) => each.records));
   for (const entry of all.filter(({ record }) => !handled.has(record))) {

@@ -1,9 +1,14 @@
 """A later message takes back or changes what an earlier one said, in whichever order they arrive."""
 
+import json
+
 import pytest
 
 from caretrace.protocol.ids import IdKind
+from node.formats.conversion import hl7_prescriptions
 from node.formats.hl7v2.content import reports_wrong_patient
+from node.hospital.records.conversion.order_status import OrderHistory
+from node.hospital.records.store.derivation_table import ORDER_HISTORY, DerivationTable
 from tests.support.clinical_files import hl7_message
 from tests.support.converting_town import converting_town
 
@@ -105,14 +110,74 @@ async def test_a_cancelled_visit_takes_its_reason_with_it(town, order):
     ],
 )
 async def test_a_change_or_stop_is_for_the_product_that_it_names_or_else_the_only_one(town, messages, expected, order):
-    for hour, message in [*enumerate(messages, 10)][::order]:
+    await send_orders(town, [*enumerate(messages, 10)][::order])
+
+    assert await product_statuses(town) == expected
+
+
+async def send_orders(town, messages):
+    for hour, message in messages:
         control, products = message.split()
         await town.ingest(at(hour, "RDE^O11", *(f"ORC|{control}|7\rRXE||^{each}|5||mg" for each in products)))
 
-    found, gaps = await town.resources("MedicationRequest")
 
+async def product_statuses(town):
+    found, gaps = await town.resources("MedicationRequest")
     statuses = sorted(f"{each['medicationCodeableConcept']['text']} {each['status']}" for each in found)
-    assert statuses + ["gap"] * len(gaps) == expected
+    return [*statuses, "gap"] if gaps else statuses
+
+
+@pytest.mark.parametrize(
+    ("stored", "later", "expected"),
+    [
+        (["NW A", "XO B", "DC A"], "XO C", ["A stopped", "B stopped", "C active"]),
+        (["NW A", "XO B", "DC A", "XO C"], "HD C", ["A stopped", "B stopped", "C on-hold"]),
+        (["NW AB", "XO C"], "HD C", ["A active", "B active", "C on-hold", "gap"]),
+    ],
+)
+async def test_the_order_events_of_release_0_8_1_revive_no_product_silently(town, monkeypatch, stored, later, expected):
+    def add_only_changes(fact, control, found):
+        if control.code(1) == "XO":
+            found.status_changes.append(fact.order._replace(status="stopped"))
+
+    with monkeypatch.context() as old:
+        old.setattr(hl7_prescriptions, "_add_status_change", add_only_changes)
+        old.setattr(OrderHistory, "is_explained", lambda *_: True)
+        await send_orders(town, enumerate(stored, 10))
+
+    await send_orders(town, [(20, later)])
+
+    assert await product_statuses(town) == expected
+
+
+async def test_only_a_change_is_stored_with_a_status_that_release_0_8_1_gives_to_other_products(town, monkeypatch):
+    statuses = set()
+    store = DerivationTable.store_history
+
+    def note_statuses(table, *histories):
+        orders = (each for each in histories if each.name.startswith(ORDER_HISTORY))
+        statuses.update(json.loads(one.value)[2] for each in orders for one in each.statements)
+        store(table, *histories)
+
+    monkeypatch.setattr(DerivationTable, "store_history", note_statuses)
+
+    await send_orders(town, enumerate(["NW AB", "HD A", "RL A", "DC A"], 10))
+    assert statuses == {""}
+    await send_orders(town, [(20, "XO B")])
+    assert statuses == {"", "stopped"}
+
+
+async def test_another_hospital_reads_the_day_and_reason_of_a_stop_without_an_rxe(town):
+    await send_orders(town, [(10, "NW A")])
+    await town.ingest(at(11, "RDE^O11", "ORC|DC|7|||||||202603011055|||||||^Bleeding"))
+
+    (excerpt,), _ = await town.resources(
+        "DocumentReference", filters={"category": "urn:caretrace:excerpt|order-status"}
+    )
+
+    text = (await town.town.gateway.send("ito", "GET", f"/Binary/{excerpt['id']}")).text
+    assert text == "Day of the stop: 2026-03-01\nReason for the stop: Bleeding"
+    assert await product_statuses(town) == ["A stopped"]
 
 
 async def test_the_discharge_disposition_outlasts_an_update_but_not_a_cancelled_discharge(town):
