@@ -27,6 +27,8 @@ from node.formats.text_extraction import PDF
 
 TEXT_TYPES = ("TX", "FT")
 _TEST_FIELDS = {"OBR": 4, "OBX": 3}
+_ORDER_KEY_LENGTH = 5
+"""A report's key begins with its order's number, test and time, and its parent's test and sub-id."""
 _ADDENDUM = re.compile(r"\W{0,80}(addendum|nachtrag)\b", re.IGNORECASE)
 _CODED_TYPES = ("CE", "CWE", "CNE", "CF")
 _PLAIN_TYPES = (*TEXT_TYPES, "", "ST", "NM", "SN", "ID", "IS", "DT", "DTM", "TS", "TM")
@@ -71,6 +73,11 @@ def map_results(segments: Sequence[Hl7Segment], conversion: Conversion, settings
     visit = find_segment(segments, "PV1").value(19)
     for group in group_segments(segments, "OBR"):
         _OrderMapper(group, conversion, organisms, settings, category).map(visit)
+
+
+def build_pending_report(report: ClinicalFact) -> ClinicalFact:
+    """Return a fact with the key that a report's order has in a message without results."""
+    return ClinicalFact({"resourceType": report.type}, report.key[:_ORDER_KEY_LENGTH])
 
 
 def find_test_labels(segments: Iterable[Hl7Segment], settings: ConversionSettings) -> frozenset[str]:

@@ -35,6 +35,7 @@ from node.formats.conversion.facts import (
     Json,
     OrderEvent,
 )
+from node.formats.conversion.hl7_results import build_pending_report
 from node.formats.conversion.originals import (
     OPT_IN_CATEGORIES,
     assign_fact_ids,
@@ -418,6 +419,7 @@ class ConversionPlanner:
             self._contents[history.name, statement.content] = delivery
             if fact.results and fact.key and fact.has_content and conversion.format == "hl7v2":
                 self._end_partial_reports([names[each] for each in fact.results], statement, sender, taken)
+                self._end_pending_report(conversion, fact, statement, scope)
 
     def _enter_disputes(self, conversion: Conversion, names: dict[ClinicalFact, str], scope: str) -> None:
         """State an excerpt for each disputed result of a message, because other hospitals do not get the message."""
@@ -470,6 +472,17 @@ class ConversionPlanner:
                     _add_statement(history, ending)
             elif may_be_partial and records.issubset(parts) and (fuller := self._table.find_history(name)):
                 self._convert_again(each.original for each in fuller.statements if each.is_current and each.content)
+
+    def _end_pending_report(
+        self, conversion: Conversion, report: ClinicalFact, statement: SourceFactStatement, scope: str
+    ) -> None:
+        """Withdraw the report that has only announced the results of an order. No shared result leads to it."""
+        pending = build_pending_report(report)
+        name = self._name_facts(dataclasses.replace(conversion, facts=[pending]), scope)[pending]
+        if self._chart.named(name):
+            history = self._open_history(name, _digest_sender(conversion, scope))
+            if ending := end_preliminary_report(history.statements, statement):
+                _add_statement(history, ending)
 
     def _is_confirmed(self, history: ClinicalFactHistory, statement: SourceFactStatement) -> bool:
         resolution = resolve_fact_statements((*history.statements, statement))

@@ -127,6 +127,16 @@ async def test_status_u_keeps_the_value_and_a_correction_with_another_time_is_a_
     assert await town.search(RESULT) == ["K 4.1", "K 4.4", "gap"]
 
 
+@pytest.mark.parametrize(("number", "statuses"), [(b"L77", ["final"]), (b"L78", ["final", "registered"])])
+async def test_an_order_is_pending_until_its_own_results_arrive(town, number, statuses):
+    await town.ingest(oru().replace(b"|CH|F", b"|CH|I").replace(b"L77", number))
+    await town.ingest(oru(("K", 4, "F"), hour=13))
+
+    found, gaps = await town.resources("DiagnosticReport")
+
+    assert (sorted(each["status"] for each in found), gaps) == (statuses, [])
+
+
 @slow
 @pytest.mark.parametrize(
     ("messages", "reports"),
