@@ -31,7 +31,7 @@ FACTS = re.compile(
 )
 STATUS_WORDS = {"active": "current", "completed": "done", "final": "", "confirmed": "", "refuted": "ruled out"}
 STATUS_WORDS |= {"recurrence": "came back"}
-STATUS_WORDS |= dict.fromkeys(("unconfirmed", "provisional", "differential"), "suspected")
+STATUS_WORDS |= dict.fromkeys(("unconfirmed", "differential"), "suspected")
 IN_ATTACHED_CDA = {
     ("Epic", "Immunization"): 5 * [("DTaP", "")] + 2 * [("MMR", "")],
     ("Epic", "Observation"): [

@@ -155,8 +155,10 @@ def _name_concept(concept: Json) -> str:
 
 
 def _name_diagnosis(entry: SummaryEntry) -> str:
-    is_suspected = entry.texts("verificationStatus.coding.code") & {"unconfirmed", "provisional", "differential"}
-    return f"{entry.title} (suspected, not confirmed)" if is_suspected else entry.title
+    statuses = entry.texts("verificationStatus.coding.code")
+    if statuses & {"unconfirmed", "differential"}:
+        return f"{entry.title} (suspected, not confirmed)"
+    return f"{entry.title} (provisional)" if "provisional" in statuses else entry.title
 
 
 def _is_only_of_stays(row: SummaryRow, stays: Sequence[SummaryEntry]) -> bool:

@@ -76,6 +76,7 @@ export default {
   'chart.activeYetEnded': 'marked active, yet ended {day}',
   'chart.endInWords': 'end: {text}',
   'chart.neverClosed': 'recorded long ago and never closed',
+  'chart.provisional': 'provisional',
   'chart.suspected': 'suspected, not confirmed',
   'chart.flag.HH': 'critically high',
   'chart.flag.LL': 'critically low',

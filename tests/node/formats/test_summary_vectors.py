@@ -55,11 +55,14 @@ def test_the_diagnosis_of_a_past_stay_is_an_entry_of_its_own_section():
     assert "Sepsis" in section["text"]["div"]
 
 
-def test_a_stay_names_a_working_diagnosis_as_suspected():
-    suspected = {"verificationStatus": {"coding": [{"code": "provisional"}]}}
+@pytest.mark.parametrize(
+    ("status", "said"), [("provisional", "provisional"), ("differential", "suspected, not confirmed")]
+)
+def test_a_stay_says_how_sure_its_diagnosis_is(status, said):
+    suspected = {"verificationStatus": {"coding": [{"code": status}]}}
     records = [each | {"resource": each["resource"] | suspected} for each in records_of("the diagnosis of a past stay")]
 
-    assert "Sepsis (suspected, not confirmed)" in summarise(records)["46240-8"]["text"]["div"]
+    assert f"Sepsis ({said})" in summarise(records)["46240-8"]["text"]["div"]
 
 
 @pytest.mark.parametrize(("categories", "count"), [(["medication"], 1), ([], 1), (["food"], 2)])

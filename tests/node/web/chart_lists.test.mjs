@@ -189,6 +189,13 @@ test('the texts of an imaging report are one line in its order, with the gravest
   assert.deepEqual(lines.map((each) => [each.title, each.value, each.mark]), [['CT head', 'Technique: Plain\nFindings: Dense crescent\nImpression: Hematoma', 'danger']]);
 });
 
+test('the reason for an admission is provisional, and no suspicion', async () => {
+  const fall = { resourceType: 'Condition', code: { text: 'Fall' }, verificationStatus: coded('provisional'), encounter: VISIT };
+  const { text } = await seen([STAY, fall].map(north));
+  assert.match(text, /Fall \(provisional\).*Fall.*provisional/);
+  assert.doesNotMatch(text, /suspected/);
+});
+
 test('the start of a medicine does not read as its stop, nor the stop as its order', async () => {
   const order = (status, end) => north(medicine('Heparin', { status, authoredOn: DISCHARGE, dosageInstruction: [{ text: '5000 units', timing: { repeat: { boundsPeriod: { start: '2026-12-10', ...end } } } }] }));
   assert.match((await seen([order('on-hold')])).text, /start date 10 Dec/);

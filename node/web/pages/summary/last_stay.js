@@ -6,7 +6,7 @@ import { dosagesIn, regimenOf } from './dosage.js';
 import { grouped, inOrderOfAge, isRefuted, isWithdrawn, line, list, named, relating, string, unique } from './entries.js';
 import { stoppedBy } from './medicines.js';
 import { written } from './notes.js';
-import { isSuspected } from './problems.js';
+import { certaintyOf } from './problems.js';
 import { dispositionOf, namesStay, stayDates, stayTitle } from './stays.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
@@ -92,7 +92,7 @@ function medicineChanges(stay, medicines) {
 }
 
 /** @type {(diagnosis: Entry) => string} */
-const diagnosisName = (diagnosis) => named(diagnosis.resource.code) + (isSuspected(diagnosis) ? ` (${words('chart.suspected')})` : '');
+const diagnosisName = (diagnosis) => named(diagnosis.resource.code) + (certaintyOf(diagnosis) ? ` (${certaintyOf(diagnosis)})` : '');
 
 /** @type {(stay: Entry, entries: Entry[], find: import('./stays.js').Find) => string[]} Why the patient was there. */
 export function reasonsOf(stay, entries, find) {

@@ -33,10 +33,16 @@ export function endOf({ resource, now }) {
 }
 
 const isOver = (entry) => ['resolved', 'inactive'].includes(endOf(entry));
-export const isSuspected = ({ resource }) => hasCode(resource.verificationStatus, 'unconfirmed', 'provisional', 'differential');
+
+/** How sure a diagnosis is. Every admitting diagnosis is provisional, even a fall, so that is no mere suspicion. */
+export function certaintyOf({ resource }) {
+  if (hasCode(resource.verificationStatus, 'unconfirmed', 'differential')) return words('chart.suspected');
+  return hasCode(resource.verificationStatus, 'provisional') ? words('chart.provisional') : '';
+}
+
 const remarksOf = (entry) => unique([
   named(entry.resource.code) ? codedAs(entry.resource.code) : narrativeOf(entry.resource),
-  endOf(entry) && words(`chart.${endOf(entry)}`), isSuspected(entry) && words('chart.suspected'), named(entry.resource.severity),
+  endOf(entry) && words(`chart.${endOf(entry)}`), certaintyOf(entry), named(entry.resource.severity),
   ...list(entry.resource.stage).map((stage) => named(stage?.summary)),
   ...qualifiersOf(entry.resource.code), ...[entry.resource.bodySite].flat().map(named), ...notesOf(entry.resource),
   string(entry.resource.abatementString) && words('chart.endInWords', { text: string(entry.resource.abatementString) }),
@@ -92,7 +98,7 @@ function problemLine(same, related, now) {
     title: newest.title,
     // The day of an entry is not the day on which an illness began.
     value: since || recorded ? words(since ? 'chart.since' : 'chart.recorded', { day: dayWords(since || recorded) }) : undated,
-    stressed: [words('chart.suspected'), words('chart.resolved'), words('chart.inactive'), ...qualifiersOf(newest.resource.code), ...doubts],
+    stressed: [words('chart.suspected'), words('chart.provisional'), words('chart.resolved'), words('chart.inactive'), ...qualifiersOf(newest.resource.code), ...doubts],
     isWarning,
     isAllergy: namesAllergy(newest.resource.code),
     mark: isOrder ? 'danger' : doubts.length ? 'check' : '',
