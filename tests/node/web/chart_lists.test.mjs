@@ -196,6 +196,12 @@ test('the reason for an admission is provisional, and no suspicion', async () =>
   assert.doesNotMatch(text, /suspected/);
 });
 
+test('an impression names its study, also if the report has no other text', async () => {
+  const impression = result('Impression', '19005-8', { id: 'i', valueString: 'No fracture', category: [coded('imaging')] });
+  const report = { resourceType: 'DiagnosticReport', code: { text: 'CT neck' }, result: [{ reference: 'Observation/i' }] };
+  assert.match((await seen([impression, report].map(north))).text, /CT neck Impression: No fracture/);
+});
+
 test('the start of a medicine does not read as its stop, nor the stop as its order', async () => {
   const order = (status, end) => north(medicine('Heparin', { status, authoredOn: DISCHARGE, dosageInstruction: [{ text: '5000 units', timing: { repeat: { boundsPeriod: { start: '2026-12-10', ...end } } } }] }));
   assert.match((await seen([order('on-hold')])).text, /start date 10 Dec/);

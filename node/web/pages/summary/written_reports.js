@@ -39,7 +39,7 @@ export function withWrittenReports(lines, reports, find) {
   for (const report of fullestFirst) {
     const results = list(report.resource.result).map((each) => find(report, each)).filter((each) => each && (isWritten(each) || isWritten(report.resource)));
     const parts = unique(results.map((each) => lineOf.get(each))).filter((each) => shown.has(each));
-    if (parts.length < 2) continue;
+    if (!parts.length) continue;
     for (const part of parts) shown.delete(part);
     shown.add(joinParts(parts, named(report.resource.code) || parts[0].title));
   }
