@@ -306,6 +306,11 @@ function despite({ names }, consent, consents) {
   ];
 }
 
+/** What a delegate has signed outlasts their rights, so the patient must be able to tell it from their own decisions. */
+function decidedBy({ me, names }, { delegate, time: signed }) {
+  return words(delegate === me.did ? 'allowed.byYou' : 'allowed.byDelegate', { who: names.person(delegate).name, day: day(signed) });
+}
+
 /** A consent or an exclusion that is valid, and the way to take it back. `isAsked`: somebody has chosen to stop it, and confirms it here. */
 function card(here, consent, consents, isAsked = false) {
   const { provision, kind, paused_for: paused = [] } = consent;
@@ -333,6 +338,7 @@ function card(here, consent, consents, isAsked = false) {
   else actions.append(...(isAsked ? [sure, keep] : [first]));
   return h('article', { class: 'card stack', 'data-consent': consent.consent },
     h('div', { class: 'tight' }, h('p', {}, sentence(here, consent)), terms(here, consent), span(consent),
+      consent.delegate && h('p', { class: 'soft' }, decidedBy(here, consent)),
       paused.map((did) => h('p', { class: 'paused' }, h('strong', {}, words('moved.paused', { who: here.names.person(did).name })))),
       kind === 'consent' ? despite(here, consent, consents)
         : isToRead(provision) && h('p', { class: 'soft' }, words(consent.emergency ? 'allowed.evenThen' : 'allowed.butThen'))),
