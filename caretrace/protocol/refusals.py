@@ -1239,7 +1239,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
     ),
     "study.not_yours": Refusal(
         "another researcher leads this study",
-        "ask that researcher: caretrace study show",
+        "ask that researcher, or register a new study if they have left: caretrace study show",
         "refused",
     ),
     "study.portion_not_due": Refusal(
