@@ -58,11 +58,11 @@ const READ = {
 };
 
 /** The page "Who read what" after a search for Pia's number. */
-async function logOf(looks, { headers, ...more } = {}) {
+async function logOf(looks, { headers, known = [], ...more } = {}) {
   const patient = { id: PIA, did: PIA, name: 'Pia Weiss', numbers: ['http://hl7.org/fhir/sid/us-ssn|999-11-2222', 'urn:north|2196060'], number: '2196060', complaints: [] };
   const answers = {
     '/v1/officer/patients': { patients: [patient] }, '/v1/officer/looks': { looks, next: null, patients: [PIA], logs: [], ...more },
-    '/v1/audit/network': { entries: looks }, '/v1/members': { members: [] }, '/v1/patient-names/show': { patients: [], unanswered: [] },
+    '/v1/audit/network': { entries: looks }, '/v1/members': { members: [] }, '/v1/patient-names/show': { patients: known, unanswered: [] },
   };
   globalThis.fetch = async (path) => Response.json(answers[path.split('?')[0]], { headers });
   const [{ Names }, { show }] = await Promise.all([load('pages/names.js'), load('pages/staff/log.js')]);
@@ -86,6 +86,16 @@ test('the list of a patient has each disclosure with its purpose, and tells a pe
   assert.deepEqual(page.all('#list td:nth-child(3) div').map((each) => each.wording), [
     'Read through CareTrace: 1 laboratory result · Treatment (2 accesses)', 'Read through CareTrace: 1 laboratory result · Payment',
     'Was permitted to read, and did not · Treatment', 'Got a copy of a record', 'Got records for a study, without names']);
+});
+
+test('a relative who has read is named to the officer, and not in the copy for the patient', async () => {
+  const father = 'did:key:father';
+  const page = await logOf([{ ...READ, actor: father, actor_name: null }], { known: [{ patient: father, name: 'Otto Weiss' }] });
+  assert.match(page.querySelector('#list tbody').textContent, /Otto Weiss/);
+
+  await page.all('button').find(({ textContent }) => textContent === 'Show the copy for the patient').happens('click');
+
+  assert.match(page.querySelector('#list tbody').textContent, /Person …father/);
 });
 
 test('the list of a patient says if it is only a part', async () => {

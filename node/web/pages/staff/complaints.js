@@ -42,7 +42,7 @@ async function showPatient(here, place, patient, isForPatient = false) {
   });
   const { line } = place.dataset;
   const looks = withMarks(list.looks).filter((each) => (each.line ?? each.transaction).startsWith(line));
-  const rows = rowsOf(here, looks);
+  const rows = rowsOf(here, looks, isForPatient ? new Map() : await namesOfDelegates(here, looks));
   const titles = ['table.when', 'table.who', 'table.what', 'officer.block'].map((title) => words(title));
   showIn(place,
     h('h2', {}, patientWords(patient)),
@@ -75,8 +75,24 @@ function sealsOf(here, patient, { logs, looks }) {
   return place;
 }
 
+/** The trail names no relative who has read for a patient. The hospital knows those who are its own patients. */
+async function namesOfDelegates({ me, names }, looks) {
+  const reads = looks.filter((line) => line.origin === 'ledger' && line.action === 'read' && line.actor !== line.patient);
+  const unnamed = reads.filter((line) => line.actor.startsWith('did:') && !line.actor_role && !line.actor_name).map(({ actor }) => actor);
+  await names.lookPatients(unnamed, me);
+  return new Map(unnamed.filter((did) => names.hasPatient(did)).map((did) => [did, names.patient(did)]));
+}
+
+/** Who has acted in a line. `delegates` has names by DID. */
+function actorOf(names, line, delegates) {
+  if (line.origin === 'ehr') return staffMember(names, line);
+  if (line.actor === line.patient) return { name: words('complaints.self'), about: '' };
+  const { name, about } = names.person(line.actor);
+  return { name: delegates.get(line.actor) ?? name, about };
+}
+
 /** One row for each person and day, the newest first. Ward lists and programs come last. */
-function rowsOf({ names }, looks) {
+function rowsOf({ names }, looks, delegates) {
   const own = looks.filter(({ origin }) => origin !== 'ehr');
   names.learn(own.map((line) => ({ ...line, member: line.origin === 'repeat' ? line.actor_member : line.member })));
   const reads = own.filter((line) => line.origin === 'ledger' && line.action === 'read' && hasRead(line));
@@ -89,9 +105,7 @@ function rowsOf({ names }, looks) {
     groups.get(key).push(line);
   }
   return [...groups.values()].sort(([a], [b]) => (foldOf(a) ?? '').localeCompare(foldOf(b) ?? '')).map((lines) => {
-    const [first] = lines;
-    const { name, about } = first.origin === 'ehr' ? staffMember(names, first)
-      : first.actor === first.patient ? { name: words('complaints.self') } : names.person(first.actor);
+    const { name, about } = actorOf(names, lines[0], delegates);
     const height = lines.find(({ origin }) => origin === 'ledger')?.height;
     const events = () => lines.map((line) => ({ time: line.time, cells: [[name, about].filter(Boolean), deed(line), line.height, line.record ?? line.line] }));
     return { cells: [timeSpan(lines), named(name, about), deedsOf(lines), height && blockLink(height)], events };
