@@ -14,7 +14,6 @@ from node.formats.conversion.datatypes import (
     require_concept,
     with_medicine_category,
 )
-from node.formats.conversion.excerpts import build_excerpt
 from node.formats.conversion.facts import (
     ENDED_STATUSES,
     UNKNOWN_ORDER,
@@ -30,7 +29,6 @@ from node.formats.conversion.hl7_values import (
     group_segments,
 )
 from node.formats.conversion.stays import is_in_hospital, refer_to_stay
-from node.formats.fhir.extensions import ORDER
 
 _ORDER_CONTROLS = {
     **dict.fromkeys(("DC", "OD", "DR", "RP", "RQ", "RU"), "stopped"),
@@ -76,9 +74,9 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
         control = find_segment(order, "ORC")
         ordered, *groups = group_segments(order, "RXE")
         if not any(each[0].text(2) for each in groups) and (change := _read_status_change(control)):
+            # Its reason gets no record, which would stay readable when the prescription is withheld.
             found.status_changes.append(change)
             found.gaps.append(UNKNOWN_ORDER)
-            found.facts += _quote_halt(control, change, segments[0].time(7))
             continue
         if control.name and not groups:
             found.add_gap("an order has no RXE segment", "MedicationRequest")
@@ -92,26 +90,6 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
                 fact.inherits_labels = has_private_indication
                 found.facts.append(fact)
                 _add_status_change(fact, control, found)
-
-
-def _quote_halt(control: Hl7Segment, change: OrderEvent, sent: Hl7Time) -> list[ClinicalFact]:
-    """Return the day and reason of a stop or hold without an RXE, if it states one.
-
-    They are an excerpt with the labels of their own message, which the prescription does not have.
-    """
-    reasons = [*filter(None, (_describe_reason(control, change.status), *control.comments))]
-    if change.status not in _HALTS or not (reasons or control.time(15, 9).value):
-        return []
-    event = _HALTS[change.status]
-    number = change.placer or change.filler
-    day = _read_stop_time(control, sent).value[:10]
-    when = f"Day of the {event}: {day}" if day else _describe_report_day(change.status, sent)
-    title = {"text": f"{event.capitalize()} of medication order {number}"}
-    excerpt = build_excerpt("order-status", title, ("medication",), "\n".join(filter(None, (when, *reasons))), sent)
-    parts = [{"url": "number", "valueString": number}, {"url": "status", "valueCode": change.status}]
-    if number:
-        excerpt.resource["extension"] = [{"url": ORDER, "extension": parts}]
-    return [excerpt]
 
 
 def _add_status_change(fact: ClinicalFact, control: Hl7Segment, found: Conversion) -> None:

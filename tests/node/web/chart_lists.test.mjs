@@ -232,14 +232,6 @@ test('a continued medicine is not new for the day of its prescription', async ()
   assert.doesNotMatch(await textWith([{ url: 'urn:caretrace:continued', valueBoolean: true }]), /New/);
 });
 
-test('the reason of a stop that names only its order stands with that medicine', async () => {
-  const extension = [{ url: 'urn:caretrace:order', extension: [{ url: 'number', valueString: '7' }, { url: 'status', valueCode: 'stopped' }] }];
-  const order = (name, value) => medicine(name, { status: 'stopped', authoredOn: DISCHARGE, identifier: [{ value }] });
-  const { text } = await seen([north(order('Heparin', '7')), north(order('Insulin', '8')), south(order('Ramipril', '7')), north(excerpt('order-status', 'Bleeding', DISCHARGE, { extension }))]);
-  assert.match(text, /Heparin((?!Insulin|Ramipril).)*Bleeding/);
-  assert.equal(text.match(/Bleeding/g).length, 1);
-});
-
 test('a converted report that was replaced is not counted as an error', async () => {
   const report = { resourceType: 'DiagnosticReport', status: 'entered-in-error', code: { text: 'CT chest' } };
   assert.match((await seen([north(report)])).text, /entered in error/);

@@ -20,7 +20,6 @@ import { describeStay } from './last_stay.js';
 import { medicines, readMedicines } from './medicines.js';
 import { narrativesOf } from './narratives.js';
 import { notes } from './notes.js';
-import { withOrderNotes } from './order_notes.js';
 import { passages } from './passages.js';
 import { problems } from './problems.js';
 import { devices, immunisations, procedures } from './procedures.js';
@@ -51,8 +50,7 @@ export function summarise(records, now) {
   const valid = all.filter((entry) => !isWithdrawn(entry));
   const stays = staysOf(inSection('stays'));
   const lists = newestLists(valid.filter((entry) => SECTIONS.medicines.types.includes(entry.type) || excerptOf(entry) === 'medicines'));
-  const { noted, quoted } = withOrderNotes(inSection('medicines'), valid);
-  const allMedicines = readMedicines(noted, lists, stays, find);
+  const allMedicines = readMedicines(inSection('medicines'), lists, stays, find);
   const observations = of('Observation').filter((entry) => !stays.some((stay) => isDispositionOf(entry, stay, find)));
   const sections = [
     alerts(inSection('alerts')), allergies(inSection('allergies')), medicines(allMedicines, find, now),
@@ -61,6 +59,7 @@ export function summarise(records, now) {
   ];
   // The excerpt of an open document, or one that a section shows, would only be repeated by a note.
   const shown = new Set(records.map(({ record }) => record));
+  const quoted = new Set();
   for (const section of sections) {
     const ofOriginals = passages(section.id, valid);
     const { inSight, folded } = narrativesOf(section.id, valid, ofOriginals.flatMap((each) => each.records));

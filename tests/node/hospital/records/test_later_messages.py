@@ -9,8 +9,10 @@ from node.formats.conversion import hl7_prescriptions
 from node.formats.hl7v2.content import reports_wrong_patient
 from node.hospital.records.conversion.order_status import OrderHistory
 from node.hospital.records.store.derivation_table import ORDER_HISTORY, DerivationTable
+from node.ledger.contracts.record_state import load_versions
 from tests.support.clinical_files import hl7_message
 from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA
 
 
 @pytest.fixture
@@ -167,17 +169,43 @@ async def test_only_a_change_is_stored_with_a_status_that_release_0_8_1_gives_to
     assert statuses == {"", "stopped"}
 
 
-async def test_another_hospital_reads_the_day_and_reason_of_a_stop_without_an_rxe(town):
-    await send_orders(town, [(10, "NW A")])
-    await town.ingest(at(11, "RDE^O11", "ORC|DC|7|||||||202603011055|||||||^Bleeding"))
+BARE_STOP = at(11, "RDE^O11", "ORC|DC|7|||||||202603011055|||||||^Bleeding")
 
-    (excerpt,), _ = await town.resources(
-        "DocumentReference", filters={"category": "urn:caretrace:excerpt|order-status"}
-    )
 
-    text = (await town.town.gateway.send("ito", "GET", f"/Binary/{excerpt['id']}")).text
-    assert text == "Day of the stop: 2026-03-01\nReason for the stop: Bleeding"
+@pytest.mark.parametrize("is_stop_first", [False, True])
+@pytest.mark.parametrize("how", ["label", "later label", "id", "erasure"])
+async def test_a_stop_without_an_rxe_tells_another_hospital_nothing_of_a_hidden_prescription(town, how, is_stop_first):
+    prescription = at(10, "RDE^O11", "ORC|NW|7", "RXE||^A|5||mg")
+    if is_stop_first:
+        await town.ingest(BARE_STOP)
+    await town.ingest(prescription, *(["HIV"] if how == "label" else []))
+    if not is_stop_first:
+        await town.ingest(BARE_STOP)
     assert await product_statuses(town) == ["A stopped"]
+    (found,), _ = await town.resources("MedicationRequest")
+    record = IdKind.RECORD.parse(found["id"])
+
+    if how == "later label":
+        await town.ingest(prescription, "HIV")
+    if how == "erasure":
+        for version in load_versions(town.chain.kept.state, record):
+            await town.erase(version)
+    elif how == "id":
+        town.exclude(records=(record,))
+    else:
+        town.exclude(tags=await town.north.labels.for_record(PIA.key, ("HIV",)))
+
+    assert not await town.can_read(record)
+    assert await readable_texts(town) == ""
+
+
+async def test_only_its_own_hospital_reads_the_reason_of_a_stop_whose_prescription_never_came(town):
+    stop = await town.ingest(BARE_STOP)
+
+    assert "Bleeding" not in await readable_texts(town)
+    assert not await town.can_read(stop)
+    async with town.reading_at_north():
+        assert await town.can_read(stop)
 
 
 async def test_the_discharge_disposition_outlasts_an_update_but_not_a_cancelled_discharge(town):
