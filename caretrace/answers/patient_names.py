@@ -167,6 +167,14 @@ class IdentityCheckNote(Struct, kw_only=True):
     time: Time
 
 
+class ConfirmedGuardian(Struct, kw_only=True):
+    """A parent or guardian. They have a ``name`` if they are a patient of this hospital."""
+
+    guardian: Did
+    name: str | None
+    until: Time
+
+
 class PatientFile(Struct, kw_only=True):
     """Whether a chart is unclaimed, and what its claim needs. Only an unclaimed one names its patient."""
 
@@ -189,6 +197,8 @@ class PatientFile(Struct, kw_only=True):
     """The code with which this member refuses every new chart without a key, such as that of this patient's child."""
     private_from_age: int | None = None
     """From this age on, this member closes a child's sensitive records to guardians."""
+    guardians: Omittable[list[ConfirmedGuardian]] = UNSET
+    """The current guardians whom this member has confirmed."""
 
 
 class NewIdentityCheck(Struct, kw_only=True):

@@ -106,9 +106,7 @@ def show_person(state: StateReader, did: bytes, time_s: int) -> Person | None:
             dict.fromkeys(latest_successor_or_self(name, state) for name in CUSTODIANS.get(state, did))
         )
         shown.successions = _show_successions(state, did, person, time_s)
-        shown.delegates = [
-            found for each in DELEGATES.get(state, did) if (found := _delegation(state, did, each, time_s))
-        ]
+        shown.delegates = show_delegations(state, did, time_s)
         shown.recovery = _recovery(state, did, time_s)
         shown.unclaimed = is_unclaimed_patient(state, did)
         return shown
@@ -120,6 +118,11 @@ def show_person(state: StateReader, did: bytes, time_s: int) -> Person | None:
     shown.revoked = None if person.revoked_ms is None else format_time_ms(person.revoked_ms)
     shown.status = (enrolment_refusal_code(person, time_s, state) or "identity.valid").partition(".")[2]
     return shown
+
+
+def show_delegations(state: StateReader, patient: bytes, time_s: int) -> list[Delegation]:
+    """Show everybody who may act for a patient now."""
+    return [found for each in DELEGATES.get(state, patient) if (found := _delegation(state, patient, each, time_s))]
 
 
 def _delegation(state: StateReader, patient: bytes, delegate: bytes, time_s: int) -> Delegation | None:

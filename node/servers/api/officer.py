@@ -55,7 +55,7 @@ from caretrace.answers.officer import (
     UnusualLook,
     UnusualLooks,
 )
-from caretrace.keys.did import is_did
+from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.operations import officer as operations
 from caretrace.operations.access_log import OFFICERS_LOOKS, STORE_TABLES
 from caretrace.operations.officer import (
@@ -219,8 +219,15 @@ class PrivacyOfficerRoutes:
             patients=[self._with_complaints(each) for each in found[:FOUND_MAX]], more=len(found) > FOUND_MAX
         )
 
+    def _with_name(self, patient: PatientIdentity) -> PatientIdentity:
+        """Name another hospital's chart as this hospital knows its patient. The ids stay those of that chart."""
+        if patient.person.name or not patient.ids or not is_did(patient.ids[0]):
+            return patient
+        own = self._services.ehr.matches.own_match(parse_did(patient.ids[0]))
+        return PatientIdentity(patient.ids, self._inquiry.patient(encode_did(own)).person) if own else patient
+
     def _with_complaints(self, patient: PatientIdentity) -> KnownPatient:
-        shown = patient.shown
+        shown = self._with_name(patient).shown
         shown.complaints = [*map(_show_complaint, self._log.complaints_of(patient.ids))]
         return shown
 
@@ -328,7 +335,7 @@ class PrivacyOfficerRoutes:
         return AccountActivity(
             accounts=[*map(_account, accounts)],
             scope=_show_scope(scope),
-            visits=[_visit(visit, self._inquiry.patient(patient)) for patient, visit in newest],
+            visits=[_visit(visit, self._with_name(self._inquiry.patient(patient))) for patient, visit in newest],
             total=counts["visits"],
             accesses=counts["accesses"],
             searches=searches,

@@ -636,8 +636,19 @@ class PatientNameRoutes:
             if contacts:
                 await self._services.listing_logger.log_listing(dids[0], context.caller.did)
         shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
+        if context is None:
+            shown += await self._named_by_match({*dids} - {each.did for each in found if each.did})
         died = [PatientDeath(patient=encode_did(did), member=member, day=day or None) for did, member, day in deaths]
         return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET, contacts=contacts or UNSET)
+
+    async def _named_by_match(self, charts: set[bytes]) -> list[PatientMatch]:
+        """Name other hospitals' charts as this hospital knows their patients."""
+        named: list[PatientMatch] = []
+        for chart in sorted(charts):
+            if own := await in_thread(self._services.ehr.matches.own_match, chart, reads_only=True):
+                found, _ = await self._search.names_of([own], None)
+                named += [replace(_show_match(each), patient=encode_did(chart), address=None) for each in found]
+        return named
 
     def _is_own_clinician(self, context: AuthorizationContext) -> bool:
         who = context.caller.person

@@ -7,6 +7,7 @@ from fastapi import Request
 from msgspec import UNSET
 
 from caretrace.answers.patient_names import (
+    ConfirmedGuardian,
     FileRegistration,
     IdentityCheckNote,
     NewIdentityCheck,
@@ -15,7 +16,7 @@ from caretrace.answers.patient_names import (
     ObjectionStatus,
     PatientFile,
 )
-from caretrace.keys.did import encode_did
+from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations import patient_names as operations
 from caretrace.operations.operation import ShortText
 from caretrace.operations.patient_names import CheckedIdentity, ObjectionChange
@@ -30,6 +31,8 @@ from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import member_and_predecessors
 from node.ledger.contracts.people import CLAIMS, list_recovery_keys_to_confirm, sponsor_and_custodians
 from node.ledger.contracts.signers import find_key_recovery_desk, is_unclaimed_patient
+from node.ledger.views.activations import is_activated_by
+from node.ledger.views.people import show_delegations
 from node.ledger.views.rendering import format_time_ms
 from node.servers.api.patient_index import build_change_attribution, require_patient_did
 from node.servers.api.responses import FhirPatient, PatientDid, ProblemError, hint_for_code, parse_did_param, read_body
@@ -122,6 +125,7 @@ class UnclaimedChartRoutes:
             keys_to_confirm=[encode_did(each) for each in awaited] or UNSET,
             accounts_to_recover=await in_thread(self._accounts_to_recover, did) or UNSET,
             no_new_files=obstacle.code if obstacle else None,
+            guardians=await in_thread(self._guardians_of, did, own, reads_only=True) or UNSET,
         )
 
     @route(
@@ -213,6 +217,18 @@ class UnclaimedChartRoutes:
             each for each in map(self._names.by_did, verified) if each and index.store.real_traits(each.person).name
         )
         return next(named, own)
+
+    def _guardians_of(self, chart: bytes, members: set[str]) -> list[ConfirmedGuardian]:
+        """Return the guardians whom one of ``members`` has confirmed. A patient's own delegates stay private."""
+        state = self._services.ledger.state
+        guardians = []
+        for each in show_delegations(state, chart, self._services.wall_ms() // 1000):
+            did = parse_did(each.delegate)
+            if members.intersection(each.attested_by) and not is_activated_by(state, chart, did):
+                known = self._identity_of(did)
+                name = (known.person.name or None) if known else None
+                guardians.append(ConfirmedGuardian(guardian=each.delegate, name=name, until=each.until))
+        return guardians
 
     def _accounts_to_recover(self, chart: bytes) -> list[str]:
         same = self._services.ehr.index.person_of(chart).same

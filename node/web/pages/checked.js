@@ -225,7 +225,9 @@ function row(names, patient, same, link) {
   const key = state === 'denied' || state === 'permitted' ? `${action}.${state}` : action;
   const hospital = otherHospital(line) && names.hospital(otherHospital(line));
   const title = words(hasWords(`act.${key}`) ? `act.${key}` : 'act.unknown', { what: counted(same), hospital, kind, code });
-  const about = [action !== 'unknown' && names.person(actor).name, action === 'read' && line.emergency && words('seen.inEmergency'),
+  const isRepresented = actor === patient && actor !== names.me?.did;
+  const who = () => (isRepresented && names.patientName(actor)) || names.person(actor).name;
+  const about = [action !== 'unknown' && who(), action === 'read' && line.emergency && words('seen.inEmergency'),
     line.patient !== patient && words('act.forOther')];
   return h('li', {}, h('span', {}, title, h('br'), h('span', { class: 'soft' }, about.filter(Boolean).join(' · '))),
     h('span', { class: 'soft' }, time(line.time), ' ', html`${link(line)}`));

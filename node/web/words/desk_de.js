@@ -120,6 +120,7 @@ export default {
   'desk.samePerson': 'Ich habe es geprüft: Es ist dieselbe Person',
   'desk.keep': 'Speichern',
   'family.add': 'Kind oder betreute Person hinzufügen',
+  'family.guardian': 'Elternteil oder gesetzliche Vertretung, hier bestätigt: {who}, bis zum {day}',
   'family.find': 'Suchen Sie das Kind oder die betreute Person. Ein Telefon ist dafür nicht nötig.',
   'family.onlyWithFile': 'Bis dahin können Sie nur ein Kind hinzufügen, das schon eine solche Akte hat.',
   'family.may': '{parent} kann dann die Einträge von {child} lesen, andere lesen lassen und Behandlungsteams wählen.',

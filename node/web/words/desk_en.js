@@ -120,6 +120,7 @@ export default {
   'desk.samePerson': 'I have checked it: this is the same person',
   'desk.keep': 'Save',
   'family.add': 'Add a child or dependant',
+  'family.guardian': 'Parent or guardian, confirmed here: {who}, until {day}',
   'family.find': 'Find the child or dependant. They need no phone.',
   'family.onlyWithFile': 'Until then, you can add only a child who has such a chart already.',
   'family.may': '{parent} can then read the records of {child}, let others read them, and choose care teams.',

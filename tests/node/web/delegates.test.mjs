@@ -5,7 +5,7 @@ import { drawn } from './document.mjs';
 
 globalThis.location = { origin: 'http://localhost' };
 const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.url));
-const { loadWords } = await load('words/words.js');
+const { loadWords, loadWordsOf } = await load('words/words.js');
 await loadWords('en', true);
 const { Names } = await load('pages/names.js');
 
@@ -24,4 +24,28 @@ test('Sharing tells the consent of a former delegate from that of the patient', 
   const [hers, his] = page.all('article').filter(({ dataset }) => dataset.consent);
   assert.match(hers.textContent, /Grace decided this for you on/);
   assert.doesNotMatch(his.textContent, /decided/);
+});
+
+test('a trail names a child to her parent, and says "You" to herself', async () => {
+  const { history } = await load('pages/checked.js');
+  const child = 'did:key:child';
+  globalThis.fetch = async () => Response.json({ patients: [{ patient: child, name: 'Una Meyer' }], unanswered: [] });
+  const line = { action: 'register-patient', said: {}, actor: child, patient: child, time: '2026-03-02T12:00:00Z' };
+
+  for (const [did, expected] of [['did:key:mother', /as a patient\s*Una Meyer/], [child, /as a patient\s*You/]]) {
+    const names = new Names({ kind: 'staff', did }, []);
+    await names.lookPatients([child]);
+
+    assert.match(drawn(history(names, child, [line])).textContent, expected);
+  }
+});
+
+test('the desk sees each guardian, by code if the hospital has no name', async () => {
+  await loadWordsOf('desk');
+  const { guardianLines } = await load('pages/staff/desk_family.js');
+  const until = '2036-03-02T12:00:00Z';
+  const guardians = [{ guardian: 'did:key:mother', name: 'Pia Meyer', until }, { guardian: 'did:key:father', name: null, until }];
+
+  assert.match(drawn(guardianLines({ guardians })).textContent, /here: Pia Meyer, until .*2036.*here: Person …father/);
+  assert.deepEqual(guardianLines(null), []);
 });

@@ -51,6 +51,15 @@ class MatchedChartFinder:
             is_held = self._index.store.is_held
             return [each for each in matched if not is_held(each) and not is_held(chart)][:LINKS_MAX]
 
+    def own_match(self, chart: bytes) -> bytes | None:
+        """Return this hospital's chart of the person who has another hospital's chart. This blocks."""
+        store = self._index.store
+        if store.mrns_of(chart):
+            return None
+        own = [*filter(None, map(store.names.by_did, self.known_matches(chart)))]
+        # A merged duplicate may have a placeholder for a name.
+        return next((each.did for each in own if store.real_traits(each.person).name), None)
+
     def may_read(self, reader: bytes, chart: bytes) -> bool:
         """Tell whether somebody is a clinician who may read a chart now."""
         rights = self._rights(reader, chart)

@@ -8,7 +8,7 @@ import { doing, h, say } from '../view.js';
 import { ownerCheck } from './activation.js';
 import { hospitalsToAsk } from './ask_hospital.js';
 import { checkCard, readScan } from './desk_codes.js';
-import { familySteps } from './desk_family.js';
+import { familySteps, guardianLines } from './desk_family.js';
 import { factsOf, FILES, finder, findPeople, nameForm, nameOf, put, statusOf, typedIn, withFile } from './desk_people.js';
 import { optOutByMrn, optOutStep } from './opt_out.js';
 import { letter } from './unclaimed.js';
@@ -87,7 +87,7 @@ class Desk {
       <div class="visitor no-print"><h2>${nameOf(person)}</h2>${statusOf(file)}
         ${file?.objected ? html`<span class="status" id="opted-out">${words('desk.status.optedOut')}</span>` : omitted}
         <button class="plain" id="next-person" @click=${next}>${words('desk.nextPerson')}</button><p class="soft">${factsOf(person)}</p></div>
-      ${this.#step}</section>`);
+      ${guardianLines(file)}${this.#step}</section>`);
     this.#scan(visitor);
   }
 

@@ -17,6 +17,13 @@ const LIFETIME_S = 600;
 const SCOPES = ['read', 'consent', 'care-team'];
 
 /**
+ * A line for each guardian whom this hospital has confirmed.
+ * @param {import('./desk_rules.js').PatientFile | null} file
+ */
+export const guardianLines = (file) => (file?.guardians ?? []).map(({ guardian, name, until }) =>
+  html`<p class="no-print">${words('family.guardian', { who: name ?? words('who.person', { end: guardian.slice(-6) }), day: day(until) })}</p>`);
+
+/**
  * Find or type the child, then confirm once.
  * @param {any} here
  * @param {import('./desk_people.js').Visitor} parent
