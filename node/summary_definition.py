@@ -70,6 +70,24 @@ STAY_CLASSES |= {"I": "IMP", "INPATIENT": "IMP", "STATIONÄR": "IMP", "E": "EMER
 ONGOING_STAY_STATUSES = ("in-progress", "arrived", "triaged", "onleave")
 DISPOSITION_CODE = "55128-3"
 """LOINC's code of the Observation that says where a patient went after a stay."""
+DISPOSITION_SYSTEMS = (
+    "http://terminology.hl7.org/CodeSystem/discharge-disposition",
+    "http://hl7.org/fhir/discharge-disposition",
+)
+DISPOSITION_NAMES = {
+    "home": "home",
+    "alt-home": "another home",
+    "other-hcf": "another healthcare facility",
+    "hosp": "hospice",
+    "long": "long-term care",
+    "aadvice": "left against medical advice",
+    "exp": "died",
+    "psy": "psychiatric hospital",
+    "rehab": "rehabilitation facility",
+    "snf": "skilled nursing facility",
+    "oth": "other",
+}
+"""What the codes of these systems mean."""
 STOPPED_STATUSES = ("stopped", "cancelled", "not-taken", "declined", "not-done")
 PLANNED_STATUSES = ("draft", "intended", "preparation")
 PROPOSED_INTENTS = ("proposal", "plan", "option")

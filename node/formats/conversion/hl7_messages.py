@@ -47,6 +47,8 @@ _NO_VACCINE = "998"
 _VACCINE_FINDINGS = ("31044-1", "30945-0", "59784-9", "75505-8")
 """A reaction, a contraindication, and presumed or proven immunity."""
 _FREE_TEXT_CODE = re.compile(r"0+|9+|-1|OTH(ER)?|UNK(NOWN)?|MISC|N/?A|FT|(FREE.?)?TEXT", re.IGNORECASE)
+_PLANNING_EVENTS = ("A05", "A11", "A14", "A27", "A38")
+"""They plan or cancel an admission, so their procedures may never have happened."""
 _UNMAPPED = {
     "OBX": "Observation",
     "OBR": "ServiceRequest",
@@ -71,6 +73,7 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
         return found
     found.topics = _find_service_topics(find_segment(segments, "PV1"))
     _map_segments(segments, found)
+    _drop_settled_diagnoses(found)
     if header.code(9) in ("ADT", "ORU"):
         map_results(segments, found, settings)
     else:
@@ -95,11 +98,14 @@ def _find_service_topics(visit: Hl7Segment) -> frozenset[str]:
 def _map_segments(segments: Sequence[Hl7Segment], found: Conversion) -> None:
     """Map the segments that mean the same in all messages. Only an ADT message has all allergies in AL1."""
     visit = find_segment(segments, "PV1").value(19)
+    is_plan = segments[0].value(9, 2).upper() in _PLANNING_EVENTS or find_segment(segments, "PV1").code(2) == "P"
     listed = list[ClinicalFact]()
     for segment in (each for each in segments if each.name in _SEGMENT_MAPPERS):
         kind, mapper = _SEGMENT_MAPPERS[segment.name]
         with found.gap_on_failure(kind):
             fact = mapper(segment, visit)
+            if segment.name == "PR1" and not is_plan and _precedes_message(segment, segments[0]):
+                fact.resource["status"] = "completed"
             fact.topics = find_segment_topics([segment])
             found.facts.append(fact)
             listed += [fact] if segment.name == "AL1" else []
@@ -207,7 +213,20 @@ def _map_diagnosis(segment: Hl7Segment, visit: str) -> ClinicalFact:
         "recordedDate": segment.time(5).value,
         "note": build_notes(segment.comments),
     }
-    return _fact(resource, (visit, _identify_concept(code)), is_deleted=segment.code(21) == "D")
+    fact = _fact(resource, (visit, _identify_concept(code)), is_deleted=segment.code(21) == "D")
+    if is_provisional and fact.has_content:
+        fact.stage = ClinicalFactStatus.PRELIMINARY
+    return fact
+
+
+def _drop_settled_diagnoses(found: Conversion) -> None:
+    """A discharge often lists one code as admitting and as final. Only the final one may have their common key."""
+    diagnoses = [each for each in found.facts if each.type == "Condition" and each.key]
+    final = {each.key for each in diagnoses if each.stage == ClinicalFactStatus.STATED}
+    settled = {each for each in diagnoses if each.stage == ClinicalFactStatus.PRELIMINARY and each.key in final}
+    for fact in settled:
+        fact.key = ()
+    found.facts = [each for each in found.facts if each not in settled or "note" in each.resource]
 
 
 def _map_problem(segment: Hl7Segment, _visit: str) -> ClinicalFact:
@@ -243,6 +262,12 @@ def _map_procedure(segment: Hl7Segment, visit: str) -> ClinicalFact:
         "note": build_notes((time.note, *segment.comments)),
     }
     return _fact(resource, (visit, concept_key(code), time.key), is_deleted=segment.code(20) == "D")
+
+
+def _precedes_message(procedure: Hl7Segment, header: Hl7Segment) -> bool:
+    """PR1 has no status. A bare day or month must be over, because the procedure may be planned for its rest."""
+    is_over = not header.value(7).startswith(procedure.value(5))
+    return is_over and bool(procedure.time(5).value) and procedure.time(5).seconds < header.time(7).seconds
 
 
 def _map_vaccinations(segments: Sequence[Hl7Segment], found: Conversion) -> None:

@@ -303,8 +303,11 @@ class _OrderMapper:
         if stage >= ClinicalFactStatus.CORRECTED and not any(each.name == "OBX" for each in self._group):
             self._found.add_gap("an order is cancelled or corrected without naming its results", "Observation")
         section = order.code(24) or ("LAB" if concept_key(self._category(self._test)) == "laboratory" else "")
+        is_pending = status == "registered" and not (results or self._parent)
         resource = {
             "resourceType": "DiagnosticReport",
+            # Its results find it by this, whatever their time. A placer's number may cover several specimens.
+            "identifier": [{"value": order.value(3)}] if is_pending else None,
             "status": status,
             "category": [
                 build_hl7_concept("v2-0074", section) if category_of_code(section) else self._category(self._test)

@@ -10,7 +10,7 @@ from node.formats.summary.medicines import build_medicine_rows
 from node.formats.summary.narrative import build_narrative, format_excerpt, format_rows
 from node.formats.summary.outdated import find_contradicted_denials, find_replaced_results, without_outdated_stays
 from node.formats.summary.repeats import LOINC, merge_repeats
-from node.summary_definition import DISPOSITION_CODE, LIST_SECTIONS, TYPES
+from node.summary_definition import DISPOSITION_CODE, DISPOSITION_NAMES, DISPOSITION_SYSTEMS, LIST_SECTIONS, TYPES
 
 SUMMARY_TYPES = tuple(each.name for each in TYPES if each.is_in_ips)
 _EMPTY_REASONS = "http://terminology.hl7.org/CodeSystem/list-empty-reason"
@@ -144,9 +144,16 @@ def _describe_disposition(stay: SummaryEntry, chart: Sequence[SummaryEntry]) -> 
             is_at_end = each.hospital == stay.hospital and end in each.texts("effectiveDateTime")
             if each.names_stay(stay) or is_at_end:
                 concepts += each.objects("valueCodeableConcept")
-    names = [*map(_name_concept, concepts), *sorted(stay.texts("hospitalization.destination.display"))]
+    names = [*map(_name_disposition, concepts), *sorted(stay.texts("hospitalization.destination.display"))]
     text = ", ".join(dict.fromkeys(filter(None, names)))
     return [f"Discharge: {text}"] if text else []
+
+
+def _name_disposition(concept: Json) -> str:
+    name = _name_concept(concept)
+    codings = (each for each in values_at(concept, "coding") if isinstance(each, dict))
+    is_bare_code = any(each.get("code") == name and each.get("system") in DISPOSITION_SYSTEMS for each in codings)
+    return DISPOSITION_NAMES.get(name, name) if is_bare_code else name
 
 
 def _name_concept(concept: Json) -> str:

@@ -57,3 +57,11 @@ def test_a_corrected_disposition_is_no_repeat():
     first, second = (statements_in(each, *convert_cda_or_hl7v2(each), "1", "V1") for each in messages)
 
     assert first.contents != second.contents
+
+
+def test_a_bare_code_of_fhir_is_put_into_words():
+    coding = {"system": "http://terminology.hl7.org/CodeSystem/discharge-disposition", "code": "other-hcf"}
+    went = {"dischargeDisposition": {"coding": [coding]}}
+    stay = {"resourceType": "Encounter", "class": {"code": "IMP"}, "hospitalization": went}
+
+    assert "Discharge: another healthcare facility" in describe_stays([stay])

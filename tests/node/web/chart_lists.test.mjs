@@ -171,6 +171,24 @@ test('a stay says where the patient went, in its Encounter or in a converted rec
   assert.doesNotMatch((await seen([north(STAY), south(converted({ encounter: VISIT }))])).text, /Discharge: /);
 });
 
+test('a bare discharge code is put into words only if it is one of FHIR', async () => {
+  const textOf = async (system) => (await seen([north({ ...STAY, hospitalization: { dischargeDisposition: coded('other-hcf', system) } })])).text;
+  assert.match(await textOf('http://terminology.hl7.org/CodeSystem/discharge-disposition'), /Discharge: another healthcare facility/);
+  assert.doesNotMatch(await textOf('urn:local'), /another healthcare facility/);
+});
+
+test('a report that is only a file points to it', async () => {
+  const meta = { source: 'urn:caretrace:record:r-1', tag: coded('hl7v2', 'urn:caretrace:derived').coding };
+  const report = { resourceType: 'DiagnosticReport', meta, status: 'final', code: { text: 'Anaesthesia' }, effectiveDateTime: DISCHARGE };
+  const file = { resourceType: 'DocumentReference', meta, context: { period: { start: DISCHARGE } }, content: [{ attachment: { contentType: 'application/pdf', data: btoa('%PDF-') } }] };
+  assert.match((await seen([report, file].map(north))).text, /Anaesthesia see its document/);
+  assert.match((await seen([north(report)])).text, /Anaesthesia no value/);
+});
+
+test('the chart says that planned operations are not copied', async () => {
+  assert.match((await seen([north(STAY)])).text, /Planned operations, .* are not copied/);
+});
+
 test('"no known allergies" leaves the banner for a later allergy, unless it says more', async () => {
   const allergy = (text, recordedDate, more) => north({ resourceType: 'AllergyIntolerance', code: { text }, recordedDate, ...more });
   const countBeside = async (denial) => (await seen([denial, allergy('Penicillin', '2026-10-01')])).entries.length;

@@ -20,6 +20,7 @@ from node.formats.analysis.identity_keys import (
     RECORD_URN,
     DeduplicationKeys,
     deduplication_keys_of,
+    format_identifier_queries,
     new_content_hasher,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
@@ -420,6 +421,11 @@ class ConversionPlanner:
             if fact.results and fact.key and fact.has_content and conversion.format == "hl7v2":
                 self._end_partial_reports([names[each] for each in fact.results], statement, sender, taken)
                 self._end_pending_report(conversion, fact, statement, scope)
+            if fact.type == "DiagnosticReport" and fact.key and fact.has_content and conversion.format == "hl7v2":
+                if fact.results or fact.resource["status"] != "registered":
+                    self._end_rescheduled_reports(fact.key[0], delivery.facts, statement, sender, taken)
+                elif not self._chart.named(history.name):
+                    self._convert_results_again(fact.key[0], delivery.facts, sender, taken)
 
     def _enter_disputes(self, conversion: Conversion, names: dict[ClinicalFact, str], scope: str) -> None:
         """State an excerpt for each disputed result of a message, because other hospitals do not get the message."""
@@ -483,6 +489,33 @@ class ConversionPlanner:
             history = self._open_history(name, _digest_sender(conversion, scope))
             if ending := end_preliminary_report(history.statements, statement):
                 _add_statement(history, ending)
+
+    def _end_rescheduled_reports(
+        self, number: str, keys: DeduplicationKeys, report: SourceFactStatement, sender: str, taken: set[str]
+    ) -> None:
+        """Withdraw an order's pending reports with another collection time. A later one may await a new specimen."""
+        for name in self._reports_of_test(self._find_numbered("DiagnosticReport", number), keys, sender, taken):
+            history = self._open_history(name, sender)
+            is_earlier = all(each.issued_s <= report.issued_s for each in history.statements if each.content)
+            if is_earlier and (ending := end_preliminary_report(history.statements, report)):
+                _add_statement(history, ending)
+
+    def _convert_results_again(self, number: str, keys: DeduplicationKeys, sender: str, taken: set[str]) -> None:
+        """Have the results that came before their pending report withdraw it."""
+        reports = {whole for each in self._find_numbered("Observation", number) for whole in self._chart.wholes(each)}
+        for name in self._reports_of_test(reports, keys, sender, taken):
+            if history := self._table.find_history(name):
+                self._convert_again(each.original for each in history.statements if each.is_current and each.content)
+
+    def _find_numbered(self, kind: str, number: str) -> set[str]:
+        names = format_identifier_queries(kind, [{"value": number}])
+        return {each for name in names for each in self._chart.stored.records(("name", self._chart.digest(name)))}
+
+    def _reports_of_test(self, records: set[str], keys: DeduplicationKeys, sender: str, taken: set[str]) -> list[str]:
+        documents = filter(None, map(self._chart.document, sorted(records)))
+        tests = {*map(self._chart.digest, keys.codes or keys.words)}
+        fitting = (each.record for each in documents if tests == (each.described.codes or each.described.words))
+        return [each.name for each in self._histories_of(fitting) if each.sender == sender and each.name not in taken]
 
     def _is_confirmed(self, history: ClinicalFactHistory, statement: SourceFactStatement) -> bool:
         resolution = resolve_fact_statements((*history.statements, statement))

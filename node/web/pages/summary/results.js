@@ -2,7 +2,7 @@
 import { words } from '../../words/words.js';
 import { isolateFinder, susceptibilityOf, withAntibiograms } from './cultures.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
-import { clinicalNotesOf, localTimeOf } from './derived.js';
+import { clinicalNotesOf, excerptOf, isDerived, localTimeOf, originalOf } from './derived.js';
 import {
   alike, codes, day, dayWords, grouped, inOrderOfAge, isWithdrawn, line, list, momentOf, named, notesOf, Section, specificCodes, statusWords, string, unique,
 } from './entries.js';
@@ -203,7 +203,11 @@ export const containedResults = (entry) => list(entry.resource.contained).filter
 /** The newest day first, and of one day the marked results first. */
 const inOrder = (a, b) => (day(a.when) === day(b.when) ? 0 : newestFirst(a, b)) || MARK_ORDER.indexOf(a.mark) - MARK_ORDER.indexOf(b.mark) || newestFirst(a, b);
 
-export function results(observations, reports, find) {
+/** An HL7 v2 report and its PDF are two records, with one original and one time. */
+const fileKey = (entry, time) => `${originalOf(entry)} ${time}`;
+
+export function results(observations, reports, find, documents) {
+  const files = new Set(documents.filter((each) => isDerived(each.resource) && !excerptOf(each)).map((each) => fileKey(each, each.resource.context?.period?.start)));
   const section = new Section('results');
   const nameOf = ({ resource }) => testName(resource.code);
   const inner = [...observations.filter((entry) => !isWithdrawn(entry)), ...reports].flatMap(containedResults);
@@ -222,7 +226,8 @@ export function results(observations, reports, find) {
     const isEmpty = status !== 'cancelled' && ![presentedForm, result, contained].some((each) => list(each).length);
     const findings = unique([string(conclusion), ...list(conclusionCode).map(named)]);
     const ofSample = list(entry.resource.specimen).flatMap((each) => specimenNotes(find(entry, each)));
-    const value = [...findings, ...ofSample].join('; ') || (isEmpty && words('chart.noValue'));
+    const hasFile = status !== 'registered' && files.has(fileKey(entry, entry.resource.effectiveDateTime));
+    const value = [...findings, ...ofSample].join('; ') || (isEmpty && words(hasFile ? 'chart.inDocument' : 'chart.noValue'));
     const about = findings.some(saysCritical) ? { rank: RANKS.critical, mark: 'danger' } : { rank: RANKS.other };
     if (value) section.lines.push(line([entry], { ...about, moment: entry.when, title: nameOf(entry) || words('chart.report'), value, isProse: true, notes: [statusNote(entry.resource)] }));
     else if (!list(presentedForm).length) section.leave(status === 'cancelled' ? 'chart.left.cancelled' : 'chart.left.index', entry, nameOf(entry));

@@ -1,9 +1,9 @@
 // Stays in hospital: which go on, and which one an order, a diagnosis or a letter belongs to.
 import { ONGOING_STAY_STATUSES, STAY_CLASSES } from '../../js/summary_definition.js';
-import { words } from '../../words/words.js';
+import { hasWords, words } from '../../words/words.js';
 import { dated, isBefore } from './dates.js';
 import { isDerived } from './derived.js';
-import { alike, dayWords, hasCode, inOrderOfAge, isWithdrawn, line, list, named, string, unique } from './entries.js';
+import { alike, codings, dayWords, hasCode, inOrderOfAge, isWithdrawn, line, list, named, string, unique } from './entries.js';
 import { phaseOf } from './timing.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
@@ -13,6 +13,7 @@ import { phaseOf } from './timing.js';
 
 // As in node/summary_definition.py.
 const DISPOSITION_CODE = '55128-3';
+const DISPOSITION_SYSTEMS = ['http://terminology.hl7.org/CodeSystem/discharge-disposition', 'http://hl7.org/fhir/discharge-disposition'];
 const CLASSES = new Map(Object.entries(STAY_CLASSES));
 
 /** @type {(resource: Fhir) => string | undefined} */
@@ -85,6 +86,13 @@ export const isDispositionOf = (entry, stay, find) => entry.type === 'Observatio
   && Boolean(entry.resource.valueCodeableConcept) && !isWithdrawn(entry)
   && (namesStay(entry, stay, find) || (entry.hospital === stay.hospital && entry.when === stay.resource.period?.end));
 
+/** @type {(concept: Fhir) => string} Only FHIR's own codes are put into words: elsewhere, "hosp" need not be a hospice. */
+function dispositionName(concept) {
+  const name = named(concept);
+  const isBareCode = codings(concept).some(({ system, code }) => code === name && DISPOSITION_SYSTEMS.includes(system));
+  return isBareCode && hasWords(`chart.disposition.${name}`) ? words(`chart.disposition.${name}`) : name;
+}
+
 /**
  * Say where the patient went; empty if nobody has stated it.
  * @type {(stay: Entry, entries: Entry[], find: Find) => string}
@@ -93,7 +101,7 @@ export function dispositionOf(stay, entries, find) {
   const { dischargeDisposition, destination } = stay.resource.hospitalization ?? {};
   const converted = entries.filter((each) => isDispositionOf(each, stay, find));
   const names = unique([
-    named(dischargeDisposition), ...converted.map(({ resource }) => named(resource.valueCodeableConcept)).sort(),
+    dispositionName(dischargeDisposition), ...converted.map(({ resource }) => named(resource.valueCodeableConcept)).sort(),
     string(destination?.display) || string(find(stay, destination)?.name),
   ]);
   return names.length ? words('chart.disposition', { place: names.join(', ') }) : '';

@@ -52,9 +52,10 @@ export function summarise(records, now) {
   const lists = newestLists(valid.filter((entry) => SECTIONS.medicines.types.includes(entry.type) || excerptOf(entry) === 'medicines'));
   const allMedicines = readMedicines(inSection('medicines'), lists, stays, find);
   const observations = of('Observation').filter((entry) => !stays.some((stay) => isDispositionOf(entry, stay, find)));
+  const documents = valid.filter(({ type }) => type === 'DocumentReference');
   const sections = [
     alerts(inSection('alerts')), allergies(inSection('allergies')), medicines(allMedicines, find, now),
-    problems(inSection('problems'), stays, find, now), results(observations, reports.filter((entry) => !isWithdrawn(entry)), find),
+    problems(inSection('problems'), stays, find, now), results(observations, reports.filter((entry) => !isWithdrawn(entry)), find, documents),
     devices(inSection('devices'), inSection('procedures'), find), procedures(inSection('procedures')), immunisations(inSection('immunisations')),
   ];
   // The excerpt of an open document, or one that a section shows, would only be repeated by a note.

@@ -137,6 +137,51 @@ async def test_an_order_is_pending_until_its_own_results_arrive(town, number, st
     assert (sorted(each["status"] for each in found), gaps) == (statuses, [])
 
 
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize(
+    ("pending", "statuses"),
+    [
+        (oru(), ["final"]),
+        (oru(drawn="202603010800"), ["final"]),
+        (oru(drawn="202603011400", hour=14), ["final", "registered"]),
+        (oru().replace(b"Electrolytes", b"Urine electrolytes"), ["final", "registered"]),
+    ],
+    ids=["same time", "planned time", "next specimen", "other test"],
+)
+async def test_results_end_their_pending_report_in_either_order(town, order, pending, statuses):
+    messages = [pending.replace(b"|CH|F", b"|CH|I"), oru(("K", 4, "F"), hour=13)]
+    originals = [await town.ingest(each) for each in messages[::order]]
+    found, gaps = await town.resources("DiagnosticReport")
+    assert (sorted(each["status"] for each in found), gaps) == (statuses, [])
+
+    for each in originals:
+        await RecordConverter(town.north.filing).convert(each, again=True)
+
+    assert await town.resources("DiagnosticReport") == (found, [])
+
+
+@pytest.mark.parametrize(("types", "order"), [("F", 1), ("F", -1), ("AF", 1)])
+async def test_a_final_diagnosis_replaces_the_admitting_one_of_the_same_time(town, types, order):
+    for event, stated in [("A01", "A"), ("A03", types)][::order]:
+        diagnoses = (f"DG1|1||J18.9^Pneumonia^I10|||{each}" for each in stated)
+        await town.ingest(hl7_message(f"ADT^{event}", f"PV1|1|I{'|' * 17}V1", *diagnoses))
+
+    found, gaps = await town.resources("Condition")
+
+    assert ([each.get("verificationStatus") for each in found], gaps) == ([None], [])
+
+
+@pytest.mark.parametrize(("event", "past"), [("A03", "completed"), ("A05", "unknown")])
+async def test_a_procedure_is_completed_if_it_precedes_a_message_that_is_no_plan(town, event, past):
+    statuses = dict.fromkeys(("20260228", "202603010900"), past)
+    statuses |= dict.fromkeys(("20260301", "202603", "202603011500", "never"), "unknown")
+    await town.ingest(hl7_message(f"ADT^{event}", *(f"PR1|1||^Biopsy {each}||{each}" for each in statuses)))
+
+    found, _ = await town.resources("Procedure")
+
+    assert {each["code"]["text"].removeprefix("Biopsy "): each["status"] for each in found} == statuses
+
+
 @slow
 @pytest.mark.parametrize(
     ("messages", "reports"),
