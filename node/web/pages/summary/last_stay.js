@@ -1,5 +1,4 @@
 // What happened at a stay: why the patient was there, its letter, and what became of the medicines.
-import { words } from '../../words/words.js';
 import { isBefore } from './dates.js';
 import { excerptOf, extensionsOf, originalOf } from './derived.js';
 import { dosagesIn, regimenOf } from './dosage.js';
