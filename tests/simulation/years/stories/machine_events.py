@@ -11,6 +11,7 @@ from tests.simulation.years.stories.scene import RARE_MOMENT, Scene, event
 from tests.simulation.years.stories.ways_out import file_at
 
 DAMAGED_FILES = ("vault/store/store.db", "vault/store/store.db", "datakeys/caretrace.keys", "tombstones.db")
+BLOCK_BYTES = 64
 
 
 async def _ask_while_broken(s: Scene) -> None:
@@ -66,8 +67,10 @@ async def damage_file(s: Scene) -> None:
     name = name if (site.home.path / name).exists() else DAMAGED_FILES[0]
     await site.stop()
     content = bytearray((path := site.home.path / name).read_bytes())
-    # Most of a file is free space.
-    place = s.chance.choice([place for place, byte in enumerate(content) if byte])
+    # Most of a file is free space. Single zeros must not count: libsodium draws a blob's nonce without the seed.
+    starts = range(0, len(content), BLOCK_BYTES)
+    start = s.chance.choice([each for each in starts if any(content[each : each + BLOCK_BYTES])])
+    place = s.chance.randrange(start, min(start + BLOCK_BYTES, len(content)))
     bit = s.chance.randrange(8)
     s.remarks.append(f"bit {bit} of byte {place} in {name}")
     content[place] ^= 1 << bit
