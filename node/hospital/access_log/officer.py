@@ -72,7 +72,7 @@ from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.identity_rules import without_placeholders
 from node.hospital.people.search_log import SearchLogEntry
 from node.hospital.people.staff import StaffListService
-from node.ledger.contracts.entries import MEMBER_KEYS, PEOPLE, RECORDS, Practitioner
+from node.ledger.contracts.entries import MEMBER_KEYS, MEMBERS, PEOPLE, RECORDS, Practitioner
 from node.ledger.views.trail import LedgerViewer, audit_trail_for_viewer, trail_entries_of_outcome, visible_outcomes
 from storage.ledger import Ledger
 
@@ -300,15 +300,20 @@ class PrivacyOfficerQueries:
         )
         return [OpenPrivacyCase(case, sorted(own, key=_by_time)) for case, own in listed], services
 
+    def _is_compared(self, account: UserAccount) -> bool:
+        """Tell whether an account's accesses can make a case."""
+        # A hospital's node looks for the charts of everybody whom it admits, under the member's name.
+        if account.source == OFFICES_SOURCE and not account.role and not is_did(account.id):
+            return MEMBERS.get(self._ledger.state, account.id) is None
+        return account.source != OWN_SOURCE and account.role != PROGRAM
+
     def _looks(
         self, scope: AnomalyReviewScope, tally: AnomalySearchCounts, *, with_treated: bool
     ) -> Iterator[AssessedAccess]:
         comparison = _Comparison(StaffDirectory(self._log.employees()), self._log.encounter_state(), self._zone, tally)
         directory = comparison.directory
         with self._log.reading(scope) as reader:
-            for row_id, patient_id, rows in reader.patients(
-                lambda who: who.source != OWN_SOURCE and who.role != PROGRAM
-            ):
+            for row_id, patient_id, rows in reader.patients(self._is_compared):
                 visits = group_daily_accesses((row for row in rows if row[4] != LIST), self._zone)
                 tally.visits += len(visits)
                 if not patient_id:
