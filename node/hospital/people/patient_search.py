@@ -580,10 +580,15 @@ class PatientSearch:
         if not await self._is_peers_clinician(peer, request):
             return None
         try:
-            return await in_thread(lambda: self._own_deaths(self._treated(request.practitioner, request.patients)))
+            deaths = await in_thread(lambda: self._own_deaths(self._treated(request.practitioner, request.patients)))
+            return tuple([(did, day) for did, day in deaths if await self._may_tell_death(did)])
         except VaultError as error:
             log.error("cannot answer the request of %s for patients' deaths: %s", peer, error)
             return None
+
+    async def _may_tell_death(self, patient: bytes) -> bool:
+        # A treatment on the ledger can outlast a protection or an opt-out. Only a consent opens such a chart.
+        return self._can_answer_requests(patient) or await self._registrar.is_listed(patient)
 
     @CONTACTS_SERVICE.handler
     async def on_contacts_request(self, peer: str, request: _Request) -> _Contacts:

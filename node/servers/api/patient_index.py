@@ -630,7 +630,7 @@ class PatientNameRoutes:
         if context and self._is_own_clinician(context):
             others, silent = await self._search.names_of([each for each in dids if each not in own], context.caller.did)
             found += await self._search.with_details(others, context.caller.did) if wanted.details else others
-            deaths = await self._search.deaths(dids, context.caller.did) if wanted.details else []
+            deaths = await self._deaths(dids, context.caller.did) if wanted.details else []
             if wanted.details and len(dids) == 1:
                 contacts = [PatientContact(*each) for each in await self._search.contacts(dids[0], context.caller.did)]
             if contacts:
@@ -640,6 +640,19 @@ class PatientNameRoutes:
             shown += await self._named_by_match({*dids} - {each.did for each in found if each.did})
         died = [PatientDeath(patient=encode_did(did), member=member, day=day or None) for did, member, day in deaths]
         return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET, contacts=contacts or UNSET)
+
+    async def _deaths(self, charts: list[bytes], clinician: bytes) -> list[tuple[bytes, str, str]]:
+        """Return the deaths in some charts. A banner asks for one chart, and also gets those of its matches."""
+        if len(charts) != 1:
+            return await self._search.deaths(charts, clinician)
+        (chart,) = charts
+        finder = self._services.ehr.matches
+        matches = await in_thread(finder.known_matches, chart, reads_only=True)
+        readable = [each for each in matches if finder.may_read(clinician, each)]
+        deaths = await self._search.deaths([chart, *readable], clinician)
+        for match in sorted({did for did, _, _ in deaths} - {chart}):
+            await self._services.listing_logger.log_listing(match, clinician)
+        return sorted({(chart, member, day) for _, member, day in deaths})
 
     async def _named_by_match(self, charts: set[bytes]) -> list[PatientMatch]:
         """Name other hospitals' charts as this hospital knows their patients."""

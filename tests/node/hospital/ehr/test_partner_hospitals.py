@@ -1,0 +1,49 @@
+"""What staff see after south has admitted a patient of its partner north, and their charts are matched."""
+
+import pytest
+
+from caretrace.keys.did import encode_did
+from tests.support.api_server import services_of
+from tests.support.signing_clients import letting_people_in, signature
+from tests.support.two_ehrs import ELI, in_region
+
+pytestmark = pytest.mark.slow
+
+
+async def transfer(north, south):
+    north.start(discovery_partners=("south",))
+    south.start(discovery_partners=("north",))
+    await north.admit("101", "Ada Berg", national="9434765919")
+    await south.admit("901", "Ada Berg", national="9434765919")
+    await south.region.settle()
+
+
+async def deaths_in_banner(site, mrn):
+    asked = {"patients": [encode_did(site.chart(mrn))], "details": True}
+    services = services_of(site.node, site.region.chain)
+    async with letting_people_in(services, site.region.folder / "people.sock") as client:
+        request = client.build_request("POST", "/v1/patient-names/show", json=asked)
+        request.headers.update(signature(ELI, request, created=services.wall_ms() // 1000))
+        response = await client.send(request)
+    assert response.is_success, response.text
+    return [(each["member"], each["day"]) for each in response.json().get("deaths", [])]
+
+
+@in_region
+async def test_the_banner_has_the_death_in_a_matched_chart_unless_that_is_protected(north, south):
+    await transfer(north, south)
+
+    north.node.patient_search.names.record_death(north.chart("101"), "2026-12-20")
+    assert await deaths_in_banner(south, "901") == [("north", "2026-12-20")]
+
+    north.node.protections.set_flags([f"{north.system}|101"], {"PD1-12": True})
+    assert await deaths_in_banner(south, "901") == []
+
+
+@in_region
+async def test_the_matching_of_charts_is_not_searched_for_snooping(north, south):
+    await transfer(north, south)
+    assert (await north.desk("/v1/officer/cases", from_ms=1))["visits"] == 0
+
+    north.node.notices.log_discovery(north.chart("101"), "south", ELI.key)
+    assert (await north.desk("/v1/officer/cases", from_ms=2))["visits"] == 1
