@@ -63,6 +63,8 @@ _PATTERNS = {
 _INTERVAL = re.compile(r"Q([0-9]{1,3})([HDW])")
 _INTERVAL_UNITS = {"H": "hour", "D": "day", "W": "week"}
 """HL7's M is minutes, but senders also use it for months."""
+_ON_WEEKDAYS = re.compile(r"Q([1-9][0-9]?)?J([1-7]{1,7})")
+_WEEKDAYS = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
 _AS_NEEDED = re.compile(r"(?<!AND )(?<![+&] )(?<![+])PRN")
 
 
@@ -306,4 +308,7 @@ def _spell_out(code: str) -> str:
     if interval := _INTERVAL.fullmatch(code.upper()):
         unit = _INTERVAL_UNITS[interval[2]]
         return f"every {unit}" if interval[1] == "1" else f"every {interval[1]} {unit}s"
+    if weekly := _ON_WEEKDAYS.fullmatch(code.upper()):
+        days = ", ".join(_WEEKDAYS[int(each) - 1] for each in weekly[2])
+        return f"every {days}" if weekly[1] in (None, "1") else f"every {weekly[1]} weeks on {days}"
     return _PATTERNS.get(code.upper(), code)
