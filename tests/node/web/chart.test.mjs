@@ -80,6 +80,21 @@ test('a range that is written as text is compared, unless it can be read in two 
   assert.match((await pageOf([result({ referenceRange: [{ text: '≤5' }] })])).summary.all('[data-group=usual]')[0].wording, /In the reference range \(1\).* Urea 5/);
 });
 
+test('results form one trend however their unit is spelled, but not across units', async () => {
+  const code = { coding: [{ system: 'http://loinc.org', code: '98979-8' }] };
+  const summaryOf = async (earlier, later) => (await pageOf([
+    result({ code, effectiveDateTime: '2026-11-01', valueQuantity: { value: 25, unit: earlier } }),
+    result({ code, valueQuantity: { value: 17, unit: later } }),
+  ])).summary.wording;
+  const same = [
+    ['mL/min/1.73m2', 'mL/min/{1.73_m2}'], ['ml/min/1,73 m²', 'mL/min/1.73 m^2'], ['mg/dl', 'mg/dL'], ['umol/l', 'µmol/L'],
+    ['K/uL', '10*3/uL'], ['x10^9/l', '10*9/L'], ['mm Hg', 'mm[Hg]'], ['meq/L', 'mEq/L'], ['mcg/L', 'ug/L'],
+  ];
+  const different = [['mL/min', 'mL/min/1.73m2'], ['mU/L', 'MU/L'], ['g/l', 'G/l'], ['mg/l', 'mg/dL']];
+  for (const [earlier, later] of same) assert.match(await summaryOf(earlier, later), /down from 25/, earlier);
+  for (const [earlier, later] of different) assert.doesNotMatch(await summaryOf(earlier, later), /down from 25/, earlier);
+});
+
 test('a line names each element that may change its meaning and that the page does not know', async () => {
   const modifierExtension = [{ url: 'https://example.org/negated', valueBoolean: true }];
   const cases = [

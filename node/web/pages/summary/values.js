@@ -11,8 +11,22 @@ export const NAMES_CRITICAL = /(?<!\b(not|non|nicht)[ -])\b(critical|crit\b|pani
 const [NAMES_USUAL, NAMES_LIMIT] = [/normal|referen|usual|therap|target|norm\b/i, /critical|panic|toxi|alert|alarm|kritisch|abnormal/i];
 const HARMLESS = ['N', 'NEG', 'ND', 'NR', 'S'];
 const TARGETS = ['therapeutic', 'treatment', 'recommended'];
-const UNITS = [['mm[Hg]', 'mmHg'], ['{1.73_m2}', '1.73 m²'], [/^Cel$/, '°C'], [/\{.*?\}/g, ''], ['10*3/uL', '×10³/µL'], ['10*6/uL', '×10⁶/µL'], [/m2$/, 'm²'],
-  [/\[IU\]/i, 'IU'], [/^[uμ](?=(mol|g)\b)/, 'µ']];
+// Hospitals spell one unit in several ways. Results form one trend only if their units read the same.
+const UNITS = [
+  [/mm ?\[?Hg\]?/, 'mmHg'],
+  [/\{?1[.,]73[ _]?m(\^?2|²)\}?/, '1.73 m²'],
+  [/^Cel$/, '°C'],
+  [/\{.*?\}/g, ''],
+  [/(?<=(^|\/)[dmuµμnf]?)l\b/g, 'L'],
+  [/^(x?10[*^E]3|K)\/[uµμ]L/i, '×10³/µL'],
+  [/^x?10[*^E]6\/[uµμ]L/i, '×10⁶/µL'],
+  [/^x?10[*^E]9\/L/i, '×10⁹/L'],
+  [/^x?10[*^E]12\/L/i, '×10¹²/L'],
+  [/m2$/, 'm²'],
+  [/\[IU\]/i, 'IU'],
+  [/^meq\b/i, 'mEq'],
+  [/^([uμ]|mc)(?=(mol|g)\b)/, 'µ'],
+];
 
 const unitWords = (unit) => UNITS.reduce((text, [written, shown]) => text.replace(written, shown), string(unit));
 // A TSH of 0.004 is not 0, and a pH of 7.345 is not 7.35. Only a value with more than four decimals is rounded.
