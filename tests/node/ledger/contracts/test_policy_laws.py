@@ -14,13 +14,21 @@ from tests.support.provisions import (
 )
 
 
+def has_reversed_days(provision: Provision) -> bool:
+    """The ledger refuses such a consent, so the policy never decides by one."""
+    days = provision.days
+    is_reversed = days.start is not None and days.end is not None and days.start > days.end
+    return is_reversed or any(map(has_reversed_days, provision.provisions))
+
+
 @pytest.mark.slow
 @settings(max_examples=250)
 @given(st.lists(entries, max_size=4), requests, st.integers(0, 15))
 def test_the_policy_decides_as_the_plain_model_does(
     consents: list[ConsentEntry], request: PolicyRequest, spent_bits: int
 ) -> None:
-    named = [(bytes([number]) * 32, entry) for number, entry in enumerate(consents)]
+    accepted = [each for each in consents if not has_reversed_days(each.provision)]
+    named = [(bytes([number]) * 32, entry) for number, entry in enumerate(accepted)]
     spent = tuple(name for number, (name, entry) in enumerate(named) if entry.uses and spent_bits >> number & 1)
 
     decision = evaluate_consents(named, request, spent)
