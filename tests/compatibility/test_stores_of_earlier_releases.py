@@ -18,7 +18,15 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
 from caretrace.protocol.ids import IdKind
 from node.hospital.vault.rows import NAME
-from tests.support.past_release import COMMITS, RELEASE_0_8, VERSION_3, VERSION_4, VERSION_5, past_release
+from tests.support.past_release import (
+    COMMITS,
+    RELEASE_0_8,
+    RELEASE_0_8_2,
+    VERSION_3,
+    VERSION_4,
+    VERSION_5,
+    past_release,
+)
 from tests.support.patience import pause, until
 from tests.support.running_network import RunningNetwork, installed_program, running_network
 from tests.support.store_damage import rows_in
@@ -205,6 +213,6 @@ def test_a_backup_of_each_earlier_release_restores_migrates_and_verifies(
             running.terminate()
             running.communicate()
 
-        assert (files == 0) if release in (VERSION_4, VERSION_5, RELEASE_0_8) else (files >= 2)
+        assert (files == 0) if release in (VERSION_4, VERSION_5, RELEASE_0_8, RELEASE_0_8_2) else (files >= 2)
         assert (after["ok"], after["records"]) == (True, before["records"])
         assert new.ask("backup", "verify", backups, "--key", key)["records"] == before["records"]

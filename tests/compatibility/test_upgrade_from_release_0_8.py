@@ -1,4 +1,4 @@
-"""A network of release 0.8.0 upgrades node by node, while two hospitals treat one patient and send HL7 v2."""
+"""A network of 0.8.0 or 0.8.2 upgrades node by node, while two hospitals treat one patient and send HL7 v2."""
 
 import os
 import signal
@@ -15,7 +15,7 @@ from testnet.chart_page import ChartPageClient
 from testnet.cluster import await_gateways, choose_ports, gateway_pid, physician_token, start_gateways
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import send_by_mllp, vote_for_treatment_based_access
-from tests.support.past_release import RELEASE_0_8, past_release
+from tests.support.past_release import RELEASE_0_8, RELEASE_0_8_2, past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 from tests.support.settled_charts import UnhurriedReader, await_charts
 
@@ -126,10 +126,19 @@ def send_and_read(north: Hospital, south: Hospital) -> None:
     read_in_both_directions(north, south)
 
 
-def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(tmp_path_factory):
+def roll_back_and_upgrade_again(old: RunningNetwork, new: RunningNetwork, north: Hospital, south: Hospital) -> None:
+    """The old release serves and corrects what the new one has stored."""
+    send_and_read(north, south)
+    old.restart(north.name)
+    send_and_read(north, south)
+    new.restart(north.name)
+
+
+@pytest.mark.parametrize("release", [RELEASE_0_8, RELEASE_0_8_2])
+def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(release, tmp_path_factory):
     folder = tmp_path_factory.mktemp("u") / "net"
     options = ("--no-people", "--gateway", "--protocol", "6")
-    with ExitStack() as processes, running_network(folder, *options, program=past_release(RELEASE_0_8).program) as old:
+    with ExitStack() as processes, running_network(folder, *options, program=past_release(release).program) as old:
         new = replace(old, program=installed_program())
         hospitals = [Hospital(old, name) for name in MRNS]
         vote_for_treatment_based_access(DemoRunner(folder), old.cluster)
@@ -145,6 +154,8 @@ def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(tmp_pat
         for name in MRNS:
             new.restart(name)
             read_in_both_directions(*hospitals)
+            if (release, name) == (RELEASE_0_8_2, "north"):
+                roll_back_and_upgrade_again(old, new, *hospitals)
             upgrade_gateway(new, name, processes)
             send_and_read(*hospitals)
         assert old.ask("ledger", "verify", "--node", "west")["ok"]

@@ -30,6 +30,8 @@ VERSION_5 = "014c2814"
 """The last program that knows no more than protocol version 5: release 0.7.0."""
 RELEASE_0_8 = "53679ba9"
 """Release 0.8.0. It knows protocol version 6."""
+RELEASE_0_8_2 = "fd224323"
+"""Release 0.8.2. Its store also has the inbox, stays and medication orders of HL7 v2."""
 COMMITS = {
     VERSION_0: "77cfba0e92bca8d1bb9028284cd93a01c87f7a30",
     VERSION_1: "cfeebc1ae8c856768b24d04a1221b677c4d68e71",
@@ -38,6 +40,7 @@ COMMITS = {
     VERSION_4: "e06513fe1ce59ac7a74cbcdc2b35d3ac7a3aa939",
     VERSION_5: "014c2814ed50863f55a8f9fb8f4cf405110f0258",
     RELEASE_0_8: "53679ba90de4f4dff3cbf73811046d987fff0ff2",
+    RELEASE_0_8_2: "fd22432335ed59c2279c5fde9fb030e796915aa1",
 }
 
 
