@@ -93,6 +93,17 @@ PLANNED_STATUSES = ("draft", "intended", "preparation")
 PROPOSED_INTENTS = ("proposal", "plan", "option")
 WARD_ORDER_DAYS = 30
 """A ward order whose stay is unknown counts as current for so long."""
+SINGLE_DOSE_DAYS = 7
+"""A single dose counts as current for so long after it was due. It may be given late."""
+SINGLE_DOSE_NAMES = (
+    *("once", "once only", "one time", "one-time", "onetime", "one time only", "single dose"),
+    *("x1", "einmalig"),
+)
+"""The codes and names of a schedule with one dose, in lower case. Not ``1x``, which also means once a day."""
+OPEN_ENDED_PATTERN = (
+    r"\b(prn|needed|required|necessary|if|in case|repeat|then|every|daily|weekly|monthly|bei|täglich)\b"
+)
+"""Directions with such a word may keep a single dose ready, as for anaphylaxis, or repeat it."""
 
 CHART_TYPES = tuple(each.name for each in TYPES if each.copy == "expected")
 """The types that readers expect in every chart. Another type that is not copied is a gap only in a search for it."""

@@ -29,6 +29,7 @@ from node.formats.conversion.hl7_values import (
     group_segments,
 )
 from node.formats.conversion.stays import is_in_hospital, refer_to_stay
+from node.summary_definition import SINGLE_DOSE_NAMES
 
 _ORDER_CONTROLS = {
     **dict.fromkeys(("DC", "OD", "DR", "RP", "RQ", "RU"), "stopped"),
@@ -59,6 +60,7 @@ _PATTERNS = {
     "QPM": "in the evening",
     "QHS": "at bedtime",
     "PRN": "as needed",
+    "ONCE": "once",
 }
 _INTERVAL = re.compile(r"Q([0-9]{1,3})([HDW])")
 _INTERVAL_UNITS = {"H": "hour", "D": "day", "W": "week"}
@@ -215,6 +217,8 @@ def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment, stop: Hl7Time
         codes = f"{steps[0].text(3)} {steps[0].text(9)}"
         start = steps[0].time(7)
         end = steps[-1].time(8)
+        patterns = [each[0] for each in steps[0].repetitions(3)]
+        is_once = _states_one_dose(patterns, steps[0].value(14)) and not (steps[0].value(5) or steps[0].text(10))
     else:
         old = order.repetitions(1) or control.repetitions(7) or [[""] * 6]
         schedule = [*map(_describe_old_timing, old)]
@@ -222,6 +226,9 @@ def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment, stop: Hl7Time
         codes = f"{old[0][1]} {old[0][5]}"
         start = parse_time(old[0][3], order.zone)
         end = parse_time(old[-1][4], order.zone)
+        total = "".join(old[0][11:12]) or old[0][2].upper().partition("X")[2]
+        condition = "".join(old[0][6:7])
+        is_once = _states_one_dose([old[0][1]], total) and not condition
     if stop.value and start.seconds < stop.seconds and (not end.value or stop.seconds < end.seconds):
         end = stop
     amount, dose = _read_amount(order)
@@ -237,13 +244,26 @@ def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment, stop: Hl7Time
         *map(concept_name, order.concepts(7)),
     )
     is_simple = len(schedule) == 1 and not order.value(22) and count.partition("&")[0] in ("", "1")
+    has_refills = order.value(12) not in ("", "0")
+    is_single = is_once and len(schedule) == 1 and not has_refills
     return {
         "text": "; ".join(filter(None, texts)),
-        "timing": {"repeat": {"boundsPeriod": build_period(start, end)}},
+        "timing": {"repeat": {"boundsPeriod": build_period(start, end), "count": 1 if is_single else None}},
         "asNeededBoolean": bool(len(schedule) == 1 and _AS_NEEDED.search(codes.upper())) or None,
         **({"route": route.concept(1), "site": route.concept(2)} if len(routes) == 1 else {}),
         "doseAndRate": [dose] if is_simple else None,
     }
+
+
+def _states_one_dose(patterns: Sequence[str], total: str) -> bool:
+    """Tell whether the repeat patterns or the total of occurrences say "once", and neither says more.
+
+    HL7 takes an empty pattern for once too, but senders also leave it empty if the schedule is in a text.
+    """
+    names = [each.lower().split("&")[:2] for each in patterns if each.upper() not in ("", "STAT", "NOW")]
+    if not names:
+        return total == "1"
+    return len(names) == 1 and total in ("", "1") and any(each in SINGLE_DOSE_NAMES for each in names[0])
 
 
 def _read_amount(order: Hl7Segment) -> tuple[str, Json]:

@@ -9,6 +9,7 @@ from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import LIST, OMITTED
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
 from node.formats.summary.repeats import comparable, regimen_of
+from node.formats.summary.single_doses import is_past_single_dose
 from node.summary_definition import (
     ONGOING_STAY_STATUSES,
     PLANNED_STATUSES,
@@ -86,6 +87,8 @@ class _Medicine:
             return _PLANNED
         if self.entry.extension(OMITTED) is not None:
             return "No longer listed"
+        if is_past_single_dose(self.entry, self._now_ms):
+            return "A single dose that was due earlier"
         return "Taken on admission" if self.first_list and self.first_list.kind == "admission" else ""
 
     def _why_past_ward_order(self, stays: Sequence[SummaryEntry]) -> str:

@@ -19,3 +19,6 @@ export const STOPPED_STATUSES = ["stopped", "cancelled", "not-taken", "declined"
 export const PLANNED_STATUSES = ["draft", "intended", "preparation"];
 export const PROPOSED_INTENTS = ["proposal", "plan", "option"];
 export const WARD_ORDER_DAYS = 30;
+export const SINGLE_DOSE_DAYS = 7;
+export const SINGLE_DOSE_NAMES = ["once", "once only", "one time", "one-time", "onetime", "one time only", "single dose", "x1", "einmalig"];
+export const OPEN_ENDED_PATTERN = "\\b(prn|needed|required|necessary|if|in case|repeat|then|every|daily|weekly|monthly|bei|t\u00e4glich)\\b";

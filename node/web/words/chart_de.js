@@ -204,6 +204,7 @@ export default {
   'chart.column.date': 'Datum',
   'chart.column.hospital': 'Krankenhaus',
   'chart.group.stopped': 'Abgesetzt oder beendet',
+  'chart.group.single': 'Früher fällige Einmalgaben',
   'chart.group.given': 'Verabreicht oder abgegeben',
   'chart.group.planned': 'Nur geplant oder vorgeschlagen',
   'chart.group.history': 'Gewohnheiten und Fragebögen',

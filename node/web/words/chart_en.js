@@ -204,6 +204,7 @@ export default {
   'chart.column.date': 'Date',
   'chart.column.hospital': 'Hospital',
   'chart.group.stopped': 'Stopped or ended',
+  'chart.group.single': 'Single doses that were due earlier',
   'chart.group.given': 'Given or dispensed',
   'chart.group.planned': 'Only planned or proposed',
   'chart.group.history': 'Habits and questionnaires',

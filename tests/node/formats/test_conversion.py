@@ -554,6 +554,30 @@ def test_a_prescription_has_the_strength_the_limits_and_the_end_that_were_ordere
     assert prescribed(written).get(element) == value
 
 
+@pytest.mark.parametrize(
+    "written",
+    [
+        "RXE||^A\rTQ1|1||ONCE",
+        "RXE||^A\rTQ1|1||17&One time",
+        f"RXE||^A\rTQ1{'|' * 14}1",
+        "RXE|^Once|^A",
+        "RXE|^STAT^X1|^A",
+    ],
+)
+def test_a_single_dose_has_its_count_but_no_invented_end(written):
+    (found,) = convert(hl7_message("RDE^O11", "ORC|NW|7", written))
+
+    assert found["status"] == "active"
+    assert found["dosageInstruction"][0]["timing"] == {"repeat": {"count": 1}}
+
+
+@pytest.mark.parametrize(
+    "timing", ["", "^ONCE DAILY", "^BID^X1", "^ONCE^X3", "^ONCE~^QD", "^ONCE^^^^^for a seizure", "^^^^^S"]
+)
+def test_a_dose_that_may_be_repeated_or_kept_ready_has_no_count(timing):
+    assert "timing" not in prescribed(f"RXE|{timing}|^A|5||mg")
+
+
 def test_a_problem_that_is_ruled_out_is_refuted():
     (found,) = convert(hl7_message("ADT^A08", f"PRB|AD||^Embolism|7{'|' * 9}X^Ruled out"))
 

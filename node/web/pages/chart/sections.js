@@ -88,7 +88,7 @@ export function sectionOf(contents, section) {
     narrativeLinks(contents, section)}${restOf(contents, section)}${olderOf(contents, lacks, id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}`;
   if (!contents.isPlain || !globalThis.matchMedia?.('(max-width: 40rem)').matches) return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
   // On a phone, a patient's sections are a menu. What is dangerous or recalled stays in sight.
-  const count = lines.filter(({ group, isDenial }) => !['stopped', 'omitted', 'ward', 'admission', 'pastStay'].includes(group) && !isDenial).length;
+  const count = lines.filter(({ group, isDenial }) => !['stopped', 'omitted', 'single', 'ward', 'admission', 'pastStay'].includes(group) && !isDenial).length;
   const urgent = [...lines.filter(({ mark }) => mark === 'danger').map((line) => line.title), ...id === 'medicines' ? contents.recalls.recalls.map(formatRecall) : []];
   return html`<details class="panel group menu-item" data-section=${id}><summary><h2>${title}</h2><span class="note">${count || ''}${count && lacks.older ? '+' : ''}</span>${
     urgent.length ? html`<small>${[...new Set(urgent)].join(' · ')}</small>` : omitted}</summary>${body}</details>`;

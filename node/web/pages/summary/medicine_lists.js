@@ -6,6 +6,7 @@ import { dated, isBefore, yearsOld } from './dates.js';
 import { firstListOf, omissionOf, senderOf } from './derived.js';
 import { dosagesIn } from './dosage.js';
 import { dayAndHospital, hasCode, list, string } from './entries.js';
+import { isPastSingleDose } from './single_doses.js';
 import { stayOf } from './stays.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
@@ -52,10 +53,11 @@ function stateInContext(medicine) {
   if (state === 'forbidden' || (state === 'stopped' && (resource.statusReason || resource.note))) return state;
   if (isInpatient) {
     const isStale = !stay?.goesOn && yearsOld(medicine, now) * 365.25 > WARD_ORDER_DAYS;
-    return stay?.isOver || isStale || firstList?.kind === 'administered' ? 'ward' : state;
+    if (stay?.isOver || isStale || firstList?.kind === 'administered') return 'ward';
   }
   if (state !== 'current') return state;
   if (omission) return omission.isRelisted ? 'replaced' : 'omitted';
+  if (isPastSingleDose(resource, now)) return 'single';
   return firstList?.kind === 'admission' ? 'admission' : state;
 }
 

@@ -22,7 +22,8 @@ const STOP_YEARS = 1;
 // British systems call a prescription completed once it is issued. A course that has just ended may also explain today's signs.
 const COURSE_YEARS = 1 / 12;
 const GROUPS = {
-  forbidden: '', current: '', omitted: 'omitted', stopped: 'stopped', lapsed: 'stopped', completed: 'stopped', admission: 'admission', ward: 'ward', given: 'given', planned: 'planned',
+  forbidden: '', current: '', omitted: 'omitted', single: 'single',
+  stopped: 'stopped', lapsed: 'stopped', completed: 'stopped', admission: 'admission', ward: 'ward', given: 'given', planned: 'planned',
 };
 const SALTS = /(?<=\S) (hydrochloride|hcl|sodium|potassium|calcium|sulfate|maleate|tartrate|succinate|besylate|mesylate|fumarate|citrate|acetate|phosphate)$/;
 const PLACES = Object.entries({
@@ -231,7 +232,7 @@ function medicineLine(same, related, find, now) {
     date: isStop && !isDatedByStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
     notes: [entry.form, entry.contents, status, state === 'current' && entry.isInpatient && words('chart.wardOrder'), isReported(resource) && words('chart.reported'),
       ...same.map((each) => each.facts.reason), ...said, ...doubts, ...otherWordings, age, since, prescriber],
-    stressed: [!['given', 'ward'].includes(state) && !(entry.lastList && resource.status === 'unknown') && facts.state,
+    stressed: [!['given', 'ward', 'single'].includes(state) && !(entry.lastList && resource.status === 'unknown') && facts.state,
       ...(isStop && state !== 'lapsed') || isContradicted ? said : [], ...doubts],
     folded: [prescriber, yearsOld(start, now) > RECENT_YEARS && since],
   });
