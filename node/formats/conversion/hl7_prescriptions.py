@@ -48,6 +48,8 @@ _ORDER_STATUSES = {
     "HD": "on-hold",
     "IP": "active",
 }
+_PRODUCT_FIELDS = {"RXO": 1, "RXE": 2, "RXC": 2, "RXD": 2, "RXG": 4, "RXA": 5, "OBR": 4}
+"""Where a segment names what is ordered."""
 _HALTS = {"stopped": "stop", "cancelled": "cancellation", "on-hold": "hold"}
 _STOP_DELAY_MAX_S = 6 * 3600
 _PATTERNS = {
@@ -77,7 +79,7 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
     for order in group_segments(segments, "ORC"):
         control = find_segment(order, "ORC")
         ordered, *groups = group_segments(order, "RXE")
-        if not any(each[0].text(2) for each in groups) and (change := _read_status_change(control)):
+        if change := _read_bare_change(order):
             # Its reason gets no record, which would stay readable when the prescription is withheld.
             found.status_changes.append(change)
             found.gaps.append(UNKNOWN_ORDER)
@@ -94,6 +96,24 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
                 fact.inherits_labels = has_private_indication
                 found.facts.append(fact)
                 _add_status_change(fact, control, found)
+
+
+def is_converted_order(order: Sequence[Hl7Segment]) -> bool:
+    """Tell whether an order of an RDE becomes prescriptions or a change of their status, and leaves no gap."""
+    products = [each.concept(2) for each in order if each.name == "RXE"]
+    return bool(_read_bare_change(order) or (products and all(products)))
+
+
+def lacks_its_medicine(order: Sequence[Hl7Segment]) -> bool:
+    """Tell whether an order's segments are about a medicine that only an earlier message names."""
+    control = find_segment(order, "ORC")
+    is_named = any(each.concept(_PRODUCT_FIELDS[each.name]) for each in order if each.name in _PRODUCT_FIELDS)
+    return bool(control.name) and control.code(1) != "NW" and not is_named
+
+
+def _read_bare_change(order: Sequence[Hl7Segment]) -> OrderEvent | None:
+    has_product = any(each.name == "RXE" and each.text(2) for each in order)
+    return None if has_product else _read_status_change(find_segment(order, "ORC"))
 
 
 def _add_status_change(fact: ClinicalFact, control: Hl7Segment, found: Conversion) -> None:

@@ -199,6 +199,28 @@ async def test_a_stop_without_an_rxe_tells_another_hospital_nothing_of_a_hidden_
     assert await readable_texts(town) == ""
 
 
+@pytest.mark.parametrize(
+    ("kind", "stop", "is_missed"),
+    [
+        ("RDE^O11", "ORC|DC|7\rNTE|1||Resistance", False),
+        ("RDE^O11", "ORC|HD|7\rRXE|||||||^Resistance", False),
+        ("RDE^O11", "ORC|DC|7\rRXE||^A\rNTE|1||Resistance", False),
+        ("RDE^O11", "ORC|DC|7||||||7\rNTE|1||Resistance", True),
+        ("OMP^O09", "ORC|DC|7\rOBX|1|TX|||Resistance", True),
+    ],
+)
+async def test_the_excerpt_of_another_order_does_not_quote_the_stop_of_a_hidden_medicine(town, kind, stop, is_missed):
+    await town.ingest(at(10, "RDE^O11", "ORC|NW|7", "RXE||^A|5||mg"), "HIV")
+    town.exclude(tags=await town.north.labels.for_record(PIA.key, ("HIV",)))
+
+    await town.ingest(at(11, kind, stop, "ORC|NW|8", "RXO|^Ramipril"))
+
+    texts = await readable_texts(town)
+    assert "Ramipril" in texts
+    assert "Resistance" not in texts
+    assert ("is left out" in texts) == is_missed
+
+
 async def test_only_its_own_hospital_reads_the_reason_of_a_stop_whose_prescription_never_came(town):
     stop = await town.ingest(BARE_STOP)
 
