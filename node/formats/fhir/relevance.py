@@ -21,8 +21,15 @@ _QUESTIONNAIRES = re.compile(
     r"(32624|54899|56051|56799|63512|63586|67875|71802|76437|76501|82589|9302[5-9]|9303[0-8]"  # PRAPARE
     r"|55757|55758|44249|44261|89204|89206|69737|70274|72109|75626)-\d"  # PHQ-2, PHQ-9, GAD-7, AUDIT-C
 )
-# Some systems file these as questionnaires: smoking, alcohol, and the Glasgow Coma Scale.
-_NEEDED_AT_ONCE = frozenset({"72166-2", "11331-6", "9269-2"})
+# Some systems file these as questionnaires: smoking, alcohol, the Glasgow Coma Scale, MoCA and MMSE.
+_NEEDED_AT_ONCE = frozenset({"72166-2", "11331-6", "9269-2", "72172-0", "72106-8"})
+# Scores of cognition, frailty and function often have local codes. Surveys count among a summary's few notes, so a
+# ward's daily scales would push out the letters. So would single items, which LOINC names like "Recall [MMSE]".
+_SCORE_NAME = re.compile(
+    r"(total score \[|^[^\[]*\b)(MoCA|montreal cognitive|MMS[ET]|mini.?mental|mini.?cog|frailty"
+    r"|barthel|rankin|ECOG|karnofsky)\b",
+    re.IGNORECASE,
+)
 # Blood group and red cell antibodies, as in ``node/web/pages/summary/results.js``.
 _BLOOD_GROUP = frozenset({"882-1", "883-9", "884-7", "10331-7", "1305-2", "34530-6", "888-8", "890-4"})
 _BLOOD_GROUP_NAME = re.compile(
@@ -50,8 +57,15 @@ def clinical_relevance_of(resource: dict[str, Any]) -> Relevance | None:
     if kind not in ("Observation", "DiagnosticReport"):
         return "paperwork" if kind in _PAPERWORK_TYPES else None
     is_survey = "survey" in _texts(resource, "category.coding.code") or any(map(_QUESTIONNAIRES.fullmatch, codes))
-    is_needed = codes & _NEEDED_AT_ONCE or _texts(resource, "interpretation.coding.code") - {"N", "NEG"}
-    return "paperwork" if is_survey and not is_needed else None
+    return "paperwork" if is_survey and not _is_needed_survey(resource) else None
+
+
+def _is_needed_survey(resource: dict[str, Any]) -> bool:
+    return bool(
+        _texts(resource, "code.coding.code") & _NEEDED_AT_ONCE
+        or any(map(_SCORE_NAME.search, _texts(resource, "code.text", "code.coding.display")))
+        or _texts(resource, "interpretation.coding.code") - {"N", "NEG"}
+    )
 
 
 def _is_lasting(kind: str, resource: dict[str, Any]) -> bool:

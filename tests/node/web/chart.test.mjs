@@ -250,6 +250,24 @@ test('a search finds all its words in any spelling, also in letters, and says wh
   assert.match(searched(page, 'nothing').told, /No match.*6 older records were not searched.*cannot read 1 file/s);
 });
 
+test('a search counts closed questionnaires apart from older records, and opens them only on request', async () => {
+  const score = result({ code: { text: 'Braden scale' } });
+  const { page, file } = await openChart([{ hospital: 'North', content: score, paperwork: true }], { unopened: 2 });
+  const { opened } = file.here;
+  const held = new Map(opened);
+  opened.clear();
+  file.paperwork.set('laboratory', 1);
+  file.open = async (records) => records.forEach(({ record }) => opened.set(record, held.get(record)));
+  file.onChange();
+  const search = () => searched({ summary: page }, 'braden');
+
+  assert.match(search().told, /2 older records were not searched. 1 score, questionnaire or bill was not searched/);
+  await page.all('[id=matches] .older')[0].happens('click');
+  assert.equal(search().found.length, 0);
+  await page.all('[id=search-all]')[0].happens('click');
+  assert.match(search().found[0], /^Braden scale/);
+});
+
 test('the timeline has a lane for each hospital, and leaves out only what never happened', () => {
   const stay = (period, more) => ({ resourceType: 'Encounter', status: 'finished', class: { code: 'IMP' }, period, ...more });
   const operation = (performedDateTime, status = 'completed') => ({ resourceType: 'Procedure', status, code: { text: 'Appendectomy' }, performedDateTime });

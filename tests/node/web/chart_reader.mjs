@@ -38,7 +38,7 @@ export async function openChart(records, { silent, unopened = 0, incomplete, sco
   (file.onChange = draw)();
   const page = document.createElement('main');
   page.append(chart.warnings, chart.place);
-  return { chart, page };
+  return { chart, page, file };
 }
 
 const APART = ['TD', 'TH', 'P', 'LI', 'H2', 'H3', 'SUMMARY'];

@@ -124,10 +124,13 @@ export class Chart {
     return new Set(records.map(({ record }) => record));
   }
 
-  /** @param {string[]} categories */
-  async #readOlder(categories) {
+  /**
+   * @param {string[]} categories
+   * @param {{ withPaperwork?: boolean }} options
+   */
+  async #readOlder(categories, { withPaperwork = false } = {}) {
     const lists = await Promise.all(categories.filter((each) => this.#contents.unopened(each)).map((each) => this.#file.list(each)));
-    await this.#read(lists.flat().filter((/** @type {ListedRecord} */ { paperwork }) => !paperwork));
+    await this.#read(lists.flat().filter((/** @type {ListedRecord} */ { paperwork }) => withPaperwork || !paperwork));
   }
 
   /** @param {ListedRecord[]} records */
@@ -152,7 +155,7 @@ export class Chart {
     const { isStarted, isOpening, view, query, years, problem } = Object.assign(this.#state, changes);
     const contents = this.#contents;
     contents.phase = isOpening ? 'loading' : this.#summary ? 'loaded' : 'closed';
-    contents.openOlder = (categories) => this.#opening(() => this.#readOlder(categories));
+    contents.openOlder = (categories, options) => this.#opening(() => this.#readOlder(categories, options));
     const shown = !isStarted ? 'records' : query.trim() ? 'matches' : view;
     if (!contents.isPlain) drawWarnings(contents, this.warnings);
     this.place.setAttribute('aria-busy', String(isOpening));

@@ -33,7 +33,7 @@ const CAUSES = {
 export class Contents {
   /** @type {'closed' | 'loading' | 'loaded'} */
   phase = 'closed';
-  /** @type {(categories: string[]) => Promise<void>} Opens all records of some categories. */
+  /** @type {(categories: string[], options?: { withPaperwork: boolean }) => Promise<void>} Opens the other records of some categories. */
   openOlder = async () => {};
   /** @type {import('../summary/contents.js').Entry[] | undefined} */
   #entries;

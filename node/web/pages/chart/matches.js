@@ -3,6 +3,7 @@ import { words } from '../../words/words.js';
 import { instant, unique } from '../summary/entries.js';
 import { momentWords } from '../summary/timing.js';
 import { html, omitted } from '../template.js';
+import { doing } from '../view.js';
 import { recordOpener } from './lines.js';
 import { olderOf } from './sections.js';
 
@@ -32,11 +33,17 @@ export function matches(contents, query) {
   const { find, unread } = contents.search;
   const found = find(query).sort((a, b) => Number(b.isInTitle) - Number(a.isInTitle) || instant(b.row.moment) - instant(a.row.moment));
   const categories = contents.file.kinds.map(({ category }) => category);
-  const unopened = contents.unopened(...categories);
+  const paperwork = contents.paperwork(...categories);
+  const older = contents.unopened(...categories) - paperwork;
   const limits = [
     found.length > SHOWN_MAX && words('matches.some', { count: SHOWN_MAX }),
-    unopened && words('matches.unopened', { count: unopened }), unread && words('matches.unread', { count: unread }),
+    older && words('matches.unopened', { count: older }),
+    paperwork && words('matches.paperwork', { count: paperwork }),
+    unread && words('matches.unread', { count: unread }),
   ].filter(Boolean);
+  const openAll = doing(() => contents.openOlder(categories, { withPaperwork: true }));
+  const searchAll = paperwork && contents.phase === 'loaded'
+    ? html`<p class="no-print"><button class="plain older" id="search-all" @click=${openAll}>${words('matches.all')}</button></p>` : omitted;
   return html`<section class="panel" id="matches"><div role="status"><h2>${words(found.length ? 'matches.found' : 'matches.none', { count: found.length })}</h2>
-    <p class="note">${limits.join(' ')}</p></div>${olderOf(contents, { older: unopened - contents.paperwork(...categories), categories }, 'matches.older')}<ul class="entries">${found.slice(0, SHOWN_MAX).map((each) => matchOf(contents, each))}</ul></section>`;
+    <p class="note">${limits.join(' ')}</p></div>${olderOf(contents, { older, categories }, 'matches.older')}${searchAll}<ul class="entries">${found.slice(0, SHOWN_MAX).map((each) => matchOf(contents, each))}</ul></section>`;
 }
