@@ -8,6 +8,7 @@ import { medicineFacts, MEDICINES, medicineName } from './summary/medicines.js';
 import { endOf } from './summary/problems.js';
 import { containedResults } from './summary/results.js';
 import { specimenNotes } from './summary/specimens.js';
+import { isUnclosedVisit } from './summary/stays.js';
 import { judge, measured } from './summary/values.js';
 
 /** @typedef {import('./summary/contents.js').Entry} Entry */
@@ -35,6 +36,7 @@ function factsOf(entry, find, now) {
     const { state, reason } = medicineFacts(entry, find, now);
     return { status: state, texts: [dosageOf(resource, now).text || (resource.doNotPerform === true ? '' : words('chart.noDose')), reason] };
   }
+  if (isUnclosedVisit(entry)) return { status: '', texts: [] };
   if (type === 'Medication') return { status: '', texts: [words('records.product')] };
   if (type !== 'AllergyIntolerance' && type !== 'Condition') {
     const conclusion = string(resource.conclusion) || list(resource.conclusionCode).map(named).join(', ');

@@ -268,6 +268,15 @@ test('a search counts closed questionnaires apart from older records, and opens 
   assert.match(search().found[0], /^Braden scale/);
 });
 
+test('an unknown status is said of a stay, but not of an outpatient visit', async () => {
+  for (const [code, isSaid] of [['AMB', false], ['IMP', true]]) {
+    const resource = { resourceType: 'Encounter', status: 'unknown', class: { code }, type: [{ text: 'Dialysis' }], period: { start: '2026-12-01' } };
+    const [event] = eventsOf(entriesOf([{ record: 'r', hospital: 'North', resource }], '2026-12-26'));
+    const [match] = searched(await pageOf([resource]), 'dialysis').found;
+    assert.deepEqual([event.notes, match].map((each) => each.includes('status unknown')), [isSaid, isSaid]);
+  }
+});
+
 test('the timeline has a lane for each hospital, and leaves out only what never happened', () => {
   const stay = (period, more) => ({ resourceType: 'Encounter', status: 'finished', class: { code: 'IMP' }, period, ...more });
   const operation = (performedDateTime, status = 'completed') => ({ resourceType: 'Procedure', status, code: { text: 'Appendectomy' }, performedDateTime });

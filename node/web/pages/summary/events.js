@@ -6,7 +6,7 @@ import { finder, grouped, instant, isWithdrawn, list, named, statusWords, string
 import { reasonsOf } from './last_stay.js';
 import { withAddendumMark, withoutEnvelopes } from './notes.js';
 import { isOperation, isRoutine } from './procedures.js';
-import { dispositionOf, repeatedStays, stayClass } from './stays.js';
+import { dispositionOf, isUnclosedVisit, repeatedStays, stayClass } from './stays.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {'stay' | 'visit' | 'operation' | 'procedure' | 'letter'} Kind */
@@ -60,7 +60,7 @@ export function eventsOf(entries) {
     const kind = kindOf(entry, title);
     if (!kind) return [];
     const end = string((resource.period ?? resource.performedPeriod)?.end);
-    const status = AS_EXPECTED.includes(resource.status) ? '' : statusWords(resource.status);
+    const status = AS_EXPECTED.includes(resource.status) || isUnclosedVisit(entry) ? '' : statusWords(resource.status);
     const reasons = kind === 'stay' ? [...reasonsOf(entry, entries, find), ...detailsOf(entry), dispositionOf(entry, entries, find)] : list(resource.reasonCode).map(named);
     return [{
       kind, hospital, record, title: title && title !== type ? withAddendumMark(title, resource) : words(`timeline.kind.${kind}`),

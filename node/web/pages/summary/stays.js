@@ -19,6 +19,9 @@ const CLASSES = new Map(Object.entries(STAY_CLASSES));
 /** @type {(resource: Fhir) => string | undefined} */
 export const stayClass = ({ class: stated }) => [stated?.code, stated?.display].map((each) => CLASSES.get(string(each).toUpperCase())).find(Boolean);
 
+/** @type {(entry: Entry) => boolean} Outpatient visits often get no discharge message, so this status tells a reader nothing. */
+export const isUnclosedVisit = ({ type, resource }) => type === 'Encounter' && resource.status === 'unknown' && !stayClass(resource);
+
 /**
  * Return the open stays that another record ends, each with that record. After a merge, admission and discharge are in two charts.
  * @param {Entry[]} entries
