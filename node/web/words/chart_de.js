@@ -57,6 +57,7 @@ export default {
   'chart.remission': 'in Remission',
   'chart.unconfirmed': 'unbestätigt',
   'chart.intolerance': 'Unverträglichkeit',
+  'chart.refutedUndated': 'widerlegt ({hospital})',
   'chart.refutedAt': 'widerlegt am {day} ({hospital})',
   'chart.unnamedAllergy': 'Allergie ohne Angabe des Auslösers',
   'chart.unnamedMedicine': 'Medikament ohne Namen',

@@ -57,6 +57,7 @@ export default {
   'chart.remission': 'in remission',
   'chart.unconfirmed': 'unconfirmed',
   'chart.intolerance': 'intolerance',
+  'chart.refutedUndated': 'refuted at {hospital}',
   'chart.refutedAt': 'refuted {day} at {hospital}',
   'chart.unnamedAllergy': 'Allergy, to what is not stated',
   'chart.unnamedMedicine': 'Medicine without a name',

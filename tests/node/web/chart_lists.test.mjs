@@ -185,6 +185,15 @@ test('a report that is only a file points to it', async () => {
   assert.match((await seen([north(report)])).text, /Anaesthesia no value/);
 });
 
+test('a refutation or an end without a date names only its hospital', async () => {
+  const textOf = async (resourceType, more) => {
+    const fact = { resourceType, code: { text: 'Latex' } };
+    return (await seen([south(fact), north({ ...fact, ...more })])).text;
+  };
+  for (const type of ['AllergyIntolerance', 'Condition']) assert.match(await textOf(type, { verificationStatus: coded('refuted') }), /refuted at North/);
+  assert.match(await textOf('Condition', { clinicalStatus: coded('resolved'), onsetString: 'childhood' }), /marked resolved at North/);
+});
+
 test('the chart says that planned operations are not copied', async () => {
   assert.match((await seen([north(STAY)])).text, /Planned operations, .* are not copied/);
 });

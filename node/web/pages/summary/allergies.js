@@ -4,7 +4,7 @@ import { isBefore } from './dates.js';
 import { denialLines, isDenial, saysOnlyNone } from './denials.js';
 import { contradictsNarrative } from './derived.js';
 import {
-  aboutOther, alike, codedAs, codes, dayAndHospital, endAmong, hasCode, isRefuted, isWithdrawn, line, list, named, narrativeOf, notesOf, relating,
+  aboutOther, alike, codedAs, codes, endAmong, hasCode, isRefuted, isWithdrawn, line, list, named, narrativeOf, notesOf, refutationWords, relating,
   Section, specificCodes, string, unique,
 } from './entries.js';
 
@@ -82,7 +82,7 @@ function allergyLine(same, related) {
   // Many systems state no severity, even for an anaphylaxis.
   const isHigh = entry.isHigh || /(?<!\b(no|not|non|keine?)[ -])anaphyla/i.test(signs);
   const isCurrent = !endOf(entry) && !isNotAsked(entry);
-  const doubts = related.filter(isRefuted).map((other) => aboutOther(entry, other, words('chart.refutedAt', dayAndHospital(other, other.resource.recordedDate ?? ''))));
+  const doubts = related.filter(isRefuted).map((other) => aboutOther(entry, other, refutationWords(other)));
   const isMedicine = same.some(({ resource }) => list(resource.category).some((kind) => ['medication', 'biologic'].includes(kind)));
   return line(same, {
     rank: (isCurrent ? 0 : PAST_RANK) + (isHigh ? 0 : 2) + (isMedicine ? 0 : 1),

@@ -104,6 +104,11 @@ export const isWithdrawn = ({ resource }) =>
 export const endAmong = ({ clinicalStatus: status }, ...ends) =>
   (hasCode(status, 'active', 'recurrence', 'relapse') ? undefined : ends.find((code) => hasCode(status, code)));
 export const isRefuted = ({ resource }) => hasCode(resource.verificationStatus, 'refuted');
+/** Who has refuted an entry, and when. Its other dates are those of the illness. */
+export function refutationWords(entry) {
+  const recorded = string(entry.resource.recordedDate);
+  return words(recorded ? 'chart.refutedAt' : 'chart.refutedUndated', dayAndHospital(entry, recorded));
+}
 
 /**
  * A line about entries that read the same. `mark` is `danger`, `abnormal`, `check` or empty; lines with a lower `rank` come first.

@@ -5,7 +5,7 @@ import { dated, isBefore, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
 import {
   aboutOther, alike, codedAs, codes, codings, day, dayAndHospital, dayWords, endAmong, hasCode, isRefuted, line, list, named, narrativeOf, notesOf, qualifiersOf,
-  rawName, relating, Section, specificCodes, string, TAG, unique,
+  rawName, refutationWords, relating, Section, specificCodes, string, TAG, unique,
 } from './entries.js';
 import { namesStay, stayDates } from './stays.js';
 
@@ -68,7 +68,7 @@ export function problems(entries, stays, find, now) {
 /** What another entry says against a current problem; else empty. An end before the problem came back is only history. */
 function conflictWords(entry, other) {
   const end = abated(other) || other.when;
-  if (isRefuted(other)) return aboutOther(entry, other, words('chart.refutedAt', dayAndHospital(other, other.resource.recordedDate ?? '')));
+  if (isRefuted(other)) return aboutOther(entry, other, refutationWords(other));
   if (isOver(entry) || !isOver(other) || (other.hospital === entry.hospital && isBefore(dated(end, entry.now), entry))) return '';
   // An entry may have no other date than its onset.
   const isDated = abated(other) || day(end) !== started(other);
