@@ -15,7 +15,6 @@ from node.formats.conversion.cda_dosage import read_dosage
 from node.formats.conversion.cda_narrative import copy_narrative_allergies
 from node.formats.conversion.cda_values import CdaValueReader, is_negated, read_attribute, read_id, read_time
 from node.formats.conversion.datatypes import (
-    TERMINOLOGY,
     Hl7Time,
     build_hl7_concept,
     build_no_known_allergy,
@@ -38,6 +37,7 @@ from node.formats.conversion.facts import (
     UnconvertibleError,
 )
 from node.formats.conversion.placeholders import is_uncoded_placeholder, names_substance, normalise_no_known_allergy
+from node.formats.conversion.stays import classify_cda_encounter
 from node.formats.fhir import sections
 from node.formats.xml_tree import render_text
 
@@ -448,12 +448,11 @@ class CdaEntryMapper:
         if not (kind or period["start"]):
             self._found.add_gap("an encounter has neither a type nor a time", "Encounter")
             return
-        classes = (each for each in kind.get("coding", ()) if each.get("system") == f"{TERMINOLOGY}v3-ActCode")
         reasons = (each for each in entry.iterfind(_RELATED) if not is_negated(each))
         resource = {
             "resourceType": "Encounter",
             "status": "finished" if self._has_ended(entry) else "unknown",
-            "class": next(classes, {"system": f"{TERMINOLOGY}v3-NullFlavor", "code": "UNK"}),
+            "class": classify_cda_encounter(kind),
             "type": [kind],
             "period": period,
             "reasonCode": [found for each in reasons for found in self._concepts(each, "value")],
@@ -518,7 +517,8 @@ class CdaEntryMapper:
         return found
 
     def _range(self, normal: Element) -> Json:
-        text = self._values.read_text(normal.find("text"))
+        # Some vendors escape the "<" or ">" of a range twice.
+        text = self._values.read_text(normal.find("text")).replace("&lt;", "<").replace("&gt;", ">")
         if ends := self._values.read_range(normal.find("value")):
             return ends | {"text": text}
         return {"text": text or self._values.read_concept(normal.find("value"), normal.find("value")).get("text")}

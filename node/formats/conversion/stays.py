@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from xml.etree.ElementTree import Element
 
 from node.formats.conversion.cda_values import read_attribute, read_time
-from node.formats.conversion.datatypes import TERMINOLOGY, Hl7Time, build_period, drop_empty
+from node.formats.conversion.datatypes import TERMINOLOGY, Hl7Time, build_period, concept_name, drop_empty
 from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Json
 from node.formats.conversion.hl7_values import Hl7Segment, find_segment
 
@@ -15,6 +15,7 @@ _CLASSES = {"I": "IMP", "B": "IMP", "E": "EMER", "O": "AMB", "R": "AMB", "P": "P
 _CDA_CLASSES = (*_CLASSES.values(), "ACUTE", "NONAC", "OBSENC", "SS", "HH", "VR", "FLD")
 _HOSPITAL_ADMISSION = "32485007"
 """In SNOMED CT."""
+_CLASSES_BY_NAME = {"inpatient": "IMP", "hospital admission": "IMP", "emergency": "EMER"}
 _ARRIVALS = ("A01", "A04")
 _PLANS = ("A05", "A14")
 _CANCELLATIONS = ("A11", "A27", "A38")
@@ -112,17 +113,31 @@ def map_cda_stay(document: Element, *, is_discharge_summary: bool) -> ClinicalFa
     return ClinicalFact(resource, ("stay", number, start.value[:10]), issued_s=issued_s, stay="event")
 
 
+def classify_cda_encounter(kind: Json) -> Json:
+    """Return the class of an entry of an encounters section. Some vendors state it only as the name of its type."""
+    codings: list[Json] = kind.get("coding", [])
+    for coding in codings:
+        if coding.get("system") == f"{TERMINOLOGY}v3-ActCode":
+            return coding
+    name = concept_name(kind).casefold().removesuffix(" encounter")
+    return _build_class(_CLASSES_BY_NAME.get(name, ""))
+
+
+def _build_class(stay_class: str) -> Json:
+    system = "v3-ActCode" if stay_class else "v3-NullFlavor"
+    return {"system": TERMINOLOGY + system, "code": stay_class or "UNK"}
+
+
 def _first_known(time: Hl7Time, otherwise: Hl7Time) -> Hl7Time:
     return time if time.value else otherwise
 
 
 def _build_encounter(number: str, stay_class: str, open_status: str, start: Hl7Time, end: Hl7Time) -> Json:
-    system = "v3-ActCode" if stay_class else "v3-NullFlavor"
     resource = {
         "resourceType": "Encounter",
         "identifier": [{"value": number}],
         "status": "finished" if end.value else open_status,
-        "class": {"system": TERMINOLOGY + system, "code": stay_class or "UNK"},
+        "class": _build_class(stay_class),
         "period": build_period(start, end),
     }
     return drop_empty(resource)

@@ -38,6 +38,19 @@ def without_outdated_stays(entries: Sequence[SummaryEntry]) -> list[SummaryEntry
     return [each for each in entries if each.reference not in outdated]
 
 
+def without_repeated_stays(entries: Sequence[SummaryEntry]) -> list[SummaryEntry]:
+    """Omit each entry of a C-CDA's encounters section that repeats a numbered stay and adds no reason."""
+    stays = [each for each in entries if each.is_stay and all(each.sender) and each.date.day]
+    numbered = {_identify_admission(each) for each in stays if each.objects("identifier")}
+    bare = (each for each in stays if not each.objects("identifier", "reasonCode"))
+    repeats = {each.reference for each in bare if _identify_admission(each) in numbered}
+    return [each for each in entries if each.reference not in repeats]
+
+
+def _identify_admission(stay: SummaryEntry) -> tuple[str, ...]:
+    return stay.hospital, stay.date.day, *stay.texts("class.code")
+
+
 def _identify_visit(stay: SummaryEntry) -> tuple[str, ...]:
     """One sender has another tag in each chart, so the hospital stands for it."""
     return stay.hospital, *sorted(stay.texts("identifier.value"))

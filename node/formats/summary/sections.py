@@ -8,7 +8,12 @@ from node.formats.fhir.relevance import clinical_relevance_of
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
 from node.formats.summary.medicines import build_medicine_rows
 from node.formats.summary.narrative import build_narrative, format_excerpt, format_rows
-from node.formats.summary.outdated import find_contradicted_denials, find_replaced_results, without_outdated_stays
+from node.formats.summary.outdated import (
+    find_contradicted_denials,
+    find_replaced_results,
+    without_outdated_stays,
+    without_repeated_stays,
+)
 from node.formats.summary.repeats import LOINC, merge_repeats
 from node.summary_definition import DISPOSITION_CODE, DISPOSITION_NAMES, DISPOSITION_SYSTEMS, LIST_SECTIONS, TYPES
 
@@ -88,7 +93,7 @@ def build_sections(
 
     ``notices`` say, by resource type, what a section may lack. Some records of the types in ``unread`` were refused.
     """
-    entries = without_outdated_stays(entries)
+    entries = without_repeated_stays(without_outdated_stays(entries))
     past_stays = [each for each in entries if each.is_stay and each.has_ended(now_ms)]
     for section in _SECTIONS:
         kinds = section.kinds

@@ -76,6 +76,17 @@ def test_no_known_drug_allergy_is_no_entry_beside_an_allergy_that_may_be_to_a_dr
     assert {"reference": "AllergyIntolerance/0"} in entries
 
 
+@pytest.mark.parametrize(
+    ("difference", "count"), [({}, 1), ({"class": {"code": "EMER"}}, 2), ({"reasonCode": [{"text": "Fall"}]}, 2)]
+)
+def test_a_stay_that_an_encounters_section_only_repeats_is_one_entry(difference, count):
+    stay = records_of("a discharge in a merged chart")[-1]
+    unnumbered = stay["resource"] | difference
+    del unnumbered["identifier"]
+
+    assert len(summarise([stay, stay | {"resource": unnumbered}])["46240-8"]["entry"]) == count
+
+
 def test_a_denial_in_words_does_not_contradict_a_coded_one():
     codes = [{"text": "NKDA"}, {"coding": [{"code": "409137002"}]}]
     allergies = [{"resourceType": "AllergyIntolerance", "code": each} for each in codes]
