@@ -22,3 +22,5 @@ export const WARD_ORDER_DAYS = 30;
 export const SINGLE_DOSE_DAYS = 7;
 export const SINGLE_DOSE_NAMES = ["once", "once only", "one time", "one-time", "onetime", "one time only", "single dose", "x1", "einmalig"];
 export const OPEN_ENDED_PATTERN = "\\b(prn|needed|required|necessary|if|in case|repeat|then|every|daily|weekly|monthly|bei|t\u00e4glich)\\b";
+export const DISPOSITION_CODE = "55128-3";
+export const DISPOSITION_SYSTEMS = ["http://terminology.hl7.org/CodeSystem/discharge-disposition", "http://hl7.org/fhir/discharge-disposition"];

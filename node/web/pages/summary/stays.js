@@ -1,5 +1,5 @@
 // Stays in hospital: which go on, and which one an order, a diagnosis or a letter belongs to.
-import { ONGOING_STAY_STATUSES, STAY_CLASSES } from '../../js/summary_definition.js';
+import { DISPOSITION_CODE, DISPOSITION_SYSTEMS, ONGOING_STAY_STATUSES, STAY_CLASSES } from '../../js/summary_definition.js';
 import { hasWords, words } from '../../words/words.js';
 import { dated, isBefore } from './dates.js';
 import { isDerived } from './derived.js';
@@ -11,9 +11,6 @@ import { phaseOf } from './timing.js';
 /** @typedef {Entry & { end: import('./dates.js').Dated, goesOn: boolean, isOver: boolean, isEmergency: boolean }} Stay */
 /** @typedef {(entry: Entry, reference: Fhir) => Fhir | undefined} Find */
 
-// As in node/summary_definition.py.
-const DISPOSITION_CODE = '55128-3';
-const DISPOSITION_SYSTEMS = ['http://terminology.hl7.org/CodeSystem/discharge-disposition', 'http://hl7.org/fhir/discharge-disposition'];
 const CLASSES = new Map(Object.entries(STAY_CLASSES));
 
 /** @type {(resource: Fhir) => string | undefined} */
