@@ -9,12 +9,25 @@ SourceGap = RecordGap
 """Its name in release 0.6.0."""
 
 
+class FeedCounts(Struct, kw_only=True):
+    """The HL7 v2 messages ``since`` the node's start.
+
+    Each one that was ``received``, or was in the ``inbox_at_start``, is in the inbox or has one of the ``outcomes``.
+    Beside those of the status's ``messages``, these are ``event_only``, ``resent``, ``refused`` and ``removed``.
+    """
+
+    since: Time
+    received: int
+    inbox_at_start: int
+    outcomes: dict[str, int]
+
+
 class SourceStatus(Struct, kw_only=True):
     """The EHR, and why it cannot be read if there is an ``outage``. ``mllp`` is where the node takes its messages.
 
     ``followed`` charts are kept in sync. ``waiting`` charts are not copied yet, the oldest since ``delay_seconds``.
     ``messages`` counts the clinical ones since the start: ``stored``, ``repeated``, ``withheld`` and ``discarded``.
-    Appointments, orders and bills count as ``ignored``.
+    Appointments, orders and bills count as ``ignored``. ``feed`` accounts for all messages.
     ``inbox_waiting`` and ``inbox_parked`` count those that are not carried out yet.
     ``not_permitted`` are the types that the EHR has refused for the charts in use; null if no chart is in use.
     """
@@ -32,6 +45,7 @@ class SourceStatus(Struct, kw_only=True):
     waiting: int
     delay_seconds: int
     problems: int
+    feed: Omittable[FeedCounts] = UNSET
 
 
 class SourceProblem(Struct, kw_only=True):

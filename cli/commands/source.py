@@ -19,6 +19,7 @@ import msgspec
 
 from caretrace.answers.source import (
     ExportedPatient,
+    FeedCounts,
     SourceProblem,
     SourceStatus,
 )
@@ -190,6 +191,18 @@ def _ehr_errors(hint: str = _PAGE) -> Iterator[None]:
 # --- Watching ---------------------------------------------------------------------------------------------------------
 
 
+def _message_counts(status: SourceStatus) -> Iterator[tuple[str, int | str]]:
+    outcomes = status.messages or {}
+    if isinstance(feed := status.feed, FeedCounts):
+        outcomes = feed.outcomes
+        yield "counted since", feed.since
+        yield "messages received", feed.received
+        if feed.inbox_at_start:
+            yield "in the inbox before", feed.inbox_at_start
+    for outcome, count in sorted(outcomes.items()):
+        yield f"messages {outcome.replace('_', ' ')}", count
+
+
 @source.command("status", example="caretrace source status --node north")
 @with_read_only_session
 def show_ehr_sync_status(session: Session) -> CommandResult:
@@ -203,7 +216,7 @@ def show_ehr_sync_status(session: Session) -> CommandResult:
         *([("not permitted", ", ".join(found.not_permitted))] if found.not_permitted else []),
         ("HL7 v2", found.mllp or "off"),
         ("last message", found.last_message or (found.mllp and "none since the node started")),
-        *((f"messages {outcome}", count) for outcome, count in (found.messages or {}).items()),
+        *_message_counts(found),
         ("inbox", found.mllp and f"{found.inbox_waiting} waiting, {found.inbox_parked} parked"),
         ("charts in sync", found.followed),
         ("charts waiting", waiting),

@@ -10,6 +10,7 @@ from fastapi import Query, Request
 
 from caretrace.answers.source import (
     ExportedPatient,
+    FeedCounts,
     SourceFile,
     SourceProblem,
     SourceProblems,
@@ -26,6 +27,7 @@ from node.hospital.ehr.fhir.client import NAME, EhrError, EhrRefusedError, relat
 from node.hospital.ehr.fhir.ingest import NEW
 from node.hospital.ehr.fhir.inventories import ExportedResourceList, ExportReport
 from node.hospital.ehr.fhir.merges import UNMERGED
+from node.hospital.ehr.hl7.message_store import CONTENT_OUTCOMES
 from node.hospital.ehr.progress import SyncProblem
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mpi_store import find_chart_by_mrns
@@ -77,13 +79,20 @@ class EhrRoutes:
         queue = await ehr.inbox.load()
         figures = ehr.metrics()
         received_ms = ehr.admissions.received_ms
+        feed = FeedCounts(
+            since=format_time_ms(ehr.admissions.started_ms),
+            received=ehr.admissions.received_count,
+            inbox_at_start=ehr.inbox.count_at_start,
+            outcomes=dict(ehr.inbox.outcomes),
+        )
         return SourceStatus(
             fhir=ehr.ehr.base or None,
             outage=ehr.ehr.outage or None,
             answered=format_time_ms(ehr.ehr.answered_ms) if ehr.ehr.answered_ms else None,
             mllp=None if ehr.settings.mllp == "off" else ehr.settings.mllp,
             last_message=None if received_ms is None else format_time_ms(received_ms),
-            messages=dict(ehr.messages.counts) or msgspec.UNSET,
+            messages={name: n for name, n in feed.outcomes.items() if name in CONTENT_OUTCOMES} or msgspec.UNSET,
+            feed=msgspec.UNSET if ehr.settings.mllp == "off" else feed,
             inbox_waiting=queue.waiting_count,
             inbox_parked=len(queue.parked),
             not_permitted=self._find_refused_types(),

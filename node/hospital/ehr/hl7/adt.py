@@ -103,8 +103,8 @@ class AdtHandler:
         others = {name for each in stated.identifiers if own.isdisjoint(each.authorities) for name in each.authorities}
         return bool(stated.merged) and all(others & each.authorities for each in stated.merged)
 
-    async def carry_out(self, notice: Hl7Event, message: bytes) -> None:
-        """Act on each patient of a message that has passed ``check``, and then store its clinical content.
+    async def carry_out(self, notice: Hl7Event, message: bytes) -> str:
+        """Act on each patient of a message that has passed ``check``, and store its content. Return the outcome.
 
         Raises:
             Hl7MessageError, PatientRegistrationError, VaultError: it is not done.
@@ -116,7 +116,7 @@ class AdtHandler:
             await self._visits.follow(notice, subject, subjects.index(subject), update_index)
             if self._synchroniser.kinds and (chart := await self._index.chart_of(*subject.mrns)):
                 await self._follow_news(notice, message, chart)
-        await self._store.store_message(message, notice, [(each.mrns, each.report) for each in subjects])
+        return await self._store.store_message(message, notice, [(each.mrns, each.report) for each in subjects])
 
     async def _read_subject(self, notice: Hl7Event, event: str, stated: Hl7Patient) -> MessageSubject:
         charts = {each: await self._index.chart_of(each) for each in self.own_mrns(stated.identifiers)}

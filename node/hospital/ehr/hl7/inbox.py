@@ -5,6 +5,7 @@ messages wait. A refused message is parked: later ones pass it, and it is tried 
 """
 
 import logging
+from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -56,7 +57,12 @@ class InboxMetrics(NamedTuple):
 
 
 class Hl7Inbox(SingleJobWorker):
-    """Carries out the messages in one hospital's inbox. Those of different patients run together, and share blocks."""
+    """Carries out the messages in one hospital's inbox. Those of different patients run together, and share blocks.
+
+    Attributes:
+        outcomes: counts each message since the start once: when it leaves the inbox, or does not enter it.
+        count_at_start: how many messages the node has found in the inbox.
+    """
 
     name = "source_inbox"
     follows_blocks = False
@@ -76,6 +82,8 @@ class Hl7Inbox(SingleJobWorker):
         super().__init__(context)
         self.store = InboxStore(data_keys)
         self.discarded = DiscardedMessages(data_keys)
+        self.outcomes = Counter[str]()
+        self.count_at_start = 0
         self._describer = describer
         self._handler = handler
         self._registrar = registrar
@@ -98,6 +106,7 @@ class Hl7Inbox(SingleJobWorker):
                 for entry in await in_thread(self._read_and_repair):
                     self._queue.put(entry)
                     self._serial = entry.serial
+                self.count_at_start = len(self._queue.entries)
                 self._is_loaded = True
 
     def _read_and_repair(self) -> list[InboxEntry]:
@@ -124,6 +133,7 @@ class Hl7Inbox(SingleJobWorker):
                 if known.is_parked:  # Its row may be damaged.
                     await in_thread(self.store.add, known, message)
                 self.retry([entry.id])
+                self.outcomes["resent"] += 1
                 return
             if len(queue.entries) >= MESSAGES_MAX or queue.size_bytes + entry.size_bytes > self._bytes_max:
                 raise InboxFullError("the inbox is full; see: caretrace source inbox")
@@ -156,6 +166,7 @@ class Hl7Inbox(SingleJobWorker):
                 raise
             else:
                 queue.remove(entry)
+                self.outcomes["removed"] += 1
             finally:
                 queue.running.remove(name)
                 self._wake_up()
@@ -227,19 +238,20 @@ class Hl7Inbox(SingleJobWorker):
         """Make one attempt at an entry that the caller has started in the queue."""
         try:
             with at_priority(Priority.FEED):
-                failure = await self._attempt(entry)
-            if failure:
-                await self._record_failure(self._queue.entries[entry.id], failure)
+                outcome = await self._attempt(entry)
+            if isinstance(outcome, MessageFailure):
+                await self._record_failure(self._queue.entries[entry.id], outcome)
             else:
                 self._queue.remove(entry)
+                self.outcomes[outcome] += 1
         finally:
             self._queue.finish(entry)
             self._wake_up()
 
-    async def _attempt(self, entry: InboxEntry) -> MessageFailure | None:
+    async def _attempt(self, entry: InboxEntry) -> MessageFailure | str:
         try:
-            if found := await in_thread(self._read, entry, reads_only=True):
-                await self._carry_out(entry, *found)
+            found = await in_thread(self._read, entry, reads_only=True)
+            outcome = await self._carry_out(entry, *found) if found else "removed"
             await in_thread(self.store.remove, entry)
         except StayNotStoredError as error:
             return MessageFailure(error.code, str(error), "stay")
@@ -252,20 +264,21 @@ class Hl7Inbox(SingleJobWorker):
         except Exception:  # Otherwise this message would stop the feed, also after a restart.
             log.exception("message %s of the inbox has caused an internal error", entry.id)
             return MessageFailure("source.failed", "the node has a bug; please report its log", "refused")
-        return None
+        return outcome
 
     def _read(self, entry: InboxEntry) -> tuple[Hl7Event, bytes] | None:
         message = self.store.message(entry)
         return (parse_hl7_event(message), message) if message else None
 
-    async def _carry_out(self, entry: InboxEntry, notice: Hl7Event, message: bytes) -> None:
+    async def _carry_out(self, entry: InboxEntry, notice: Hl7Event, message: bytes) -> str:
         if not entry.mrns:  # The settings may have been corrected since.
             entry = replace(entry, mrns=self._handler.check(notice))
             self._queue.put(entry)
-        await self._handler.carry_out(notice, message)
+        outcome = await self._handler.carry_out(notice, message)
         for each in self._queue.of_mrns(entry.mrns) if self._queue.parked else ():
             if each.is_parked and each.content == entry.content:  # The sender has mended it.
                 await self.discard(each.id, leaves_gap=False)
+        return outcome
 
     async def _record_failure(self, entry: InboxEntry, failure: MessageFailure) -> None:
         failed = replace(entry, failure=failure)

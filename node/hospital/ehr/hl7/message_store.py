@@ -3,7 +3,6 @@
 A stored message is an original, which ``node.hospital.records.conversion.converter`` converts.
 """
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -49,6 +48,10 @@ from node.hospital.records.store.derivation_table import DerivationTable
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
 
+CONTENT_OUTCOMES = ("stored", "repeated", "withheld", "discarded", "ignored")
+"""What can become of a message's content. Appointments, bills and mere orders are ``ignored``."""
+_EVENT_ONLY = "event_only"
+"""The message has only updated a patient or a visit, or announced news on the FHIR server."""
 _ORDERS = {"ServiceRequest"}
 _ADMINISTRATIVE_KINDS = ("BAR", "DFT", "OMG", "OMI", "OML", "ORM", "SIU")
 """Bills, orders and appointments. Their diagnoses, allergies and observations only repeat the chart."""
@@ -72,12 +75,7 @@ def message_name(message: bytes) -> str:
 
 
 class Hl7MessageStore:
-    """Stores one hospital's messages.
-
-    Attributes:
-        counts: the clinical messages since the start: ``stored``, ``repeated``, ``withheld`` or ``discarded``.
-            Those that say nothing for a chart, such as appointments and mere orders, are ``ignored``.
-    """
+    """Stores one hospital's messages."""
 
     def __init__(
         self,
@@ -97,30 +95,25 @@ class Hl7MessageStore:
         self._ingest = IngestService(components)
         self._discarded = DiscardedMessages(self._data_keys)
         self._repeats = RepeatedAdtFilter(self._data_keys)
-        self.counts = Counter[str]()
 
-    async def store_message(self, message: bytes, notice: Hl7Event, patients: Sequence[_Patient]) -> None:
-        """Return when the ledger has a message, or it is not to be stored.
+    async def store_message(self, message: bytes, notice: Hl7Event, patients: Sequence[_Patient]) -> str:
+        """Return a message's outcome when the ledger has it, or it is not to be stored.
 
         Raises:
             Hl7MessageError, VaultError: it must be stored, and is not.
         """
         is_wanted = notice.kind in map(str.upper, self._settings.mllp_store)
         if self._settings.fhir and not is_wanted:
-            return
+            return _EVENT_ONLY
         if (clinical := await in_thread(self._convert, message, notice.kind)) is None:
-            if notice.kind != "ADT":
-                self.counts["ignored"] += 1
-            return
+            return _EVENT_ONLY if notice.kind == "ADT" else "ignored"
         mrns = {each for some, _ in patients for each in some}
         is_only_stay = notice.kind == "ADT" and not clinical_segments(message)
         if not is_wanted:
-            if not is_only_stay:
-                await self._discard(clinical, notice.kind, mrns)
-            return
+            return _EVENT_ONLY if is_only_stay else await self._discard(clinical, notice.kind, mrns)
         # Its event has given the patient a chart if they are to have one.
         if is_only_stay and (len(patients) != 1 or not await self._index.chart_of(*mrns)):
-            return
+            return _EVENT_ONLY
         try:
             outcome = await self._store(clinical, notice, patients)
         except Hl7MessageError as error:
@@ -134,8 +127,8 @@ class Hl7MessageStore:
             await in_thread(self._discarded.remove, mrns, digest)
         elif not is_only_stay:
             await in_thread(self._discarded.add, mrns, digest, clinical.types)
-        self.counts[outcome] += 1
         await clear_feed_problem(self._progress, f"Messages/{notice.kind}")
+        return outcome
 
     def misfiled_by(self, chart: bytes, message: bytes) -> Iterator[bytes]:
         """Yield the versions of the results that a message calls another patient's, and of their originals. Blocks."""
@@ -163,7 +156,7 @@ class Hl7MessageStore:
         types = sorted(stated.union(gap.type for each in conversions for gap in each.gaps) - _ORDERS)
         return _ClinicalMessage(message, message_name(message), (*types,), original, conversions) if types else None
 
-    async def _discard(self, clinical: _ClinicalMessage, kind: str, mrns: set[str]) -> None:
+    async def _discard(self, clinical: _ClinicalMessage, kind: str, mrns: set[str]) -> str:
         types = clinical.types
         if kind in _ADMINISTRATIVE_KINDS:
             types = tuple(each for each in types if each.startswith("Medication"))
@@ -172,7 +165,7 @@ class Hl7MessageStore:
             detail = f'clinical messages are acknowledged, but not stored. Add "{kind:.8}" to source.mllp_store'
             problem = make_sync_problem(f"Messages/{kind:.8}", DISCARDED, detail, self._components.wall_ms())
             await report_feed_problem(self._progress, problem)
-        self.counts["discarded" if types else "ignored"] += 1
+        return "discarded" if types else "ignored"
 
     async def _store(self, clinical: _ClinicalMessage, notice: Hl7Event, patients: Sequence[_Patient]) -> str:
         if len({mrns[0] for mrns, _ in patients}) != 1:

@@ -6,6 +6,7 @@ from node.formats.hl7v2.events import control_id
 from node.hospital.ehr.hl7.describer import MessageDescriber
 from node.hospital.ehr.hl7.errors import INVALID, Hl7MessageError, clear_feed_problem, report_feed_problem
 from node.hospital.ehr.hl7.inbox import Hl7Inbox, InboxFullError
+from node.hospital.ehr.hl7.inbox_store import InboxEntry
 from node.hospital.ehr.hl7.mllp import DisconnectError
 from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
 from node.hospital.member.context import MemberContext
@@ -18,6 +19,7 @@ class Hl7Receiver:
     """Answers one hospital's HL7 v2 senders.
 
     Attributes:
+        received_count: how many messages have arrived since ``started_ms``.
         received_ms: when the last message arrived; None if none has since the start.
     """
 
@@ -35,12 +37,13 @@ class Hl7Receiver:
         self._describe = describer.describe
         self._inbox = inbox
         self._progress = progress
-        self._started_ms = context.wall_ms()
+        self.started_ms = context.wall_ms()
+        self.received_count = 0
         self.received_ms: int | None = None
 
     def silence_s(self) -> float:
         """Return the time since the last message, or since the start; 0 without a feed."""
-        since_ms = self.received_ms or self._started_ms
+        since_ms = self.received_ms or self.started_ms
         return 0 if self._settings.mllp == "off" else max(self._wall_ms() - since_ms, 0) / 1000
 
     async def handle_message(self, message: bytes, fault: str = "") -> bytes:
@@ -50,6 +53,7 @@ class Hl7Receiver:
             DisconnectError: the message cannot be kept. Engines repeat it after a lost connection, but not after AR.
         """
         self.received_ms = self._wall_ms()
+        self.received_count += 1
         name = f"Message/{control_id(message)}"
         try:
             rejection = await self._take(message, fault)
@@ -70,13 +74,21 @@ class Hl7Receiver:
         problem = make_sync_problem(f"Sender/{sender}", "source.sender", why, self._wall_ms())
         await report_feed_problem(self._progress, problem)
 
-    async def _take(self, message: bytes, fault: str) -> Hl7Rejection | None:
+    async def _add_to_inbox(self, message: bytes, fault: str) -> InboxEntry:
         if fault:
             raise Hl7MessageError(INVALID, fault)
         # This is little work, and the whole feed waits for it. So it goes before the messages in the inbox.
         with at_priority(Priority.READER):
             entry = await in_thread(self._describe, message)
             await self._inbox.add(entry, message)
+        return entry
+
+    async def _take(self, message: bytes, fault: str) -> Hl7Rejection | None:
+        try:
+            entry = await self._add_to_inbox(message, fault)
+        except BaseException:
+            self._inbox.outcomes["refused"] += 1
+            raise
         is_waiting = self._settings.mllp_ack == "committed"
         failure = await self._inbox.carry_out_now(entry.id) if is_waiting else entry.failure
         if failure is None or failure.kind == "stay":

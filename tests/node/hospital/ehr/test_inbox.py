@@ -5,7 +5,7 @@ from random import Random
 import hl7
 import pytest
 
-from node.config import CONVERTED_MESSAGES
+from node.config import CONVERTED_MESSAGES, EhrSettings
 from node.hospital.ehr.hl7 import inbox
 from node.hospital.ehr.hl7 import parked as parked_messages
 from node.hospital.ehr.hl7.inbox_queue import ROUTINE_MAX, InboxQueue
@@ -21,7 +21,7 @@ from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM
 from tests.support.small_ledger import Actor
 from tests.support.store_damage import damage_row
-from tests.support.two_ehrs import two_ehrs
+from tests.support.two_ehrs import in_region, two_ehrs
 
 FEED = {"mllp": "127.0.0.1:2575", "mllp_store": (*CONVERTED_MESSAGES,), "mllp_ack": "received"}
 POTASSIUM = ("K", 6.8, "F")
@@ -204,7 +204,7 @@ async def test_a_message_whose_entry_is_damaged_keeps_its_place_and_arrives(town
 
     assert [*(await town.north.source.inbox.load()).entries] == [each.id for each in before]
     await work(town)
-    assert (await town.search("Observation"), town.north.source.messages.counts["stored"]) == (["K 4.2"], 3)
+    assert (await town.search("Observation"), town.north.source.inbox.outcomes["stored"]) == (["K 4.2"], 3)
 
 
 async def test_a_damaged_message_is_a_gap_until_it_is_sent_again(town):
@@ -281,7 +281,7 @@ async def test_an_adt_message_is_stored_only_if_it_says_something_new(town):
     for minute, allergies in enumerate(said):
         visit = (f"EVN||20260301080{minute}", f"PV1|1|I|Bed {minute}{'|' * 16}V1{'|' * 25}202603010700")
         await send(town, hl7_message("ADT^A08", *visit, *(f"AL1|1|DA|^{each}" for each in allergies)))
-        counts.append(town.north.source.messages.counts["stored"])
+        counts.append(town.north.source.inbox.outcomes["stored"])
 
     assert counts == [1, 1, 1, 1, 2, 3, 3]
 
@@ -372,3 +372,25 @@ def test_each_message_runs_in_its_patients_order_whatever_fails(seed):
             queue.finish(ended)
 
     assert (queue.entries, queue.size_bytes) == ({}, 0)
+
+
+@in_region
+async def test_each_message_is_in_exactly_one_count_also_after_a_restart(north):
+    settings = {"source": EhrSettings(**FEED | {"mllp_ack": "committed"}), "patient_number_system": SYSTEM}
+    north.start(**settings)
+    foreign = b"MSH|^~\\&|LAB|N|CT|N|20260301||ORU^R01|7|P|2.5\rPID|1||9^^^ELSEWHERE"
+    update = hl7_message("ADT^A31")
+    for each in (update, update, oru(POTASSIUM), oru(POTASSIUM), hl7_message("SIU^S12"), foreign, foreign, b"noise"):
+        await north.node.source.admissions.handle_message(each)
+
+    status = await north.desk("/v1/source")
+    assert status["messages"] == {"stored": 1, "repeated": 1, "ignored": 1}
+    assert status["feed"]["outcomes"] == status["messages"] | {"event_only": 2, "resent": 1, "refused": 1}
+    assert (status["feed"]["received"], status["inbox_waiting"], status["inbox_parked"]) == (8, 0, 1)
+
+    north.start(**settings)
+    (parked,) = (await north.node.source.inbox.load()).entries
+    await north.node.source.inbox.discard(parked, leaves_gap=False)
+
+    feed = (await north.desk("/v1/source"))["feed"]
+    assert (feed["received"], feed["inbox_at_start"], feed["outcomes"]) == (0, 1, {"removed": 1})

@@ -46,14 +46,14 @@ async def test_each_type_reaches_a_physician_elsewhere_and_a_resend_adds_nothing
     assert found == [["Penicillin"], ["Ramipril"], ["K 6.9"]]
     assert "MMR" in str(await town.resources("Immunization"))
     assert "Letter" in str(await town.resources("DocumentReference"))
-    assert town.north.source.messages.counts == {"stored": 5, "repeated": 1}
+    assert town.north.source.inbox.outcomes == {"stored": 5, "repeated": 1, "event_only": 1}
 
 
 async def test_appointments_and_mere_orders_are_counted_as_ignored(town):
     await send(town, hl7_message("SIU^S12", "SCH|1"))
     await send(town, hl7_message("ORM^O01", "ORC|NW|7", "OBR|1|7||^Blood count"))
 
-    assert town.north.source.messages.counts == {"ignored": 2}
+    assert town.north.source.inbox.outcomes == {"ignored": 2}
 
 
 async def test_a_discarded_result_is_a_gap_and_a_problem_until_it_is_stored(town):
@@ -206,5 +206,5 @@ async def test_a_result_neither_registers_a_protected_patient_nor_renames_a_know
 
     answers = [await send(town, oru(POTASSIUM, person=each)) for each in (ida, "9124||Lund^Kaja||19610303")]
 
-    assert (answers, town.north.source.messages.counts) == (["AA", "AE"], {"withheld": 1})
+    assert (answers, town.north.source.inbox.outcomes) == (["AA", "AE"], {"withheld": 1, "event_only": 2})
     assert await town.north.source.index.chart_of(f"{SYSTEM}|9123") is None
