@@ -127,6 +127,8 @@ class StoredLines(Struct, kw_only=True):
 
     new: list[bool]
     shortened: list[str]
+    unknown: list[str] | None = None
+    """The MRNs of which the hospital knows neither a chart nor a name; null if it cannot tell now."""
 
 
 class KnownOwners(Struct, kw_only=True):

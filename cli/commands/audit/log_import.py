@@ -1,6 +1,7 @@
 """``caretrace audit import``: imports the audit logs of the hospital's systems into its access log."""
 
 import time
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -55,6 +56,7 @@ from node.hospital.access_log.ingest import (
 T = TypeVar("T")
 _DEFAULT_SOURCE = "ehr"
 _SHOWN_LINES = 10
+_SHOWN_MRNS = 5
 
 
 @dataclass(kw_only=True)
@@ -69,6 +71,8 @@ class _EntrySender:
     dry_run: bool
     first: list[Access] = field(default_factory=list)
     shortened: set[str] = field(default_factory=set)
+    unknown_mrns: Counter[str] = field(default_factory=Counter)
+    has_checked_mrns: bool = True
     known: int = 0
     failure: str = ""
 
@@ -79,6 +83,9 @@ class _EntrySender:
         )
         self.known += stored.new.count(False)
         self.shortened.update(stored.shortened)
+        self.has_checked_mrns &= stored.unknown is not None
+        unknown = set(stored.unknown or ())
+        self.unknown_mrns.update(each.patient for each in accesses if each.patient in unknown)
         return [self.dry_run or is_new for is_new in stored.new]
 
     def owners(self, names: Sequence[str]) -> dict[str, str]:
@@ -119,6 +126,7 @@ def import_ehr_audit_log(session: Session, file: Path, source: str | None, dry_r
     guess = NOT_UTF8 in notes
     fields = {"source": name, "dry_run": dry_run, **msgspec.to_builtins(report), "encoding_guessed": bool(guess)}
     fields |= {"shortened": len(sender.shortened), "known_lines": None if sender.failure else sender.known}
+    fields["unknown_mrns"] = dict(sender.unknown_mrns) if sender.has_checked_mrns else None
     parts = [format_fields([("source", name), *_counts(report, dry_run=dry_run)])]
     if dry_run:
         known = sender.failure or f"The log has {sender.known} of these {report.lines} entries already."
@@ -128,6 +136,10 @@ def import_ehr_audit_log(session: Session, file: Path, source: str | None, dry_r
     notes += [f"{count} of the events have {warning}" for warning, count in report.doubts.items()]
     if unplaced := sum(report.unplaced.values()):
         notes.append(f"no patient will see {unplaced} of the events: {UNPLACED}. Let the source name the patient.")
+    if sender.unknown_mrns:
+        notes.append(_unknown_mrns_warning(sender.unknown_mrns))
+    if not (sender.has_checked_mrns or sender.failure):
+        notes.append("the node cannot tell now which of these MRNs it knows")
     if failed:
         exit_code = Exit.USAGE
     elif report.refused:
@@ -141,6 +153,17 @@ def import_ehr_audit_log(session: Session, file: Path, source: str | None, dry_r
     return CommandResult(
         fields | {"unreadable": failed}, "\n\n".join(filter(None, parts)), note, exit_code
     ).with_heading(sentence, StatusMark.GOOD)
+
+
+def _unknown_mrns_warning(counts: Counter[str]) -> str:
+    shown = ", ".join(mrn for mrn, _ in counts.most_common(_SHOWN_MRNS))
+    if len(counts) > _SHOWN_MRNS:
+        shown += f", and {len(counts) - _SHOWN_MRNS:,} more (see --json)"
+    return (
+        f"{format_count(counts.total(), 'entry has', 'entries have')} an MRN that this node does not know: {shown}. "
+        "The log keeps such entries without the patient's name. Check the MRNs and their system, or add the patients: "
+        "caretrace officer import patients"
+    )
 
 
 def format_refused_events(report: Report) -> str:

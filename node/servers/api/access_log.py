@@ -297,9 +297,18 @@ class AccessLogIngestRoutes:
             _check_accesses(accesses := batch.accesses, now_ms)
             file = batch.file and replace(batch.file, name=sanitise_text(batch.file.name))
             new = self._log.compare(accesses, file) if batch.dry_run else self._log.ingest(accesses, now_ms, file)
-            return StoredLines(new=new, shortened=self._log.find_mangled_mrns([each.patient for each in accesses]))
+            patients = sorted({each.patient for each in accesses})
+            shortened = self._log.find_mangled_mrns(patients)
+            return StoredLines(new=new, shortened=shortened, unknown=self._unknown_mrns(patients))
 
         return await _storing(store)
+
+    def _unknown_mrns(self, patients: Sequence[str]) -> list[str] | None:
+        names = self._services.patient_search.names
+        if names.are_withheld:
+            return None
+        owner = self._services.mrn_index.owner
+        return [each for each in patients if "|" in each and not (owner(each) or names.by_mrn(each))]
 
     @route("GET /v1/audit/sources", reveals=DisclosureLevel.NETWORK)
     async def sources(self) -> Sources:

@@ -185,3 +185,15 @@ def test_doctor_warns_of_a_source_that_is_silent_or_refused(hours: int, refused_
     known = [ehr, replace(ehr, name="pacs", refused=1, refused_ms=refused_ms, refusal="XML: it is malformed")]
 
     assert [state for state, _, _ in check_log_source_states(config, known, hours * HOUR_MS)] == states.split()
+
+
+def test_entries_with_an_unknown_mrn_are_kept_and_reported_at_each_import(hospital: Operated) -> None:
+    hospital.ask("patient", "name", f"{MRN}|N706", "--family", "Roth", "--born", "1950-02-03", "--node", "north")
+    content = extract("N999", 1, 2) + b"20.12.2024 09:15:03;N706;nils\n"
+
+    answers = [take(hospital, content, "--source", "ehr", *more) for more in (["--dry-run"], [], [])]
+    done = hospital.run("audit", "import", str(hospital.folder / "extract"), "--source", "ehr", "--node", "north")
+
+    assert [each["unknown_mrns"] for each in answers] == [{f"{MRN}|N999": 2}] * 3
+    assert [each["taken"] for each in answers] == [3, 3, 0]
+    assert "2 entries have an MRN that this node does not know" in done.stderr
