@@ -86,6 +86,12 @@ class PatientMatch(Struct, kw_only=True):
     sex: Omittable[str] = UNSET
     held: Omittable[bool] = UNSET
     """In a search by MRN: the EHR has reported another person under it."""
+    death: Omittable[str] = UNSET
+    """In a search by the hospital's desk, officer or operator: the day of death; empty if the day is unknown."""
+    protected: Omittable[bool] = UNSET
+    """In such a search: the EHR protects the patient."""
+    identified_as: Omittable[str] = UNSET
+    """In such a search: the name is a placeholder, and the chart is merged with that of this MRN."""
 
 
 class PatientDeath(Struct, kw_only=True):
@@ -188,7 +194,7 @@ class PatientFile(Struct, kw_only=True):
     objected: bool
     checks: list[IdentityCheckNote]
     pages: str | None = None
-    """The address of the pages on which patients claim a chart."""
+    """The address of the pages on which patients claim a chart, for the letter. It is null after a death."""
     desk_recovery: Omittable[bool] = UNSET
     keys_to_confirm: Omittable[list[Did]] = UNSET
     accounts_to_recover: Omittable[list[Did]] = UNSET
@@ -199,6 +205,10 @@ class PatientFile(Struct, kw_only=True):
     """From this age on, this member closes a child's sensitive records to guardians."""
     guardians: Omittable[list[ConfirmedGuardian]] = UNSET
     """The current guardians whom this member has confirmed."""
+    death: Omittable[str] = UNSET
+    """The day of the patient's death; empty if the day is unknown."""
+    protected: Omittable[bool] = UNSET
+    """The EHR protects the patient."""
 
 
 class NewIdentityCheck(Struct, kw_only=True):

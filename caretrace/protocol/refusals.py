@@ -1355,6 +1355,11 @@ AT_THE_NODE: dict[str, Refusal] = {
         "with PID-30, or by a FHIR Patient with deceasedDateTime",
         "refused",
     ),
+    "claim.patient_died": Refusal(
+        "this hospital has a record of the patient's death, so nobody can claim their chart",
+        "check that this is the right chart. If the death was recorded by mistake, correct it in the EHR",
+        "refused",
+    ),
     "recovery.patient_died": Refusal(
         "this hospital has a record of the patient's death, so its desk cannot replace their key",
         "check that this is the right chart. If the death was recorded by mistake, correct it in the EHR",

@@ -523,6 +523,11 @@ class Demographics(_Particulars, frozen=True, kw_only=True):
         return self.death not in ("", "no")
 
     @property
+    def day_of_death(self) -> str | None:
+        """The day; empty if it is unknown, and None if no death is known."""
+        return self.death.removeprefix("yes") if self.has_died else None
+
+    @property
     def name(self) -> str:
         """The name as headings show it."""
         return f"{self.given} {self.family}".strip()
@@ -579,7 +584,10 @@ def demographics_of(people: Sequence[dict[str, Any]]) -> Demographics:
     parts = [each if any(each) else ("", _text(name, "text")) for name, each in zip(names, parts, strict=True)]
     given, family = next(filter(any, parts), ("", ""))
     births = (_BORN.match(re.sub(r"\A(\d{4})(\d\d)(\d\d)", r"\1-\2-\3", _text(each, "birthDate"))) for each in people)
-    places = _current_first((each for person in people for each in values_at(person, "address")), ("home", None))
+    addresses = (each for person in people for each in values_at(person, "address"))
+    # The desk asks people where they live, so a PO box comes after a street.
+    physical_first = sorted(addresses, key=lambda each: "postal" in values_at(each, "type"))
+    places = _current_first(physical_first, ("home", None))
     return Demographics(
         given,
         family,

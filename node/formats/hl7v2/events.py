@@ -24,6 +24,10 @@ _NO_RESTRICTIONS = ("NO", "OI")
 _US_SSN = "http://hl7.org/fhir/sid/us-ssn"
 _SEXES = {"F": "female", "M": "male", "O": "other"}
 _NAME_USES = {"L": "official", "D": "usual", "M": "maiden", "B": "maiden", "A": "nickname", "N": "nickname"}
+_ADDRESS_USES = {"H": "home", "P": "home", "L": "home", "C": "temp", "V": "temp", "B": "work", "O": "work"}
+_POSTAL_ADDRESSES = ("M", "SH", "BI")
+_NO_ADDRESSES = ("BA", "BDL", "N", "F")
+"""A bad address, places of birth, and the country of origin."""
 SEGMENTS_BYTES_MAX = 64 << 10
 
 
@@ -206,6 +210,7 @@ def _patient_resource(message: "Hl7Message") -> dict[str, Any]:
 
     patient = message.patients()[0]
     order = message.first("PID", 25)
+    sent = message.first("MSH", 7)
     return patient | {
         "identifier": [*patient["identifier"], *({"system": _US_SSN, "value": each[0]} for each in repetitions(19))],
         "name": [
@@ -213,13 +218,32 @@ def _patient_resource(message: "Hl7Message") -> dict[str, Any]:
             for each in repetitions(5)
         ],
         "gender": _SEXES.get(message.first("PID", 8).upper(), ""),
-        "address": [
-            {"line": [each[0].partition("&")[0], each[1]], "city": each[2], "postalCode": each[4]}
-            for each in repetitions(11)
-        ],
+        "address": [_address(each, sent) for each in repetitions(11) if each[6].upper() not in _NO_ADDRESSES],
+        **({"deceasedBoolean": False} if _denies_death(message) else {}),
         **read_contact_elements(message),
         **({"multipleBirthInteger": int(order)} if re.fullmatch("0?[1-9]", order) else {}),
     }
+
+
+def _address(parts: Sequence[str], message_time: str) -> dict[str, Any]:
+    """Return an XAD as an Address, with its type (XAD-7) and its expiry (XAD-14)."""
+    kind = parts[6].upper()
+    expiry = "".join(parts[13:14])
+    return {
+        "line": [parts[0].partition("&")[0], parts[1]],
+        "city": parts[2],
+        "postalCode": parts[4],
+        "use": _ADDRESS_USES.get(kind),
+        "type": "postal" if kind in _POSTAL_ADDRESSES else None,
+        "period": {"end": expiry if expiry < message_time else ""},
+    }
+
+
+def _denies_death(message: "Hl7Message") -> bool:
+    """Tell whether the registration system says that the patient is alive. A laboratory's PID may be outdated."""
+    time = message.first("PID", 29)
+    indicator = message.first("PID", 30).upper()
+    return message.first("MSH", 9).upper() == "ADT" and time in ("", '""') and (indicator or time) in ("N", '""')
 
 
 def _protections(message: "Hl7Message") -> dict[str, bool]:

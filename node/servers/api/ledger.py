@@ -276,7 +276,7 @@ class TransactionRoutes:
             raise ProblemError(403, NOT_CHECKED, message_for_code(NOT_CHECKED), hint=hint_for_code(NOT_CHECKED))
         services = self._services
         now_s = self._services.wall_ms() // 1000
-        known = services.ledger.state, services.patient_search.names, services.registrar.checks
+        known = services.ledger.state, services.ehr.index, services.registrar.checks
         if code := await in_thread(life_event_refusal_code, transaction, *known, now_s):
             raise ProblemError(403, code, message_for_code(code), hint=hint_for_code(code))
         payload = transaction.arguments

@@ -1,4 +1,4 @@
-"""Checks what a hospital signs about guardians, delegates and lost keys against the patient's age and death.
+"""Checks what a hospital signs about guardians, delegates, claims and lost keys against the patient's age and death.
 
 The ledger knows neither, so only the hospital's own node can.
 """
@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.people import AppointGuardian, ConfirmRecovery, EndGuardianship, StartRecovery
+from caretrace.protocol.people import AppointGuardian, ConfirmRecovery, EndGuardianship, FinishRecovery, StartRecovery
 from caretrace.protocol.transaction import Transaction
-from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.people.unclaimed import IdentityCheckStore
 from node.hospital.records.release.guardian_limits import ADULT_AGE, age_on
 from node.ledger.contracts.entries import CONSENTS
@@ -31,12 +31,13 @@ _LEGAL_GROUNDS = ("court-order", "other")
 def life_event_refusal_code(
     transaction: Transaction,
     state: StateReader,
-    demographics: DemographicsStore,
+    index: MasterPatientIndex,
     checks: IdentityCheckStore,
     now_s: int,
 ) -> str:
     """Return the code of the reason why the member must not sign a transaction; empty if it may. This blocks."""
     payload = transaction.arguments
+    demographics = index.store.names
     if isinstance(payload, AppointGuardian) and len(transaction.body.signers) == 1:
         if payload.until_s == ACTIVATION_END_S:
             return "guardian.reserved_end"
@@ -46,8 +47,9 @@ def life_event_refusal_code(
             return "" if any(each in _LEGAL_GROUNDS for each in seen) else "guardian.of_age"
     elif isinstance(payload, StartRecovery | ConfirmRecovery):
         # The waiting period protects only a patient who can object.
-        known = demographics.by_did(payload.patient)
-        return "recovery.patient_died" if known and known.person.has_died else ""
+        return "" if index.death_of(payload.patient) is None else "recovery.patient_died"
+    elif isinstance(payload, FinishRecovery) and is_unclaimed_patient(state, payload.patient):
+        return "" if index.death_of(payload.patient) is None else "claim.patient_died"
     elif patient := _find_overruled_patient(transaction, state):
         known = demographics.by_did(patient)
         return "" if known and known.person.has_died else "delegation.patient_alive"

@@ -478,17 +478,16 @@ class PatientNameRoutes:
                 await _match_shown_code(self._services, request, stated.by, did, shown)
             self._services.ehr.lost_mrns.rescan()
         member = self._services.custodian.member
-        return _show_match(
-            MatchedPatient(
-                did=did,
-                member=member,
-                name=typed.name,
-                birth_date=typed.birth_date,
-                is_exact=True,
-                number=mrn,
-                address=typed.address,
-            )
+        stored = MatchedPatient(
+            did=did,
+            member=member,
+            name=typed.name,
+            birth_date=typed.birth_date,
+            is_exact=True,
+            number=mrn,
+            address=typed.address,
         )
+        return await in_thread(self._show_to_desk, stored, reads_only=True)
 
     async def _chart_to_name(self, owner: bytes | None, did: bytes | None) -> tuple[bytes | None, bytes | None]:
         """Return the chart for an MRN that has an ``owner``, and the shown DID if that must be matched with it."""
@@ -602,13 +601,28 @@ class PatientNameRoutes:
                 found, silent = await self._search.find(query, who, everywhere=search.everywhere)
         except PatientSearchError as error:
             raise ProblemError(400, error.code, str(error), field=error.field) from None
-        shown = [_show_match(each) for each in found]
+        if context is None:
+            shown = await in_thread(lambda: [*map(self._show_to_desk, found)], reads_only=True)
+        else:
+            shown = [_show_match(each) for each in found]
         if query.number and not search.everywhere:
             for match, patient in zip(found, shown, strict=True):
                 if match.did:
                     is_held = await in_thread(self._services.ehr.index.store.is_held, match.did, reads_only=True)
                     patient.held = is_held or UNSET
         return PatientMatches(patients=shown, unanswered=silent)
+
+    def _show_to_desk(self, match: MatchedPatient) -> PatientMatch:
+        """Show one of this hospital's patients with their death, protection and merge. This blocks."""
+        shown = _show_match(match)
+        if known := self._search.names.by_mrn(match.number):
+            index = self._services.ehr.index
+            death = index.death_of(known.did) if known.did else known.person.day_of_death
+            shown.death = UNSET if death is None else death
+            shown.protected = self._services.registrar.protections.policy_for(known.mrns) != "open" or UNSET
+            if known.did:
+                shown.identified_as = index.identified_as(known.did) or UNSET
+        return shown
 
     @route(
         "POST /v1/patient-names/show",

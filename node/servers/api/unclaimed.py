@@ -109,6 +109,10 @@ class UnclaimedChartRoutes:
             for each in await in_thread(self._registrar.checks.of, did)
         ]
         obstacle = self._registrar.why_unavailable()
+        # A restored node answers here before it may read its demographics.
+        death = None if self._names.are_withheld else await in_thread(self._services.ehr.index.death_of, did)
+        pages = self._services.mailer.pages if death is None else None
+        mrns = await in_thread(self._services.mrn_index.mrns_of, did)
         return PatientFile(
             patient=patient,
             unclaimed=unclaimed,
@@ -120,12 +124,14 @@ class UnclaimedChartRoutes:
             objected=await self._registrar.has_objected(did),
             private_from_age=self._services.guardian_filter.topics_age,
             checks=checks,
-            pages=self._services.mailer.pages or None,
+            pages=pages or None,
             desk_recovery=may_recover or UNSET,
             keys_to_confirm=[encode_did(each) for each in awaited] or UNSET,
             accounts_to_recover=await in_thread(self._accounts_to_recover, did) or UNSET,
             no_new_files=obstacle.code if obstacle else None,
             guardians=await in_thread(self._guardians_of, did, own, reads_only=True) or UNSET,
+            death=UNSET if death is None else death,
+            protected=await in_thread(self._registrar.protections.policy_for, mrns) != "open" or UNSET,
         )
 
     @route(

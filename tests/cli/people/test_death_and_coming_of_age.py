@@ -61,3 +61,17 @@ def test_a_parent_needs_a_court_order_to_act_beyond_the_18th_birthday(desk: Desk
     assert desk.refusal(f"{appoint} --until 365d --seen birth-certificate", 4) == "guardian.of_age"
     assert desk(f"{appoint} --until 4d --seen birth-certificate")["attested_by"] == ["north"]
     assert desk(f"{appoint} --until 365d --seen court-order")["attested_by"] == ["north"]
+
+
+def test_nobody_claims_a_dead_patients_chart_until_the_death_is_corrected(desk: Desk) -> None:
+    desk.new_key("una")
+    desk("patient name 7 --given Una --family Holm --born 4.5.1938")
+    una = desk("patient register --without-key 7")["patient"]
+    names = desk.network.nodes["north"].patient_search.names
+    claim = "patient claim 7 --as una --seen photo-id --checked-by Carla --yes"
+
+    names.record_death(parse_did(una), "yes")
+    assert desk.refusal(claim, 4) == "claim.patient_died"
+
+    names.record_death(parse_did(una), "no")
+    assert desk(claim)["did"] == una

@@ -6,6 +6,7 @@ import pytest
 
 from node.formats.fhir.file_formats import xml_to_resource
 from node.formats.fhir.patient_matching import demographics_of, strip_patient_to_demographics, traits_of
+from node.formats.hl7v2.events import parse_hl7_event
 from node.formats.hl7v2.parser import Hl7Message
 
 
@@ -103,3 +104,39 @@ def in_letter(death: str) -> Any:
 )
 def test_a_death_in_a_file_is_among_what_the_node_is_told(person: Any, death: str) -> None:
     assert demographics_of([strip_patient_to_demographics(person)]).death == death
+
+
+def in_feed(kind: str, field: int, value: str) -> Any:
+    message = f"MSH|^~\\&|EHR|N|CT|N|20261201||{kind}|1|P|2.5\rPID|1||4711{'|' * (field - 3)}{value}"
+    return demographics_of([parse_hl7_event(message.encode()).subjects[0].resource])
+
+
+@pytest.mark.parametrize(
+    ("kind", "stated", "death"),
+    [
+        ("ADT^A08", "|n", "no"),
+        ("ADT^A08", '""|', "no"),
+        ("ADT^A08", '""|Y', "yes"),
+        ("ADT^A08", "|", ""),
+        ("ADT^A08", "20260304|N", "2026-03-04"),
+        ("ORU^R01", "|N", ""),
+    ],
+)
+def test_only_the_adt_feed_takes_a_death_back(kind: str, stated: str, death: str) -> None:
+    assert in_feed(kind, 29, stated).death == death
+
+
+@pytest.mark.parametrize(
+    "addresses",
+    [
+        "PO Box 7^^^^^^M~Right^^^^^^H",
+        "PO Box 7^^^^^^m~Right",
+        "PO Box 7~Right^^^^^^P",
+        "Office^^^^^^B~Right^^^^^^M",
+        "^^Leith^^^^BDL~Right^^^^^^C",
+        "Former^^^^^^H^^^^^^^20200101~Right^^^^^^H",
+        "PO Box 7^^^^^^M~Right^^^^^^H^^^^^^^99991231",
+    ],
+)
+def test_the_address_is_where_the_patient_lives_now(addresses: str) -> None:
+    assert in_feed("ADT^A08", 11, addresses).address == "Right"

@@ -137,7 +137,7 @@ class ChartActivationService:
         # The check of a guardian is stored with the chart too.
         if {each.key for each in checks}.isdisjoint(load_signing_keys(context.state, account)):
             return "not_checked"
-        if await in_thread(self._index.store.is_held, account, reads_only=True):
+        if await in_thread(self._index.store.is_held, account, reads_only=True) or await self._has_died(account):
             return "needs_desk"
         request = ActivationRequest(account, context.ledger.head.height, code and _normalise_code(code))
         try:
@@ -186,7 +186,12 @@ class ChartActivationService:
         now_s = context.now_s()
         known = await in_thread(self._index.store.names.by_did, chart, reads_only=True)
         real = await discoverable_demographics(self._index.store, chart)
-        if known is None or real is None or known.person.has_died or not (known.person.address and real.birth_date):
+        if (
+            known is None
+            or real is None
+            or await self._has_died(chart)
+            or not (known.person.address and real.birth_date)
+        ):
             return False
         return (
             age_on(datetime.fromtimestamp(now_s, UTC).date(), real.birth_date, at_most=False) >= ADULT_AGE
@@ -194,6 +199,9 @@ class ChartActivationService:
             and sponsor_and_custodians(state, chart) <= {*member_and_predecessors(context.member, state)}
             and not await in_thread(lambda: any(map(self._holds.freezes, (chart, account))), reads_only=True)
         )
+
+    async def _has_died(self, chart: bytes) -> bool:
+        return await in_thread(self._index.death_of, chart, reads_only=True) is not None
 
     def _order_letter(self, chart: bytes, account: bytes) -> Outcome:
         now_ms = self._context.wall_ms()

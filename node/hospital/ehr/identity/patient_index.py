@@ -153,6 +153,25 @@ class MasterPatientIndex:
         """Return the MRNs of this hospital's other charts of the same person. This blocks."""
         return [mrn for other in self.person_of(chart).merged for mrn in self.store.mrns_of(other)]
 
+    def death_of(self, chart: bytes) -> str | None:
+        """Return the day of a person's death: empty if it is unknown, and None if no death is known. This blocks.
+
+        Of merged charts, the one with the newest message decides, because the EHR corrects only the survivor.
+        """
+        charts = (chart, *self.person_of(chart).merged)
+        entries = (self.store.load(mrn) for each in charts for mrn in self._mrn_index.mrns_of(each))
+        stated = [each for each in entries if each.person.death]
+        newest = max(stated, key=lambda each: (each.state.updated_s, each.person.has_died), default=None)
+        return newest.person.day_of_death if newest else None
+
+    def identified_as(self, chart: bytes) -> str | None:
+        """Return the MRN of the named patient with whom a chart under a placeholder name is merged. This blocks."""
+        for each in (chart, *self.person_of(chart).merged):
+            known = self.store.names.by_did(each)
+            if known and self.store.real_traits(known.person).given:
+                return None if each == chart else known.number
+        return None
+
     def find_shown_did(self, chart: bytes) -> bytes | None:
         """Return the one chart with a key that this hospital has confirmed for an unclaimed chart. This blocks."""
         state = self._context.state

@@ -9,7 +9,7 @@ import { ownerCheck } from './activation.js';
 import { hospitalsToAsk } from './ask_hospital.js';
 import { checkCard, readScan } from './desk_codes.js';
 import { familySteps, guardianLines } from './desk_family.js';
-import { factsOf, FILES, finder, findPeople, nameForm, nameOf, put, statusOf, typedIn, withFile } from './desk_people.js';
+import { factsOf, FILES, finder, findPeople, hasDied, nameForm, nameOf, put, statusOf, typedIn, withFile } from './desk_people.js';
 import { optOutByMrn, optOutStep } from './opt_out.js';
 import { letter } from './unclaimed.js';
 import { chartLinks, worklist } from './worklist.js';
@@ -84,7 +84,7 @@ class Desk {
     this.#visitor = visitor;
     this.memory.elements.chosen.value = person.number;
     put(this.place, html`<section class="card stack">
-      <div class="visitor no-print"><h2>${nameOf(person)}</h2>${statusOf(file)}
+      <div class="visitor no-print"><h2>${nameOf(person)}</h2>${statusOf(visitor)}
         ${file?.objected ? html`<span class="status" id="opted-out">${words('desk.status.optedOut')}</span>` : omitted}
         <button class="plain" id="next-person" @click=${next}>${words('desk.nextPerson')}</button><p class="soft">${factsOf(person)}</p></div>
       ${guardianLines(file)}${this.#step}</section>`);
@@ -152,6 +152,15 @@ class Desk {
         mayRecover ? html`<form class="stack" id="desk" @submit=${read}>${codeField('code', words('desk.code'))}
           <div class="row"><button class="main">${words('app.next')}</button></div></form>` : null]));
     this.memory.elements.scanned.value = '';
+    const chartButtons = html`<button id="correct" @click=${correct}>${words('desk.correct')}</button>
+      ${file ? html`<button id="ask-hospital" @click=${askHospital}>${words('askHospital.title')}</button>` : omitted}
+      <button id="opt-out" @click=${() => this.openOptOut(visitor, Boolean(file?.objected))}>${words('unclaimed.object')}</button>`;
+    const links = file ? chartLinks(here, file.patient, this.worklist.refresh) : omitted;
+    if (hasDied(visitor)) {
+      put(this.#step, html`<div id="has-died" tabindex="-1">${words('trouble.claim.patient_died')}</div><div class="row others">${chartButtons}</div>${links}`);
+      this.#step.querySelector('#has-died').focus();
+      return;
+    }
     put(this.#step, html`<form class="stack" id="desk" @submit=${read}>
         <p>${words(hasAccount ? 'desk.how.account' : file ? 'desk.how.unclaimed' : 'desk.how.none')}</p>
         ${file?.accounts_to_recover ? html`<p><strong>${words('desk.recoversElsewhere')}</strong></p>` : omitted}
@@ -163,12 +172,10 @@ class Desk {
           <button id="check-owner" @click=${checkOwner}>${words('activation.check')}</button>
           <button id="lost-key" @click=${lost}>${words('desk.lostKey')}</button>`
     : html`<button id="to-letter" ?hidden=${!file && !this.here.hospitals.registers_without_key} @click=${doing(() => this.#letter(visitor))}>${words(file ? 'desk.showLetter' : 'desk.noPhone')}</button>`}
-        <button id="correct" @click=${correct}>${words('desk.correct')}</button>
-        ${file ? html`<button id="ask-hospital" @click=${askHospital}>${words('askHospital.title')}</button>` : omitted}
-        <button id="opt-out" @click=${() => this.openOptOut(visitor, Boolean(file?.objected))}>${words('unclaimed.object')}</button>
+        ${chartButtons}
       </div>
       ${file || !this.here.hospitals.registers_without_key ? omitted : html`<p class="soft">${words('desk.noPhoneHint')}</p>`}
-      ${file ? chartLinks(here, file.patient, this.worklist.refresh) : omitted}`);
+      ${links}`);
     this.#step.querySelector('input').focus();
   }
 
@@ -193,6 +200,6 @@ class Desk {
     const { person } = visitor;
     const patient = person.patient ?? (await post(this.here.me, FILES, { numbers: [person.number] })).patient;
     const after = await this.#refresh(visitor, { ...person, patient });
-    if (after.file?.unclaimed) this.#go(after, 'letter.title', await letter(this.here, after.person, after.file));
+    if (after.file?.unclaimed && !hasDied(after)) this.#go(after, 'letter.title', await letter(this.here, after.person, after.file));
   }
 }

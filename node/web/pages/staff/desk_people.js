@@ -41,10 +41,33 @@ export const nameOf = ({ name }) => name ?? words('desk.unnamed');
 export const factsOf = (person) => [person.birth_date && words('desk.born', { day: birthday(person.birth_date) }),
   numberOf(person) && words('search.numbered', { number: numberOf(person) }), person.address].filter(Boolean).join(' · ');
 
-/** @param {PatientFile | null} file */
-export function statusOf(file) {
+/** @param {Visitor} visitor The file is read later than the person, so it decides. */
+export const hasDied = ({ person, file }) => (file ?? person).death !== undefined;
+
+/** @param {Visitor} visitor */
+export function statusOf({ person, file }) {
+  const { death, protected: isProtected } = file ?? person;
+  const died = death ? words('desk.status.died', { day: birthday(death) }) : words('desk.status.hasDied');
   const status = !file ? 'none' : file.unclaimed ? 'unclaimed' : 'account';
-  return html`<span class="status ${status}">${words(`desk.status.${status}`)}</span>`;
+  return html`<span class="statuses"><span class="status ${status}">${words(`desk.status.${status}`)}</span>
+    ${death === undefined ? omitted : html`<span class="status flag">${died}</span>`}
+    ${isProtected ? html`<span class="status flag">${words('desk.status.protected')}</span>` : omitted}</span>`;
+}
+
+/**
+ * Find people. Somebody who came unidentified is listed as the patient with whom their chart is merged.
+ * @param {any} here
+ * @param {Record<string, string>} typed
+ */
+async function findIdentified(here, typed) {
+  /** @type {Map<string | null, Person & { exact: boolean, merged?: string }>} */
+  const people = new Map();
+  for (const found of await findPeople(here, typed)) {
+    const [named] = found.identified_as ? await findPeople(here, { number: found.identified_as }) : [];
+    const person = named ? { ...named, exact: found.exact, merged: numberOf(found) } : found;
+    if (!people.has(person.number)) people.set(person.number, person);
+  }
+  return [...people.values()];
 }
 
 /**
@@ -109,7 +132,7 @@ export function finder(here, id, choose, begin = () => {}) {
     put(results);
     begin();
     const typed = typedIn(form);
-    const people = await findPeople(here, typed);
+    const people = await findIdentified(here, typed);
     const visitors = await Promise.all(people.map((person) => withFile(here, person)));
     /** @param {Visitor} visitor */
     async function take(visitor) {
@@ -126,7 +149,8 @@ export function finder(here, id, choose, begin = () => {}) {
       ${people.length ? html`<ul class="people">${visitors.map((visitor, i) => html`<li>
         <button class="person" @click=${doing(async () => take(visitor))}>
           <span><strong>${nameOf(visitor.person)}</strong><small>${factsOf(visitor.person)}</small>
-            ${people[i].exact ? omitted : html`<small>${words('search.similar')}</small>`}</span>${statusOf(visitor.file)}
+            ${people[i].merged ? html`<small>${words('desk.merged', { number: people[i].merged })}</small>` : omitted}
+            ${people[i].exact ? omitted : html`<small>${words('search.similar')}</small>`}</span>${statusOf(visitor)}
         </button></li>`)}</ul>` : omitted}
       <div class="row"><button class="add-person" @click=${add}>${words(people.length ? 'desk.addOther' : 'desk.add')}</button></div>`);
     results.focus();

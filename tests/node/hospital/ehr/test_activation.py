@@ -325,3 +325,17 @@ async def test_a_category_that_her_account_excludes_is_not_listed_in_the_activat
         chain.do("consent.exclude", Exclude(Provision(effect="deny", categories=(category,)), False), [ada], "north")
 
         assert is_allergy_listed(south, ELI) == is_listed
+
+
+@pytest.mark.parametrize(("member", "mrn"), [("north", "101"), ("south", "901")])
+@in_region
+async def test_a_death_at_either_hospital_stops_letter_and_code_until_it_is_corrected(north, south, member, mrn):
+    ada = await transferred(north, south)
+    code = await posted_code(north, south, ada)
+    site = getattr(north.region, member)
+
+    assert await site.send("A08", f"{site.pid(mrn)}{'|' * 23}Y") == "AA"
+    assert await ask(north, ada) == await ask(north, ada, code=code) == "activation.needs_desk"
+
+    assert await site.send("A08", f"{site.pid(mrn)}{'|' * 23}N") == "AA"
+    assert await ask(north, ada, code=code) == "activated"

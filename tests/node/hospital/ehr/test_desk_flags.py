@@ -1,0 +1,67 @@
+"""The registration desk sees what the ADT feed says of a death, a protection and a merge."""
+
+from node.config import EhrSettings
+from tests.support.two_ehrs import in_region
+
+FEED_ONLY = EhrSettings(mllp="127.0.0.1:2575")
+
+
+async def find(site, mrn):
+    (found,) = (await site.desk("/v1/patient-names/find", number=mrn))["patients"]
+    return found
+
+
+async def shown(site, mrn, field):
+    """A field on which the search and the chart's card agree."""
+    found = await find(site, mrn)
+    card = await site.desk(f"/v1/patient-files?patient={found['patient']}")
+    assert card.get(field) == found.get(field)
+    return found.get(field)
+
+
+async def report_death(site, mrn, stated, at=""):
+    assert await site.send("A08", f"{site.pid(mrn)}{'|' * 22}{stated}", at=at) == "AA"
+
+
+@in_region
+async def test_a_death_stays_until_a_newer_message_corrects_it(north):
+    north.start(source=FEED_ONLY)
+    await north.admit("1", "Ada Berg")
+    deaths = []
+
+    for stated, day in (("|Y", 2), ("20260302|Y", 3), ("|", 4), ("|N", 1), ("|N", 5)):
+        await report_death(north, "1", stated, at=f"2026030{day}")
+        deaths.append(await shown(north, "1", "death"))
+
+    assert deaths == ["", "2026-03-02", "2026-03-02", "2026-03-02", None]
+
+
+@in_region
+async def test_a_protection_is_shown_until_the_ehr_ends_it(north):
+    north.start(source=FEED_ONLY)
+    await north.admit("1", "Ada Berg")
+    flags = []
+
+    for stated in ("Y", "", "N"):
+        assert await north.send("A08", north.pid("1"), f"PD1{'|' * 12}{stated}") == "AA"
+        flags.append(await shown(north, "1", "protected"))
+
+    assert flags == [True, True, None]
+
+
+@in_region
+async def test_a_merged_placeholder_leads_to_its_patient_and_shares_a_death_and_its_correction(north):
+    north.start(source=FEED_ONLY)
+    await north.admit("1", "Tom Berg")
+    await north.admit("2", "MALE UNKNOWN", born="1900-01-01")
+    await report_death(north, "2", "|Y", at="20260301")
+
+    await north.merge("2", "1")
+    assert [(await find(north, each)).get("identified_as") for each in "12"] == [None, f"{north.system}|1"]
+    assert await shown(north, "1", "death") == ""
+
+    await report_death(north, "1", "|N", at="20260302")
+    assert await shown(north, "2", "death") is None
+
+    await north.unmerge("1", "2")
+    assert "identified_as" not in await find(north, "2")
