@@ -35,6 +35,7 @@ def test_after_a_death_the_hospital_ends_a_delegation_and_its_consents_but_no_ex
 
     assert desk.refusal(revoke, 4) == "guardian.rule_stays"
     assert [each["consent"] for each in desk(end)["still_granted"]] == [consent]
+    assert "end-guardianship" in [each["action"] for each in desk("audit patient ada")["entries"]]
     desk(revoke)
     desk.refusal(grant, 4)
     assert desk.refusal(f"consent end-exclusion {exclusion} --as-hospital", 4) == "guardian.rule_stays"
@@ -61,6 +62,7 @@ def test_a_parent_needs_a_court_order_to_act_beyond_the_18th_birthday(desk: Desk
     assert desk.refusal(f"{appoint} --until 365d --seen birth-certificate", 4) == "guardian.of_age"
     assert desk(f"{appoint} --until 4d --seen birth-certificate")["attested_by"] == ["north"]
     assert desk(f"{appoint} --until 365d --seen court-order")["attested_by"] == ["north"]
+    assert "appoint-guardian" in [each["action"] for each in desk(f"audit patient {child}")["entries"]]
 
 
 def test_nobody_claims_a_dead_patients_chart_until_the_death_is_corrected(desk: Desk) -> None:
