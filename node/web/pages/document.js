@@ -1,17 +1,17 @@
 // A patient's file as a document that a person can read and print: name, records, who may read, and who has looked.
 import { get, getAll, nowS } from '../js/node.js';
-import { day, hasWords, number, time, words, wordsWith } from '../words/words.js';
+import { day, time, words, wordsWith } from '../words/words.js';
 import { personOf, sentenceOf } from './activity/cards.js';
 import { AccessHistory } from './activity/history.js';
 import { newestFirst, visitsOf } from './activity/visits.js';
-import { gapLines, overviewOf } from './gaps.js';
+import { gapLines, overviewAfterCopying } from './gaps.js';
 import { ownPurpose } from './my_records.js';
 import { isStanding, isToRead } from './names.js';
+import { printedRecords } from './printed_records.js';
 import { peopleOf, sentence, span, terms } from './provisions.js';
 import { failures, RecordFile } from './record_list.js';
 import { html, omitted, render } from './template.js';
 import { doing, h, lead, present, printOnEachSheet } from './view.js';
-import { printedRecord } from './whole_record.js';
 
 const AT_ONCE = 64;
 
@@ -19,11 +19,12 @@ const AT_ONCE = 64;
 export function show(here) {
   const [told, place] = [h('div', { class: 'stack no-print' }), h('div')];
   const make = doing(async (/** @type {HTMLElement} */ button) => {
-    const made = await documentOf(here, told);
+    const overview = await overviewAfterCopying(here, here.patient, told);
+    const made = place.isConnected && await documentOf(here, overview, told);
     // They have signed out meanwhile, or have gone to another page.
     if (!place.isConnected) return;
     render(made, place);
-    button.hidden = true;
+    button.hidden = !place.querySelector('#incomplete');
     printOnEachSheet(here.names.patient(here.patient));
     /** @type {HTMLElement} */ (place.querySelector('#print')).focus();
   });
@@ -33,45 +34,46 @@ export function show(here) {
 
 /**
  * @param {any} here
+ * @param {import('./gaps.js').Overview} overview
  * @param {HTMLElement} told where the progress is shown
  */
-async function documentOf(here, told) {
+async function documentOf(here, overview, told) {
   const { names, patient } = here;
   await names.lookPatients([patient]);
-  const [{ gaps, records }, rules, looks] = [await recordsPart(here, told), await rulesPart(here), await looksPart(here)];
+  const { gaps, records, appendices } = await recordsPart(here, overview, told);
+  const rules = await rulesPart(here);
+  const looks = await looksPart(here);
   return html`<p class="no-print"><button class="main" id="print" @click=${() => print()}>${words('document.print')}</button></p>
     <article id="document">
       <header><h2>${words('document.title', { who: names.patient(patient) })}</h2>
         <p class="soft">${words('document.made', { time: time(nowS() * 1000), hospital: names.hospital(here.hospitals.member) })}</p>
         ${patient === here.me.did ? omitted : html`<p>${words('document.partHidden')}</p>`}</header>
-      ${gaps.length ? html`<section class="card alarm tight" id="incomplete"><p class="kind">${words('document.incomplete')}</p>${present(gaps)}</section>` : omitted}
+      ${gaps.length ? html`<section class="card alarm tight" id="incomplete"><p class="kind">${words('document.incomplete')}</p>${present(gaps)}
+        <p>${words('document.again')}</p></section>` : omitted}
       <section id="records"><h2>${words('document.records')}</h2>${records}</section>
       <section id="rules"><h2>${words('document.rules')}</h2>${rules}</section>
       <section id="looks"><h2>${words('document.looks')}</h2>${looks}</section>
+      ${appendices}
     </article>`;
 }
 
 /**
  * Open every current record. What cannot be opened is named in `gaps`.
  * @param {any} here
+ * @param {import('./gaps.js').Overview} overview
  * @param {HTMLElement} told
  */
-async function recordsPart(here, told) {
-  const overview = await overviewOf(here, here.patient, { export: true });
+async function recordsPart(here, overview, told) {
   const file = new RecordFile(here, here.patient, ownPurpose(here), overview);
-  /** @type {[unknown[], { category: string, open: any[] }[]]} */
-  const [failed, kinds] = [[], []];
+  const failed = [];
   for (const { category } of file.kinds) {
     const listed = await file.list(category);
     for (let at = 0; at < listed.length; at += AT_ONCE) failed.push(...await file.open(listed.slice(at, at + AT_ONCE), told));
-    kinds.push({ category, open: listed.filter((/** @type {any} */ { record }) => here.opened.has(record)) });
   }
   const waiting = file.kinds.reduce((sum, each) => sum + each.waiting, 0);
-  const records = kinds.filter(({ open }) => open.length).map(({ category, open }) => html`
-    <h3>${hasWords(`kind.${category}`) ? words(`kind.${category}`) : category} (${number(open.length)})</h3>
-    ${open.map((/** @type {any} */ { record }) => printedRecord(file, record))}`);
+  const { records, appendices } = printedRecords(file);
   const gaps = [...gapLines(here, overview.incomplete ?? []), ...failures(here, failed), ...waiting ? [html`<p>${words('records.waits', { count: waiting })}</p>`] : []];
-  return { gaps, records: records.length || gaps.length ? records : html`<p>${words('records.none')}</p>` };
+  return { gaps, appendices, records: records.length || gaps.length ? records : html`<p>${words('records.none')}</p>` };
 }
 
 /** @param {any} here */

@@ -1,10 +1,13 @@
 // Says what a list of records lacks and how old the hospitals' copies are, and asks again until the rest has arrived.
+import { pause } from '../js/node.js';
 import { hasWords, listed, time, words } from '../words/words.js';
 import { personOverview } from './matched_charts.js';
 import { h, present } from './view.js';
 
 /** How long to wait before asking again, for each cause that ends by itself. */
 const AGAIN_MS = new Map([['copying', 1000], ['outdated', 1000], ['matching', 2000], ['unreachable', 5000]]);
+/** How often a patient's document asks whether the copying has ended, once a second. */
+const COPYING_POLLS_MAX = 30;
 /** The types that a hospital asks its own system for again when somebody reads them. */
 const FRESH_TYPES = ['AllergyIntolerance', 'MedicationRequest', 'MedicationStatement'];
 /** The kind of records by which a reader knows a FHIR type. */
@@ -64,6 +67,27 @@ export const gapLines = (here, gaps) => gaps.map((gap) => h('p', {},
   concerns(gap, 'AllergyIntolerance') && [' ', h('strong', {}, words('gap.allergies'))]))
   // Two matched charts may have the same gap.
   .filter((line, place, all) => all.findIndex(({ textContent }) => textContent === line.textContent) === place);
+
+/**
+ * Have the hospitals copy a patient's whole file again, and wait a while for them. An outage is not waited for.
+ * @param {Here} here
+ * @param {string} patient
+ * @param {HTMLElement} told says what is awaited
+ */
+export async function overviewAfterCopying(here, patient, told) {
+  let overview = await overviewOf(here, patient, { export: true });
+  for (let polls = 0; polls < COPYING_POLLS_MAX; polls += 1) {
+    const awaited = (overview.incomplete ?? []).filter(({ cause }) => AGAIN_MS.has(cause) && cause !== 'unreachable');
+    if (!awaited.length) break;
+    told.replaceChildren(h('progress', { 'aria-label': words('app.loading') }), ...gapLines(here, awaited));
+    await pause(1);
+    if (!told.isConnected) break;
+    // With `export`, the copying would begin again.
+    overview = await overviewOf(here, patient);
+  }
+  told.replaceChildren();
+  return overview;
+}
 
 /**
  * Return a paragraph for each hospital that copies from its own system, with the time at which it last asked it.

@@ -4,7 +4,7 @@ import { blocksOfFile, plainText, textOf } from '../js/note_text.js';
 import { hasWords, words } from '../words/words.js';
 import { dosageOf } from './summary/dosage.js';
 import { Elements, numberWords, quantityWords, rangeWords, ratioWords } from './summary/elements.js';
-import { list, named, qualifiersOf, string, unique } from './summary/entries.js';
+import { isWithdrawn, list, named, qualifiersOf, string, unique } from './summary/entries.js';
 import { ingredientsOf, medicineName } from './summary/medicines.js';
 import { specimenNotes } from './summary/specimens.js';
 import { momentWords, periodWords } from './summary/timing.js';
@@ -119,6 +119,7 @@ function titleOf(resource) {
   const [name] = list(resource.name);
   const value = measured(resource);
   const title = string(name) || (name && nameWords(name)) || named(resource.code) || named(list(resource.type)[0]);
+  if (title && isWithdrawn({ resource })) return `${title}: ${codeWords('entered-in-error')}`;
   return title && value ? `${title}: ${value.text} ${value.unit}`.trim() : title;
 }
 

@@ -6,7 +6,7 @@ import { stated, words } from '../words/words.js';
 import { attachmentButtons, drawBlocks } from './narrative.js';
 import { factsOf } from './record_facts.js';
 import { entriesOf } from './summary/contents.js';
-import { finder } from './summary/entries.js';
+import { finder, momentOf } from './summary/entries.js';
 import { ask, doing, h, rows, save } from './view.js';
 
 /** @typedef {Record<string, any>} RecordFile The class of record_list.js, which has no types. */
@@ -42,7 +42,7 @@ const factList = (facts) => h('dl', { class: 'record-facts' }, facts.map(({ labe
  * The entries of all open records. They are read again only after more records were opened.
  * @param {RecordFile} file
  */
-function openEntries(file) {
+export function openEntries(file) {
   const { opened } = file;
   const known = READ.get(file);
   if (known && known.count === opened.length) return known;
@@ -56,13 +56,15 @@ function openEntries(file) {
  * The facts of each entry in a record. A reference may lead to any record that is open.
  * @param {RecordFile} file
  * @param {string} record
+ * @param {{ isPrinted?: boolean }} [options] Paper has no source under a fold.
  */
-function inWords(file, record) {
+function inWords(file, record, { isPrinted = false } = {}) {
   const { all, find } = openEntries(file);
   return all.filter((entry) => entry.record === record).map((entry) => {
     const { facts, unsaid } = factsOf(entry, find);
-    return h('section', {}, entry.unknown.length > 0 && h('p', {}, h('strong', {}, words('whole.notUnderstood'))), factList(facts), attachmentButtons(entry.resource),
-      unsaid > 0 && h('p', { class: 'soft' }, words('whole.unsaid', { count: unsaid })));
+    return h('section', {}, entry.unknown.length > 0 && h('p', {}, h('strong', {}, words(isPrinted ? 'document.notUnderstood' : 'whole.notUnderstood'))),
+      factList(facts), attachmentButtons(entry.resource),
+      unsaid > 0 && h('p', { class: 'soft' }, words(isPrinted ? 'document.unsaid' : 'whole.unsaid', { count: unsaid })));
   });
 }
 
@@ -75,20 +77,25 @@ function headingOf(file, record, resource) {
   const { title, moment } = readable(resource ?? {});
   // A resource without a name has only its type as a title, which is a word for programs.
   const name = title !== resource?.resourceType && title;
-  return [name, moment && stated(moment), file.here.names.hospital(file.listed.get(record).custodian)].filter(Boolean).join(', ');
+  const when = moment || momentOf(resource ?? {});
+  return [name, when && stated(when), file.here.names.hospital(file.listed.get(record).custodian)].filter(Boolean).join(', ');
 }
 
 /**
  * A record for paper: its facts, or its text. It says so if it has a file that cannot be printed.
  * @param {RecordFile} file
  * @param {string} record
+ * @param {string[]} labels What a reader must know first.
  */
-export function printedRecord(file, record) {
+export function printedRecord(file, record, labels) {
   const { content } = file.here.opened.get(record);
   const resource = resourceShown(content);
   const texts = resource ? readable(resource).attachments.map((/** @type {any} */ { base64, type }) => blocksOfFile(base64, type)) : [blocksOfFile(content)];
-  return h('div', { class: 'printed-record' }, h('h4', {}, headingOf(file, record, resource)), resource ? inWords(file, record) : null,
-    texts.map((blocks) => (blocks.length ? drawBlocks(blocks) : h('p', { class: 'soft' }, words('document.notPrinted')))));
+  // The facts have the text of each attachment, but not a Binary's.
+  const unprinted = texts.filter((blocks) => !blocks.length || !resource || resource.resourceType === 'Binary');
+  return h('div', { class: 'printed-record' }, h('h4', {}, headingOf(file, record, resource)),
+    labels.length > 0 && h('p', { class: 'caution' }, labels.join(' ')), resource ? inWords(file, record, { isPrinted: true }) : null,
+    unprinted.map((blocks) => (blocks.length ? drawBlocks(blocks) : h('p', { class: 'soft' }, words('document.notPrinted')))));
 }
 
 /**
