@@ -22,6 +22,7 @@ from node.formats.conversion.hl7_values import Hl7Segment, find_segment, find_se
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.conversion.stays import refer_to_stay
 from node.formats.fhir.extensions import ISOLATE
+from node.formats.fhir.interpretations import INTERPRETATION_CODES
 from node.formats.hl7v2.parser import decode_encapsulated_data
 from node.formats.text_extraction import PDF
 
@@ -52,7 +53,6 @@ _UNKNOWN = ("unknown", ClinicalFactStatus.STATED)
 _OBSERVATION_CATEGORIES = ("laboratory", "vital-signs", "imaging", "procedure")
 _MODALITIES = ("BMD", "CR", "DX", "MG", "MR", "MRI", "NM", "PET", "RF", "RG", "US", "XA", "XR")
 """Radiology systems write these into OBR-24, in place of HL7's service sections."""
-_FLAGS = ("L", "H", "LL", "HH", "LU", "HU", "<", ">", "N", "A", "AA", "S", "R", "I", "POS", "NEG", "DET", "ND", "IND")
 _REPORT_PARTS = {"GDT": "description", "IMP": "impression", "REC": "recommendation", "ADT": "addendum"}
 """The suffixes of OBX-3 for the parts of a written report."""
 _COMPARED = re.compile(r"(<=|>=|<|>|)=?(.*)", re.DOTALL)
@@ -339,7 +339,8 @@ def _describe_specimens(order: Hl7Segment, specimens: Sequence[Hl7Segment]) -> t
 
 
 def _build_flag(flag: str) -> Json:
-    return build_hl7_concept("v3-ObservationInterpretation", flag.upper()) if flag.upper() in _FLAGS else {"text": flag}
+    code = flag.upper()
+    return build_hl7_concept("v3-ObservationInterpretation", code) if code in INTERPRETATION_CODES else {"text": flag}
 
 
 def _find_measurement(lines: Sequence[Hl7Segment]) -> Hl7Segment | None:

@@ -8,6 +8,8 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import NamedTuple
 
+from node.formats.fhir.interpretations import INTERPRETATION_CODES
+
 # --- Code systems -----------------------------------------------------------------------------------------------------
 
 
@@ -58,7 +60,7 @@ _ICD = CodeSystem("icd10:", _like(r"[A-Z]\d[\dA-Z](\.[\dA-Z]{1,4})?"))
 _ATC = CodeSystem("atc:", _like(r"[A-Z](\d\d([A-Z]([A-Z](\d\d)?)?)?)?"))
 _VERIFIED = _among("unconfirmed provisional differential confirmed refuted entered-in-error")
 _CLINICAL = _among("active recurrence relapse inactive remission resolved")
-_FLAGS = _among("N A AA H HH HU L LL LU POS NEG DET ND IND S I R RR NR WR")
+_FLAGS = CodeSystem("", INTERPRETATION_CODES.__contains__)
 NEWER_SYSTEMS = {
     "http://fhir.de/CodeSystem/bfarm/ops": CodeSystem("ops:", _like(r"[135689]-\d\d[\dA-Z](\.[\dA-Z]{1,2})?")),
     "http://www.cms.gov/Medicare/Coding/ICD10": CodeSystem("pcs:", _like(r"[\dB-DF-HX][\dA-HJ-NP-Z]{6}")),
@@ -106,6 +108,9 @@ _OTHER_ADDRESSES = {
     _OID + "6.69": "http://hl7.org/fhir/sid/ndc",
     "http://fhir.de/CodeSystem/dimdi/ops": "http://fhir.de/CodeSystem/bfarm/ops",
     "http://fhir.de/CodeSystem/dimdi/atc": "http://fhir.de/CodeSystem/bfarm/atc",
+    _OID + "5.83": _HL7 + "v3-ObservationInterpretation",
+    _OID + "12.78": _HL7 + "v2-0078",
+    "http://hl7.org/fhir/v3/ObservationInterpretation": _HL7 + "v3-ObservationInterpretation",
     "http://hl7.org/fhir/v2/0078": _HL7 + "v2-0078",
     "http://hl7.org/fhir/observation-category": _HL7 + "observation-category",
 }

@@ -6,6 +6,7 @@ from datetime import date
 
 import pytest
 
+from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.fhir.elements import find_validation_errors, type_definition_of
 from node.hospital.research.deidentify import (
     TYPES,
@@ -17,6 +18,7 @@ from node.hospital.research.deidentify import (
 )
 from node.hospital.research.encrypted_extracts import PatientExtracts
 from node.hospital.research.private_topics import has_unclassifiable_code
+from tests.support.clinical_files import hl7_message
 from tests.support.source_tree import ROOT
 from tests.support.studies import HL7, ICD, LOINC, concept, diagnosis, result
 
@@ -289,3 +291,14 @@ def test_programs_of_0_6_0_get_only_codes_that_they_know_and_are_told_of_the_res
 
     assert ([codes_of(each) for each in packed.resources], sum(packed.left_out.values())) == ([["loinc:4548-4"]], 1)
     assert (packed.views, packed.reasons) == (views, {})
+
+
+@pytest.mark.parametrize("flag", ["LX", "HX", "<", "NS", "SDD", "SYN-R", "RR", "E", "U", "QCF"])
+def test_a_rare_flag_reaches_a_study_from_fhir_and_from_hl7_v2(flag):
+    message = hl7_message("ORU^R01", "OBR|1||L77|Panel|||20260301", f"OBX|1|ST|4548-4^HbA1c^LN||4|||{flag}|||F")
+    (conversion,) = convert_cda_or_hl7v2(message)
+    (converted,) = (each.resource for each in conversion.facts if each.type == "Observation")
+    systems = (HL7 + "v3-ObservationInterpretation", HL7 + "v2-0078", "urn:oid:2.16.840.1.113883.5.83")
+
+    for resource in (converted, *(result("r", interpretation=[concept(each, flag)]) for each in systems)):
+        assert codes_at_paths(view_of(resource), "interpretation") == [flag]
