@@ -172,7 +172,9 @@ class ExportChunkBuilder:
             elif source.get("resourceType") != "Medication" and (
                 view := by.view(load_versions(state, record)[0], source)
             ):
-                facts.append(StatedFact(view, exact_time(source), self._records.original_of(record, entry)))
+                original = self._records.original_of(record, entry)
+                listing = self._records.last_listing_of(record, source) if original else None
+                facts.append(StatedFact(view, exact_time(source), original, listing))
         return without_repeats(facts)
 
 

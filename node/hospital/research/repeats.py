@@ -1,7 +1,7 @@
 """Gives a study each converted fact once, although a summary repeats a laboratory's message. This does no I/O."""
 
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from typing import NamedTuple
 
 from node.formats.fhir.elements import FhirError, parse_span_ms
@@ -15,12 +15,21 @@ _REPORTED = ("final", "corrected", "amended")
 """A summary calls each of these final."""
 
 
+class Listing(NamedTuple):
+    """Who has last stated an entry in a C-CDA, and when. ``categories`` tell a ward's list from that for home."""
+
+    sender: str
+    categories: frozenset[str]
+    issued_s: int
+
+
 class StatedFact(NamedTuple):
     """An extract, with its record's exact ``time``. ``original`` is empty unless it was converted from one."""
 
     extract: Resource
     time: int | str
     original: bytes
+    listing: Listing | None = None
 
 
 def exact_time(source: Resource) -> int | str:
@@ -33,14 +42,14 @@ def exact_time(source: Resource) -> int | str:
 
 
 def without_repeats(facts: Sequence[StatedFact]) -> list[Resource]:
-    """Return the extracts in their order, without the converted ones that another record states too.
+    """Return the extracts in their order, without the converted ones that another record repeats or updates.
 
     Equal facts of one original are no repeats: two organisms may have the same susceptibility.
     """
     if not any(each.original for each in facts):
         return [each.extract for each in facts]
     groups = defaultdict[Hashable, list[StatedFact]](list)
-    for fact in facts:
+    for fact in _without_earlier_states(facts):
         groups[_identity(fact)].append(fact)
     kept = set[int]()
     for same in groups.values():
@@ -50,6 +59,36 @@ def without_repeats(facts: Sequence[StatedFact]) -> list[Resource]:
     return [each.extract for each in facts if id(each) in kept and not _is_text_of_report(each, reports)]
 
 
+def _without_earlier_states(facts: Sequence[StatedFact]) -> Iterator[StatedFact]:
+    """Keep a sender's last word on each entry. Under a new id, a stop is a second record instead of a version."""
+    newest_s = defaultdict[Hashable, int](int)
+    for fact in facts:
+        if fact.listing:
+            key = _entry_key(fact, fact.listing)
+            newest_s[key] = max(newest_s[key], fact.listing.issued_s)
+    for fact in facts:
+        is_earlier = fact.listing and fact.listing.issued_s < newest_s[_entry_key(fact, fact.listing)]
+        # Without a start, the later entry may be another episode than the one that has ended.
+        may_be_other = not fact.time and any(values_at_paths(fact.extract, "abatementDateTime", "effectivePeriod.end"))
+        if may_be_other or not is_earlier:
+            yield fact
+
+
+def _entry_key(fact: StatedFact, listing: Listing) -> Hashable:
+    return listing.sender, listing.categories, _occurrence(fact)
+
+
+def _occurrence(fact: StatedFact) -> Hashable:
+    """Return what a fact is about, whatever its status and value."""
+    extract = fact.extract
+    kind = extract["resourceType"]
+    if kind == "AllergyIntolerance":
+        # An admission message states no onset.
+        return kind, frozenset(codes_of(extract))
+    visit = None if fact.time else _frozen(extract.get("encounter") or extract.get("context"))
+    return kind, _subject(fact), visit
+
+
 def _identity(fact: StatedFact) -> Hashable:
     extract = fact.extract
     kind = extract["resourceType"]
@@ -57,11 +96,7 @@ def _identity(fact: StatedFact) -> Hashable:
         return kind, extract["id"]
     status = "final" if extract.get("status") in _REPORTED else extract.get("status")
     statuses = (status, extract.get("doNotPerform"), *codes_at_paths(extract, "clinicalStatus", "verificationStatus"))
-    if kind == "AllergyIntolerance":
-        # An admission message states no onset.
-        return kind, frozenset(codes_of(extract)), statuses
-    visit = None if fact.time else _frozen(extract.get("encounter") or extract.get("context"))
-    return kind, _subject(fact), visit, statuses, _frozen(_results(extract))
+    return _occurrence(fact), statuses, _frozen(_results(extract))
 
 
 def _subject(fact: StatedFact) -> Hashable:

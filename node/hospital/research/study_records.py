@@ -22,6 +22,7 @@ from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.person import person_of
 from node.hospital.records.release.release_policy import DAMAGED, DENIED, DERIVED, FROZEN, ReleasePolicyFactory
+from node.hospital.records.store.derivation_rules import resolve_fact_statements
 from node.hospital.records.store.derivation_table import (
     ConversionRoleFlags,
     iter_chart_versions,
@@ -43,6 +44,7 @@ from node.hospital.research.deidentify import (
 )
 from node.hospital.research.loinc_map import LoincMap, LoincMapError
 from node.hospital.research.private_topics import has_unclassifiable_code
+from node.hospital.research.repeats import Listing
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.access import STUDY_PURPOSE
@@ -55,6 +57,7 @@ from node.ledger.contracts.study_export import researcher_of
 log = logging.getLogger("caretrace.custody")
 
 _ENCOUNTERS_CACHED_MAX = 256
+_LISTED_TYPES = {"AllergyIntolerance", "Condition", "MedicationRequest", "MedicationStatement"}
 _RESULTS = {"Observation", "DiagnosticReport"}
 
 
@@ -190,6 +193,18 @@ class StudyRecordReader:
             return b""
         _, originals = table.originals_of(record)
         return originals[0] if originals else record
+
+    def last_listing_of(self, record: bytes, source: Resource) -> Listing | None:
+        """Return where a C-CDA has last stated a medicine, problem or allergy; None for any other record."""
+        is_listed = source["resourceType"] in _LISTED_TYPES and "ccda" in values_at_paths(source, "meta.tag.code")
+        history = self._held.derivations.history_of(record) if is_listed else None
+        if history is None:
+            return None
+        current = resolve_fact_statements(history.statements).current
+        if current is None or not current.issued_s:
+            return None
+        categories = frozenset(values_at_paths(source, "category.coding.code"))
+        return Listing(history.sender, categories, current.issued_s)
 
     def lacks_converted_facts(
         self, state: StateReader, study_id: bytes, categories: Collection[str], record: bytes, entry: RecordEntry

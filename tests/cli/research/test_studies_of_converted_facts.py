@@ -19,6 +19,7 @@ from testnet.histories.generator import generate_history
 from testnet.histories.hl7 import result_message, visit_messages
 from testnet.histories.model import NORTH, ZONE
 from testnet.histories.rosa import rosa_history
+from tests.support.clinical_files import ccd, cda_allergy, cda_medicine
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
 from tests.support.studies import LOINC, Studies, concept, result
@@ -191,3 +192,40 @@ def test_a_ward_order_ends_with_its_stay_also_for_a_study_that_gets_no_stays(net
             study.send(patient, "message.hl7", message.encode())
         study.export("--category medication")
         assert [row["status"] for row in study.rows("east", "MedicationRequest", "Encounter")] == [status] * 2
+
+
+def summary_with_new_ids(month, *, has_ended):
+    """It lists warfarin, a pneumonia and an allergy to penicillin."""
+    end = '<high value="20260115"/>' if has_ended else ""
+    period = f'<effectiveTime xsi:type="IVL_TS"><low value="20251220"/>{end}</effectiveTime>'
+    medicine = cda_medicine("11289", period).replace('"m"', f'"m{month}"')
+    problem = (
+        f'<act><statusCode code="active"/><entryRelationship typeCode="SUBJ"><observation moodCode="EVN">'
+        f'<id root="p{month}"/>{period}<value code="J18.9" codeSystem="2.16.840.1.113883.6.90"/>'
+        "</observation></entryRelationship></act>"
+    )
+    document = ccd(
+        ("10160-0", medicine.replace("completed", "aborted" if has_ended else "active")),
+        ("11450-4", problem),
+        ("48765-2", cda_allergy("7980", f"a{month}", 'negationInd="true"' if has_ended else "")),
+        own_id=month,
+        day=f"20260{month}01",
+        header='<code code="34133-9"/>',
+    )
+    return document.replace(b"2.999.9", b"2.16.840.1.113883.6.88")
+
+
+@pytest.mark.parametrize("months", [(1, 2), (2, 1)], ids=str)
+def test_what_a_later_summary_ends_under_a_new_id_has_one_row(network, months, tmp_path):
+    studies = Studies(network)
+    patient, *_ = [studies.patient(f"number {number}") for number in range(5)]
+    path = tmp_path / "summary.xml"
+    for month in months:
+        path.write_bytes(summary_with_new_ids(month, has_ended=month == 2))
+        network.ask(*f"record import {path} --patient {encode_did(patient.key)} --confirm 4711 --node north".split())
+
+    studies.do(f"study export {studies.approved(EVERYTHING)} --out {tmp_path / 'out'}")
+
+    expected = {"MedicationStatement": "stopped", "Condition": "inactive", "AllergyIntolerance": "refuted"}
+    rows = {kind: (tmp_path / "out" / f"{kind}.csv").read_text().splitlines()[1:] for kind in expected}
+    assert [[status in row for row in rows[kind]] for kind, status in expected.items()] == [[True]] * 3, rows

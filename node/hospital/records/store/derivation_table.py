@@ -197,8 +197,13 @@ class DerivationTable:
 
     def name_of(self, version: bytes) -> str:
         """Return a derived version's ``Type/id``; empty for any other record."""
-        _, history = self._find_fact(version)
+        history = self.history_of(version)
         return history.name if history else ""
+
+    def history_of(self, version: bytes) -> ClinicalFactHistory | None:
+        """Return the statements about a derived version's fact; None for any other record."""
+        _, history = self._find_fact(version)
+        return history
 
     def _find_fact(self, version: bytes) -> tuple[DeduplicationKeys | None, ClinicalFactHistory | None]:
         stored = FACTS.open(self._data_keys).get_or_fail(version)
