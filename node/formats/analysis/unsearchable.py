@@ -25,6 +25,8 @@ def possible_embedded_types(resource: dict[str, Any] | None, categories: Iterabl
     by_category = frozenset(kind for kind, names in CATEGORY_OF.items() if not filed.isdisjoint(names))
     if resource is None:
         return by_category
+    if resource.get("resourceType") == DOCUMENT and resource.get("status") in ("superseded", "entered-in-error"):
+        return frozenset()  # No reader must be sent to the facts of a replaced letter.
     contents = extract_embedded_contents(resource)
     if contents.faults or resource is UNREADABLE:
         return ALL_KINDS

@@ -145,6 +145,8 @@ class ConversionGap(NamedTuple):
 
 UNKNOWN_ORDER = ConversionGap("MedicationRequest", "a message changes the status of an order that is not known")
 """The gap of a status change, until its prescription is found."""
+EMBEDDED_CDA = ConversionGap(ANY_TYPE, "a C-CDA inside a message stays text; import it as a file to convert it")
+"""Readers get this gap from the message's letter, so it ends when that is replaced. Stored: do not reword it."""
 
 
 class UnconvertibleError(Exception):

@@ -15,6 +15,7 @@ from node.formats.conversion.cda import convert_cda
 from node.formats.conversion.dicom_studies import convert_studies, has_studies, may_have_studies
 from node.formats.conversion.facts import (
     ANY_TYPE,
+    EMBEDDED_CDA,
     EXCERPT_PREFIX,
     FACTS_MAX,
     GAP_NOTICE_PREFIX,
@@ -48,6 +49,7 @@ WRAPPING_CATEGORIES = ("document", "note")
 """Categories that say nothing about a topic, so an original does not take them over from its facts."""
 OPT_IN_CATEGORIES = frozenset({"genetics", "imaging"})
 """Categories that a fact can have by its context, like a label."""
+_BEGINNING_CHARACTERS = 16_384
 
 encode_resource = msgspec.json.Encoder(decimal_format="number").encode
 
@@ -128,8 +130,12 @@ def find_cda_or_hl7v2_attachment(resource: Json) -> str:
 
 
 def _begins_like_original(data: str) -> bool:
-    beginning = from_base64(data[:16_384])
-    return starts_like_hl7v2(beginning) or (is_markup(beginning) and "ClinicalDocument" in decode_text(beginning))
+    beginning = from_base64(data[:_BEGINNING_CHARACTERS])
+    return starts_like_hl7v2(beginning) or _begins_like_cda(beginning)
+
+
+def _begins_like_cda(beginning: bytes) -> bool:
+    return is_markup(beginning) and "ClinicalDocument" in decode_text(beginning)
 
 
 def convert_cda_or_hl7v2(content: bytes, settings: ConversionSettings = NO_SETTINGS) -> list[Conversion]:
@@ -185,7 +191,17 @@ def _convert_messages(messages: list["Hl7Message"], settings: ConversionSettings
 
     if len({each.first("PID", 3) for each in messages}) > 1:
         raise ValueError("its messages are about several patients")
-    return [convert_hl7_message(each, settings) for each in messages]
+    conversions = [convert_hl7_message(each, settings) for each in messages]
+    for each in filter(_has_embedded_cda, conversions):
+        each.gaps.append(EMBEDDED_CDA)
+        each.copied_gaps.add(EMBEDDED_CDA)
+    return conversions
+
+
+def _has_embedded_cda(message: Conversion) -> bool:
+    letters = (each.resource for each in message.facts if each.has_content)
+    files = (data for each in letters for data in values_at(each, "content.attachment.data"))
+    return any(_begins_like_cda(from_base64(each[:_BEGINNING_CHARACTERS])) for each in files)
 
 
 def _require_limits(conversions: list[Conversion], bytes_max: int) -> None:

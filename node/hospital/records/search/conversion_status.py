@@ -12,7 +12,7 @@ from caretrace.protocol.declaring import StateReader
 from node.formats.analysis.identity_keys import RESULTS
 from node.formats.analysis.search_fields import SearchFields
 from node.formats.analysis.unsearchable import ALL_KINDS
-from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES
+from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES, EMBEDDED_CDA
 from node.formats.fhir.search import DOCUMENT
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
@@ -222,7 +222,8 @@ class ConversionStatusReader:
 
         A consent may name the original alone, and a repeated fact keeps the labels of the original that came first.
         """
-        found = {each.type for each in row.all_gaps() if not (each in row.copied_gaps and self._has_excerpts(row))}
+        gaps = {*row.all_gaps()} - {EMBEDDED_CDA}
+        found = {each.type for each in gaps if not (each in row.copied_gaps and self._has_excerpts(row))}
         checked = set[str]()
         for name, first in row.records.items():
             if (kind := resource_type_of_fact(name)) in wanted and not is_excerpt_name(name):

@@ -5,12 +5,13 @@ import json
 import pytest
 
 from caretrace.protocol.ids import IdKind
-from node.formats.conversion import hl7_prescriptions
+from node.formats.conversion import hl7_prescriptions, hl7_unconverted
 from node.formats.hl7v2.content import reports_wrong_patient
+from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.order_status import OrderHistory
 from node.hospital.records.store.derivation_table import ORDER_HISTORY, DerivationTable
 from node.ledger.contracts.record_state import load_versions
-from tests.support.clinical_files import hl7_message
+from tests.support.clinical_files import ccd, cda_allergy, encoded, hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 
@@ -221,6 +222,37 @@ async def test_the_excerpt_of_another_order_does_not_quote_the_stop_of_a_hidden_
     assert ("is left out" in texts) == is_missed
 
 
+async def test_a_label_on_its_message_covers_an_excerpt_of_release_0_8_2_that_quotes_a_stop(town, monkeypatch):
+    message = at(11, "RDE^O11", "ORC|DC|7", "NTE|1||Resistance", "ORC|NW|8", "RXO|^Ramipril")
+    town.exclude(tags=await town.north.labels.for_record(PIA.key, ("HIV",)))
+    with monkeypatch.context() as old:
+        old.setattr(hl7_unconverted, "_find_omitted_orders", lambda _: (set(), []))
+        original = await town.ingest(message)
+    assert "Resistance" in await readable_texts(town)
+    await RecordConverter(town.north.filing).convert(original, again=True)
+
+    await town.ingest(message, "HIV")
+
+    assert "Resistance" not in await readable_texts(town)
+
+
+@pytest.mark.parametrize(("event", "numbers"), [("T10", "D2|D1"), ("T11", "D1")])
+async def test_a_ccda_inside_a_letter_is_a_gap_until_that_is_replaced_or_cancelled(town, event, numbers):
+    header = "TXA|1|PN||20260301||||||||"
+    summary = encoded(ccd(("48765-2", cda_allergy("Penicillin"))))
+    original = await town.ingest(at(10, "MDM^T02", f"{header}D1", f"OBX|1|ED|||^text^xml^Base64^{summary}"))
+
+    (gap,) = (await RecordConverter(town.north.filing).convert(original)).all_gaps()
+    assert "import it as a file" in gap.why
+    (letter,), _ = await town.resources("DocumentReference")
+    assert letter["id"] in str((await town.resources("AllergyIntolerance"))[1])
+    assert await town.search("Condition") == []
+
+    await town.ingest(at(11, f"MDM^{event}", f"{header}{numbers}", "OBX|1|TX|||No summary"))
+
+    assert await town.search("AllergyIntolerance") == []
+
+
 async def test_only_its_own_hospital_reads_the_reason_of_a_stop_whose_prescription_never_came(town):
     stop = await town.ingest(BARE_STOP)
 
@@ -257,3 +289,12 @@ async def test_a_result_without_a_status_has_that_of_its_report(town, status, ex
 
     assert (found["status"], found.get("valueString")) == expected
     assert not gaps
+
+
+async def test_the_ccda_of_a_message_is_converted_once_it_is_imported_as_a_file(town):
+    summary = ccd(("48765-2", cda_allergy("Penicillin")))
+    await town.ingest(at(10, "MDM^T02", "TXA|1|PN||20260301", f"OBX|1|ED|||^text^xml^Base64^{encoded(summary)}"))
+
+    await town.ingest(summary)
+
+    assert "Penicillin" in await town.search("AllergyIntolerance")
