@@ -14,12 +14,14 @@ class FeedCounts(Struct, kw_only=True):
 
     Each one that was ``received``, or was in the ``inbox_at_start``, is in the inbox or has one of the ``outcomes``.
     Beside those of the status's ``messages``, these are ``event_only``, ``resent``, ``refused`` and ``removed``.
+    ``ccda_not_converted`` of the stored ones have a C-CDA inside, which stays text.
     """
 
     since: Time
     received: int
     inbox_at_start: int
     outcomes: dict[str, int]
+    ccda_not_converted: int = 0
 
 
 class SourceStatus(Struct, kw_only=True):

@@ -199,6 +199,8 @@ def _message_counts(status: SourceStatus) -> Iterator[tuple[str, int | str]]:
         yield "messages received", feed.received
         if feed.inbox_at_start:
             yield "in the inbox before", feed.inbox_at_start
+        if feed.ccda_not_converted:
+            yield "C-CDA not converted", f"{feed.ccda_not_converted} inside messages: import them as files"
     for outcome, count in sorted(outcomes.items()):
         yield f"messages {outcome.replace('_', ' ')}", count
 

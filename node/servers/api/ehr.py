@@ -84,6 +84,7 @@ class EhrRoutes:
             received=ehr.admissions.received_count,
             inbox_at_start=ehr.inbox.count_at_start,
             outcomes=dict(ehr.inbox.outcomes),
+            ccda_not_converted=ehr.messages.embedded_cda_count,
         )
         return SourceStatus(
             fhir=ehr.ehr.base or None,

@@ -10,7 +10,7 @@ from caretrace.protocol.ids import IdKind
 from node.config import EhrSettings
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.dispositions import is_disposition
-from node.formats.conversion.facts import ClinicalFactStatus, Conversion
+from node.formats.conversion.facts import EMBEDDED_CDA, ClinicalFactStatus, Conversion
 from node.formats.conversion.originals import ParsedOriginal, assign_fact_ids, convert_cda_or_hl7v2, parse_original
 from node.formats.fhir.elements import FhirError
 from node.formats.hl7v2.content import clinical_segments, possible_types, reports_wrong_patient
@@ -75,7 +75,7 @@ def message_name(message: bytes) -> str:
 
 
 class Hl7MessageStore:
-    """Stores one hospital's messages."""
+    """Stores one hospital's messages. ``embedded_cda_count`` of them, since the start, have a C-CDA inside."""
 
     def __init__(
         self,
@@ -95,6 +95,7 @@ class Hl7MessageStore:
         self._ingest = IngestService(components)
         self._discarded = DiscardedMessages(self._data_keys)
         self._repeats = RepeatedAdtFilter(self._data_keys)
+        self.embedded_cda_count = 0
 
     async def store_message(self, message: bytes, notice: Hl7Event, patients: Sequence[_Patient]) -> str:
         """Return a message's outcome when the ledger has it, or it is not to be stored.
@@ -127,6 +128,8 @@ class Hl7MessageStore:
             await in_thread(self._discarded.remove, mrns, digest)
         elif not is_only_stay:
             await in_thread(self._discarded.add, mrns, digest, clinical.types)
+        if outcome == "stored" and any(EMBEDDED_CDA in each.gaps for each in clinical.conversions):
+            self.embedded_cda_count += 1
         await clear_feed_problem(self._progress, f"Messages/{notice.kind}")
         return outcome
 

@@ -15,7 +15,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.unclaimed import RegistrationOptOut
 from node.hospital.vault.errors import VaultFullError
-from tests.support.clinical_files import hl7_message, oru
+from tests.support.clinical_files import ccd, encoded, hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM
@@ -394,3 +394,14 @@ async def test_each_message_is_in_exactly_one_count_also_after_a_restart(north):
 
     feed = (await north.desk("/v1/source"))["feed"]
     assert (feed["received"], feed["inbox_at_start"], feed["outcomes"]) == (0, 1, {"removed": 1})
+
+
+@in_region
+async def test_the_status_counts_the_messages_whose_ccda_stays_text(north):
+    north.start(source=EhrSettings(**FEED | {"mllp_ack": "committed"}), patient_number_system=SYSTEM)
+    for file in (ccd(), ccd(), b"<html>Dear colleague</html>"):
+        letter = hl7_message("MDM^T02", "TXA|1|DS", f"OBX|1|ED|||^text^xml^Base64^{encoded(file)}")
+        await north.node.source.admissions.handle_message(letter)
+
+    feed = (await north.desk("/v1/source"))["feed"]
+    assert (feed["outcomes"]["stored"], feed["ccda_not_converted"]) == (2, 1)
