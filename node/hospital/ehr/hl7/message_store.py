@@ -124,7 +124,7 @@ class Hl7MessageStore:
                 await in_thread(self._repeats.reset, chart)
             raise (StayNotStoredError(error.code, str(error)) if is_only_stay else error) from None
         digest = self._data_keys.digest(clinical.name)
-        if outcome != "withheld" or not await self._may_opt_back_in(mrns):
+        if outcome != "withheld" or not await self._may_open_later(mrns):
             await in_thread(self._discarded.remove, mrns, digest)
         elif not is_only_stay:
             await in_thread(self._discarded.add, mrns, digest, clinical.types)
@@ -231,13 +231,14 @@ class Hl7MessageStore:
         await self._index.run_effects([mpi.RematchChartEffect(chart, was_held=False)])
         return chart
 
-    async def _may_opt_back_in(self, mrns: set[str]) -> bool:
-        """Tell whether an opt-out closes a chart that can reopen. It must not look complete then."""
+    async def _may_open_later(self, mrns: set[str]) -> bool:
+        """Tell whether an opt-out or a protection withholds messages. After its end, the chart must show a gap."""
         registrar = self._index.store.registrar
-        chart = await self._index.chart_of(*mrns)
-        if chart is None or await registrar.is_closed(chart) or await in_thread(registrar.is_forgotten, [*mrns]):
+        if await in_thread(registrar.is_forgotten, [*mrns]):
             return False
-        return await registrar.has_objected(chart)
+        if (chart := await self._index.chart_of(*mrns)) is None:
+            return True
+        return await registrar.has_objected(chart) and not await registrar.is_closed(chart)
 
     def _must_have_no_chart(self, mrns: Sequence[str]) -> bool:
         registrar = self._index.store.registrar

@@ -91,6 +91,27 @@ async def test_a_result_that_came_during_an_opt_out_is_a_gap_after_it_until_it_i
     assert not await lacks_results()
 
 
+@pytest.mark.parametrize("obstacle", ["opt-out", "protection"])
+async def test_a_result_that_was_withheld_before_the_chart_began_is_a_gap_in_it(town, obstacle):
+    await town.start(registers=True, **STORING)
+    ida = "9123||Holm^Ida||19800101"
+    mrn = f"{SYSTEM}|9123"
+
+    for is_closed, message in (
+        (True, oru(POTASSIUM, person=ida)),
+        (False, hl7_message("ADT^A01", "PV1|1|I", person=ida)),
+    ):
+        if obstacle == "opt-out":
+            await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=not is_closed)
+        else:
+            town.north.protections.set_flags([mrn], {"PD1-12": is_closed})
+        assert await town.north.source.index.chart_of(mrn) is None
+        assert await send(town, message) == "AA"
+
+    gaps, _ = await town.north.gaps.find(await town.north.source.index.chart_of(mrn), SyncCoverageQuery(is_own=True))
+    assert [each.cause for each in gaps if "Observation" in each.types] == ["refused"]
+
+
 @pytest.mark.slow
 async def test_the_ward_reads_again_after_an_opt_out_and_is_told_of_the_missing_result(town):
     town.town.vote_for_treatments()
