@@ -30,7 +30,8 @@ class RecordGap(Struct, kw_only=True):
 
     The causes are ``copying``, ``outdated``, ``unreachable``, ``refused``, ``withheld``, ``not_copied``, ``identity``,
     ``linked``, ``matching``, ``old_partner``, ``possible_match``, ``converted``, ``only_directives``,
-    ``lost``, ``left``, ``not_permitted``, ``not_searched`` and ``unknown``. ``types`` are FHIR types; none mean all.
+    ``lost``, ``left``, ``not_permitted``, ``not_released``, ``in_doubt``, ``not_searched`` and ``unknown``.
+    ``types`` are FHIR types; none mean all.
     ``as_of`` is when the hospital last read them from its EHR. ``records`` are those concerned, if the ledger has them.
     """
 

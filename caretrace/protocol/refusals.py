@@ -1435,6 +1435,11 @@ AT_THE_NODE: dict[str, Refusal] = {
         "ask the patient, or the hospital that has the record",
         "refused",
     ),
+    "record.not_released": Refusal(
+        "the hospital does not release its records for this request",
+        "ask the patient, or the hospital that has the records",
+        "refused",
+    ),
     "record.raw_message": Refusal(
         "an HL7 v2 message has addresses and state numbers, so only the patient and its hospital get it",
         "read the records that were converted from it",

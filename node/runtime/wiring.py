@@ -286,6 +286,7 @@ class NodeComponents(ReplicaComponents):
             self.disclosures,
             self.guardian_limits,
             self.catalogue,
+            self.catalogue.unlisted,
             self.wholes,
             self.labels,
             self.matching,

@@ -306,6 +306,7 @@ class MemberNode:
         for_studies = (records, self.matching, self.data_keys)
         self.study_data = ResearchComponents(context, self.gatekeeper, self.reader, *for_studies, chain.foreseen)
         self.catalogue = RecordSearchService(self.context, self.held, self.clearance)
+        self.unlisted = self.catalogue.unlisted
         chain.followers.append(self.catalogue.index)
         self.patient_logs = PatientLogService(
             self.context, self.own_log, StaffNameDisclosurePolicy(), self.patient_numbers, self.clearance.relation_store

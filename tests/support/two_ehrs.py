@@ -14,10 +14,13 @@ from caretrace.protocol.members import ProposeAnyChange, SetTreatmentGround, Vot
 from caretrace.protocol.transaction import derived_id
 from node.config import Config, EhrSettings
 from node.hospital.people.patient_search import PatientQuery
+from node.hospital.records.ingest.uploads import RecordMetadata
 from testnet.openid_provider import OpenIdProvider
+from tests.support import signing_clients
 from tests.support.api_server import operating, services_of
 from tests.support.fhir_gateways import Hospital, PresentChain, code_of, gateway_of
 from tests.support.governance_ledger import organisation
+from tests.support.hospitals import content_of
 from tests.support.live_node import MemberNode
 from tests.support.mock_ehr import Json, entry, mock_ehr
 from tests.support.small_ledger import Actor
@@ -150,6 +153,20 @@ class Site:
 
     def chart(self, mrn: str) -> bytes | None:
         return self.node.patient_numbers.owner(f"{self.system}|{mrn}")
+
+    async def add_record(self, chart: bytes, category: str, *labels: str) -> None:
+        about = RecordMetadata(patient=chart, categories=(category,), sensitivities=labels)
+        await self.node.deposits.upload(content_of(f"An invented {category}.".encode()), about)
+
+    async def list_records(self, chart: bytes, **query: Any) -> Json:
+        """The list or the overview that Eli's pages get."""
+        services = services_of(self.node, self.region.chain)
+        async with signing_clients.letting_people_in(services, self.region.folder / "people.sock") as client:
+            request = client.build_request("GET", "/v1/records", params={"patient": encode_did(chart), **query})
+            request.headers.update(signing_clients.signature(ELI, request, created=services.wall_ms() // 1000))
+            response = await client.send(request)
+        assert response.is_success, response.text
+        return dict(response.json())
 
     async def see(self, mrn: str, kind: str = ALLERGY) -> list[str] | int:
         """What a physician finds by an MRN, followed by the codes of the gaps; or the status of the refusal."""

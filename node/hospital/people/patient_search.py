@@ -580,15 +580,15 @@ class PatientSearch:
         if not await self._is_peers_clinician(peer, request):
             return None
         try:
-            deaths = await in_thread(lambda: self._own_deaths(self._treated(request.practitioner, request.patients)))
-            return tuple([(did, day) for did, day in deaths if await self._may_tell_death(did)])
+            return await in_thread(self._deaths_for_others, request.practitioner, request.patients)
         except VaultError as error:
             log.error("cannot answer the request of %s for patients' deaths: %s", peer, error)
             return None
 
-    async def _may_tell_death(self, patient: bytes) -> bool:
-        # A treatment on the ledger can outlast a protection or an opt-out. Only a consent opens such a chart.
-        return self._can_answer_requests(patient) or await self._registrar.is_listed(patient)
+    def _deaths_for_others(self, who: bytes, patients: Iterable[bytes]) -> tuple[tuple[bytes, str], ...]:
+        deaths = self._own_deaths(self._treated(who, patients))
+        # A treatment on the ledger can outlast a protection or an opt-out.
+        return tuple((did, day) for did, day in deaths if not self._registrar.is_closed_to(did, self._access(who, did)))
 
     @CONTACTS_SERVICE.handler
     async def on_contacts_request(self, peer: str, request: _Request) -> _Contacts:

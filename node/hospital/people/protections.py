@@ -15,6 +15,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import Import, Keep, Key, Merger, Stage
 from node.hospital.vault.tables import Table
+from node.ledger.views.access import PractitionerChartRights
 
 PROTECTED = "patient.protected"
 FORGOTTEN = "patient.forgotten"
@@ -54,6 +55,15 @@ def protection_flags_from_delivery(patients: Iterable[dict[str, Any]]) -> dict[s
     return {_DELIVERED: bool(codes & LABELS)} if codes & (LABELS | _ORDINARY_LABELS) else {}
 
 
+def remaining_rights(
+    rights: PractitionerChartRights, protection: ProtectionPolicy, objected_ms: int | None
+) -> PractitionerChartRights:
+    """Return what a chart's protection and its patient's opt-out leave of a practitioner's rights."""
+    if objected_ms is not None:
+        return rights.by_consent(with_emergencies=False, since_ms=objected_ms)
+    return rights if protection == "open" else rights.by_consent(with_emergencies=protection == "emergency")
+
+
 class PatientProtections:
     """The protection flags at one hospital. The methods that are not async block on the disk.
 
@@ -78,6 +88,11 @@ class PatientProtections:
     def policy_for(self, mrns: Iterable[str]) -> ProtectionPolicy:
         """Return what the hospital has decided for the patient with these MRNs; ``open`` if nothing protects them."""
         return self.policy if self.policy != "open" and self._reasons(mrns) - _NO_PROTECTIONS else "open"
+
+    def policy_for_chart(self, mrns: Iterable[str], *, is_keyless: bool) -> ProtectionPolicy:
+        """Like ``policy_for``, but a patient with a key decides about emergencies herself."""
+        policy = self.policy_for(mrns)
+        return "emergency" if policy == "closed" and not is_keyless else policy
 
     def was_forgotten(self, mrns: Iterable[str]) -> bool:
         """Tell whether a patient was ever forgotten. They may have returned since."""

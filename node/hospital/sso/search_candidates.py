@@ -129,17 +129,27 @@ async def _select_with_gaps(
     ledger = services.ledger
     patient = request.patient
     is_whole_chart = request.kind == DOCUMENT and not request.records
+    search = services.record_search
+    # Who names records by their ids knows of them already, and gets the refusal of each.
+    listing = search.unlisted.filter_for(patient, None if request.records else request.reader)
+
+    async def select(asked: RecordSearchRequest) -> RecordSearchHits:
+        hits, _ = await run_both(partial(search.select, asked), listing.ask_custodians)
+        return hits
+
     completeness, selection = await run_both(
         partial(
             services.chart_gaps.find,
             patient,
             SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind, WITH_OPTIONAL_TYPES)),
         ),
-        partial(services.record_search.select, request),
+        partial(select, request),
     )
     if not is_continued and has_records_above(ledger.state, patient, request.height):
-        selection = await services.record_search.select(replace(request, height=ledger.head.height))
-    return completeness, selection
+        selection = await select(replace(request, height=ledger.head.height))
+    selection = await search.without_unlisted(request, selection, listing)
+    gaps, ehr_copies = completeness.without_news_of(listing.closed_custodians)
+    return ChartCompleteness([*gaps, *listing.gaps], ehr_copies), selection
 
 
 def _candidate(

@@ -486,6 +486,10 @@ class PractitionerChartRights:
             for name, each in self._consents
             if name != BY_TREATMENT and (each.is_exclusion or since_ms <= each.time_ms)
         ]
+        kept = {each.provision for _, each in rest._consents}
+        rest._grants = [each for each in self._grants if each in kept]
+        rest._purposes = {purpose for grant in rest._grants for purpose in grant.purposes}
+        vars(rest).pop("purposes", None)  # It is cached.
         rest._emergencies = self._emergencies if with_emergencies else []
         return rest
 

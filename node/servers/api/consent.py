@@ -40,6 +40,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.records.labels.sensitive import current_records, find_sensitive_topics
 from node.hospital.records.labels.service import SEALED_RULE
 from node.hospital.records.release.delayed_release import WAITS, format_delay_message
+from node.hospital.records.release.release_policy import refusal_for_reader
 from node.hospital.services import NodeServices, decrypt_justification
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS, Practitioner, latest_successor_or_self
 from node.ledger.contracts.policy import RecordFacts
@@ -232,6 +233,8 @@ class ConsentRoutes:
             code = "consent.denied"
         elif shown.decision == "permit" and body.action == "read" and body.purpose not in ("", CLAIM_PURPOSE):
             code = await in_thread(self._holders_refusal, question[1], raw, known, reads_only=True)
+        if not is_for_patient:
+            code = refusal_for_reader(self._services.context, question[1], code)
         if code:
             shown = ReadCheck(decision="deny", code=code, message=message_for_code(code), hint=hint_for_code(code))
         if shown.decision == "permit":

@@ -26,6 +26,7 @@ from node.hospital.member.batching import run_both
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.records.release.delayed_release import DelayedReleaseError
 from node.hospital.records.search.conversion_status import ConversionStatus
+from node.hospital.records.search.unlisted import ListingFilter
 from node.hospital.services import NodeServices, add_custodian_fields, find_creating_transaction
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.people import LINKS_MAX
@@ -117,25 +118,31 @@ class RecordRoutes:
             # Attack: simultaneous entries in two trails show that both belong to one person. So only one is logged.
             await self._services.listing_logger.log_listing(did, caller_did(request))
         reader = None if is_own else caller_did(request)
-        unlisted = () if before and not overview else patients
-        charts, conversions = await self._find_gaps_and_conversions(unlisted, query, did, reader, overview)
+        with_gaps = () if before and not overview else patients
+        listing = self._services.record_search.unlisted.filter_for(did, reader)
+        charts, conversions = await self._ask_hospitals(with_gaps, query, did, reader, overview, listing)
+        charts = [each.without_news_of(listing.closed_custodians) for each in charts]
         gaps = [gap for each in charts for gap in each.gaps]
-        select = _seen_by(request, self._services, did)
-        for each in unlisted:
+        select = _seen_by(request, self._services, did, listing)
+        for each in with_gaps:
             gaps += await gaps_of_departed_members(self._ledger.state, each, partial(_is_selected, select))
         ehr_copies = [copy for each in charts for copy in each.ehr_copies]
         if not overview:
             found = await _page_of_records(self._services, patients, select, before, limit)
-            found.incomplete = gaps or UNSET
+            if with_gaps and found.next and listing.decides_each:
+                # Clients take the gaps from the first page, so it needs those of the later ones.
+                await find_visible_groups(self._services, did, patients, select, decides_each=True)
+            found.incomplete = [*gaps, *listing.gaps] or UNSET
             found.ehr_copies = ehr_copies or UNSET
             await add_custodian_fields(self._services, found.records)
             found.withheld = bool(await caller_as_restricted_delegate(request, self._services, did)) or UNSET
             return found
         delegates = [await caller_as_restricted_delegate(request, self._services, each) for each in patients]
+        decides_each = any(delegates) or listing.decides_each
         with at_priority(Priority.READER):
-            visible = await find_visible_groups(self._services, did, patients, select, decides_each=any(delegates))
+            visible = await find_visible_groups(self._services, did, patients, select, decides_each=decides_each)
             shown = await show_overview(self._services, did, reader, visible, overview, conversions)
-        shown.incomplete = gaps or UNSET
+        shown.incomplete = [*gaps, *listing.gaps] or UNSET
         shown.ehr_copies = ehr_copies or UNSET
         context: AuthorizationContext | None = request.scope.get("asked")
         if context and not is_own and (access := context.treatment(did)):
@@ -147,24 +154,37 @@ class RecordRoutes:
                 shown.records = []
         return shown
 
-    async def _find_gaps_and_conversions(
-        self, charts: Sequence[bytes], query: SyncCoverageQuery, patient: bytes, reader: bytes | None, overview: str
+    async def _ask_hospitals(
+        self,
+        charts: Sequence[bytes],
+        query: SyncCoverageQuery,
+        patient: bytes,
+        reader: bytes | None,
+        overview: str,
+        listing: ListingFilter,
     ) -> tuple[list[ChartCompleteness], ConversionStatus]:
-        """Ask for the gaps of some charts, and for an overview's converted originals, in one round trip."""
+        """Ask for the gaps of some charts, an overview's converted originals and the ``listing``, in one round trip."""
         catalogue = self._services.record_search
         before = PEOPLE.get(self._ledger.state, patient)
 
         async def find_gaps() -> list[ChartCompleteness]:
             return [await self._services.chart_gaps.find(each, query) for each in charts]
 
-        if not overview or (overview == "counts" and not reader):
+        async def ask_custodians(practitioner: bytes) -> ConversionStatus:
+            if not overview:
+                await listing.ask_custodians()
+                return ConversionStatus()
+            status, _ = await run_both(partial(catalogue.conversions, patient, practitioner), listing.ask_custodians)
+            return status
+
+        if not reader and overview in ("", "counts"):
             return await find_gaps(), ConversionStatus()
         if not reader:
             return await find_gaps(), await catalogue.local_conversions(patient)
-        gaps, conversions = await run_both(find_gaps, partial(catalogue.conversions, patient, reader))
+        gaps, conversions = await run_both(find_gaps, partial(ask_custodians, reader))
         # Asking for the gaps may have brought new records.
         is_unchanged = PEOPLE.get(self._ledger.state, patient) == before
-        return gaps, conversions if is_unchanged else await catalogue.conversions(patient, reader)
+        return gaps, conversions if is_unchanged else await ask_custodians(reader)
 
     def _has_pass(self, request: Request, patient: bytes, signed_pass: str) -> bool:
         """Tell whether the patient or a delegate asks on the node's socket, where requests have no signature."""
@@ -212,12 +232,12 @@ class RecordRoutes:
         return RecordRelease(record=record, released=True)
 
 
-def _seen_by(request: Request, services: NodeServices, patient: bytes) -> RecordFilter:
+def _seen_by(request: Request, services: NodeServices, patient: bytes, listing: ListingFilter) -> RecordFilter:
     """Return a function that selects, among the records of one chart, those in the caller's list for a patient."""
     select_visible = record_visibility_filter(request, patient, services)
 
     async def select_seen(records: Sequence[bytes]) -> Sequence[bytes]:
-        visible = await select_visible(records)
+        visible = await listing.select(await select_visible(records))
         for chart in {patient, require_record(services.ledger.state, visible[0]).patient} if visible else ():
             if await caller_as_restricted_delegate(request, services, chart):
                 return [

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
+from caretrace.protocol.refusals import refusal_of
 from node.formats.fhir.elements import operation_outcome
 from node.formats.fhir.search import DOCUMENT
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError
@@ -17,6 +18,7 @@ RAW_MESSAGE = "record.raw_message"
 
 _ERASED = "record.erased"
 _OBJECTED = "registration.objected"
+_NOT_RELEASED = "record.not_released"
 _NOT_PERMITTED = ("consent.denied", "record.misfiled", RAW_MESSAGE, _OBJECTED)
 _CAUSES = {
     "consent.denied": "not_permitted",
@@ -26,9 +28,12 @@ _CAUSES = {
     "record.in_doubt": "identity",
     "record.not_converted": "not_searched",
     "record.not_held": "lost",
+    _NOT_RELEASED: "not_released",
     "vault.unreachable": "unreachable",
 }
 """The cause of a gap, by the code with which a record was refused."""
+_UNLISTED = {"in_doubt": "record.in_doubt", "not_released": _NOT_RELEASED}
+"""The refusal that a read would get, by the cause of a gap whose records the custodian does not list."""
 
 
 def may_omit_refused_record(problem: ProblemError) -> bool:
@@ -66,8 +71,8 @@ class SearchGaps:
     @property
     def refusal(self) -> ProblemError | None:
         """The error for a search that has found nothing. An objection at one hospital must not hide another's gap."""
-        if self._refusal and self._refusal.code == _OBJECTED:
-            hides_gap = any((_OBJECTED, member) not in self._issues for _, member in self._issues)
+        if self._refusal and self._refusal.code in (_OBJECTED, _NOT_RELEASED):
+            hides_gap = any((self._refusal.code, member) not in self._issues for _, member in self._issues)
             return None if hides_gap else self._refusal
         return self._refusal
 
@@ -78,13 +83,22 @@ class SearchGaps:
                 oldest = min(times)
                 self.as_of[copy.member] = min(oldest, self.as_of.get(copy.member, oldest))
         for gap in gaps:
-            if self._kind == DOCUMENT or gap.concerns(self._kind):
+            if gap.cause in _UNLISTED:
+                self._add_unlisted(gap.member, _UNLISTED[gap.cause])
+            elif self._kind == DOCUMENT or gap.concerns(self._kind):
                 own = gap if self._kind == DOCUMENT else replace(gap, types=[self._kind])
                 key = (f"source.{gap.cause}", gap.member)
                 if earlier := self._issues.get(key):
                     own = _join_gaps(earlier.gap, own)
                 self._issues[key] = _Issue(own, own.words())
                 self.is_counted = False
+
+    def _add_unlisted(self, member: str, code: str) -> None:
+        refusal = refusal_of(code)
+        detail = f"records of {member} may be missing: {refusal.words}"
+        self._add(code, member, _CAUSES[code], detail, "")
+        self._refusal = self._refusal or ProblemError(403, code, detail, hint=refusal.hint)
+        self.is_counted = False
 
     def add_unanswered(self, members: Iterable[str]) -> None:
         """Let a search without matches fail, because these custodians have not answered it."""
@@ -139,7 +153,7 @@ class SearchGaps:
     def _add(self, code: str, member: str, cause: str, detail: str, name: str) -> None:
         gap = RecordGap(member=member, cause=cause, types=[] if self._kind == DOCUMENT else [self._kind])
         issue = self._issues.setdefault((code, member), _Issue(gap, detail))
-        if name not in issue.names:
+        if name and name not in issue.names:
             issue.names.append(name)
             issue.gap.records.append(name.partition("/")[2])
 

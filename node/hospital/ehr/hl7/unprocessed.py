@@ -19,7 +19,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.member.threads import in_thread
 from node.hospital.people.protections import PROTECTED
-from node.hospital.records.release.release_policy import MISFILED, refusal_message
+from node.hospital.records.release.release_policy import MISFILED, refusal_for_reader, refusal_message
 from node.ledger.contracts.entries import AccessEntry, RecordEntry
 from node.ledger.contracts.signers import is_unclaimed_patient
 
@@ -98,7 +98,8 @@ class UnprocessedMessageEffects:
         mrns = {*await self._synchroniser.mrns_of(chart), *await in_thread(self._index.matched_mrns, chart)}
         entries = queue.of_mrns(mrns)
         if self._is_barred_by_protection(permit, chart) and any(mrns.intersection(each.protects) for each in entries):
-            raise ReleaseRefusedError(PROTECTED, refusal_message(PROTECTED))
+            code = refusal_for_reader(self._context, permit.requester, PROTECTED)
+            raise ReleaseRefusedError(code, refusal_message(code))
         reports = [each for each in entries if each.reports_wrong_patient]
         if reports and permit.record in await in_thread(self._misfiled_versions, chart, reports):
             raise ReleaseRefusedError(MISFILED, refusal_message(MISFILED))

@@ -22,6 +22,7 @@ from node.hospital.records.release.release_policy import (
     DENIED,
     RecordReleasePolicy,
     ReleasePolicyFactory,
+    refusal_for_reader,
     refusal_message,
 )
 from node.ledger.contracts.access_decisions import permit_refusal_code
@@ -146,7 +147,7 @@ class PermitChecker:
             code = cached_release_refusal_code(classes[pair], place.policy, refusal, replace_fields(access, record=b""))
         if code and permit_refusal_code(state, access, record, now_ms):
             raise ReleaseRefusedError(code, "the permit is no longer valid")
-        if code:
+        if code := refusal_for_reader(self._context, access.requester, code):
             raise ReleaseRefusedError(code, _DENIED_BY_MORE if code == DENIED else refusal_message(code))
         known = place.policy.known
         if access.study and not is_view and not may_get_identified_record(state, access, record, now_ms // 1000, known):

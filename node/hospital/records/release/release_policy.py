@@ -32,7 +32,7 @@ from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.lost_mrns import ChartsMissingMrnStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.person import RelatedCharts, person_of
-from node.hospital.people.protections import PROTECTED, PatientProtections
+from node.hospital.people.protections import PROTECTED, PatientProtections, remaining_rights
 from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.people.unclaimed import OBJECTED, ChartOptOutStore
 from node.hospital.records.labels.tags import decode_label_tags, unreadable_tags
@@ -80,12 +80,17 @@ DAMAGED = "record.damaged"
 DERIVED = "derived"
 """Why a copy or a study does not get a converted fact. They get a message or a gap, and not this code."""
 IN_DOUBT = "record.in_doubt"
+NOT_RELEASED = "record.not_released"
+"""What other hospitals get instead of ``_CONFIDENTIAL`` codes."""
+_CONFIDENTIAL = (PROTECTED, OBJECTED)
 SILENT = frozenset({DENIED, MISFILED, ERASED, RAW_MESSAGE})
 """The refusals that a response need not mention. After any other, it is incomplete."""
 _NOT_FOR_STUDIES = "study.no_view"
 _COPYING = ("share", "read")
 _DAMAGE = (RowDamagedError, DataKeyDamagedError)
 
+ListingScope = Literal["all", "some", "none"]
+"""How many of the records that the ledger permits a custodian lets a reader list."""
 _Ground = Literal["consent", "treatment", "emergency"]
 _IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
 """Tells whether an exclusion would apply to a record with these facts, in the chart that its entry names."""
@@ -98,6 +103,14 @@ def refusal_message(code: str) -> str:
     if code == DAMAGED:
         return "the custodian has lost data that it needs to decide about this record; ask that hospital"
     return refusal_of(code).words
+
+
+def refusal_for_reader(context: MemberContext, reader: bytes, code: str) -> str:
+    """Return the code that a reader gets. Other hospitals' staff do not learn of a protection or an opt-out."""
+    person = PEOPLE.get(context.state, reader) if code in _CONFIDENTIAL else None
+    if isinstance(person, Practitioner) and not is_member_or_successor(context.member, person.member, context.state):
+        return NOT_RELEASED
+    return code
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -250,11 +263,13 @@ class RecordReleasePolicy:
             return ""
         if self.through_originals or self.is_for_patient_only:
             return DERIVED if self.through_originals else ERASED
+        if self.closed == OBJECTED:
+            return NOT_RELEASED
         if self.closed or not is_copy_permitted(state, member, self.record, self.entry, time_s, facts=self.known):
             return self.closed or DENIED
         sharing = PolicyRequest.of_member(member, action="share", purpose="TREAT", time_s=time_s)
         if self._is_objected(state, with_record_facts(state, sharing, self.record, self.entry)):
-            return OBJECTED
+            return NOT_RELEASED
 
         def is_excluded(entry: RecordEntry, known: RecordFacts) -> bool:
             requests = (
@@ -449,6 +464,28 @@ class ReleasePolicyFactory:
             or any(each.tags for each in self._provisions_in(related.linked))
         )
 
+    def listing_scope(self, patient: bytes, reader: bytes, person: Practitioner) -> ListingScope:
+        """Return how much of this member's part of a chart a practitioner may list. This blocks."""
+        context = self._context
+        try:
+            facts = self._of_chart(patient)
+        except _DAMAGE:
+            return "all"  # Each read then reports the damage.
+        rights_to = partial(PractitionerChartRights, context.state, reader, person, time_ms=context.wall_ms())
+        is_confidential = facts.objected_ms is not None or facts.protection != "open"
+        is_hidden = is_confidential and not is_member_or_successor(context.member, person.member, context.state)
+        related = (*facts.related_charts.linked, *facts.related_charts.possible)
+        if not (
+            is_hidden or facts.related_charts.unanswered or any(rights_to(each).has_exclusions for each in related)
+        ):
+            return "all"
+        rights = rights_to(patient)
+        if not (rights.purposes or rights.is_treating()):
+            return "all"  # The ledger lists nothing for them, and any other scope would tell them something.
+        if is_hidden and not remaining_rights(rights, facts.protection, facts.objected_ms).is_under_way:
+            return "none"
+        return "some"
+
     def _provisions_in(self, charts: Iterable[bytes]) -> Iterable[Provision]:
         return (each for chart in charts for each in all_provisions_of(self._context.state, chart))
 
@@ -483,9 +520,7 @@ class ReleasePolicyFactory:
         person = person_of(self.relation_store, state, patient)
         numbers = [each for chart in (patient, *person.merged) for each in self._mrn_index.mrns_of(chart)]
         objection = self._objections.for_chart(state, patient, numbers)
-        protection = self.protections.policy_for(numbers)
-        if protection == "closed" and not is_keyless:
-            protection = "emergency"  # A patient with a key decides about emergencies herself.
+        protection = self.protections.policy_for_chart(numbers, is_keyless=is_keyless)
         files = person.restricting
         if relations.follows_restore and is_keyless and self._lost_mrns.hides_exclusions(state):
             files = files._replace(unanswered=files.unanswered | {self._context.member})

@@ -11,7 +11,7 @@ For a chart summary, it discloses on the same terms which records are paperwork,
 import heapq
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Sequence
 from functools import cache, partial
 from itertools import chain as joined
 from itertools import islice
@@ -38,6 +38,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
+from node.hospital.people.protections import remaining_rights
 from node.hospital.records.ingest.uploads import is_entered_in_error_version
 from node.hospital.records.release.raw_messages import RAW_MESSAGE
 from node.hospital.records.release.release_classes import cached_release_refusal_code
@@ -52,6 +53,7 @@ from node.hospital.records.search.conversion_status import (
 )
 from node.hospital.records.search.listing_log import wait_until_listing_logged
 from node.hospital.records.search.snapshot import NEWEST_HEIGHT, is_registered_at, version_at
+from node.hospital.records.search.unlisted import ListingFilter, UnlistedRecords
 from node.hospital.records.store.held_records import HeldRecords
 from node.hospital.records.store.search_index import SearchIndex, SearchIndexEntry
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
@@ -200,6 +202,7 @@ class RecordSearchService:
 
     Attributes:
         index: the types and dates of the records. A node runs it as a follower.
+        unlisted: tells which records a reader may not know of. A node lets it answer peers.
     """
 
     def __init__(self, context: MemberContext, held: HeldRecords, release_policies: ReleasePolicyFactory) -> None:
@@ -208,11 +211,12 @@ class RecordSearchService:
         self._held = held
         self._release_policies = release_policies
         self.index = SearchIndex(context, held)
+        self.unlisted = UnlistedRecords(context, held, release_policies)
         self._queues = BoundedCache[Hashable, _Queue](QUEUED_MAX)
         self._originals = ChartOriginals(context, held.data_keys.store, release_policies.holds)
 
-    async def select(self, request: RecordSearchRequest) -> RecordSearchHits:
-        """Ask all custodians of a patient, and merge their responses.
+    async def select(self, request: RecordSearchRequest, skipped: Collection[str] = ()) -> RecordSearchHits:
+        """Ask all custodians of a patient but the ``skipped`` ones, and merge their responses.
 
         If one does not answer, or runs a release that cannot, this node selects its records by what the ledger knows.
 
@@ -237,8 +241,32 @@ class RecordSearchService:
         state = self._context.state
         async with trio.open_nursery() as nursery:
             for member in {latest_successor_or_self(name, state) for name in CUSTODIANS.get(state, request.patient)}:
-                nursery.start_soon(ask, member)
+                if member not in skipped:
+                    nursery.start_soon(ask, member)
         return selection._replace(found=heapq.nsmallest(request.limit, selection.found, _rank))
+
+    async def without_unlisted(
+        self, request: RecordSearchRequest, hits: RecordSearchHits, listing: ListingFilter
+    ) -> RecordSearchHits:
+        """Replace the hits that the reader may not know of by later ones.
+
+        Custodians name withheld records, because releases before 0.9.0 learn of a gap only by a refused read.
+        """
+        found = list[RecordSearchHit]()
+        unsorted = dict[bytes, RecordSearchHit]()
+        unanswered = set[str]()
+        asked = request
+        while True:
+            listed = {*await listing.select([each.record for each in (*hits.found, *hits.unsorted)])}
+            found += (each for each in hits.found if each.record in listed)
+            unsorted |= {each.record: each for each in hits.unsorted if each.record in listed}
+            unanswered.update(hits.unanswered)
+            if len(found) >= request.limit or len(hits.found) < asked.limit:
+                return RecordSearchHits(hits.height, found[: request.limit], [*unsorted.values()], sorted(unanswered))
+            last = hits.found[-1]
+            limit = min(2 * asked.limit, FOUND_MAX)
+            asked = msgspec.structs.replace(asked, height=hits.height, after=(last.position, last.record), limit=limit)
+            hits = await self.select(asked, listing.closed_custodians)
 
     async def _of_own(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit] | None:
         found = await in_thread(self._own, request, timing, reads_only=True)
@@ -397,11 +425,8 @@ class RecordSearchService:
         # Only the release policy knows of holds, objections, protections and the person's other charts.
         chart = self._release_policies.for_request()(next(iter(groups[own[0]])), None)
         access_to = partial(PractitionerChartRights, state, request.reader, reader, time_ms=now_ms)
-        access = access_to(request.patient)
+        access = remaining_rights(access_to(request.patient), chart.protection, chart.objected_ms)
         others = chart.other_files
-        if chart.objected_ms is not None or chart.protection != "open":
-            with_emergencies = chart.objected_ms is None and chart.protection == "emergency"
-            access = access.by_consent(with_emergencies=with_emergencies, since_ms=chart.objected_ms or 0)
         return (
             access.covers_all_of(categories)
             and not others.unanswered

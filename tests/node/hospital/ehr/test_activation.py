@@ -339,3 +339,17 @@ async def test_a_death_at_either_hospital_stops_letter_and_code_until_it_is_corr
 
     assert await site.send("A08", f"{site.pid(mrn)}{'|' * 23}N") == "AA"
     assert await ask(north, ada, code=code) == "activated"
+
+
+@in_region
+async def test_a_topic_that_her_account_keeps_private_is_not_counted_in_the_activated_chart(north, south):
+    ada, _, _ = await with_copied_consent(north, south)
+    await south.add_record(south.chart("901"), "laboratory", "HIV")
+
+    async def is_counted_and_has_gap():
+        overview = await south.list_records(south.chart("901"), overview="counts")
+        return "laboratory" in str(overview), "in_doubt" in str(overview)
+
+    assert await is_counted_and_has_gap() == (True, False)
+    await north.keep_private(ada)
+    assert await is_counted_and_has_gap() == (False, True)

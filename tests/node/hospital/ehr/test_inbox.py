@@ -271,7 +271,7 @@ async def test_a_protection_closes_a_chart_as_soon_as_it_is_received(town):
 
     await receive(town, hl7_message("ADT^A08", f"PD1{'|' * 12}Y", person=IDA))
 
-    assert "patient.protected" in (await town.town.gateway.send("ito", "GET", f"/Observation/{result['id']}")).text
+    assert "record.not_released" in (await town.town.gateway.send("ito", "GET", f"/Observation/{result['id']}")).text
 
 
 @pytest.mark.slow

@@ -6,6 +6,7 @@ from itertools import count
 import pytest
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.treatment import DeclareTreatment
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.patient_matching import demographics_of
@@ -25,7 +26,7 @@ PID = "PID|1||5007||Müller^Una||19510209"
 PROTECT = f"PD1{'|' * 12}Y"
 END = f"PD1{'|' * 12}N"
 OPEN = (["Latex"], False)
-CLOSED = "patient.protected"
+CLOSED = "record.not_released"
 
 
 @pytest.fixture
@@ -163,6 +164,31 @@ async def test_a_protected_patient_with_a_key_decides_for_herself(town):
 
     town.grant()
     assert await served(town, PIA.key) == OPEN
+
+
+@pytest.mark.parametrize(
+    ("policy", "has_key", "is_told"), [("closed", False, False), ("emergency", False, True), ("closed", True, True)]
+)
+async def test_a_death_is_told_in_an_emergency_that_opens_the_records_but_not_for_a_treatment(
+    town, policy, has_key, is_told
+):
+    start(town, policy)
+    if has_key:
+        await town.link(Actor("una"), "5007")
+    (did,) = await found(town)
+    town.north.patient_search.names.record_death(did, "2026-12-20")
+    town.north.protections.set_flags([NUMBER], {"PD1-12": True})
+    town.chain.enrol(own_physician := Actor("nora"), "north")
+    death = [(did, "north", "2026-12-20")]
+
+    treat_at_south(town, did)
+    assert await town.south.patient_search.deaths([did], BEN.key) == []
+
+    emergency = OpenEmergency(did, "OVRER", (), (SealedWords(bytes(32), bytes(560)),))
+    for who, member in ((BEN, "south"), (own_physician, "north")):
+        assert town.chain.do("access.emergency", emergency, [who], member).code == "ok"
+    assert await town.south.patient_search.deaths([did], BEN.key) == (death if is_told else [])
+    assert await town.north.patient_search.deaths([did], own_physician.key) == death
 
 
 async def test_no_search_or_export_brings_a_forgotten_patient_back_but_her_next_admission_does(town):

@@ -78,7 +78,7 @@ async def test_an_objection_from_after_the_last_backup_keeps_the_file_closed(tow
     assert await town.read() == "vault.unreachable"
     await town.ask_the_others()
 
-    assert (await town.read(), town.north.registrar.objections.all()) == ("registration.objected", before)
+    assert (await town.read(), town.north.registrar.objections.all()) == ("record.not_released", before)
 
 
 async def test_a_withdrawal_from_after_the_last_backup_opens_it(town: Objector) -> None:
@@ -103,7 +103,7 @@ async def test_an_objection_that_an_earlier_release_has_noted_goes_to_the_other_
 
     await town.ask_the_others()
 
-    assert await town.read() == "registration.objected"
+    assert await town.read() == "record.not_released"
 
 
 @pytest.mark.parametrize("order", [*permutations(range(3))])
@@ -128,7 +128,7 @@ async def test_after_the_claim_only_the_objector_reads_and_those_whom_she_lets_i
 
     reads = [await town.read("PATRQT", NEW, "north"), await town.read("TREAT"), await town.read()]
 
-    assert reads == ["served", "served", "registration.objected"]
+    assert reads == ["served", "served", "record.not_released"]
     assert await town.north.source.pulls.why_unsynced(town.did) == "not_copied"
     assert await town.north.registrar.has_objected(town.did)
 
@@ -155,7 +155,7 @@ async def test_reads_searches_and_copies_of_a_claimed_file_need_a_consent_from_a
     chain.grant(NEW, everything)
     chain.time_ms += 1000
     await town.object()
-    assert await ways_out() == ["registration.objected"] * 3
+    assert await ways_out() == ["registration.objected", "record.not_released", "record.not_released"]
 
     chain.grant(NEW, everything)
     assert await ways_out() == ["served"] * 3

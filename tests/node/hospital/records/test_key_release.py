@@ -88,6 +88,21 @@ async def test_a_revocation_that_still_waits_for_its_block_is_heeded_already(hos
     assert [waiting.body.method for waiting in chain.held] == ["consent.revoke"]
 
 
+async def test_a_used_permit_gives_its_key_again_only_until_the_custodian_hears_of_a_revocation(
+    hospitals: Hospitals,
+) -> None:
+    chain = hospitals.chain
+    consent = hospitals.grant()
+    access = chain.request(BEN, hospitals.record)
+    first = await hospitals.south.reader.fetch_key(access)
+    chain.is_holding = True  # Neither node gets another block.
+
+    assert (await hospitals.south.reader.fetch_key(access)).served == first.served
+
+    await chain.submit([chain.sign("consent.revoke", Revoke(consent), [PIA]).envelope])
+    assert await refusal_of(hospitals.south, access) == "consent.denied"
+
+
 async def test_a_revocation_in_the_midst_of_the_content_stops_it(hospitals: Hospitals) -> None:
     consent = hospitals.grant()
     access = hospitals.chain.request(BEN, hospitals.record)

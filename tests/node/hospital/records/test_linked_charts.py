@@ -417,3 +417,20 @@ async def test_an_exclusion_after_a_claim_binds_the_other_file_that_the_same_sea
     town.exclude(Provision(effect="deny"), CLAIMED, "south")
 
     assert await town.reads(allergy, patient=first, at="north") == [IN_DOUBT]
+
+
+async def test_lists_omit_what_a_linked_chart_excludes_without_a_gap_unless_the_custodian_falls_silent(
+    town: Town,
+) -> None:
+    town.claim()
+    town.exclude(Provision(effect="deny", categories=("allergy",)))
+    await town.link()
+    town.open_emergency(town.second)
+    listing = town.east.unlisted.filter_for(town.second, ELI.key)
+    await listing.ask_custodians()
+
+    assert (await listing.select([town.hiv, town.allergy]), listing.gaps) == ([town.hiv], [])
+
+    del town.nodes["south"]
+    assert await listing.select([town.hiv, town.allergy]) == []
+    assert [each.cause for each in listing.gaps] == ["unreachable"]

@@ -268,11 +268,11 @@ async def test_an_objection_closes_a_file_that_exists_and_a_claim_does_not_open_
     answer = await town.desk(f"{FILES}/objections", json={"number": "4712", "by": "Carla"})
 
     assert (parse_did(answer["patient"]), answer["unclaimed"]) == (did, True)
-    assert (await read(), await town.register()) == ("registration.objected", "registration.objected")
+    assert (await read(), await town.register()) == ("record.not_released", "registration.objected")
     assert await town.search() == ([], [])
     await town.check(did, NEW)
     assert await town.sign(FinishRecovery(did, NEW.sealing_key), NEW, "north") == "ok"
-    assert (await read(), await town.register()) == ("registration.objected", "registration.objected")
+    assert (await read(), await town.register()) == ("record.not_released", "registration.objected")
     assert await town.search() == ([], [])
     await town.desk(f"{FILES}/objections", json={"number": "4712", "by": "Carla", "withdraw": True})
     assert (await read(), await town.register(), await town.search()) == ("served", did, ([did], []))

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from itertools import product
 from typing import NamedTuple
 
-from tests.simulation.years.stories.model import KINDS, Asker, Fact, Person, Version, World
+from tests.simulation.years.stories.model import KINDS, WARDS, Asker, Fact, Person, Version, World
 from tests.simulation.years.stories.obstacles import obstacles_behind_gap, obstacles_to_chart, obstacles_to_fact
 
 LAWS = {
@@ -143,6 +143,9 @@ class Judge:
         for fact in self._world.facts_of(answer.about):
             if fact.hospital in answer.hospitals and fact.kind in answer.kinds:
                 self._check_expected(answer, fact)
+        if answer.about.protected_at and answer.asker is not WARDS.get(answer.about.protected_at):
+            is_told = any(each.cause == "patient.protected" for each in answer.gaps)
+            self.require(not is_told, 2, answer.way, f"{answer.asker.value} learns that {answer.about} is protected")
         if answer.looks is not None:
             self._check_looks(answer)
         if answer.banner:

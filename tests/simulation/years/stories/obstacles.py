@@ -82,7 +82,7 @@ def obstacles_behind_gap(
         yield from _obstacles_to_second_chart(world, person, asker)
     if person.undecided & {asker, hospital} or hospital in person.objections:
         yield "the person has stopped the copying"
-    if person.exclusions and hospital != person.home and cause in ("identity", "record.in_doubt"):
+    if person.exclusions and hospital != person.home and cause in ("identity", "in_doubt", "record.in_doubt"):
         yield "the hospital cannot tell which topic the person has excluded elsewhere"
     for fact in world.facts:
         if fact.hospital == hospital and any(each.owner is person for each in fact.versions):

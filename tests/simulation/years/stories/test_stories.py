@@ -279,7 +279,7 @@ def test_an_objection_at_one_hospital_hides_no_gap_of_another() -> None:
     report = live(ASKING_AT_THE_END, [Step(event, "annie", at, 1) for event, at in steps])
 
     assert not report.breaches, str(report)
-    assert any("registration.objected" in each and "source.unreachable" in each for each in report.trace)
+    assert any("record.not_released" in each and "source.unreachable" in each for each in report.trace)
 
 
 def test_a_planted_fault_is_told_in_sentences() -> None:
