@@ -225,6 +225,13 @@ class CdaEntryMapper:
         day = end.value[:10]  # A month or a year lasts until its last day.
         return bool(build_period(read_time(entry), end)["end"]) and day < self._written.value[: len(day)]
 
+    def _was_ended_today(self, entry: Element) -> bool:
+        """Tell whether an earlier medicine was ended at the visit. Some vendors end each with the document's time."""
+        start = read_time(entry)
+        end = read_time(entry, "effectiveTime/high")
+        is_today = bool(start.value) and start.value[:10] < end.value[:10] == self._written.value[:10]
+        return is_today and (end.seconds < self._written.seconds or not (end.instant or end.clock))
+
     def _clinical_status(self, entry: Element, concern: Element, *, is_allergy: bool = False) -> str:
         """The entry's own ``statusCode`` only says that somebody has finished writing it."""
         stated = _related_value(entry, _CLINICAL_STATUSES) or _related_value(concern, _CLINICAL_STATUSES)
@@ -368,7 +375,7 @@ class CdaEntryMapper:
                 return
             raise UnconvertibleError("a medicine names no product")
         # Many vendors call every entry completed, and the chart folds completed medicines away.
-        is_over = _status(entry) == "completed" and self._has_ended(entry)
+        is_over = _status(entry) == "completed" and (self._has_ended(entry) or self._was_ended_today(entry))
         marked = _related_value(entry, _STATUS_NOTES)
         status = "completed" if is_over else _MEDICINE_STATUSES.get(_status(entry), "unknown")
         status = "unknown" if marked and status == "active" else status

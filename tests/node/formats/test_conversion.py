@@ -132,14 +132,14 @@ def test_a_medicine_is_completed_only_after_its_end(end, status):
 @pytest.mark.parametrize(
     ("start", "end", "said", "status"),
     [
-        ("20250101", "20260228", "daily", "completed"),
-        ("20250101", "20260228", "Discontinued", "stopped"),
+        ("20250101", "20260301", "daily", "completed"),
+        ("20250101", "20260301", "Discontinued", "stopped"),
         ("20250101", "20260201", "not stopped", "completed"),
         ("20250101", "202603012359", "daily", "unknown"),
         ("20260301", "20260301", "daily", "unknown"),
     ],
 )
-def test_a_medicine_that_ended_before_the_documents_day_is_completed_or_stopped(start, end, said, status):
+def test_a_medicine_that_is_ended_at_the_visit_has_the_status_of_the_other_formats(start, end, said, status):
     entry = cda_medicine("Warfarin", every(f'<low value="{start}"/><high value="{end}"/>'))
     text = f"<text><list><item>Warfarin, {said}</item></list></text>"
 
