@@ -13,6 +13,7 @@ _TIMES = (
 )
 _REPORTED = ("final", "corrected", "amended")
 """A summary calls each of these final."""
+_ENDED = ("completed", "stopped", "inactive", "remission", "resolved")
 
 
 class Listing(NamedTuple):
@@ -68,10 +69,18 @@ def _without_earlier_states(facts: Sequence[StatedFact]) -> Iterator[StatedFact]
             newest_s[key] = max(newest_s[key], fact.listing.issued_s)
     for fact in facts:
         is_earlier = fact.listing and fact.listing.issued_s < newest_s[_entry_key(fact, fact.listing)]
-        # Without a start, the later entry may be another episode than the one that has ended.
-        may_be_other = not fact.time and any(values_at_paths(fact.extract, "abatementDateTime", "effectivePeriod.end"))
-        if may_be_other or not is_earlier:
+        if not is_earlier or _may_be_earlier_episode(fact):
             yield fact
+
+
+def _may_be_earlier_episode(fact: StatedFact) -> bool:
+    """Without the day of its start, an ended course or problem may be another than the one that is listed later."""
+    extract = fact.extract
+    has_day = isinstance(fact.time, int) or len(fact.time) >= len("YYYY-MM-DD")
+    if has_day or extract["resourceType"] == "AllergyIntolerance":
+        return False
+    statuses = {extract.get("status"), *codes_at_paths(extract, "clinicalStatus")}
+    return not statuses.isdisjoint(_ENDED) or any(values_at_paths(extract, "abatementDateTime", "effectivePeriod.end"))
 
 
 def _entry_key(fact: StatedFact, listing: Listing) -> Hashable:

@@ -1,7 +1,7 @@
 import pytest
 
 from node.hospital.research.repeats import Listing, StatedFact, without_repeats
-from tests.support.studies import LOINC, concept, diagnosis
+from tests.support.studies import HL7, LOINC, concept, diagnosis
 
 FLAGS = "http://terminology.hl7.org/CodeSystem/v3-ObservationInterpretation"
 
@@ -38,7 +38,26 @@ def test_an_entry_that_may_be_no_update_replaces_nothing(other):
     assert without_repeats([CONFIRMED, REFUTED._replace(**other)]) == [CONFIRMED.extract, REFUTED.extract]
 
 
-def test_an_ended_episode_without_a_start_stays():
-    ended = CONFIRMED._replace(extract=CONFIRMED.extract | {"abatementDateTime": "2026-01-01"}, time="")
+ENDED_IN_DOUBT = {"status": "unknown", "effectivePeriod": {"end": "2026-01-01"}}
+PRESCRIPTION = {
+    "resourceType": "MedicationRequest",
+    "status": "active",
+    "medicationCodeableConcept": concept("http://www.nlm.nih.gov/research/umls/rxnorm", "723"),
+}
 
-    assert without_repeats([ended, REFUTED._replace(time="")]) == [ended.extract, REFUTED.extract]
+
+@pytest.mark.parametrize(("start", "stays"), [("", True), ("2025", True), ("2025-12", True), ("2025-12-31", False)])
+@pytest.mark.parametrize(
+    ("entry", "ending"),
+    [
+        (diagnosis("a"), {"clinicalStatus": concept(HL7 + "condition-clinical", "resolved")}),
+        (PRESCRIPTION | {"resourceType": "MedicationStatement"}, ENDED_IN_DOUBT),
+        (PRESCRIPTION, {"status": "completed"}),
+        (PRESCRIPTION, {"status": "stopped"}),
+    ],
+)
+def test_an_ended_episode_stays_beside_a_later_one_unless_both_began_on_one_day(entry, ending, start, stays):
+    ended = StatedFact(entry | ending, start, b"january", JANUARY)
+    later = StatedFact(entry, start, b"february", FEBRUARY)
+
+    assert without_repeats([ended, later]) == ([ended.extract, entry] if stays else [entry])
