@@ -39,12 +39,14 @@ class DerivedRecordRestrictions(NamedTuple):
         is_for_patient_only: the patient has erased all its originals, which a law retains; or one of its facts.
         through_originals: a derived record's facts, widened by those of each original. One of them must be permitted.
         is_text: it is a letter, a narrative or an excerpt of an original, which no study gets.
+        withdrawn_from: the original of an excerpt that no original states any more.
     """
 
     refusal_code: str = ""
     is_for_patient_only: bool = False
     through_originals: tuple[RecordFacts, ...] = ()
     is_text: bool = False
+    withdrawn_from: bytes = b""
 
 
 NO_LIMITS = DerivedRecordRestrictions()
@@ -142,7 +144,12 @@ class DerivedRestrictionReader:
             is_for_patient_only,
             tuple(dict.fromkeys(through)),
             is_text=kind == "DocumentReference",
+            withdrawn_from=kept[0] if kept and is_excerpt_name(name) and not self._is_stated(record) else b"",
         )
+
+    def _is_stated(self, record: bytes) -> bool:
+        history = self._table.history_of(record)
+        return history is not None and any(each.is_current for each in history.statements)
 
     def _with_quoted_labels(self, excerpt: RecordFacts, name: str, original: bytes) -> RecordFacts:
         """Add the labels of the facts that an excerpt repeats. A person or another original may have set them."""

@@ -13,7 +13,7 @@ from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.entries import RecordEntry
 from node.ledger.contracts.policy import RecordFacts
-from node.ledger.contracts.record_state import load_versions
+from node.ledger.contracts.record_state import load_versions, require_record
 
 RAW_MESSAGE = "record.raw_message"
 """Derived records have all of its clinical content."""
@@ -49,6 +49,10 @@ class RawMessageDetector:
         if row and row.version == record and row.is_message is not None:
             return code if row.is_message else ""
         return self._by_content(record, entry, code)
+
+    def refusal_of_withdrawn_excerpt(self, state: StateReader, original: bytes) -> str:
+        """Keep it with its hospital if it is a message's. It may quote a fact without that fact's labels."""
+        return self._by_content(original, require_record(state, original), RAW_MESSAGE)
 
     def _by_content(self, record: bytes, entry: RecordEntry, code: str) -> str:
         if (is_message := self._is_message.get(record)) is None:

@@ -552,6 +552,8 @@ class ReleasePolicyFactory:
             is_only_frozen = closed == FROZEN and chart_facts.objected_ms is None
             opens_in_emergency = is_only_frozen and self.holds.permits_emergencies(entry.patient)
             closed_to_others = self._messages.refusal_for_others(state, record, entry, facts) if is_held else None
+            if limits.withdrawn_from:
+                closed_to_others = self._messages.refusal_of_withdrawn_excerpt(state, limits.withdrawn_from) or None
         except _DAMAGE as error:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
             chart_facts = _OPEN_CHART

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from node.formats.fhir.search import DOCUMENT
 from node.hospital.member.context import MemberContext
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.search.conversion_status import (
@@ -63,6 +64,8 @@ class ChartOriginals:
                 for status in _statuses_of(alike, reader):
                     originals |= {group[each.record]: each for each in status.originals}
                     withheld.update(status.withheld)
+        for key in filter(self._may_have_excerpts, groups):
+            withheld.update(filter(reader.is_closed_excerpt, groups[key]))
         newest = sorted(originals, reverse=True)[:ORIGINALS_MAX]
         return ConversionStatus(tuple(originals[each] for each in newest), tuple(sorted(withheld)[:WITHHELD_MAX]))
 
@@ -70,6 +73,14 @@ class ChartOriginals:
         return (
             not key.held.flags & ConversionRoleFlags.DERIVED.value
             and key.held.kind in (None, *TYPES_OF_ORIGINALS)
+            and is_member_or_successor(self._context.member, key.custodian, self._context.state)
+        )
+
+    def _may_have_excerpts(self, key: GroupKey) -> bool:
+        return (
+            key.is_current
+            and bool(key.held.flags & ConversionRoleFlags.DERIVED.value)
+            and key.held.kind in (None, DOCUMENT)
             and is_member_or_successor(self._context.member, key.custodian, self._context.state)
         )
 

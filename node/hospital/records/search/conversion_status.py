@@ -175,6 +175,10 @@ class ConversionStatusReader:
         """Tell whether the patient's rules let the reader have an original, even if it is a raw message."""
         return self._refusal(original) in ("", RAW_MESSAGE)
 
+    def is_closed_excerpt(self, derived: bytes) -> bool:
+        """Tell whether a derived record is a message's withdrawn excerpt, which the reader neither gets nor misses."""
+        return len(load_versions(self._state, derived)) > 1 and self._refusal(derived) == RAW_MESSAGE
+
     def is_superseded(self, record: bytes) -> bool:
         """Tell whether other messages have replaced or cancelled all letters of a message that has no results."""
         return (row := self._find(record)) is not None and row.version == record and self._is_superseded(row)

@@ -1,6 +1,7 @@
 """A later message takes back or changes what an earlier one said, in whichever order they arrive."""
 
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -222,18 +223,29 @@ async def test_the_excerpt_of_another_order_does_not_quote_the_stop_of_a_hidden_
     assert ("is left out" in texts) == is_missed
 
 
-async def test_a_label_on_its_message_covers_an_excerpt_of_release_0_8_2_that_quotes_a_stop(town, monkeypatch):
-    message = at(11, "RDE^O11", "ORC|DC|7", "NTE|1||Resistance", "ORC|NW|8", "RXO|^Ramipril")
-    town.exclude(tags=await town.north.labels.for_record(PIA.key, ("HIV",)))
+async def test_converting_again_closes_an_excerpt_of_release_0_8_2_that_quotes_a_stop(town, monkeypatch):
     with monkeypatch.context() as old:
         old.setattr(hl7_unconverted, "_find_omitted_orders", lambda _: (set(), []))
-        original = await town.ingest(message)
+        original = await town.ingest(at(11, "RDE^O11", "ORC|DC|7", "NTE|1||Resistance", "ORC|NW|8", "RXO|^Ramipril"))
+    catalogue = town.town.south.catalogue
+    monkeypatch.setattr(catalogue, "select", AsyncMock(wraps=catalogue.select))
     assert "Resistance" in await readable_texts(town)
-    await RecordConverter(town.north.filing).convert(original, again=True)
+    reader = catalogue.select.call_args.args[0].reader
+    converter = RecordConverter(town.north.filing)
+    (excerpt,) = converter.derived_versions(original)
 
-    await town.ingest(message, "HIV")
+    await converter.convert(original, again=True)
 
-    assert "Resistance" not in await readable_texts(town)
+    first, withdrawal = load_versions(town.chain.kept.state, excerpt)
+    assert not await town.can_read(first)
+    assert not await town.can_read(withdrawal)
+    texts = await readable_texts(town)
+    assert "Ramipril" in texts
+    assert "Resistance" not in texts
+    assert withdrawal in (await catalogue.conversions(PIA.key, reader)).withheld, "or the chart would warn of it"
+    assert IdKind.RECORD.id(withdrawal) not in str(await town.resources("MedicationRequest"))
+    async with town.reading_at_north():
+        assert await town.can_read(first)
 
 
 @pytest.mark.parametrize(("event", "numbers"), [("T10", "D2|D1"), ("T11", "D1")])
