@@ -24,10 +24,10 @@ _QUESTIONNAIRES = re.compile(
 # Some systems file these as questionnaires: smoking, alcohol, the Glasgow Coma Scale, MoCA and MMSE.
 _NEEDED_AT_ONCE = frozenset({"72166-2", "11331-6", "9269-2", "72172-0", "72106-8"})
 # Scores of cognition, frailty and function often have local codes. Surveys count among a summary's few notes, so a
-# ward's daily scales would push out the letters. So would single items, which LOINC names like "Recall [MMSE]".
+# ward's daily scales would push out the letters. So would ECOG and Karnofsky, which oncologists record at each visit,
+# and single items, which LOINC names like "Recall [MMSE]".
 _SCORE_NAME = re.compile(
-    r"(total score \[|^[^\[]*\b)(MoCA|montreal cognitive|MMS[ET]|mini.?mental|mini.?cog|frailty"
-    r"|barthel|rankin|ECOG|karnofsky)\b",
+    r"(total score \[|^[^\[]*\b)(MoCA|montreal cognitive|MMS[ET]|mini.?mental|mini.?cog|frailty|barthel|rankin)\b",
     re.IGNORECASE,
 )
 # Blood group and red cell antibodies, as in ``node/web/pages/summary/results.js``.

@@ -31,6 +31,7 @@ def test_a_warning_lasts_however_it_is_written(kind: str, warning: dict[str, Any
         ({"text": "Barthel-Index"}, None),
         ({"text": "Recall [MMSE]"}, "paperwork"),
         ({"text": "Braden scale total score"}, "paperwork"),
+        ({"text": "ECOG performance status"}, "paperwork"),
         ({"text": "PHQ-9 total score"}, "paperwork"),
         ({"text": "Ranking of recognised needs"}, "paperwork"),
     ],
