@@ -101,9 +101,13 @@ SINGLE_DOSE_NAMES = (
 )
 """The codes and names of a schedule with one dose, in lower case. Not ``1x``, which also means once a day."""
 OPEN_ENDED_PATTERN = (
-    r"\b(prn|needed|required|necessary|if|in case|repeat|then|every|daily|weekly|monthly|bei|täglich)\b"
+    r"\b(prn|needed|required|necessary|if|in case|bei|auto-?injector"
+    r"|repeat\w*|then|every|twice|(a|per|each) (day|night|week|month|year)|days|weeks|months|morning|evening|bedtime"
+    r"|(dai|night|week|month|quarter|year|annual)ly|[btq]id|bd|od|tds|q ?\d+ ?[hdwm]\w*|q(d|ds|day|od|am|pm|hs|week)"
+    r"|\d-\d-\d|alle|jede[nr]?|pro|tgl|(täg|wöchent|monat|jähr)lich|morgens|abends"
+    r"|depot?|implant|intrauterine|long.acting|(extended|prolonged).release|(un)?decanoate|palmitate)\b"
 )
-"""Directions with such a word may keep a single dose ready, as for anaphylaxis, or repeat it."""
+"""With such a word, a single dose may be kept ready, as for anaphylaxis, be repeated, or act for months."""
 
 CHART_TYPES = tuple(each.name for each in TYPES if each.copy == "expected")
 """The types that readers expect in every chart. Another type that is not copied is a gap only in a search for it."""

@@ -21,6 +21,6 @@ export const PROPOSED_INTENTS = ["proposal", "plan", "option"];
 export const WARD_ORDER_DAYS = 30;
 export const SINGLE_DOSE_DAYS = 7;
 export const SINGLE_DOSE_NAMES = ["once", "once only", "one time", "one-time", "onetime", "one time only", "single dose", "x1", "einmalig"];
-export const OPEN_ENDED_PATTERN = "\\b(prn|needed|required|necessary|if|in case|repeat|then|every|daily|weekly|monthly|bei|t\u00e4glich)\\b";
+export const OPEN_ENDED_PATTERN = "\\b(prn|needed|required|necessary|if|in case|bei|auto-?injector|repeat\\w*|then|every|twice|(a|per|each) (day|night|week|month|year)|days|weeks|months|morning|evening|bedtime|(dai|night|week|month|quarter|year|annual)ly|[btq]id|bd|od|tds|q ?\\d+ ?[hdwm]\\w*|q(d|ds|day|od|am|pm|hs|week)|\\d-\\d-\\d|alle|jede[nr]?|pro|tgl|(t\u00e4g|w\u00f6chent|monat|j\u00e4hr)lich|morgens|abends|depot?|implant|intrauterine|long.acting|(extended|prolonged).release|(un)?decanoate|palmitate)\\b";
 export const DISPOSITION_CODE = "55128-3";
 export const DISPOSITION_SYSTEMS = ["http://terminology.hl7.org/CodeSystem/discharge-disposition", "http://hl7.org/fhir/discharge-disposition"];
