@@ -157,8 +157,9 @@ class Desk {
       <button id="opt-out" @click=${() => this.openOptOut(visitor, Boolean(file?.objected))}>${words('unclaimed.object')}</button>`;
     const links = file ? chartLinks(here, file.patient, this.worklist.refresh) : omitted;
     if (hasDied(visitor)) {
-      put(this.#step, html`<div id="has-died" tabindex="-1">${words('trouble.claim.patient_died')}</div><div class="row others">${chartButtons}</div>${links}`);
-      this.#step.querySelector('#has-died').focus();
+      const notice = h('div', { id: 'has-died', tabindex: '-1' }, words('trouble.claim.patient_died'));
+      put(this.#step, notice, html`<div class="row others">${chartButtons}</div>${links}`);
+      notice.focus();
       return;
     }
     put(this.#step, html`<form class="stack" id="desk" @submit=${read}>

@@ -59,6 +59,23 @@ async def test_a_bare_number_at_the_desk_is_a_search_and_a_look(ward: Ward) -> N
     assert log["state"] == "no-log", "the hospital's record system has still delivered nothing"
 
 
+async def test_the_desks_search_shows_death_and_protection_but_a_clinicians_does_not(ward: Ward) -> None:
+    await register(ward)
+    ward.node.patient_search.names.record_death(WILMA.key, "2026-03-02")
+    ward.node.protections.set_flags([NUMBER], {"PD1-12": True})
+    seen = []
+
+    async with ward.running():
+        for user, office in (("eva", "desk"), ("ito", "")):
+            pc = await ward.pc(user)
+            search = await pc.send("POST", "/v1/patient-names/find", office, json={"number": NUMBER})
+            card = await pc.send("GET", "/v1/patient-files", office, params={"patient": DID})
+            (found,) = search.json()["patients"]
+            seen.append([(each.get("death"), each.get("protected")) for each in (found, card.json())])
+
+    assert seen == [[("2026-03-02", True)] * 2, [(None, None)] * 2]
+
+
 async def test_the_pages_on_the_nodes_machine_leave_the_same_lines_under_the_operators_name(ward: Ward) -> None:
     await register(ward)
     assert await looks(ward, patient=DID) == []

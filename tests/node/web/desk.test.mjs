@@ -1,0 +1,56 @@
+// What the registration desk shows of a death, a protection and a merge.
+import assert from 'node:assert/strict';
+import test from 'node:test';
+import { drawn } from './document.mjs';
+
+globalThis.location = { origin: 'http://localhost' };
+globalThis.FormData = document.defaultView.FormData;
+document.documentElement.dataset.role = 'staff';
+const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.url));
+const { loadWords, loadWordsOf } = await load('words/words.js');
+await loadWords('en', true);
+await loadWordsOf('desk');
+const { show } = await load('pages/staff/desk.js');
+
+const TOM = { patient: 'did:key:tom', name: 'Tom <b>Berg', birth_date: '1960-01-02', number: 'urn:north|1', exact: true };
+const UNKNOWN = { patient: 'did:key:unknown', name: 'MALE UNKNOWN', number: 'urn:north|2', exact: true, identified_as: TOM.number };
+
+/** The desk's page after a search for an MRN. */
+async function searched(number, flags = {}) {
+  const answers = {
+    '/v1/patient-names/find': (asked) => ({ patients: [TOM, UNKNOWN].filter((each) => each.number === asked.number) }),
+    '/v1/patient-files': () => ({ patient: TOM.patient, unclaimed: true, ...flags }),
+  };
+  globalThis.fetch = async (path, { body }) => {
+    const asked = body && await new Response(body).json();
+    return Response.json(answers[path.split('?')[0]]?.(asked) ?? { tasks: [], links: [] });
+  };
+  const page = drawn(await show({ me: { kind: 'staff', member: 'north' }, hospitals: { registers_without_key: true } }));
+  page.querySelector('#find-person [name=number]').value = number;
+  await page.querySelector('#find-person form').happens('submit');
+  return page;
+}
+
+for (const [who, flags, marks, mayClaim] of [
+  ['an ordinary patient', {}, /^$/, true],
+  ['a protected patient', { protected: true }, /^Protected patient$/, true],
+  ['a dead patient', { death: '2026-03-02' }, /^Died .*March.* 2026$/, false],
+  ['a patient who died on an unknown day', { death: '' }, /^Has died$/, false],
+]) {
+  test(`list and card agree on ${who}, who gets ${mayClaim ? 'a' : 'no'} letter`, async () => {
+    const page = await searched(TOM.number, flags);
+    const marksIn = (place) => page.all(`${place} .flag`).map((each) => each.wording).join();
+    assert.match(marksIn('.people'), marks);
+
+    await page.querySelector('.person').happens('click');
+
+    assert.match(marksIn('#visitor'), marks);
+    assert.deepEqual(page.all('[id=desk], [id=to-letter], [id=has-died]').map(({ id }) => id), mayClaim ? ['desk', 'to-letter'] : ['has-died']);
+  });
+}
+
+test('the merged MRN of an unidentified patient is listed under the real name', async () => {
+  const page = await searched(UNKNOWN.number);
+
+  assert.match(page.querySelector('.people').wording, /^Tom <b>Berg.*Merged with MRN 2/);
+});
