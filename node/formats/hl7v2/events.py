@@ -28,6 +28,8 @@ _ADDRESS_USES = {"H": "home", "P": "home", "L": "home", "C": "temp", "V": "temp"
 _POSTAL_ADDRESSES = ("M", "SH", "BI")
 _NO_ADDRESSES = ("BA", "BDL", "N", "F")
 """A bad address, places of birth, and the country of origin."""
+_CORRECTIONS = (("ADT", "A08"), ("ADT", "A31"), ("ADT", "A13"))
+"""Updates of a patient, and a cancelled discharge."""
 SEGMENTS_BYTES_MAX = 64 << 10
 
 
@@ -111,10 +113,10 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
     with translate_parser_errors():
         whole = Hl7Message("\r".join((first, *others)))
         by_patient = [whole] if len(groups) == 1 else (Hl7Message(f"{start}\r{each}") for each in groups)
-        kind, event, *_ = next(whole.all("MSH", 9), ["", ""])
+        kind, event = _message_type(whole)
         return Hl7Event(
-            kind=kind.upper(),
-            event=(event or whole.first("EVN", 1)).upper(),
+            kind=kind,
+            event=event,
             is_production=whole.first("MSH", 11).upper() not in ("T", "D"),
             fingerprint=_fingerprint(header, lines[1:]),
             event_s=_seconds(whole.first("EVN", 6) or whole.first("EVN", 2)),
@@ -239,11 +241,17 @@ def _address(parts: Sequence[str], message_time: str) -> dict[str, Any]:
     }
 
 
+def _message_type(message: "Hl7Message") -> tuple[str, str]:
+    """Return the message code and the trigger event."""
+    kind, event, *_ = next(message.all("MSH", 9), ["", ""])
+    return kind.upper(), (event or message.first("EVN", 1)).upper()
+
+
 def _denies_death(message: "Hl7Message") -> bool:
-    """Tell whether the registration system says that the patient is alive. A laboratory's PID may be outdated."""
+    """Tell whether a correction says that the patient is alive. In other messages, N may be a mere default."""
     time = message.first("PID", 29)
     indicator = message.first("PID", 30).upper()
-    return message.first("MSH", 9).upper() == "ADT" and time in ("", '""') and (indicator or time) in ("N", '""')
+    return _message_type(message) in _CORRECTIONS and time in ("", '""') and (indicator or time) in ("N", '""')
 
 
 def _protections(message: "Hl7Message") -> dict[str, bool]:

@@ -418,8 +418,8 @@ class PatientSearch:
         return tuple(each for known in map(self.names.by_did, patients) if known for each in known.person.contacts)
 
     def _own_deaths(self, patients: Iterable[bytes]) -> tuple[tuple[bytes, str], ...]:
-        known = ((did, each.person) for did in patients if (each := self.names.by_did(did)))
-        return tuple((did, person.death.removeprefix("yes")) for did, person in known if person.has_died)
+        days = ((did, each.person.day_of_death) for did in patients if (each := self.names.by_did(did)))
+        return tuple((did, day) for did, day in days if day is not None)
 
     async def with_details(self, matches: Sequence[MatchedPatient], who: bytes) -> list[MatchedPatient]:
         """Add sex and MRN to the matches of other hospitals, as far as these tell them to a clinician."""

@@ -37,11 +37,10 @@ def life_event_refusal_code(
 ) -> str:
     """Return the code of the reason why the member must not sign a transaction; empty if it may. This blocks."""
     payload = transaction.arguments
-    demographics = index.store.names
     if isinstance(payload, AppointGuardian) and len(transaction.body.signers) == 1:
         if payload.until_s == ACTIVATION_END_S:
             return "guardian.reserved_end"
-        known = demographics.by_did(payload.patient)
+        known = index.store.names.by_did(payload.patient)
         if known and _outlasts_childhood(known.person.birth_date, now_s, payload.until_s):
             seen = [each.evidence for each in checks.of(payload.patient) if each.key == payload.delegate]
             return "" if any(each in _LEGAL_GROUNDS for each in seen) else "guardian.of_age"
@@ -51,8 +50,7 @@ def life_event_refusal_code(
     elif isinstance(payload, FinishRecovery) and is_unclaimed_patient(state, payload.patient):
         return "" if index.death_of(payload.patient) is None else "claim.patient_died"
     elif patient := _find_overruled_patient(transaction, state):
-        known = demographics.by_did(patient)
-        return "" if known and known.person.has_died else "delegation.patient_alive"
+        return "delegation.patient_alive" if index.death_of(patient) is None else ""
     return ""
 
 

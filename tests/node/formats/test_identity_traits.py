@@ -119,10 +119,15 @@ def in_feed(kind: str, field: int, value: str) -> Any:
         ("ADT^A08", '""|Y', "yes"),
         ("ADT^A08", "|", ""),
         ("ADT^A08", "20260304|N", "2026-03-04"),
+        ("ADT^A31", "|N", "no"),
+        ("ADT^A13", "|N", "no"),
+        ("ADT^A03", "|N", ""),
+        ("ADT^A04", "|N", ""),
+        ("ADT^A40", "|N", ""),
         ("ORU^R01", "|N", ""),
     ],
 )
-def test_only_the_adt_feed_takes_a_death_back(kind: str, stated: str, death: str) -> None:
+def test_only_a_correction_takes_a_death_back(kind: str, stated: str, death: str) -> None:
     assert in_feed(kind, 29, stated).death == death
 
 

@@ -168,6 +168,8 @@ class AdtHandler:
             await (self._link if notice.event == LINK else self._unlink)(subject, subjects)
         elif notice.kind == "ADT":
             await self._index.apply(subject.report)
+            if subject.report.person.death == "no":
+                await in_thread(self._index.correct_merged_deaths, subject.report)
 
     def own_mrns(self, identifiers: Sequence[Hl7Identifier], field: str = "PID-3") -> list[str]:
         """Return the hospital's MRNs. An identifier without an assigning authority counts only if it is alone."""

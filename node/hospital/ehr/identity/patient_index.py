@@ -156,13 +156,26 @@ class MasterPatientIndex:
     def death_of(self, chart: bytes) -> str | None:
         """Return the day of a person's death: empty if it is unknown, and None if no death is known. This blocks.
 
-        Of merged charts, the one with the newest message decides, because the EHR corrects only the survivor.
+        A death in any merged chart counts, as it does in the clinician's banner.
         """
-        charts = (chart, *self.person_of(chart).merged)
-        entries = (self.store.load(mrn) for each in charts for mrn in self._mrn_index.mrns_of(each))
-        stated = [each for each in entries if each.person.death]
-        newest = max(stated, key=lambda each: (each.state.updated_s, each.person.has_died), default=None)
-        return newest.person.day_of_death if newest else None
+        known = filter(None, map(self.store.names.by_did, (chart, *self.person_of(chart).merged)))
+        days = (each.person.day_of_death for each in known)
+        return max((each for each in days if each is not None), default=None)
+
+    def correct_merged_deaths(self, report: mpi.DemographicsReceived) -> None:
+        """Take a death back in the merged charts too, because the EHR corrects only the survivor. This blocks.
+
+        The ``report`` says that the patient is alive, and has been applied.
+        """
+        entry = self.store.load(report.mrn)
+        if entry.chart is None or entry.state.hold:
+            return
+        merged = [*map(self.store.load, self.matched_mrns(entry.chart))]
+        if any(report.is_older_than(each.state.updated_s) for each in (entry, *merged)):
+            return
+        for each in merged:
+            if each.chart and each.person.has_died:
+                self.store.names.record_death(each.chart, "no")
 
     def identified_as(self, chart: bytes) -> str | None:
         """Return the MRN of the named patient with whom a chart under a placeholder name is merged. This blocks."""

@@ -65,3 +65,17 @@ async def test_a_merged_placeholder_leads_to_its_patient_and_shares_a_death_and_
 
     await north.unmerge("1", "2")
     assert "identified_as" not in await find(north, "2")
+
+
+@in_region
+async def test_neither_a_merge_nor_a_discharge_nor_a_late_update_takes_a_death_back(north):
+    north.start(source=FEED_ONLY)
+    await north.admit("1", "Tom Berg")
+    await report_death(north, "1", "|N", at="20260301")
+    await north.admit("2", "MALE UNKNOWN", born="1900-01-01")
+    await report_death(north, "2", "20260303|Y", at="20260303")
+    alive = f"{north.pid('1')}{'|' * 23}N"
+
+    for event, segment, day in (("A40", "MRG|2", 4), ("A03", "PV1|1|O", 5), ("A08", "PV1|1|O", 2)):
+        assert await north.send(event, alive, segment, at=f"2026030{day}") == "AA"
+        assert await shown(north, "1", "death") == "2026-03-03", event

@@ -41,6 +41,22 @@ async def test_the_banner_has_the_death_in_a_matched_chart_unless_that_is_protec
 
 
 @in_region
+async def test_banner_and_desk_agree_on_a_death_under_a_retired_mrn(north, south):
+    await transfer(north, south)
+    await north.admit("102", "FEMALE UNKNOWN", born="1900-01-01")
+    await north.merge("102", "101")
+    await north.region.settle()
+    seen = []
+
+    for mrn, stated in (("102", "20260301|Y"), ("101", "|N")):
+        assert await north.send("A08", f"{north.pid(mrn)}{'|' * 22}{stated}") == "AA"
+        card = await north.desk(f"/v1/patient-files?patient={encode_did(north.chart('101'))}")
+        seen.append((card.get("death"), await deaths_in_banner(south, "901")))
+
+    assert seen == [("2026-03-01", [("north", "2026-03-01")]), (None, [])]
+
+
+@in_region
 async def test_the_matching_of_charts_is_not_searched_for_snooping(north, south):
     await transfer(north, south)
     assert (await north.desk("/v1/officer/cases", from_ms=1))["visits"] == 0
