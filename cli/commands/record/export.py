@@ -77,7 +77,8 @@ def export_records(
     )
     if not wanted:
         notes = printable("\n".join(listed.notes()))
-        raise CareTraceError("record.not_found", "there is no such record of this patient that can be read", hint=notes)
+        why = _unlisted_refusal(listed) or "record.not_found"
+        raise CareTraceError(why, "there is no such record of this patient that can be read", hint=notes)
     out.mkdir(mode=0o700, parents=True, exist_ok=True)
     case = resolve_id_prefix(session, IdKind.CASE, case_id) if case_id else None
     results = dict[str, RecordFile | FailedRecordFetch]()
@@ -92,7 +93,12 @@ def export_records(
             listed.gaps.extend(map(not_permitted_gap, sorted({each.custodian for each in records})))
         else:
             results.update(add_file_extensions(out, read.items()))
-    return _export_result(results, listed, out)
+    return _export_result(results, listed, out, is_whole_chart=not named)
+
+
+def _unlisted_refusal(listed: RecordListing) -> str:
+    """Return the code with which a hospital would refuse the records that it has not listed; empty without any."""
+    return next((f"record.{each.cause}" for each in listed.gaps if each.cause in ("not_released", "in_doubt")), "")
 
 
 def _is_raw_message(result: Result) -> bool:
@@ -139,7 +145,7 @@ def _fetch_records(reads: BatchRecordReader, wanted: list[RecordToRead]) -> dict
 
 
 def _export_result(
-    results: dict[str, RecordFile | FailedRecordFetch], listed: RecordListing, out: Path
+    results: dict[str, RecordFile | FailedRecordFetch], listed: RecordListing, out: Path, *, is_whole_chart: bool
 ) -> CommandResult:
     notes = printable("\n".join(listed.notes()))
     came = [{"record": record} | read._asdict() for record, read in results.items()]
@@ -156,7 +162,7 @@ def _export_result(
     is_later = any(each.try_again for each in missing.values()) or has_transient_gap(listed.gaps)
     if is_later:
         exit_code = Exit.UNREACHABLE
-    elif missing:
+    elif missing or (is_whole_chart and _unlisted_refusal(listed)):
         exit_code = Exit.REFUSED
     else:
         exit_code = Exit.OK

@@ -97,6 +97,10 @@ class EmergencyChartRegistrar(Protocol):
         """Tell whether other hospitals may find a patient outside an emergency, and learn their contacts."""
         ...
 
+    def is_closed_to(self, did: bytes, rights: PractitionerChartRights) -> bool:
+        """Tell whether a protection or an opt-out leaves a practitioner no right to a chart. This blocks."""
+        ...
+
 
 class PatientSearchError(Exception):
     """A search is refused; ``code`` is stable."""

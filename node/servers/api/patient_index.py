@@ -695,7 +695,7 @@ class PatientNameRoutes:
             raise ProblemError(400, "request.invalid", "give either an MRN or a patient", field="number")
         found: PatientWithDemographics | None = await in_thread(
             lambda: (
-                names.by_mrn(names.qualify_mrn(sanitise_text(body.number)))
+                self._find_to_forget(names.qualify_mrn(sanitise_text(body.number)))
                 if body.number
                 else names.by_did(parse_did_param(body.patient, "patient"))
             )
@@ -716,6 +716,13 @@ class PatientNameRoutes:
             kept_by=done.kept_by,
             searches_done=done.is_search_log_redacted,
         )
+
+    def _find_to_forget(self, mrn: str) -> PatientWithDemographics | None:
+        """Also find a patient of whom the node has only the digests of discarded messages. This blocks."""
+        found = self._search.names.by_mrn(mrn)
+        if found is None and self._services.ehr.inbox.discarded.types_of([mrn]):
+            return PatientWithDemographics(None, (mrn,), Demographics())
+        return found
 
     @route(operations.SEARCHES.name, reveals=DisclosureLevel.TRAIL, offices=[OFFICER])
     async def searches(

@@ -76,6 +76,11 @@ class SearchGaps:
             return None if hides_gap else self._refusal
         return self._refusal
 
+    @property
+    def has_unread(self) -> bool:
+        """Whether a hospital has refused records, or has not listed them."""
+        return self._refusal is not None or any(code in _UNLISTED.values() for code, _ in self._issues)
+
     def add_ehr_gaps(self, gaps: Iterable[RecordGap], copies: Iterable[EhrCopy]) -> None:
         """Add those gaps of the hospitals' EHRs that may hide a match. Every record has a DocumentReference."""
         for copy in copies:
@@ -97,7 +102,9 @@ class SearchGaps:
         refusal = refusal_of(code)
         detail = f"records of {member} may be missing: {refusal.words}"
         self._add(code, member, _CAUSES[code], detail, "")
-        self._refusal = self._refusal or ProblemError(403, code, detail, hint=refusal.hint)
+        # A closed hospital is a gap in every search, even if it has no match. That must not fail them all.
+        if code != _NOT_RELEASED and self._kind != DOCUMENT:
+            self._refusal = self._refusal or ProblemError(403, code, detail, hint=refusal.hint)
         self.is_counted = False
 
     def add_unanswered(self, members: Iterable[str]) -> None:

@@ -255,7 +255,7 @@ def _build_summary(
         for each in page.matches
     }
     found = {each.reference: each for each in redirect_reports([*found.values()])}
-    unread = {kind for kind, page in pages if page.gaps.refusal}
+    unread = {kind for kind, page in pages if page.gaps.has_unread}
     sections = list(build_sections([*found.values(), *narratives], notices, request.now_ms, unread))
     listed = dict.fromkeys(values_at({"section": sections}, "section.entry.reference"))
     entries = [{"fullUrl": f"{request.base}/{name}", "resource": found[name].resource} for name in listed]

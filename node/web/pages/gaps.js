@@ -100,6 +100,9 @@ const ageLines = ({ names }, copies) => copies.map(({ member, as_of: times }) =>
   return h('p', { class: 'soft' }, words(key, { hospital: names.hospital(member), time: time(other ?? fresh), fresh: fresh && time(fresh) }));
 });
 
+/** @type {(overview: Overview, cause: string) => boolean} */
+const hasGap = ({ incomplete = [] }, cause) => incomplete.some((gap) => gap.cause === cause);
+
 /** @type {(overview: Overview) => string} */
 const contentsOf = ({ kinds, newest }) => [newest, ...kinds.map(({ category, count }) => `${category} ${count}`)].join();
 
@@ -108,7 +111,7 @@ const contentsOf = ({ kinds, newest }) => [newest, ...kinds.map(({ category, cou
  * @param {Here} here
  * @param {string} patient
  * @param {Overview} first the overview that the page shows
- * @param {(overview: Overview, hasMore: boolean) => void} onRecords called when records have arrived, or none are left to come
+ * @param {(overview: Overview, hasMore: boolean) => void} onRecords called when records have arrived, or a temporary gap has ended
  * @returns {HTMLElement[]}
  */
 export function gapWarning(here, patient, first, onRecords) {
@@ -147,7 +150,9 @@ export function gapWarning(here, patient, first, onRecords) {
     }
     show(overview);
     const hasMore = contentsOf(overview) !== contentsOf(before);
-    if (hasMore || place.hidden) onRecords(overview, hasMore);
+    // A lasting gap must not keep the records waiting for one that has ended.
+    const hasEnded = [...AGAIN_MS.keys()].some((cause) => hasGap(before, cause) && !hasGap(overview, cause));
+    if (hasMore || hasEnded) onRecords(overview, hasMore);
   }
 
   show(first);

@@ -126,7 +126,7 @@ async function recordsOf(here, patient, isFromEhr) {
   }
   if (!emergency && !me.mayNotOpenEmergency) access.prepend(h('a', { class: 'no-print', id: 'break-glass', href: glass }, words('banner.breakGlass')));
   const others = emergency && get(me, `/v1/cases/${emergency.case}/linked`)
-    .then(({ linked, unanswered }) => ({ linked: linked.filter((each) => !file.overview.charts?.includes(each.patient)), unanswered }))
+    .then(({ linked, unanswered }) => ({ linked: linked.filter((each) => !isIncluded(file.overview, each, cases)), unanswered }))
     .catch(() => ({ linked: [], unanswered: [me.member] }));
   const records = recordsPlace(file, warnings, justOpened.delete(patient) || isFromEhr, others);
   return [
@@ -135,6 +135,13 @@ async function recordsOf(here, patient, isFromEhr) {
     !emergency && file.overview.scope && await scopeLine(here, patient, file.overview.scope),
     ...records,
   ];
+}
+
+/** Whether an overview has all that an emergency could open of a linked chart. A treatment does not open a protected one. */
+function isIncluded({ charts = [], incomplete = [] }, { patient, member }, cases) {
+  const isWithheld = incomplete.some((gap) => gap.cause === 'not_released' && gap.member === member);
+  const hasEmergency = cases.some((each) => each.patient === patient && each.permits);
+  return charts.includes(patient) && (hasEmergency || !isWithheld);
 }
 
 /** Says which hospitals did not tell the name, and puts it into `title` once they do. */

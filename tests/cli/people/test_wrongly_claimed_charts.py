@@ -7,6 +7,8 @@ from functools import partial
 import pytest
 import trio
 
+from caretrace.answers.gaps import RecordGap
+from caretrace.client.record_lists import list_records
 from caretrace.keys.did import parse_did
 from node.hospital.people.patient_search import PatientQuery
 from tests.support.operated_nodes import Operated, operated
@@ -154,3 +156,21 @@ def test_the_desk_sees_which_hospitals_have_not_compared_a_file_that_a_search_ha
 
     assert "south" in desk("patient other-files 3")["unanswered"]
     assert desk("patient other-files 3 --separate eli", exit_code=2)["error"]["code"] == "usage"
+
+
+@pytest.mark.parametrize("cause", ["not_released", "in_doubt"])
+def test_an_export_that_lacks_unlisted_records_ends_as_refused(desk: Desk, cause, tmp_path, monkeypatch) -> None:
+    desk.new_patient(patient := cause.replace("_", "-"))
+    gaps = [RecordGap(member="south", cause=cause, types=[])]
+    monkeypatch.setattr(
+        "cli.commands.record.export.list_records",
+        lambda *args, **query: list_records(*args, **query)._replace(gaps=gaps),
+    )
+    export = f"record export --patient {patient} --as {patient} --out {tmp_path / 'out'}"
+    assert desk(export, exit_code=4)["error"]["code"] == f"record.{cause}"
+
+    (tmp_path / "result.txt").write_text("An invented result.")
+    desk(f"record add {tmp_path / 'result.txt'} --patient {patient} --category laboratory")
+
+    assert len(desk(export, exit_code=4)["records"]) == 1
+    assert desk(f"{export} --category laboratory")["incomplete"]

@@ -36,6 +36,19 @@ test('a complete file says when its hospital last asked for allergies, and for t
   assert.match(page.wording, new RegExp(`allergies and medicines on ${time(LATE)}, and for other records on ${time(EARLY)}`));
 });
 
+test('the records are drawn again when the copying ends, although another gap stays', async (context) => {
+  mockTimeouts(context);
+  const first = { ...EMPTY, incomplete: [gap('copying'), gap('in_doubt')] };
+  const page = drawn(arrivingRecords(here, PIA, first, ({ incomplete }) => [`gaps: ${incomplete.length}`]));
+  document.body.append(page);
+  answer({ ...EMPTY, incomplete: [gap('in_doubt')] });
+
+  context.mock.timers.tick(1000);
+  while (page.wording.includes('still copying')) await new Promise(setImmediate);
+
+  assert.match(page.wording, /may be private.*gaps: 1/);
+});
+
 test('a reader of an outdated copy is offered the correction that arrives, although no count has changed', async (context) => {
   mockTimeouts(context);
   const kinds = [{ category: 'allergy', count: 1 }];

@@ -527,6 +527,20 @@ test('an emergency names the linked files, and a role that cannot open one is no
   assert.deepEqual([links(await file([])), links(await file([], { mayNotOpenEmergency: true }))], [[`#glass/${PIA}`], []]);
 });
 
+test('an emergency is offered for the linked chart that its hospital does not release for the treatment', async () => {
+  const linked = ['north', 'west'].map((member) => ({ patient: `did:key:${member}`, member }));
+  const answers = {
+    '/v1/cases': { cases: [{ case: 'b-1', patient: PIA, permits: true, until: LINE.time }] },
+    '/v1/records': { kinds: [], charts: linked.map(({ patient }) => patient), incomplete: [{ member: 'west', cause: 'not_released', types: [] }] },
+    '/v1/cases/b-1/linked': { linked, unanswered: ['north'] },
+  };
+  const opened = await page('patient', answers, { me: { kind: 'staff', did: BEN, member: 'north', isByLogin: true }, argument: PIA });
+  while (!opened.textContent.includes('No answer from North')) await new Promise(setImmediate);
+
+  assert.match(opened.textContent, /another chart at West Hospital.*West Hospital does not release/);
+  assert.doesNotMatch(opened.textContent, /another chart at North/);
+});
+
 test('nested provisions are said as the ledger decides them', async () => {
   const permit = { ...NONE, effect: 'permit' };
   const grant = (provision) => said({ effect: 'permit', ...provision }, 'consent');

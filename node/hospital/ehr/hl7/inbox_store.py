@@ -12,7 +12,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.hospital.vault.release_guard import INBOX
 from node.hospital.vault.store import deferred_fsync
-from node.hospital.vault.table_rules import BY_MRN, Drop, Erase, ForgottenPatient, Import, Keep, Key, Merge, Merger
+from node.hospital.vault.table_rules import BY_MRN, Drop, Erase, ForgottenPatient, Import, Key, Merge, Merger
 from node.hospital.vault.tables import Table, ValueFamily
 
 DISCARDED_MAX = 256
@@ -82,6 +82,13 @@ def _erase_messages(patient: ForgottenPatient) -> None:
             store.erase(entry)
 
 
+def _erase_gaps_without_chart(patient: ForgottenPatient) -> None:
+    """A chart's records stay, and so do their gaps."""
+    if not patient.did:
+        for mrn in patient.mrns:
+            DISCARDED_MESSAGES.open(patient.data_keys).erase(mrn)
+
+
 def _adopt_as_gaps(merger: Merger) -> None:
     """Make gaps of a predecessor's messages. With this hospital's settings, their MRNs could name other patients."""
     discarded = DiscardedMessages(merger.own)
@@ -114,10 +121,10 @@ DISCARDED_MESSAGES = ValueFamily(
     "messages not stored for ",
     BY_MRN,
     dict[str, list[str]],
-    content="the digests and FHIR types of the HL7 v2 messages that were discarded",
+    content="the digests and FHIR types of the HL7 v2 messages that were discarded; a chart's outlast forgetting",
     on_damage="fail",
     at_merger=Merge(lambda own, adopted: adopted | own),
-    at_forget=Keep("the chart's records stay, and so do their gaps"),
+    at_forget=Erase(_erase_gaps_without_chart),
     after_restore="backup",
 )
 

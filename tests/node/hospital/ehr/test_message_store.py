@@ -7,6 +7,7 @@ from node.config import CONVERTED_MESSAGES, ConfigError, parse_config
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.records.ingest.uploads import UploadError
 from node.ledger.contracts.entries import PEOPLE
+from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
@@ -110,6 +111,20 @@ async def test_a_result_that_was_withheld_before_the_chart_began_is_a_gap_in_it(
 
     gaps, _ = await town.north.gaps.find(await town.north.source.index.chart_of(mrn), SyncCoverageQuery(is_own=True))
     assert [each.cause for each in gaps if "Observation" in each.types] == ["refused"]
+
+
+async def test_forgetting_a_patient_without_a_chart_erases_the_digests_of_her_withheld_messages(town, tmp_path):
+    await town.start(registers=True, **STORING)
+    mrn = f"{SYSTEM}|9123"
+    await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=False)
+    await send(town, oru(POTASSIUM, person="9123||Holm^Ida||19800101"))
+    discarded = town.north.source.inbox.discarded
+    assert discarded.types_of([mrn])
+
+    async with operating(services_of(town.north, town.town.chain), tmp_path / "op.sock") as operator:
+        response = await operator.post("/v1/patient-names/forget", json={"number": mrn})
+
+    assert (response.status_code, discarded.types_of([mrn])) == (200, set())
 
 
 @pytest.mark.slow

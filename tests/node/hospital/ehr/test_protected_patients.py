@@ -76,6 +76,8 @@ async def served(town, did):
     if answer.status_code == 403:
         return answer.json()["issue"][0]["details"]["coding"][0]["code"]
     matches, gaps = await town.search(ALLERGY, did)
+    if CLOSED in answer.text and not matches:
+        return CLOSED
     return [each["code"]["text"] for each in matches], bool(gaps)
 
 

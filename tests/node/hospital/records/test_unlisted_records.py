@@ -55,7 +55,7 @@ async def test_another_hospital_sees_one_gap_without_a_reason_whatever_the_close
             await gateway.send("ito", "GET", f"/{kind}", params=query) for kind in (DIAGNOSIS, "DocumentReference")
         ]
         lists = [await south.list_records(chart, overview=each) for each in ("", "summary")]
-        return [*lists, bundles[0].json()["issue"], bundles[1].json()["entry"]]
+        return [*lists, *(each.json()["entry"] for each in bundles)]
 
     before = await seen()
     await north.add_record(chart, "condition")
@@ -67,6 +67,19 @@ async def test_another_hospital_sees_one_gap_without_a_reason_whatever_the_close
     assert "ehr_copies" not in overview
     assert not any(word in str(before) for word in ("protect", "objected"))
     assert await south.see("901") == ["Latex", NOT_RELEASED]
+
+
+@in_region
+async def test_a_closed_hospital_fails_no_search_of_the_readable_chart(north, south):
+    await closed_after_transfer(north, south)
+    gateway = await south.gateway()
+
+    assert await south.see("901", DIAGNOSIS) == [NOT_RELEASED]
+    query = {"identifier": f"{south.system}|901"}
+    (patient,) = (await gateway.ask("ito", "GET", "/Patient", params=query))["entry"]
+    for operation in ("$summary", "$everything"):
+        text = str(await gateway.ask("ito", "GET", f"/Patient/{patient['resource']['id']}/{operation}"))
+        assert [each in text for each in ("Latex", NOT_RELEASED, "Penicillin")] == [True, True, False]
 
 
 @pytest.mark.slow
