@@ -135,6 +135,8 @@ def refusal_codes(checkout: Path) -> set[str]:
                 texts = texts_in(node.value)
             elif isinstance(node, ast.Set | ast.Dict) and path == checkout / "cli" / "errors.py":
                 texts = texts_in(node)
+            elif isinstance(node, ast.Dict) and path == checkout / "caretrace" / "protocol" / "refusals.py":
+                texts = [text for key in node.keys for text in texts_in(key)]
             found |= {text for text in texts if CODE.fullmatch(text)}
     return found
 
