@@ -56,6 +56,7 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         baseline: the first real, or last confirmed, value of each lasting trait. So small edits cannot accumulate.
+            Its ``death`` is one that this MRN has brought into a chart, until the EHR describes the MRN again.
         is_reported: the EHR has described this person before.
         updated_s, linked_s: the event time of the newest update, and of the newest merge or unlink with each MRN.
     """
@@ -382,7 +383,8 @@ def _relate_mrns(survivor: MpiEntry, duplicate: MpiEntry, event: MrnRelationRepo
         entry.changed(linked_s=entry.state.linked_s | {other: max(newest_s, event.event_s)}) for entry, other in pairs
     )
     if event.how == "unlink":
-        return MpiTransition((survivor, duplicate), (UnmergeMrns(survivor.mrn, duplicate.mrn, event.misfits),))
+        entries = (_without_death_of(survivor, duplicate), _without_death_of(duplicate, survivor))
+        return MpiTransition(entries, (UnmergeMrns(survivor.mrn, duplicate.mrn, event.misfits),))
     traits = compare_traits(survivor.state.baseline, duplicate.state.baseline)
     if event.how == "link" and not (traits.get("given name") and traits.get("birth date") and all(traits.values())):
         # Some EHRs link a mother with her baby, or twins.
@@ -402,11 +404,11 @@ def _merge_entries(
         effects += [
             AttachMrn(duplicate.chart, survivor.mrn, duplicate.mrn, "renumbered" if is_renumbering else "survivor")
         ]
-        survivor = _join_chart(survivor, duplicate, is_held=has_two_ids)
+        survivor, duplicate = _join_chart(survivor, duplicate, is_held=has_two_ids)
     elif survivor.chart and not duplicate.chart and not is_renumbering:
         # The duplicate may keep its records, and not every EHR links it to the survivor.
         effects += [AttachMrn(survivor.chart, duplicate.mrn, survivor.mrn, "duplicate")]
-        duplicate = _join_chart(duplicate, survivor, is_held=has_two_ids)
+        duplicate, survivor = _join_chart(duplicate, survivor, is_held=has_two_ids)
     elif survivor.chart and duplicate.chart and survivor.chart != duplicate.chart:
         needs_review = is_renumbering or has_two_ids or duplicate.has_key
         effects += [LinkCharts(duplicate.chart, survivor.chart, "possible" if needs_review else "match")]
@@ -418,8 +420,24 @@ def _merge_entries(
     return MpiTransition((survivor, duplicate), tuple(effects))
 
 
-def _join_chart(new: MpiEntry, known: MpiEntry, *, is_held: bool) -> MpiEntry:
-    """Return an entry that has joined a chart. Later uses of its MRN must fit the chart's person."""
+def _join_chart(new: MpiEntry, known: MpiEntry, *, is_held: bool) -> tuple[MpiEntry, MpiEntry]:
+    """Return both entries once the ``new`` one has joined the chart. Later uses of its MRN must fit the chart's person.
+
+    Of its own demographics only a death is kept, because the EHR may never repeat that.
+    """
     hold = SuspectedOverlayHold(new.person, is_read=False) if is_held else None
-    joined = new.changed(baseline=known.state.baseline, is_reported=known.state.is_reported, hold=hold)
-    return replace(joined, person=NOBODY)
+    death = ""
+    if new.person.has_died and known.person.name and not (is_held or known.person.has_died):
+        death = new.person.death
+        known = replace(known, person=replace(known.person, death=death))
+    baseline = replace(known.state.baseline, death=death)
+    joined = new.changed(baseline=baseline, is_reported=known.state.is_reported, hold=hold)
+    return replace(joined, person=NOBODY), known
+
+
+def _without_death_of(entry: MpiEntry, other: MpiEntry) -> MpiEntry:
+    """Take back the death that the ``other`` MRN has brought into an entry's chart."""
+    brought = other.state.baseline.death
+    if brought and entry.chart == other.chart and entry.person.death == brought:
+        return replace(entry, person=replace(entry.person, death=""))
+    return entry
