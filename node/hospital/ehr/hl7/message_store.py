@@ -124,10 +124,10 @@ class Hl7MessageStore:
                 await in_thread(self._repeats.reset, chart)
             raise (StayNotStoredError(error.code, str(error)) if is_only_stay else error) from None
         digest = self._data_keys.digest(clinical.name)
-        if outcome != "withheld" or not await self._may_open_later(mrns):
-            await in_thread(self._discarded.remove, mrns, digest)
-        elif not is_only_stay:
+        if outcome == "withheld" and await self._may_open_later(mrns):
             await in_thread(self._discarded.add, mrns, digest, clinical.types)
+        else:
+            await in_thread(self._discarded.remove, mrns, digest)
         if outcome == "stored" and any(EMBEDDED_CDA in each.gaps for each in clinical.conversions):
             self.embedded_cda_count += 1
         await clear_feed_problem(self._progress, f"Messages/{notice.kind}")

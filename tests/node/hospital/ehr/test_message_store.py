@@ -69,27 +69,29 @@ async def test_a_discarded_result_is_a_gap_and_a_problem_until_it_is_stored(town
     assert (await town.search("Observation"), await town.town.problems()) == (["K 6.9"], [])
 
 
-async def test_a_result_that_came_during_an_opt_out_is_a_gap_after_it_until_it_is_sent_again(town):
+@pytest.mark.parametrize("kind", ["Observation", "Encounter"])
+async def test_a_result_or_a_stay_during_an_opt_out_is_a_gap_after_it_until_it_is_sent_again(town, kind):
     await town.start(registers=True, **STORING)
     ida = "9123||Holm^Ida||19800101"
     mrn = f"{SYSTEM}|9123"
-    result = oru(POTASSIUM, person=ida)
+    admission = hl7_message("ADT^A01", f"PV1|1|I{'|' * 17}V2{'|' * 25}20260301080000", person=ida)
+    message = admission if kind == "Encounter" else oru(POTASSIUM, person=ida)
     await send(town, hl7_message("ADT^A01", "PV1|1|I", person=ida))
     chart = await town.north.source.index.chart_of(mrn)
 
-    async def lacks_results():
+    async def has_gap():
         gaps = (await town.north.gaps.find(chart, SyncCoverageQuery(is_own=True))).gaps
-        return any(each.cause == "refused" and "Observation" in each.types for each in gaps)
+        return any(each.cause == "refused" and kind in each.types for each in gaps)
 
     await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=False)
-    assert await send(town, result) == "AA"
+    assert await send(town, message) == "AA"
     assert not (await town.north.gaps.find(chart)).gaps
 
     await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=True)
-    assert await lacks_results()
+    assert await has_gap()
 
-    await send(town, result)
-    assert not await lacks_results()
+    await send(town, message)
+    assert not await has_gap()
 
 
 @pytest.mark.parametrize("obstacle", ["opt-out", "protection"])
