@@ -570,7 +570,7 @@ class PatientSearch:
         if not await self._is_peers_clinician(peer, request):
             return None
         try:
-            found = await in_thread(lambda: self._own(self._treated(request.practitioner, request.patients)))
+            found = await in_thread(lambda: self._own(self._released_to(request.practitioner, request.patients)))
         except VaultError as error:
             log.error("cannot answer the request of %s for patients' MRNs: %s", peer, error)
             return None
@@ -584,15 +584,15 @@ class PatientSearch:
         if not await self._is_peers_clinician(peer, request):
             return None
         try:
-            return await in_thread(self._deaths_for_others, request.practitioner, request.patients)
+            return await in_thread(lambda: self._own_deaths(self._released_to(request.practitioner, request.patients)))
         except VaultError as error:
             log.error("cannot answer the request of %s for patients' deaths: %s", peer, error)
             return None
 
-    def _deaths_for_others(self, who: bytes, patients: Iterable[bytes]) -> tuple[tuple[bytes, str], ...]:
-        deaths = self._own_deaths(self._treated(who, patients))
-        # A treatment on the ledger can outlast a protection or an opt-out.
-        return tuple((did, day) for did, day in deaths if not self._registrar.is_closed_to(did, self._access(who, did)))
+    def _released_to(self, who: bytes, patients: Iterable[bytes]) -> list[bytes]:
+        """A treatment or an emergency on the ledger can outlast a protection or an opt-out. This blocks."""
+        treated = self._treated(who, patients)
+        return [did for did in treated if not self._registrar.is_closed_to(did, self._access(who, did))]
 
     @CONTACTS_SERVICE.handler
     async def on_contacts_request(self, peer: str, request: _Request) -> _Contacts:

@@ -31,7 +31,7 @@ def test_the_physician_is_told_whom_to_call_and_the_patient_who_agreed(tmp_path:
         network.ask("access", "vouch", browser.see("#second .code"), "--yes", "--as", "dora", "--node", "east")
         network.settle()
         browser.press("#glass button")
-        browser.see("#said", "The records are open")
+        browser.see("#said", "Emergency access has begun")
         read(browser, "laboratory", "Glucose")
 
         sign_in(browser, pages["north"], "patient")

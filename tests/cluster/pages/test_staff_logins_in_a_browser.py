@@ -207,7 +207,7 @@ def open_an_emergency(pc: Browser) -> str:
     assert pc.run("return [...new FormData(document.forms.glass).values()]") == ["OVRPJ", SAID]
     check(pc)
     pc.press("#glass button")
-    pc.see("#said", "The records are open")
+    pc.see("#said", "Emergency access has begun")
     read(pc, "laboratory", "Glucose")
     return patient
 

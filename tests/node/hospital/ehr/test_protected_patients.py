@@ -10,7 +10,7 @@ from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.treatment import DeclareTreatment
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.people.patient_search import PatientQuery
+from node.hospital.people.patient_search import MatchedPatient, PatientQuery
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM, entry, patient
@@ -171,7 +171,7 @@ async def test_a_protected_patient_with_a_key_decides_for_herself(town):
 @pytest.mark.parametrize(
     ("policy", "has_key", "is_told"), [("closed", False, False), ("emergency", False, True), ("closed", True, True)]
 )
-async def test_a_death_is_told_in_an_emergency_that_opens_the_records_but_not_for_a_treatment(
+async def test_death_and_mrn_are_told_in_an_emergency_that_opens_the_records_but_not_for_a_treatment(
     town, policy, has_key, is_told
 ):
     start(town, policy)
@@ -183,13 +183,20 @@ async def test_a_death_is_told_in_an_emergency_that_opens_the_records_but_not_fo
     town.chain.enrol(own_physician := Actor("nora"), "north")
     death = [(did, "north", "2026-12-20")]
 
+    async def told_mrn():
+        named = MatchedPatient(did=did, member="north", name="Una Müller", birth_date="1951-02-09", is_exact=True)
+        (match,) = await town.south.patient_search.with_details([named], BEN.key)
+        return match.number
+
     treat_at_south(town, did)
     assert await town.south.patient_search.deaths([did], BEN.key) == []
+    assert await told_mrn() == ""
 
     emergency = OpenEmergency(did, "OVRER", (), (SealedWords(bytes(32), bytes(560)),))
     for who, member in ((BEN, "south"), (own_physician, "north")):
         assert town.chain.do("access.emergency", emergency, [who], member).code == "ok"
     assert await town.south.patient_search.deaths([did], BEN.key) == (death if is_told else [])
+    assert await told_mrn() == (NUMBER if is_told else "")
     assert await town.north.patient_search.deaths([did], own_physician.key) == death
 
 
