@@ -11,8 +11,8 @@ from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.invite import Contact
 from caretrace.protocol.members import decode_addresses
 from cli.home import load_genesis
-from node.config import is_multiaddr, parse_multiaddr
-from node.home import Home
+from node.settings.config import is_multiaddr, parse_multiaddr
+from node.settings.home import Home
 
 DIAL_S = 2.0
 

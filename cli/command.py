@@ -395,10 +395,10 @@ def _refusals() -> tuple[type[Exception], ...]:
     """Return the exceptions of other packages that have a stable code; imported only after one was raised."""
     from caretrace.protocol.gs1 import Gs1Error
     from caretrace.protocol.invite import InviteError
-    from node.config import ConfigError
     from node.formats.fhir.elements import FhirError
     from node.hospital.backup.sets import BackupError
     from node.hospital.vault.errors import VaultError
+    from node.settings.config import ConfigError
 
     return *coded_error_types(), BackupError, ConfigError, FhirError, Gs1Error, InviteError, VaultError
 

@@ -4,9 +4,9 @@ from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 
 from cli.prompts import print_status
-from node.config import ENVIRONMENT_PREFIX, Config
-from node.gateway_config import FILE_VARIABLE, GATEWAY_PREFIX, GatewayConfig
-from node.variables import variables_of
+from node.settings.config import ENVIRONMENT_PREFIX, Config
+from node.settings.gateway_config import FILE_VARIABLE, GATEWAY_PREFIX, GatewayConfig
+from node.settings.variables import variables_of
 
 _OF_COMMANDS = ("HOME", "IMAGE", "NODE", "PASSPHRASE", "PRIVATE_GROUP", "PYTHON", "TESTNET", "WALLET")
 

@@ -7,7 +7,7 @@ import re
 import shlex
 from collections.abc import Iterable
 
-from node.gateway_config import GatewayConfig
+from node.settings.gateway_config import GatewayConfig
 
 GENERATED_MARK = "# Written by caretrace setup, which keeps options that you add to the command.\n"
 """The first line of those two files."""

@@ -26,8 +26,8 @@ from caretrace.protocol.codec import MemberName
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, GenesisError, Member, load_file
 from cli.command import read_file_bounded, user_name_of_uid
 from cli.settings_file import with_settings
-from node.config import format_multiaddr, parse_config, parse_multiaddr
-from node.home import Home, load_config
+from node.settings.config import format_multiaddr, parse_config, parse_multiaddr
+from node.settings.home import Home, load_config
 
 USUAL_PORT = 4101
 YEARS = click.IntRange(0, 200)

@@ -12,7 +12,7 @@ from cli.local_gateway import LocalGateway
 from cli.preflight import fetch_local_status
 from cli.running import last_node_failure
 from cli.service import BackgroundProcess, SystemdService, home_and_service, is_in_container
-from node.home import Home, load_config
+from node.settings.home import Home, load_config
 
 START_S = 60.0
 _POLL_INTERVAL_S = 0.25

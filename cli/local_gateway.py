@@ -20,9 +20,9 @@ from cli.gateway_command import (
 from cli.prompts import print_status
 from cli.service import GATEWAY, BackgroundProcess, SystemdService, find_installed_service
 from cli.settings_file import with_settings, write_if_changed
-from node.config import parse_host_port
-from node.gateway_config import FILE_VARIABLE, GATEWAY_PREFIX, GatewayConfig, parse_gateway_config
-from node.home import Home
+from node.settings.config import parse_host_port
+from node.settings.gateway_config import FILE_VARIABLE, GATEWAY_PREFIX, GatewayConfig, parse_gateway_config
+from node.settings.home import Home
 
 _HEADING = "# The settings of the gateway; example-gateway.toml explains all of them.\n"
 _DROP_IN = "setup.conf"

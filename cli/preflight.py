@@ -23,9 +23,9 @@ from cli.prompts import print_status
 from cli.session import CliNodeLocator, find_running_settings
 from cli.status_phrases import StatusPhrase, find_status_message
 from cli.summary import format_count, format_list
-from node.config import Config, ConfigError, parse_config, parse_multiaddr
-from node.home import Home
-from node.running_settings import find_changed_settings
+from node.settings.config import Config, ConfigError, parse_config, parse_multiaddr
+from node.settings.home import Home
+from node.settings.running import find_changed_settings
 
 _STATUS_S = 10.0
 _SECOND_NODE_REMEDY = "switch that machine off and wait a minute. A restore test needs only backup verify --key"

@@ -25,8 +25,8 @@ from cli.home import (
     start_with_pid_file,
 )
 from cli.passphrases import CliPassphraseSource
-from node.config import Config
-from node.home import Home, load_config, load_http_certificate
+from node.settings.config import Config
+from node.settings.home import Home, load_config, load_http_certificate
 
 if TYPE_CHECKING:
     import subprocess

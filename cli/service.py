@@ -17,7 +17,7 @@ from caretrace.keys.keyfile import KeyFileError, load_key_file
 from cli.home import start_with_pid_file, stop_by_pid_file
 from cli.passphrases import CliPassphraseSource
 from cli.session import resolve_home
-from node.home import Home
+from node.settings.home import Home
 
 NODE = "caretrace"
 GATEWAY = "caretrace-gateway"

@@ -8,9 +8,9 @@ from typing_extensions import override
 from caretrace.client.locator import NodeAndWalletLocator, default_node_home, path_from_environment, pid_holding_lock
 from caretrace.client.session import Session
 from cli.command import TerminalFeedback
-from node.config import Config, ConfigError
-from node.home import Home, load_config
-from node.running_settings import RunningSettings, load_running_settings
+from node.settings.config import Config, ConfigError
+from node.settings.home import Home, load_config
+from node.settings.running import RunningSettings, load_running_settings
 
 
 def resolve_home(option: Path | None) -> Home:

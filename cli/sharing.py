@@ -20,8 +20,8 @@ from cli.running import require_startable
 from cli.service import BackgroundProcess, home_and_service, node_arguments
 from cli.session import find_running_settings
 from cli.voting import fetch_proposals, find_standing_proposal
-from node.config import parse_config
-from node.home import Home, load_config
+from node.settings.config import parse_config
+from node.settings.home import Home, load_config
 
 ABOUT_SHARING = (
     "If hospitals share for treatment, clinicians read an admitted patient's records at the other hospitals without a "

@@ -5,4 +5,5 @@
 * ``hospital`` is what one member keeps and does off the ledger.
 * ``ledger`` is what all members run alike.
 * ``formats`` parses and analyses clinical files.
+* ``settings`` reads what the operator has configured.
 """

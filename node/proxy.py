@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from caretrace.keys.private_file import PrivateFileError, read_private
-from node.config import Config, parse_proxy
-from node.home import Home
+from node.settings.config import Config, parse_proxy
+from node.settings.home import Home
 
 _PASSWORD_BYTES_MAX = 1024
 _HEAD_BYTES_MAX = 16 * 1024

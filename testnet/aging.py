@@ -14,11 +14,11 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.block import Certificate, Header, Result, ValidatorSet, VoteType, vote_preimage
 from caretrace.protocol.codec import encode
 from caretrace.protocol.signatures import sign
-from node.home import Home
 from node.ledger.contracts.entries import AccessEntry
 from node.ledger.replication.chain import Blockchain
 from node.metrics import Metrics
 from node.runtime.ledger import open_ledger
+from node.settings.home import Home
 from storage.blocks import trail_key
 from storage.database import STATE, Database
 from storage.ledger import Ledger

@@ -14,7 +14,6 @@ from caretrace.protocol.genesis import load_file
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import decode_transaction
 from consensus.votes import Vote
-from node.home import Home, load_config
 from node.ledger.contracts.members import genesis_state
 from node.ledger.network.host import PeerNetwork
 from node.ledger.network.peers import Peer
@@ -24,6 +23,7 @@ from node.ledger.replication.transaction_relay import CHANNEL as TRANSACTIONS_CH
 from node.ledger.replication.transaction_relay import OVERDUE_CHANNEL
 from node.ledger.replication.wire import HEADS_TOPIC, TRANSACTIONS_TOPIC
 from node.runtime.ledger import LEDGER_FOLDER
+from node.settings.home import Home, load_config
 from storage.blocks import height_key
 from storage.database import OUTCOMES
 from storage.ledger import Ledger

@@ -27,7 +27,7 @@ from caretrace.protocol.genesis import Genesis, load_file
 from cli.home import format_home_option, running_pid, start_with_pid_file, stop_by_pid_file
 from cli.options import FOLDER
 from cli.running import start_in_background
-from node.home import Home
+from node.settings.home import Home
 
 # --- Nodes ------------------------------------------------------------------------------------------------------------
 

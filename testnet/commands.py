@@ -39,8 +39,8 @@ from cli.layout import format_table, shorten_ids_and_times
 from cli.options import allow_fewer
 from cli.options import engine as engine_option
 from cli.summary import StatusMark, format_count
-from node.config import format_multiaddr
-from node.home import Home
+from node.settings.config import format_multiaddr
+from node.settings.home import Home
 from testnet.cluster import (
     GATEWAYS,
     HOST,

@@ -7,7 +7,7 @@ from typing import Any
 
 import tomlkit
 
-from node.home import Home
+from node.settings.home import Home
 from testnet.cluster import Cluster, ClusterNode, choose_ports, stop_node
 from testnet.demo_runner import DemoRunner, expect
 

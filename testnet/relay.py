@@ -17,7 +17,7 @@ from pathlib import Path
 import msgspec
 
 from caretrace.client.errors import CareTraceError
-from node.config import parse_multiaddr
+from node.settings.config import parse_multiaddr
 from testnet.cluster import Cluster, ClusterError, load_cluster
 
 # --- Settings ---------------------------------------------------------------------------------------------------------

@@ -24,8 +24,6 @@ from cli.progress import Progress
 from cli.session import load_config_file_or_running, resolve_home
 from cli.summary import StatusMark, format_count, format_size
 from cli.times import AGO
-from node.config import BucketSettings, Config, ConfigError
-from node.home import Home
 from node.hospital.backup import mirror
 from node.hospital.backup.backups import CreatedBackup, verify_decryption
 from node.hospital.backup.backups import create_backup as create_set
@@ -40,6 +38,8 @@ from node.hospital.backup.sets import (
 )
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.store_files import StorePaths
+from node.settings.config import BucketSettings, Config, ConfigError
+from node.settings.home import Home
 
 if TYPE_CHECKING:
     from node.hospital.vault.bucket import S3Bucket

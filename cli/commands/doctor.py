@@ -44,8 +44,6 @@ from cli.service import home_and_service
 from cli.session import find_running_settings, home_of_node, load_config_in_force
 from cli.status_phrases import StatusPhrase, is_refused_by_members
 from cli.summary import StatusMark, format_count, format_size
-from node.config import ENVIRONMENT_PREFIX, BucketSettings, Config, ConfigError, LogSourceSettings, parse_multiaddr
-from node.home import Home, load_config, load_http_certificate
 from node.hospital.access_log.entries import GAP_CAUSES, Sources, SourceState
 from node.hospital.access_log.ingest import SOURCES
 from node.hospital.mail.messages import MailError, SmtpMailSender
@@ -54,6 +52,15 @@ from node.hospital.vault.folder import why_not_writable
 from node.hospital.vault.mounts import mount_guards, required_writable_folders
 from node.hospital.vault.store_files import StoreFiles, StorePaths, is_store_unused, translate_store_errors
 from node.proxy import ConnectTunnel, Proxy, ProxyError, ProxyTargetError, configured_proxy
+from node.settings.config import (
+    ENVIRONMENT_PREFIX,
+    BucketSettings,
+    Config,
+    ConfigError,
+    LogSourceSettings,
+    parse_multiaddr,
+)
+from node.settings.home import Home, load_config, load_http_certificate
 
 _FREE_BYTES_MIN = 1 << 30
 _FSYNC_MS_MAX = 50.0

@@ -14,8 +14,8 @@ from cli.environment import warn_of_unknown_variables
 from cli.gateway_command import option_of
 from cli.options import FOLDER
 from cli.prompts import print_status
-from node.config import ConfigError
-from node.gateway_config import BEHIND_PROXY, FILE_VARIABLE, GatewayConfig, parse_gateway_config
+from node.settings.config import ConfigError
+from node.settings.gateway_config import BEHIND_PROXY, FILE_VARIABLE, GatewayConfig, parse_gateway_config
 
 _EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 

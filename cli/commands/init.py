@@ -29,7 +29,7 @@ from cli.options import FILE, FOLDER, if_needed_option, new_passphrase_options
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_briefly, has_terminal
 from cli.session import resolve_home
-from node.config import format_multiaddr
+from node.settings.config import format_multiaddr
 
 _ANSWER_S = 25
 """How long ``init`` waits for the retention period. It is below the 30 s after which pexpect gives up."""

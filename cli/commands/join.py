@@ -41,7 +41,7 @@ from cli.running import run_node
 from cli.session import resolve_home
 from cli.sharing import format_sharing_command
 from cli.summary import Summary
-from node.home import Home, load_config
+from node.settings.home import Home, load_config
 
 
 @click.command(

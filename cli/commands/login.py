@@ -15,7 +15,7 @@ from cli.layout import ColouredVerdict, format_fields, format_table, printable
 from cli.options import with_read_only_session
 from cli.session import home_of_node
 from cli.summary import StatusMark
-from node.home import load_config
+from node.settings.home import load_config
 
 _PAGE = "see docs/operating/sso.md"
 _LINE_MAX = 1 << 16

@@ -15,7 +15,7 @@ from cli.preflight import find_environment_risks, find_stop_risks, force_option,
 from cli.running import require_startable
 from cli.service import BackgroundProcess, home_and_service, node_arguments
 from cli.summary import StatusMark
-from node.home import Home
+from node.settings.home import Home
 
 
 @click.command(

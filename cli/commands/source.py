@@ -52,9 +52,7 @@ from cli.options import with_read_only_session
 from cli.progress import Progress
 from cli.session import home_of_node
 from cli.summary import StatusMark, Summary, format_count
-from node.config import Config
 from node.formats.fhir.mrn import Mrn
-from node.home import Home, load_config
 from node.hospital.ehr.fhir.bulk import (
     JOB,
     MANIFEST,
@@ -66,6 +64,8 @@ from node.hospital.ehr.fhir.bulk import (
 from node.hospital.ehr.fhir.checks import check_chart_searches, check_name_and_birth_search
 from node.hospital.ehr.fhir.client import EhrClient, EhrError
 from node.hospital.ehr.fhir.patients import PatientIdentityError, find_person_by_mrns, merge_survivor_of
+from node.settings.config import Config
+from node.settings.home import Home, load_config
 
 POLL_S = 0.2
 DELETIONS_AT_ONCE = 20

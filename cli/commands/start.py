@@ -21,7 +21,7 @@ from cli.passphrases import CliPassphraseSource
 from cli.running import require_startable, run_node
 from cli.service import BackgroundProcess, find_stored_passphrase, home_and_service, node_arguments
 from cli.session import resolve_home
-from node.home import Home
+from node.settings.home import Home
 
 
 @click.command(

@@ -17,7 +17,7 @@ from cli.preflight import find_stop_risks, force_option, warn_or_refuse_on_risks
 from cli.service import GATEWAY, BackgroundProcess, find_installed_service, home_and_service
 from cli.session import resolve_home
 from cli.summary import StatusMark
-from node.home import Home
+from node.settings.home import Home
 
 _STOP_S = 30.0
 _POLL_INTERVAL_S = 0.05

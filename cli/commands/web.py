@@ -24,7 +24,7 @@ from caretrace.protocol.versions import PROTOCOL_HEADER
 from cli.command import CliCommand, CommandResult, print_result, wants_json
 from cli.options import with_read_only_session
 from cli.session import home_of_node
-from node.home import Home
+from node.settings.home import Home
 
 # --- caretrace web ----------------------------------------------------------------------------------------------------
 

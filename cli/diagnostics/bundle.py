@@ -23,8 +23,8 @@ from cli.diagnostics.redaction import HIDDEN, list_source_files, redact
 from cli.preflight import fetch_local_status
 from cli.service import GATEWAY, NODE, BackgroundProcess, home_and_service
 from cli.session import load_config_in_force
-from node.config import ConfigError
-from node.home import Home
+from node.settings.config import ConfigError
+from node.settings.home import Home
 
 LOG_LINES = 1000
 _LOG_BYTES_MAX = 1 << 20

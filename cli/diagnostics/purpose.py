@@ -19,9 +19,9 @@ from cli.diagnostics.finding import DiagnosticFinding
 from cli.session import home_of_node, load_config_in_force
 from cli.sharing import describe_sharing_vote, fetch_sharing_proposal, format_sharing_command, is_accepted
 from cli.summary import format_list
-from node.config import Config
-from node.home import Home
 from node.hospital.ehr.fhir.presets import EhrSearchPlan
+from node.settings.config import Config
+from node.settings.home import Home
 from node.summary_definition import TYPES
 
 FEED_SILENT_HOURS = 2

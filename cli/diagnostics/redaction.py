@@ -25,7 +25,7 @@ Template = tuple[str, ...]
 
 @cache
 def list_source_files() -> dict[str, Path]:
-    """Return the installed modules by their paths, such as ``node/config.py``."""
+    """Return the installed modules by their paths, such as ``node/settings/config.py``."""
     root = Path(__file__).parents[2]
     return {str(file.relative_to(root)): file for package in _PACKAGES for file in (root / package).rglob("*.py")}
 

@@ -7,7 +7,7 @@ from hashlib import sha256
 from typing import Literal
 
 from caretrace.client.errors import usage_error
-from node.config import format_multiaddr, is_multiaddr, parse_multiaddr
+from node.settings.config import format_multiaddr, is_multiaddr, parse_multiaddr
 
 Purpose = Literal["founding", "admission"]
 _PREFIXES: dict[Purpose, str] = {"founding": "ct1-", "admission": "ct2-"}

@@ -37,8 +37,8 @@ from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_until_valid, print_status
 from cli.service import BackgroundProcess, SystemdService, home_and_service, node_arguments, passphrase_file_of
 from cli.session import CliNodeLocator
-from node.config import Config, format_multiaddr, is_multiaddr
-from node.home import Home, load_config
+from node.settings.config import Config, format_multiaddr, is_multiaddr
+from node.settings.home import Home, load_config
 
 _READY_S = 180.0
 _POLL_S = 0.25

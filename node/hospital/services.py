@@ -18,7 +18,6 @@ from caretrace.keys.encryption import Words, find_words
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import decode_transaction
-from node.config import LogSourceSettings
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.patient_queries import PatientLogService
 from node.hospital.ehr.gaps import ChartGapExchange
@@ -59,6 +58,7 @@ from node.ledger.contracts.entries import RECORDS
 from node.ledger.execution.includable import Submit, TransactionRejection
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
+from node.settings.config import LogSourceSettings
 from storage.database import DatabaseCorruptError
 from storage.integrity import LedgerIntegrityReport
 from storage.ledger import Ledger

@@ -22,7 +22,6 @@ from caretrace.keys.keyfile import public_key
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.receipt import verify_receipt
-from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Seal, verify_checkpoint
 from node.hospital.access_log.login_journal import decrypt_journal_entry, encrypt_journals
@@ -62,6 +61,7 @@ from node.ledger.contracts.entries import MEMBER_KEYS, PREDECESSORS, RECORDS
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
 from node.ledger.contracts.record_state import holder_entries_of, load_holders
 from node.ledger.views.people import all_patients
+from node.settings.home import Home
 from storage.sqlite import FileDamagedError
 
 POLL_EVERY_S = 30.0

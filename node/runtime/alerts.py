@@ -18,7 +18,6 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import proposed_upgrade
 from caretrace.protocol.versions import FORM
-from node.home import Home
 from node.hospital.backup.sets import LastBackupStatus, read_backup_status
 from node.hospital.member.older_clients import COUNTED_DAYS, COUNTED_SINCE, OutdatedClientCounter
 from node.hospital.member.threads import in_thread
@@ -32,6 +31,7 @@ from node.ledger.views.rendering import format_time_ms
 from node.runtime.home_watch import HomeIntegrityWatch
 from node.runtime.scheduled_backups import BackupScheduler
 from node.runtime.wiring import NodeComponents
+from node.settings.home import Home
 
 ALERTS_EVERY_S = 15.0
 BACKUP_DAYS_MAX = 2

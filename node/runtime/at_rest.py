@@ -9,7 +9,6 @@ from pathlib import Path
 import trio
 from typing_extensions import override
 
-from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.login_journal import decrypt_journals, encrypt_journals
 from node.hospital.mail.mailer import MailStore
@@ -20,6 +19,7 @@ from node.hospital.member.workers import Worker
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.store import CustodyStore
+from node.settings.home import Home
 
 PAUSE_S = 0.05
 """The pause between two steps, so that writers and readers can use the file."""

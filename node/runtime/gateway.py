@@ -19,8 +19,6 @@ from starlette.types import ASGIApp
 from caretrace.hosts import is_loopback
 from caretrace.keys.certificates import CertificateError
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import ConfigError, parse_host_port
-from node.gateway_config import GatewayConfig
 from node.hospital.member.threads import shorten_gil_switch_interval
 from node.runtime.logs import set_up_logs
 from node.runtime.systemd import notify_started
@@ -31,6 +29,8 @@ from node.servers.gateway.atna import AtnaSpool, SyslogReceiver
 from node.servers.gateway.consent import ConsentDraftStore
 from node.servers.gateway.reports import send_heartbeats
 from node.servers.gateway.token_socket import TokenSocketClient
+from node.settings.config import ConfigError, parse_host_port
+from node.settings.gateway_config import GatewayConfig
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus

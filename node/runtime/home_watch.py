@@ -17,7 +17,6 @@ from typing import TypeVar
 
 import trio
 
-from node.home import Home
 from node.hospital.access_log.databases import month_file_name
 from node.hospital.access_log.login_journal import is_intact_journal_entry
 from node.hospital.member.threads import in_thread
@@ -32,6 +31,7 @@ from node.hospital.vault.store import ROWS_AT_ONCE
 from node.runtime.file_check_schedule import IntegrityCheckSchedule
 from node.runtime.store_watch import CHECK_EVERY_S, StoreIntegrityWatch
 from node.runtime.wiring import NodeComponents, wall_ms
+from node.settings.home import Home
 
 log = logging.getLogger("caretrace.custody")
 

@@ -18,10 +18,10 @@ from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.genesis import Genesis, load_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.transaction import Transaction
-from node.home import Home
 from node.ledger.contracts.members import genesis_state
 from node.ledger.contracts.protocol import scheduled_upgrade
 from node.ledger.execution.transition import BlockExecution, execute_block, trail_index_entries
+from node.settings.home import Home
 from storage import integrity
 from storage.database import STATE, Database, DatabaseCorruptError, DatabaseError, opened_copy
 from storage.files import (

@@ -15,8 +15,6 @@ from urllib.parse import parse_qsl, urlsplit
 import trio
 from msgspec.structs import replace
 
-from node.config import Config, ConfigError, GatewaySettings
-from node.home import Home
 from node.hospital.sso.openid_client import (
     REDIRECT_PATH,
     SIGNED_OUT,
@@ -47,6 +45,8 @@ from node.hospital.sso.tokens import (
     UserTokenValidator,
     sanitise_claim_text,
 )
+from node.settings.config import Config, ConfigError, GatewaySettings
+from node.settings.home import Home
 
 _PAGE = "see docs/operating/sso.md"
 _USUAL_ROLE_CLAIMS = ("roles", "groups", "role")

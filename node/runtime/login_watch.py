@@ -14,10 +14,10 @@ import trio
 
 from caretrace.keys.certificates import CertificateError, first_end_s, read_certificates
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import BucketSettings, Config
-from node.home import Home
 from node.hospital.sso.schemas import REPORT_EVERY_S, GatewayReport
 from node.ledger.views.rendering import format_time_ms
+from node.settings.config import BucketSettings, Config
+from node.settings.home import Home
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.runtime")

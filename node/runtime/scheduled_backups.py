@@ -13,13 +13,13 @@ from contextlib import suppress
 import msgspec
 import trio
 
-from node.config import Config
-from node.home import Home
 from node.hospital.backup.sets import read_backup_status, write_backup_status
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.rows import RECORD
 from node.hospital.vault.store import CustodyStore
+from node.settings.config import Config
+from node.settings.home import Home
 
 log = logging.getLogger("caretrace.runtime")
 

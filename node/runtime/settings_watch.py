@@ -7,9 +7,9 @@ from contextlib import contextmanager, suppress
 from msgspec.structs import replace
 
 from caretrace.answers.status import Duty
-from node.config import ConfigError
-from node.home import Home, load_config
-from node.running_settings import find_changed_settings, running_settings_file, save_running_settings
+from node.settings.config import ConfigError
+from node.settings.home import Home, load_config
+from node.settings.running import find_changed_settings, running_settings_file, save_running_settings
 
 log = logging.getLogger("caretrace.runtime")
 

@@ -15,8 +15,6 @@ import msgspec
 from caretrace.keys.certificates import CertificateError, read_certificates
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import PrivateFileError, read_private
-from node.config import BucketSettings, Config, ConfigError
-from node.home import Home, load_config
 from node.hospital.member.custodian import Custodian
 from node.hospital.records.ingest.registrations import PENDING_REGISTRATIONS
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
@@ -31,6 +29,8 @@ from node.hospital.vault.store_files import STORE, StorePaths
 from node.hospital.vault.vault import Vault
 from node.runtime.at_rest import decrypt_home, decryption_needs_keys
 from node.runtime.supervision import lock_home
+from node.settings.config import BucketSettings, Config, ConfigError
+from node.settings.home import Home, load_config
 from storage.files import rename_durably, sync_folder
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ import msgspec
 
 from cli.settings_file import SettingPath, with_settings
 from cli.sharing import save_sharing_settings
-from node.config import CONVERTED_MESSAGES
-from node.home import Home
+from node.settings.config import CONVERTED_MESSAGES
+from node.settings.home import Home
 from testnet.cluster import READY_TIMEOUT_S, Cluster, ClusterError, ClusterNode, catch_up, read_metrics
 from testnet.histories.generator import generate_history
 from testnet.histories.model import NATIONAL_AUTHORITY, NATIONAL_SYSTEM, NORTH, SOUTH, ZONE, History, Hospital

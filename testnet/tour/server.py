@@ -25,7 +25,7 @@ from caretrace.keys.keyfile import KeyFileMissingError
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from cli.commands.web import Exchange, LocalWebProxy, WebProxyHandler, build_local_routes
-from node.home import Home
+from node.settings.home import Home
 from testnet.cluster import HOST, ClusterError, ClusterNode, load_cluster
 from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, VISITOR, TourPersona
 from testnet.tour.process import TOUR_PORTS, address_file

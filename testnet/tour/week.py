@@ -16,7 +16,7 @@ from caretrace.client.wallet import Wallet
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.gs1 import check_digit
 from cli.settings_file import SettingPath, with_settings
-from node.home import Home
+from node.settings.home import Home
 from testnet.histories.ccda import summary_document
 from testnet.histories.hl7 import visit_messages
 from testnet.people import PATIENT_MRN, is_registered, mrn_system_of, people_wallet_folder

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from node.home import Home
+from node.settings.home import Home
 from tests.support.running_network import RunningNetwork, until
 from tests.support.smtp_server import SmtpServer
 from tests.support.tls_proxy import make_certificate

@@ -14,7 +14,7 @@ import pytest
 from cli.home import running_pid
 from cli.service import BackgroundProcess
 from cli.settings_file import with_settings
-from node.home import Home
+from node.settings.home import Home
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S
 from tests.support.running_network import RunningNetwork, running_network, until

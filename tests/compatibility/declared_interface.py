@@ -215,13 +215,16 @@ def schema(described: Json, *, is_required: bool) -> Json:
     )
 
 
+def config_module() -> Any:
+    """Return the module that declares the settings. Up to 0.9.0, it is ``node.config``."""
+    return import_module("node.config" if find_spec("node.config") else "node.settings.config")
+
+
 def settings() -> Iterator[tuple[str, Json]]:
     """Yield each setting of config.toml with the environment variable that overrides it; tables as table.setting."""
     import msgspec
 
-    from node.config import Config
-
-    structs = msgspec.json.schema(Config)["$defs"]
+    structs = msgspec.json.schema(config_module().Config)["$defs"]
 
     def fields(struct: str, prefix: str) -> Iterator[tuple[str, Json]]:
         for name, described in structs[struct]["properties"].items():
@@ -239,11 +242,10 @@ def settings() -> Iterator[tuple[str, Json]]:
 
 def overrides(variable: str) -> bool:
     """Tell whether a variable reaches the settings: it changes them, or is refused."""
-    from node.config import ConfigError, parse_config
-
+    config = config_module()
     try:
-        return parse_config(SMALLEST_CONFIG, {variable: "x"}) != parse_config(SMALLEST_CONFIG, {})
-    except ConfigError:
+        return config.parse_config(SMALLEST_CONFIG, {variable: "x"}) != config.parse_config(SMALLEST_CONFIG, {})
+    except config.ConfigError:
         return True
 
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import tomlkit
 
-from node.home import Home
+from node.settings.home import Home
 from testnet.cluster import choose_ports, stop_node
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import connect_adt_feed, send_by_mllp, vote_for_treatment_based_access

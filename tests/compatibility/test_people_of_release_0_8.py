@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 import tomlkit
 
-from node.home import Home
+from node.settings.home import Home
 from testnet.cluster import choose_ports
 from testnet.demo_transfer import send_by_mllp
 from tests.support.past_release import RELEASE_0_8, past_release

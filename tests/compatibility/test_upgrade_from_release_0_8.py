@@ -10,7 +10,7 @@ from itertools import count
 import pytest
 import tomlkit
 
-from node.home import Home
+from node.settings.home import Home
 from testnet.chart_page import ChartPageClient
 from testnet.cluster import await_gateways, choose_ports, gateway_pid, physician_token, start_gateways
 from testnet.demo_runner import DemoRunner

@@ -22,7 +22,7 @@ from pypdf import PdfReader
 
 from caretrace.client.http import Json
 from caretrace.keys.keyfile import load_key_file
-from node.home import Home
+from node.settings.home import Home
 from tests.support.browser import Browser, browsing
 from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
 from tests.support.fixtures.pages_in_a_browser_fixtures import check

@@ -9,7 +9,6 @@ from pyrage import x25519
 from caretrace.keys.encryption import BlobSealer, new_data_key
 from caretrace.keys.keyfile import load_key_file
 from cli.home import NewHomeSettings, create_home
-from node.home import Home, load_config
 from node.hospital.backup.backups import (
     CreatedBackup,
     RestoredHome,
@@ -22,6 +21,7 @@ from node.hospital.backup.sets import BackupFolder
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.vault import Vault
+from node.settings.home import Home, load_config
 from tests.support.store_damage import store_in
 
 NOW = datetime(2026, 11, 3, 2, 0, tzinfo=UTC)

@@ -5,7 +5,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from node.config import parse_multiaddr
+from node.settings.config import parse_multiaddr
 
 _PIECE_BYTES = 64 * 1024
 # Only among much data: ciphertext on its way, no vote.

@@ -8,7 +8,7 @@ from functools import partial
 
 import trio
 
-from node.config import parse_multiaddr
+from node.settings.config import parse_multiaddr
 
 _PACKET_BYTES = 1460
 _PIECE_BYTES = 64 * 1024

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, NodeClient
-from node.config import format_multiaddr
-from node.home import Home
+from node.settings.config import format_multiaddr
+from node.settings.home import Home
 from testnet.cluster import ClusterNode
 from tests.support.running_network import RunningNetwork, base_port, installed_program, until
 

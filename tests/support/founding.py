@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from node.config import format_multiaddr
+from node.settings.config import format_multiaddr
 from testnet.cluster import Cluster, ClusterNode
 from tests.support.running_network import RunningNetwork, base_port
 

@@ -5,9 +5,9 @@ from contextlib import asynccontextmanager
 
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import decrypt_stream
-from node.config import CONVERTED_MESSAGES, EhrSettings
 from node.formats.conversion.settings import ConversionSettings
 from node.hospital.records.conversion.converter import ConversionWorker
+from node.settings.config import CONVERTED_MESSAGES, EhrSettings
 from testnet.histories.ccda import summary_document
 from testnet.histories.fhir import transaction_bundle, visit_updates
 from testnet.histories.hl7 import adt_messages, visit_messages, without_offsets

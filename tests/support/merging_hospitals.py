@@ -8,7 +8,6 @@ from pyrage import x25519
 from caretrace.keys.keyfile import create_key_file, load_key_file
 from caretrace.protocol.versions import RELEASED
 from cli.home import NewHomeSettings, create_home
-from node.home import Home, load_config
 from node.hospital.backup.backups import AdoptedPredecessorBackup, adopt_predecessor_backup, create_backup
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.people.demographics_store import DemographicsStore
@@ -17,6 +16,7 @@ from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner
 from node.hospital.vault.table_rules import Components
 from node.hospital.vault.vault import Vault
 from node.runtime.adoptions import PredecessorBackupImporter, Successor
+from node.settings.home import Home, load_config
 from tests.support.backup_home import NOW, ignored
 from tests.support.governance_ledger import merge
 from tests.support.hospitals import BEN, CONTENT, Hospitals, blob_of, erasing, read

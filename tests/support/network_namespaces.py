@@ -14,8 +14,8 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import Parameters
 from cli.founding.draft import draft_genesis, sign_draft
 from cli.home import NewHomeSettings, create_home
-from node.config import format_multiaddr
-from node.home import Home
+from node.settings.config import format_multiaddr
+from node.settings.home import Home
 from testnet.cluster import Cluster, ClusterNode
 from tests.support.running_network import RunningNetwork, installed_program, remove, until
 

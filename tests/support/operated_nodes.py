@@ -23,10 +23,10 @@ from caretrace.protocol.genesis import founding_preimage, render_file
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.versions import FIRST_PROGRAMS, NEWEST, RELEASED
 from cli.main import caretrace
-from node.home import Home, load_config
 from node.ledger.contracts.protocol import version_in_force
 from node.runtime.ledger import verify_open_ledger
 from node.servers.api.app import create_app
+from node.settings.home import Home, load_config
 from tests.support.api_server import served, services_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.program import PATIENCE_S

@@ -13,13 +13,13 @@ import trio
 from joserfc import jwt
 from joserfc.jwk import RSAKey
 
-from node.config import Config, GatewaySettings, ServiceClientSettings
-from node.home import Home
 from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import TOKEN
 from node.metrics import Metrics
 from node.servers.api.app import create_app
 from node.servers.token_socket.routes import create_token_socket_app
+from node.settings.config import Config, GatewaySettings, ServiceClientSettings
+from node.settings.home import Home
 from testnet.openid_provider import ROLES, OpenIdProvider
 from tests.support.api_server import asking, served
 

@@ -12,9 +12,9 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.members import ProposeAnyChange, SetTreatmentGround, VoteOn
 from caretrace.protocol.transaction import derived_id
-from node.config import Config, EhrSettings
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.records.ingest.uploads import RecordMetadata
+from node.settings.config import Config, EhrSettings
 from testnet.openid_provider import OpenIdProvider
 from tests.support import signing_clients
 from tests.support.api_server import operating, services_of

@@ -12,9 +12,9 @@ import pytest
 
 import testnet.cluster
 from consensus.replica import LOG_LOST
-from node.home import Home
 from node.hospital.vault.mounts import MountGuard
 from node.runtime.supervision import lock_home
+from node.settings.home import Home
 from testnet.cluster import (
     Cluster,
     ClusterError,
@@ -91,7 +91,7 @@ def test_a_node_that_runs_is_not_started_again(tmp_path: Path) -> None:
 HOLDER = """
 import signal, sys, time
 from pathlib import Path
-from node.home import Home
+from node.settings.home import Home
 from node.runtime.supervision import lock_home
 if sys.argv[2] == "stubborn":
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -218,7 +218,7 @@ def test_a_node_is_known_and_can_be_stopped_from_the_moment_it_is_started(tmp_pa
 STARTED_FOR = """
 import signal, sys
 from pathlib import Path
-from node.home import Home
+from node.settings.home import Home
 from node.runtime.supervision import lock_home
 with lock_home(Home(Path(sys.argv[1]))):
     print("held", flush=True)

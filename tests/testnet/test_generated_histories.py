@@ -5,7 +5,7 @@ from datetime import date
 import pytest
 
 from node.formats.fhir.patient_matching import demographics_of
-from node.home import Home, load_config
+from node.settings.home import Home, load_config
 from testnet.commands import create_network
 from testnet.histories.fhir import patient_resource, visit_updates
 from testnet.histories.generator import generate_history, generate_person

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.errors import CareTraceError
-from node.config import format_multiaddr, parse_multiaddr
+from node.settings.config import format_multiaddr, parse_multiaddr
 from testnet.cluster import Cluster, ClusterNode
 from testnet.relay import (
     FaultInjectingRelay,

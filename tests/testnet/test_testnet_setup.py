@@ -12,7 +12,7 @@ from click.testing import CliRunner, Result
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import load_file
 from cli.main import caretrace
-from node.home import Home, load_config
+from node.settings.home import Home, load_config
 from testnet.cluster import Cluster, load_cluster
 from testnet.commands import _refuse_changes, create_network
 from testnet.relay import start_relay, stop_relay

@@ -32,7 +32,6 @@ from cli.options import with_read_only_session
 from cli.progress import Progress
 from cli.session import home_of_node, load_config_file_or_running
 from cli.summary import StatusMark, format_count
-from node.config import Config, LogSourceSettings
 from node.hospital.access_log.days import hospital_time_zone_name, time_zone_by_name
 from node.hospital.access_log.entries import Access, ImportedFile
 from node.hospital.access_log.formats import NOT_UTF8, AuditFileReader
@@ -49,6 +48,7 @@ from node.hospital.access_log.ingest import (
     merge_ingest_report,
     sanitise_text,
 )
+from node.settings.config import Config, LogSourceSettings
 
 # --- Logs of accesses -------------------------------------------------------------------------------------------------
 

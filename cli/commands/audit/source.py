@@ -21,12 +21,12 @@ from cli.import_files import files_in, parse_column_options, read_file_or_sheets
 from cli.options import with_read_only_session
 from cli.session import home_of_node
 from cli.summary import format_count
-from node.config import LogColumn, LogSourceSettings, parse_config
-from node.home import load_config
 from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.access_log.entries import Access
 from node.hospital.access_log.formats import LOG_TITLES, AuditFileReader, read_table_fields
 from node.hospital.access_log.ingest import AuditEventIngester, Report, TableHeaderError, UnreadableInputError
+from node.settings.config import LogColumn, LogSourceSettings, parse_config
+from node.settings.home import load_config
 
 _EVENTS_TRIED = 2000
 _LINES_SHOWN = 5

@@ -41,8 +41,8 @@ from cli.options import FILE, normalise_id_or_member_name, with_signing_session
 from cli.service import find_stored_passphrase
 from cli.session import home_of_node
 from cli.summary import Summary
-from node.home import load_config
 from node.proxy import configured_proxy
+from node.settings.home import load_config
 
 
 @click.command(

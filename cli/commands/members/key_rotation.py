@@ -49,7 +49,7 @@ from cli.passphrases import CliPassphraseSource
 from cli.preflight import find_rekey_risks, force_option, is_node_answering, warn_or_refuse_on_risks
 from cli.service import find_stored_passphrase
 from cli.session import home_of_node
-from node.home import Home, load_config
+from node.settings.home import Home, load_config
 
 # This needs only the member's own officers. After an interruption, either the old keys or the new ones are in use, and
 # the same command finishes the change. The new keys are on disk before the ledger learns of them, and replace the old

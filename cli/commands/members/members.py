@@ -28,8 +28,8 @@ from cli.preflight import find_address_change_risks, force_option, warn_or_refus
 from cli.session import home_of_node
 from cli.settings_file import with_settings
 from cli.summary import Summary, format_count
-from node.config import Config, format_multiaddr, parse_config, parse_multiaddr
-from node.home import load_config
+from node.settings.config import Config, format_multiaddr, parse_config, parse_multiaddr
+from node.settings.home import load_config
 
 _POLL_INTERVAL_S = 0.1
 _REMOVED = "removed: its keys are no longer valid, and the records that it holds cannot be served"

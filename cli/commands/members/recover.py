@@ -65,7 +65,7 @@ from cli.passphrases import CliPassphraseSource
 from cli.session import resolve_home
 from cli.status_phrases import StatusPhrase
 from cli.summary import format_count
-from node.home import Home
+from node.settings.home import Home
 
 # --- The file ---------------------------------------------------------------------------------------------------------
 

@@ -27,7 +27,7 @@ from cli.sharing import (
 )
 from cli.summary import StatusMark, Summary, format_list
 from cli.voting import approve_if_needed
-from node.home import load_config
+from node.settings.home import load_config
 
 
 @click.command(

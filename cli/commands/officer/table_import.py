@@ -30,7 +30,6 @@ from cli.options import with_read_only_session
 from cli.progress import Progress
 from cli.session import home_of_node, load_config_file_or_running
 from cli.summary import StatusMark, format_count
-from node.config import Config, LogSourceSettings
 from node.hospital.access_log.anomaly_rules import Employee, ListedPatient, normalise_user_id
 from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.access_log.formats import KINDS, AuditFileReader, TableFormat, TableRow, read_table_fields
@@ -39,6 +38,7 @@ from node.hospital.access_log.ingest import (
     TableHeaderError,
     UnreadableInputError,
 )
+from node.settings.config import Config, LogSourceSettings
 
 _ROWS_MAX = 2_000_000
 _BATCH_BYTES = 900_000

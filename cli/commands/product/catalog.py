@@ -21,7 +21,6 @@ from cli.import_files import TableInput, files_in, parse_column_options, read_fi
 from cli.layout import format_fields, format_table
 from cli.options import with_read_only_session
 from cli.summary import format_count
-from node.config import LogSourceSettings
 from node.hospital.access_log.formats import AuditFileReader, read_table_fields
 from node.hospital.access_log.ingest import (
     InvalidAuditEventError,
@@ -29,6 +28,7 @@ from node.hospital.access_log.ingest import (
     UnreadableInputError,
     sanitise_text,
 )
+from node.settings.config import LogSourceSettings
 
 PRODUCTS_MAX = 200_000
 _REFUSALS_SHOWN_MAX = 20

@@ -2,7 +2,7 @@
 
 import os
 
-from node.home import Home
+from node.settings.home import Home
 
 
 def find_service_owner(home: Home) -> tuple[int, int] | None:

@@ -37,7 +37,7 @@ from cli.preflight import (
     warn_or_refuse_on_risks,
 )
 from cli.running import last_node_failure
-from node.home import Home, load_config
+from node.settings.home import Home, load_config
 
 REACH_S = 120.0
 """How long the node may reach too few members, or make no progress."""

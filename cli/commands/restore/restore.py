@@ -21,11 +21,11 @@ from cli.preflight import force_option
 from cli.progress import Progress
 from cli.service import find_stored_passphrase
 from cli.session import resolve_home
-from node.home import Home, load_config
 from node.hospital.backup.backups import RestoredHome, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
 from node.hospital.backup.encryption import load_backup_key
 from node.hospital.backup.sets import BackupFolder, backup_set_start_time, restore_marker_file
+from node.settings.home import Home, load_config
 
 
 @click.command(

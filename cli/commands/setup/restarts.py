@@ -8,8 +8,8 @@ from cli.commands.setup.wizard import SetupWizard
 from cli.home import running_pid
 from cli.service import is_in_container
 from cli.session import find_running_settings
-from node.config import ConfigError, parse_config
-from node.running_settings import find_changed_settings
+from node.settings.config import ConfigError, parse_config
+from node.settings.running import find_changed_settings
 
 _SHARED_TABLES = {"gateway", "log_sources"}
 """The gateway gets these from the node."""

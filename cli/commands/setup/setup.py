@@ -36,8 +36,8 @@ from cli.preflight import Risk, Severity, find_stop_risks, force_option, warn_or
 from cli.prompts import print_status
 from cli.service import BackgroundProcess, home_and_service, is_in_container
 from cli.summary import StatusMark, Summary
-from node.config import ConfigError, parse_host_port
 from node.hospital.backup.sets import BackupError
+from node.settings.config import ConfigError, parse_host_port
 
 _PARTS = {
     "address": configure_gateway_address,

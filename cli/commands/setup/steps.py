@@ -24,9 +24,9 @@ from cli.commands.source import check_ehr_searches, ensure_ehr_client_keys
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_yes_or_no, print_status
 from cli.settings_file import write_if_changed
-from node.config import CONVERTED_MESSAGES, GatewaySettings, parse_host_port, without_default_port
-from node.gateway_config import BEHIND_PROXY
-from node.home import Home
+from node.settings.config import CONVERTED_MESSAGES, GatewaySettings, parse_host_port, without_default_port
+from node.settings.gateway_config import BEHIND_PROXY
+from node.settings.home import Home
 
 _PROVIDERS = {"//login.microsoftonline.com/": "entra", "/adfs": "adfs", "/realms/": "keycloak"}
 _DISCOVERY = "/.well-known/openid-configuration"

@@ -13,8 +13,8 @@ from cli.local_gateway import LocalGateway
 from cli.prompts import print_status, prompt_user
 from cli.service import SystemdService
 from cli.settings_file import SettingPath, with_settings, write_if_changed
-from node.config import ENVIRONMENT_PREFIX, Config, parse_config
-from node.home import Home, load_config
+from node.settings.config import ENVIRONMENT_PREFIX, Config, parse_config
+from node.settings.home import Home, load_config
 
 NONE = "none"
 

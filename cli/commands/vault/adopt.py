@@ -14,14 +14,14 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
 from cli.session import resolve_home
-from node.config import Config
-from node.home import Home, load_config
 from node.hospital.backup.backups import adopt_predecessor_backup as adopt_set
 from node.hospital.backup.encryption import load_backup_key
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.mounts import mount_guards
 from node.hospital.vault.vault import Vault
+from node.settings.config import Config
+from node.settings.home import Home, load_config
 
 
 @click.command(

@@ -26,7 +26,7 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option, with_read
 from cli.passphrases import CliPassphraseSource
 from cli.session import resolve_home
 from cli.summary import StatusMark, format_count
-from node.home import Home
+from node.settings.home import Home
 
 SEND_AGAIN = (
     "Have each lost record sent again, unchanged and the way it first came. "

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from node.config import EhrSettings
+from node.settings.config import EhrSettings
 
 
 class ConversionSettings:

@@ -7,7 +7,6 @@ from xml.etree.ElementTree import Element
 
 import msgspec
 
-from node.config import LogSourceSettings
 from node.hospital.access_log.entries import PROGRAM
 from node.hospital.access_log.ingest import (
     ABOUT_NOBODY,
@@ -20,6 +19,7 @@ from node.hospital.access_log.ingest import (
     parse_event_time,
     parse_patient_id,
 )
+from node.settings.config import LogSourceSettings
 
 # --- Codes that both formats share ------------------------------------------------------------------------------------
 

@@ -18,9 +18,9 @@ from nacl.utils import random
 
 from caretrace.keys.encryption import open_at_rest, seal_at_rest
 from node.formats.fhir.mrn import Mrn
-from node.home import ACCESS_LOG_FILE
 from node.hospital.access_log.cipher import LogCipher, Stored
 from node.hospital.member.custodian import Custodian
+from node.settings.home import ACCESS_LOG_FILE
 from storage.sqlite import FileSchema, compact
 
 LINES_AT_ONCE = 5000

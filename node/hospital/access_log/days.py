@@ -6,7 +6,7 @@ from functools import lru_cache
 from itertools import pairwise
 from zoneinfo import ZoneInfo
 
-from node.config import LogSourceSettings
+from node.settings.config import LogSourceSettings
 
 _QUARTER_MS = 15 * 60_000
 """The offsets of all zones are multiples of this."""

@@ -19,7 +19,6 @@ from xml.parsers import expat
 
 import msgspec
 
-from node.config import LogSourceSettings
 from node.formats.fhir.patient_matching import Demographics, parse_birth_dates
 from node.hospital.access_log.anomaly_rules import Employee, Encounter, ListedPatient, split_name
 from node.hospital.access_log.audit_events import read_audit_event, read_audit_message
@@ -36,6 +35,7 @@ from node.hospital.access_log.ingest import (
     parse_patient_id,
     sanitise_text,
 )
+from node.settings.config import LogSourceSettings
 
 # --- Recognising the format -------------------------------------------------------------------------------------------
 

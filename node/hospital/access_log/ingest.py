@@ -16,9 +16,9 @@ from zoneinfo import ZoneInfo, available_timezones
 import msgspec
 
 from caretrace.keys.did import is_did
-from node.config import LogSourceSettings
 from node.formats.fhir.mrn import Mrn
 from node.hospital.access_log.entries import AHEAD_MAX_MS, LIST, Access, Gap, ImportedFile, Line
+from node.settings.config import LogSourceSettings
 
 # --- Events, in the form that all readers give them -------------------------------------------------------------------
 

@@ -14,8 +14,6 @@ import msgspec
 from pyrage import x25519
 
 from caretrace.keys.keyfile import KeyFile
-from node.config import Config, ConfigError, parse_config
-from node.home import ACCESS_LOG_FILE, CONFIG_BYTES_MAX, Home, load_config
 from node.hospital.backup.encryption import decrypting_reader
 from node.hospital.backup.packing import add_tar_entry, extract_private_file
 from node.hospital.backup.sets import (
@@ -31,7 +29,9 @@ from node.hospital.backup.shared_files import MONTH_NAME, IncrementalChunkWriter
 from node.hospital.backup.snapshots import SCRATCH, UNREADABLE, DamagedFileError, is_read_only, open_checked_copy
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.mounts import ROW_KEYS, UNPACKED_KEYS
-from node.running_settings import load_running_settings
+from node.settings.config import Config, ConfigError, parse_config
+from node.settings.home import ACCESS_LOG_FILE, CONFIG_BYTES_MAX, Home, load_config
+from node.settings.running import load_running_settings
 
 Progress = Callable[[int, int], None]
 """Gets how many things are done, and how many there are."""

@@ -26,8 +26,6 @@ from caretrace.keys.encryption import BlobError, CommitmentMismatchError, decryp
 from caretrace.keys.keyfile import create_key_file, load_key_file, public_key
 from caretrace.keys.private_file import private_writer, write_private
 from caretrace.protocol.ids import IdKind
-from node.config import BucketSettings, Config, parse_config
-from node.home import Home
 from node.hospital.backup.archive import (
     OpenKeys,
     PathOf,
@@ -93,6 +91,8 @@ from node.hospital.vault.store_files import (
 from node.hospital.vault.tombstones import FILE as TOMBSTONES
 from node.hospital.vault.tombstones import TombstoneFile
 from node.hospital.vault.vault import Vault, size_without_checksums
+from node.settings.config import BucketSettings, Config, parse_config
+from node.settings.home import Home
 from storage.files import make_folder, mark_votes_lost, rename_durably
 from storage.sqlite import find_corruption
 

@@ -28,10 +28,10 @@ import msgspec
 
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.codec import MemberName
-from node.home import ACCESS_LOG_FILE, Home
 from node.hospital.vault.folder import BLOB_NAME, PrivateFolder
 from node.hospital.vault.rows import SEGMENTS
 from node.hospital.vault.vault import Vault
+from node.settings.home import ACCESS_LOG_FILE, Home
 from storage.files import make_folder
 
 T = TypeVar("T")

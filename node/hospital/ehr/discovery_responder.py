@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
-from node.config import Config
 from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import Demographics, sanitise_text
 from node.hospital.ehr.fhir.directory import EhrPatientDirectory
@@ -42,6 +41,7 @@ from node.hospital.people.search_log import SearchLogEntry
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.treatment import treats_patients
+from node.settings.config import Config
 
 PEOPLE_PER_DAY = 20_000
 """How many different people one hospital may ask for in a day."""

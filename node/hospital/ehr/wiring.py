@@ -4,8 +4,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
-from node.config import Config
-from node.home import Home
 from node.hospital.ehr.discovery_responder import DiscoveryResponder
 from node.hospital.ehr.fhir.chart_locks import ChartLocks
 from node.hospital.ehr.fhir.client import EhrClient, sleep_blocking
@@ -61,6 +59,8 @@ from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.release.chart_holds import ChartHolds
+from node.settings.config import Config
+from node.settings.home import Home
 
 LATE_S = 900.0
 INBOX_NEARLY_FULL = 0.8

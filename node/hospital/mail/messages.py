@@ -21,8 +21,8 @@ from typing import Literal, NamedTuple, get_args
 from caretrace.keys.certificates import CertificateError, read_certificates
 from caretrace.keys.private_file import PrivateFileError, read_private
 from caretrace.operations.mail import Language
-from node.config import MailSettings, parse_host_port
-from node.home import Home
+from node.settings.config import MailSettings, parse_host_port
+from node.settings.home import Home
 
 # --- The texts --------------------------------------------------------------------------------------------------------
 # None says what was read, why, or at which hospital.

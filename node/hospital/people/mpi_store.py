@@ -9,7 +9,6 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from node.config import Config
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id
 from node.formats.fhir.patient_matching import (
@@ -45,6 +44,7 @@ from node.hospital.people.mrn_states import MRN_STATES, MRNS_WITH_TASKS
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.signers import is_unclaimed_patient
+from node.settings.config import Config
 
 MRN_TYPE = {"coding": [{"code": "MR"}]}
 """The type of an Identifier that is some hospital's MRN."""

@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from threading import Lock
 from typing import Any, NamedTuple
 
-from node.config import ProtectionPolicy
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id, normalise_mrn
 from node.formats.fhir.patient_matching import patient_security_labels
 from node.hospital.member.threads import in_thread
@@ -16,6 +15,7 @@ from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import Import, Keep, Key, Merger, Stage
 from node.hospital.vault.tables import Table
 from node.ledger.views.access import PractitionerChartRights
+from node.settings.config import ProtectionPolicy
 
 PROTECTED = "patient.protected"
 FORGOTTEN = "patient.forgotten"

@@ -13,7 +13,6 @@ from urllib.parse import quote, urlencode
 import msgspec
 import trio
 
-from node.config import is_https_or_loopback
 from node.hospital.sso.provider import (
     LoginCredential,
     ProviderError,
@@ -23,6 +22,7 @@ from node.hospital.sso.provider import (
 )
 from node.hospital.sso.schemas import PagesSettings
 from node.hospital.sso.tokens import LEEWAY_S, Claims, TokenError, audience_matches, decode_claims, parse_unverified_jwt
+from node.settings.config import is_https_or_loopback
 
 log = logging.getLogger("caretrace.gateway")
 

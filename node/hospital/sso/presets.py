@@ -7,9 +7,9 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from node.config import GatewaySettings
 from node.hospital.sso.schemas import PagesSettings, is_smart_scope
 from node.hospital.sso.tokens import PAGES_SCOPES, UserTokenRules
+from node.settings.config import GatewaySettings
 
 _ENTRA_ISSUER = re.compile(r"https://login\.microsoftonline\.com/([0-9a-f-]{36})/v2\.0")
 

@@ -18,8 +18,6 @@ from urllib3 import BaseHTTPResponse
 
 from caretrace.keys.certificates import CertificateError, read_certificates
 from node import http_client
-from node.config import GatewaySettings, is_https_or_loopback
-from node.home import Home
 from node.hospital.sso.tokens import (
     BY_PERSON,
     TokenError,
@@ -30,6 +28,8 @@ from node.hospital.sso.tokens import (
     parse_jwks,
     sanitise_claim_text,
 )
+from node.settings.config import GatewaySettings, is_https_or_loopback
+from node.settings.home import Home
 
 log = logging.getLogger("caretrace.logins")
 

@@ -15,8 +15,6 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from joserfc.errors import JoseError
 from joserfc.jwk import ECKey, KeySet, OKPKey, RSAKey
 
-from node.config import ConfigError, ServiceClientSettings
-from node.home import Home
 from node.hospital.sso.provider import LoginCredential, ProviderMetadataCache
 from node.hospital.sso.schemas import NAMED_SCOPES, IssuedToken, is_smart_scope, scope_permits_interaction
 from node.hospital.sso.tokens import (
@@ -30,6 +28,8 @@ from node.hospital.sso.tokens import (
     parse_unverified_jwt,
     verify_signature,
 )
+from node.settings.config import ConfigError, ServiceClientSettings
+from node.settings.home import Home
 
 TOKEN_S = 300
 ASSERTION_S_MAX = 300

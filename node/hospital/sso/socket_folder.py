@@ -3,7 +3,7 @@
 import shlex
 from pathlib import Path
 
-from node.home import Home
+from node.settings.home import Home
 
 
 def diagnose_missing_socket_folder(home: Home, socket: Path) -> tuple[str, str] | None:

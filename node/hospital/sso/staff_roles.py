@@ -14,7 +14,6 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import ReviewCase, Vouch
 from caretrace.protocol.people import AppointGuardian
 from caretrace.protocol.transaction import Transaction, decode_transaction, encode_envelope
-from node.config import GatewaySettings
 from node.hospital.access_log.login_journal import StaffSigningEntry, staff_signing_entries_since
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
@@ -39,6 +38,7 @@ from node.hospital.sso.users import (
 from node.ledger.contracts.emergency import CASES
 from node.ledger.contracts.protocol import version_in_force
 from node.metrics import Metrics
+from node.settings.config import GatewaySettings
 
 log = logging.getLogger("caretrace.logins")
 

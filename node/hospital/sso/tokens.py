@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.protocol.codes import PURPOSES
-from node.config import without_default_port
+from node.settings.config import without_default_port
 
 T = TypeVar("T")
 

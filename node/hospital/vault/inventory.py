@@ -21,10 +21,10 @@ from caretrace.keys.private_file import write_private
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.genesis import GenesisError, load_file
 from caretrace.protocol.ids import IdKind
-from node.config import Config
-from node.home import Home
 from node.hospital.vault.folder import PART
 from node.hospital.vault.mounts import mount_guards
+from node.settings.config import Config
+from node.settings.home import Home
 from storage.sqlite import find_corruption, query_integer, read_application_id
 
 log = logging.getLogger("caretrace.custody")

@@ -16,10 +16,10 @@ from pathlib import Path
 from typing_extensions import override
 
 from caretrace.keys.private_file import write_private
-from node.config import Config
-from node.home import Home
 from node.hospital.vault.errors import DiskMissingError
 from node.hospital.vault.folder import AtomicFileWriter, PrivateFolder
+from node.settings.config import Config
+from node.settings.home import Home
 from storage.files import make_folder
 
 log = logging.getLogger("caretrace.custody")

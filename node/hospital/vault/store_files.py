@@ -9,8 +9,6 @@ from pathlib import Path
 from typing import Any, Self
 
 from caretrace.keys.private_file import write_private
-from node.config import Config
-from node.home import Home
 from node.hospital.vault.errors import (
     DatabaseDamagedError,
     RowDamagedError,
@@ -35,6 +33,8 @@ from node.hospital.vault.rows import (
     lookup_tag_range,
     new_key_file_header,
 )
+from node.settings.config import Config
+from node.settings.home import Home
 from storage.files import make_folder, sync_folder
 from storage.sqlite import is_corruption_error
 

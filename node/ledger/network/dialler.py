@@ -3,7 +3,6 @@
 import trio
 from libp2p.io.exceptions import ConnectionClosedError
 
-from node.config import format_multiaddr
 from node.ledger.network.peers import NetworkLimits
 from node.ledger.network.tcp import (
     AddressError,
@@ -15,6 +14,7 @@ from node.ledger.network.tcp import (
     resolve_multiaddr,
 )
 from node.proxy import ConnectTunnel, Proxy, ProxyError, ProxyLoginError
+from node.settings.config import format_multiaddr
 
 # Simultaneous DNS lookups: while no DNS server answers, each one blocks a thread for up to half a minute.
 _LOOKUPS_MAX = 16

@@ -33,7 +33,6 @@ from caretrace.keys.encryption import SealError, open_at_rest
 from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
-from node.config import LogSourceSettings
 from node.formats.analysis.identity_keys import EVERYWHERE, DeduplicationKeys, ResourceOrigin
 from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.access_log.entries import (
@@ -127,6 +126,7 @@ from node.servers.api.routes import (
     route,
 )
 from node.servers.api.trail import ActorNameCache, RequestedPeriod, add_actor_names, yield_periodically
+from node.settings.config import LogSourceSettings
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.own_log")

@@ -21,7 +21,6 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from typing_extensions import override
 
 from caretrace.protocol.versions import PROTOCOL_HEADER
-from node.config import without_default_port
 from node.hospital.sso.openid_client import (
     NOT_REUSABLE,
     REDIRECT_PATH,
@@ -47,6 +46,7 @@ from node.servers.api.routes import OFFICE_HEADER, DisclosureLevel, Route, Route
 from node.servers.api.security_log import SecurityLog
 from node.servers.api.web_pages import FOLDER, HEADERS, WebPagesMiddleware
 from node.servers.gateway.token_socket import NodeResponse, TokenSocketClient, decode_response, response_to_problem
+from node.settings.config import without_default_port
 
 log = logging.getLogger("caretrace.gateway")
 

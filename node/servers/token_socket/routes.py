@@ -18,8 +18,6 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did
-from node.config import Config, GatewaySettings
-from node.home import Home
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.services import NodeServices
@@ -135,6 +133,8 @@ from node.servers.api.routes import (
 from node.servers.api.security_log import SecurityLog
 from node.servers.api.server import RequestLimitMiddleware
 from node.servers.token_socket.authentication import TokenAuthenticator
+from node.settings.config import Config, GatewaySettings
+from node.settings.home import Home
 from storage.database import DatabaseCorruptError
 
 # --- The routes that only this socket has, and error responses --------------------------------------------------------

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from caretrace.keys.did import parse_did
 from cli.commands import doctor
 from cli.commands.doctor import check_log_source_states
-from node.config import parse_config
 from node.hospital.access_log.entries import SourceState
+from node.settings.config import parse_config
 from tests.support.ehr_events import MRN, audit_event
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import answer_of, caretrace

@@ -11,11 +11,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.server_certificate import ServerCertificate
 from caretrace.protocol.versions import FOUNDING
-from node.config import parse_config
-from node.home import Home
 from node.hospital.access_log.formats import KINDS, read_table_fields
 from node.hospital.sso.provider import ProviderError, send_provider_request
 from node.runtime.login_checks import check_gateway_authentication
+from node.settings.config import parse_config
+from node.settings.home import Home
 from testnet.openid_provider import OpenIdProvider
 from tests.support.operated_nodes import operated
 from tests.support.terminal import on_screen

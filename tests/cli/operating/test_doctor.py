@@ -18,11 +18,11 @@ from caretrace.protocol.members import Upgrade
 from caretrace.protocol.product_state import COMPANY_PREFIXES, CompanyPrefix
 from caretrace.protocol.versions import RELEASED
 from consensus.replica import LOG_LOST
-from node.home import Home, load_config
 from node.hospital.backup.sets import read_backup_status
 from node.hospital.vault.mounts import MARKER, mount_guards
 from node.ledger.contracts.entries import PROPOSAL_LIST, PROPOSALS, ProposalEntry, ProposalIndex
 from node.runtime.ledger import LEDGER_FOLDER, open_ledger
+from node.settings.home import Home, load_config
 from testnet.openid_provider import OpenIdProvider
 from tests.support.full_disk import refusing_writes
 from tests.support.object_store import CREDENTIALS

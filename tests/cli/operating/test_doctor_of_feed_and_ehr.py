@@ -6,8 +6,8 @@ import pytest
 
 from caretrace.answers.source import SourceStatus
 from cli.diagnostics.purpose import check_ehr_types, check_feed
-from node.config import Config
 from node.servers.api.ehr import EhrRoutes
+from node.settings.config import Config
 from node.summary_definition import CHART_TYPES
 from tests.support.ehr_network import ehr_town
 from tests.support.mock_ehr import outcome

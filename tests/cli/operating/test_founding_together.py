@@ -25,8 +25,8 @@ from cli.founding.invitation import Invitation, read_invitation
 from cli.founding.new_member import JoiningMember, NewHospitalOptions, prepare_member_home
 from cli.founding.spoken_words import WORDS, authentication_words, commit_to_nonce
 from cli.home import MemberCard
-from node.config import parse_multiaddr
-from node.home import load_config
+from node.settings.config import parse_multiaddr
+from node.settings.home import load_config
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, until
 

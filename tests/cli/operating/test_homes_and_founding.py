@@ -9,7 +9,7 @@ from caretrace.protocol.genesis import load_file
 from caretrace.protocol.versions import FOUNDING
 from cli.founding.invitation import Invitation
 from cli.home import load_card, save_settings
-from node.home import Home, load_config
+from node.settings.home import Home, load_config
 from tests.support.fixtures.homes_and_founding_fixtures import NAMES, founded, init
 from tests.support.full_disk import files_no_larger_than
 from tests.support.program import answer_of, caretrace

@@ -5,7 +5,7 @@ import pytest
 
 from caretrace.keys.keyfile import create_key_file
 from caretrace.protocol.invite import load_invite
-from node.home import Home
+from node.settings.home import Home
 from tests.support.live_node import sealing_secret
 from tests.support.operated_nodes import Operated
 from tests.support.program import answer_of, caretrace

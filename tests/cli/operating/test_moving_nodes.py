@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from cli.settings_file import with_settings
-from node.home import Home, load_config
+from node.settings.home import Home, load_config
 from tests.support.program import answer_of, caretrace
 
 

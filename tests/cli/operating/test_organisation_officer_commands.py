@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from caretrace.keys.keyfile import create_key_file, load_key_file
-from node.home import Home
 from node.ledger.contracts.members import OBJECTION_MS
+from node.settings.home import Home
 from tests.support.documented_commands import commands_of
 from tests.support.governance_ledger import organisation
 from tests.support.live_node import sealing_secret

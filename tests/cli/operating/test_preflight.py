@@ -18,7 +18,7 @@ from cli.home import chown_new_files_to_owner
 from cli.preflight import Risk, Severity, find_quorum_risks, find_rekey_risks, warn_or_refuse_on_risks
 from cli.service import find_stored_passphrase
 from cli.status_phrases import StatusPhrase
-from node.home import Home
+from node.settings.home import Home
 from tests.support.service_user_homes import SERVICE, not_of_service, only_for_root
 from tests.support.source_tree import ROOT
 from tests.support.statuses import status_with

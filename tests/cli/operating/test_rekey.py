@@ -8,8 +8,8 @@ import cli.commands.members.key_rotation
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import create_key_file, load_key_file
 from caretrace.protocol.members import KeysReplaced
-from node.home import Home
 from node.ledger.contracts.entries import MEMBERS, MemberEntry
+from node.settings.home import Home
 from tests.support.governance_ledger import organisation
 from tests.support.live_node import sealing_secret
 from tests.support.lying_node import lying_node, where

@@ -14,10 +14,10 @@ from cli.commands.setup.restarts import find_restarts
 from cli.commands.setup.wizard import SetupWizard
 from cli.local_gateway import LocalGateway
 from cli.preflight import Risk, Severity
-from node.home import Home
 from node.hospital.backup.encryption import create_backup_key
 from node.runtime.settings_watch import ActiveSettings
 from node.runtime.supervision import lock_home
+from node.settings.home import Home
 from tests.support.mock_systemd import install_systemd
 from tests.support.program import answer_of, caretrace
 from tests.support.service_user_homes import only_for_root

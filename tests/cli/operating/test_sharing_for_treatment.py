@@ -5,9 +5,9 @@ import pytest
 from caretrace.keys.keyfile import create_key_file
 from cli import voting
 from cli.commands import doctor
-from node.home import Home, load_config
 from node.hospital.backup.sets import write_backup_status
 from node.ledger.contracts.treatment import TREATMENT_GROUND
+from node.settings.home import Home, load_config
 from tests.support.fixtures.members_commands_fixtures import card_file
 from tests.support.governance_ledger import organisation
 from tests.support.operated_nodes import operated

@@ -9,8 +9,8 @@ from tempfile import mkdtemp
 import pytest
 
 from caretrace.keys.did import encode_did
-from node.home import Home, load_config
 from node.hospital.ehr.fhir.bulk import BulkExportFileIndex, InvalidExportError
+from node.settings.home import Home, load_config
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.live_node import MemberNode
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient

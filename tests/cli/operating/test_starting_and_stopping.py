@@ -15,7 +15,7 @@ import node.runtime.process
 from caretrace.client.errors import exit_for
 from caretrace.keys.keyfile import create_key_file, load_key_file
 from caretrace.protocol.versions import RELEASED
-from node.home import Home
+from node.settings.home import Home
 from storage.database import DiskFullError
 from tests.support.program import PATIENCE_S, PROGRAM, ROOT, answer_of, caretrace, environment
 from tests.support.service_user_homes import SERVICE, home_of_service, not_of_service, only_for_root

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 PERSON = "Una Quillfeather, MRN N4711, has a major depression"
 MESSAGE = "a treatment cannot be declared or ended now; the node retries: "
 TIME = "2025-06-15T15:07:00.000Z"
-TRACEBACK = f'  File "/opt/node/config.py", line 7, in f\n    raise ValueError(name)\nValueError: {PERSON}'
+TRACEBACK = f'  File "/opt/node/settings/config.py", line 7, in f\n    raise ValueError(name)\nValueError: {PERSON}'
 ENTRY = {"time": TIME, "level": "warning", "logger": "caretrace.source", "message": MESSAGE + PERSON}
 LOGS = {
     "text": f"{TIME} WARNING caretrace.source: {MESSAGE}{PERSON}\n{TRACEBACK}",
@@ -33,7 +33,7 @@ LOGS = {
     ),
 }
 LOGS["json in the journal"] = json.dumps({"MESSAGE": LOGS["json"]})
-REDACTED = [f"{TIME} WARNING {MESSAGE}…", "  at node/config.py:7", "  ValueError"]
+REDACTED = [f"{TIME} WARNING {MESSAGE}…", "  at node/settings/config.py:7", "  ValueError"]
 
 
 @pytest.mark.parametrize("form", LOGS)

@@ -7,7 +7,7 @@ from tempfile import mkdtemp
 import pytest
 
 from caretrace.keys.keyfile import WrongPassphraseError, create_key_file, load_key_file, new_secrets
-from node.home import Home
+from node.settings.home import Home
 from tests.support.program import answer_of, caretrace
 from tests.support.service_user_homes import home_of_service, not_of_service, only_for_root
 

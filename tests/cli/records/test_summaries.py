@@ -16,8 +16,8 @@ from cli import layout
 from cli.command import CommandResult, render_result
 from cli.summary import Summary, format_local_time
 from cli.transaction_summaries import NEGATIVES, SENTENCES
-from node.home import Home
 from node.hospital.backup.sets import write_backup_status
+from node.settings.home import Home
 from tests.support.governance_ledger import organisation
 from tests.support.operated_nodes import Operated
 from tests.support.source_tree import ROOT

@@ -7,7 +7,7 @@ import pytest
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import NodeClient
 from cli.running import start_in_background
-from node.home import Home
+from node.settings.home import Home
 from testnet.cluster import end_processes
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S

@@ -14,7 +14,7 @@ from caretrace.client.wallet import Wallet
 from caretrace.keys.keyfile import load_key_file, seal_anew
 from caretrace.protocol.genesis import load_file
 from cli.commands.restore.ownership import chown_home
-from node.home import Home
+from node.settings.home import Home
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.service_user_homes import SERVICE
 from tests.support.source_tree import ROOT

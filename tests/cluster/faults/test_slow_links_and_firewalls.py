@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from caretrace.keys.private_file import write_private
-from node.config import format_multiaddr, parse_multiaddr
 from node.ledger.replication.transaction_relay import PENDING_ALWAYS_ALLOWED
+from node.settings.config import format_multiaddr, parse_multiaddr
 from testnet.bench import _populate, generate_signed_workload
 from tests.cluster.measuring.measure_slow_links import GRANT, add_image, leave_behind, reading
 from tests.support.libp2p_members import free_port

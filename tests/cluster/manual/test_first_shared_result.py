@@ -13,8 +13,8 @@ from zoneinfo import ZoneInfo
 import httpx
 import pytest
 
-from node.home import Home
 from node.hospital.backup.sets import read_backup_status
+from node.settings.home import Home
 from testnet.openid_provider import OpenIdProvider
 from testnet.pilot.feeds import MllpSender
 from tests.support.interactive_commands import Dialogue

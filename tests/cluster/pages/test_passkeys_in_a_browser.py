@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from caretrace.keys.did import parse_did
-from node.home import Home
 from node.hospital.people.key_backups import WrappedKeyBackupStore
+from node.settings.home import Home
 from tests.support.browser import Browser, browsing
 from tests.support.desk_page import register_phone
 from tests.support.fixtures.pages_in_a_browser_fixtures import PHONE, SAID, check

@@ -7,13 +7,13 @@ from base64 import b64decode
 
 import pytest
 
-from node.config import EhrSettings
 from node.formats.analysis.classification import classify_resource, find_context_topics
 from node.formats.conversion.facts import ClinicalFactStatus
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2, encode_resource
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.fhir.extensions import EXCERPT_SYSTEM
 from node.formats.fhir.file_formats import read_file_as_resource
+from node.settings.config import EhrSettings
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, letter, oru
 from tests.support.r4_schema import faults
 

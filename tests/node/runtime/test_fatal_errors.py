@@ -1,6 +1,6 @@
-from node.config import ConfigError
 from node.ledger.network.tcp import AddressInUseError
 from node.runtime.supervision import start_error_of
+from node.settings.config import ConfigError
 
 
 def test_settings_that_are_found_wrong_while_the_node_starts_are_told_in_words() -> None:

@@ -4,8 +4,8 @@ from pathlib import Path
 import pytest
 
 from cli.home import running_pid
-from node.home import Home
 from node.runtime.supervision import HomeInUseError, lock_home
+from node.settings.home import Home
 
 
 def test_while_a_home_is_locked_its_process_is_named_and_another_is_refused(tmp_path: Path) -> None:

@@ -18,8 +18,6 @@ import trio
 
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import create_key_file, new_secrets
-from node.config import Config
-from node.home import Home
 from node.hospital.access_log.databases import month_file_name
 from node.hospital.access_log.entries import Line
 from node.hospital.access_log.login_journal import Proof, StaffSigningEntry, encrypt_journal_entry
@@ -37,6 +35,8 @@ from node.runtime.home_watch import HomeIntegrityWatch
 from node.runtime.ledger import LedgerAndVoteLog, open_ledger
 from node.runtime.status import NodeStatusReporter
 from node.runtime.wiring import NodeComponents, wall_ms
+from node.settings.config import Config
+from node.settings.home import Home
 from storage.sqlite import FileDamagedError
 from tests.support.live_node import sealing_secret
 from tests.support.patience import PATIENCE_S

@@ -11,11 +11,11 @@ import trio
 import trio.testing
 
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import Config, EhrSettings, GatewaySettings
-from node.home import Home
 from node.hospital.sso.schemas import GatewayReport
 from node.runtime import login_watch
 from node.runtime.login_watch import GATEWAY_SILENT_S, SsoHealthMonitor
+from node.settings.config import Config, EhrSettings, GatewaySettings
+from node.settings.home import Home
 from testnet.openid_provider import OpenIdProvider
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S

@@ -16,14 +16,14 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.invite import Contact, Invite, load_invite
 from caretrace.protocol.versions import NEWEST
-from node.config import Config
-from node.home import Home
 from node.ledger.replication.chain import DivergedError
 from node.ledger.replication.peer_info import DuplicateNodeRuns, NodeProcessIdentity
 from node.ledger.views.rendering import format_time_ms
 from node.runtime.ledger import LedgerAndVoteLog, open_ledger, open_vote_log
 from node.runtime.status import NodeStatusReporter
 from node.runtime.wiring import NodeComponents, wall_ms
+from node.settings.config import Config
+from node.settings.home import Home
 from storage.files import vote_log_file
 from storage.vote_log import VoteLogError
 from tests.support.full_disk import refusing_writes

@@ -7,9 +7,9 @@ import pytest
 from cli.commands.doctor import diagnose_node
 from cli.preflight import find_environment_risks
 from cli.session import CliNodeLocator
-from node.home import Home
 from node.runtime.settings_watch import ActiveSettings
 from node.runtime.supervision import lock_home
+from node.settings.home import Home
 
 SETTINGS = 'name = "north"\nlisten = ["/ip4/127.0.0.1/tcp/1"]\nsocket = "run/own.sock"\n'
 

@@ -11,14 +11,14 @@ import plyvel
 import pytest
 
 from cli.running import last_node_failure
-from node.home import Home
 from node.runtime.ledger import writing_fault_file_on_crash
+from node.settings.home import Home
 from storage.database import DiskFailedError, DiskFullError, translate_leveldb_error
 
 READS_A_TABLE_THAT_IS_GONE = """
 import os, sys
 from pathlib import Path
-from node.home import Home
+from node.settings.home import Home
 from node.runtime.ledger import writing_fault_file_on_crash
 from storage.database import STATE, Database
 

@@ -2,10 +2,10 @@ from pathlib import Path
 
 import pytest
 
-from node.config import BucketSettings, Config, ConfigError, parse_config
-from node.home import Home
 from node.hospital.vault.errors import VaultUnreachableError
 from node.runtime.vaults import open_bucket
+from node.settings.config import BucketSettings, Config, ConfigError, parse_config
+from node.settings.home import Home
 from tests.support.object_store import ACCESS_KEY_ID, CREDENTIALS, SECRET_ACCESS_KEY
 
 FROM_ENVIRONMENT = {"AWS_ACCESS_KEY_ID": ACCESS_KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET_ACCESS_KEY}

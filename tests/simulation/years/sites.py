@@ -19,7 +19,6 @@ from caretrace.protocol.genesis import load_file
 from caretrace.protocol.invite import INVITE_VERSION, Contact, Invite, sign_invite
 from caretrace.protocol.signatures import public_key_of
 from cli.home import NewHomeSettings, create_home, install_rotated_node_keys
-from node.home import Home, load_config
 from node.hospital.backup.backups import adopt_predecessor_backup, create_backup, restore_home
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.vault.vault import Vault
@@ -28,6 +27,7 @@ from node.runtime import process, wiring
 from node.runtime.ledger import open_ledger_and_vote_log
 from node.runtime.settings_watch import ActiveSettings
 from node.runtime.supervision import lock_home
+from node.settings.home import Home, load_config
 from storage import vote_log
 from tests.simulation.whole.disks import HALF_BYTES
 from tests.simulation.whole.machine import Machine

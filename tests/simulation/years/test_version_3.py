@@ -26,12 +26,12 @@ from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.members import AssignPrefix, SetTreating, Succeed, Upgrade
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
 from cli.main import caretrace
-from node.home import load_config
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_versions
+from node.settings.home import load_config
 from tests.simulation.whole.signed_calls import remembered_signatures
 from tests.simulation.whole.steady_trio import run_steadily
 from tests.simulation.whole.whole_network import memory_folder, node_logs

@@ -20,13 +20,11 @@ import msgspec
 from caretrace.keys.certificates import CertificateError, read_certificates
 from caretrace.operations.source import RESOURCE_NAME
 from node import http_client
-from node.config import EhrSettings, is_https_or_loopback, without_default_port
 from node.formats.analysis.identity_keys import references_and_urls_in, to_relative_reference
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, as_utf8
 from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import sanitise_text
-from node.home import Home
 from node.hospital.ehr.fhir.outcomes import (
     format_error_suffix,
     issue_message,
@@ -37,6 +35,8 @@ from node.hospital.ehr.fhir.outcomes import (
 )
 from node.hospital.ehr.fhir.presets import EhrSearchPlan
 from node.hospital.ehr.fhir.scopes import describe_missing_scope
+from node.settings.config import EhrSettings, is_https_or_loopback, without_default_port
+from node.settings.home import Home
 
 FHIR_JSON = "application/fhir+json"
 TIMEOUT_S = 30.0

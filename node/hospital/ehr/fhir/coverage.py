@@ -7,7 +7,6 @@ from typing import NamedTuple
 import trio
 
 from caretrace.answers.gaps import RecordGap
-from node.config import EhrSettings
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.fhir.search import DOCUMENT
 from node.hospital.ehr.fhir.client import EhrClient
@@ -32,6 +31,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.entries import AccessEntry, RecordEntry
+from node.settings.config import EhrSettings
 
 STALE_PERIODS = 2
 """After this many periods of ``refresh_minutes`` without a sync, a reader waits for one, or sees a gap."""

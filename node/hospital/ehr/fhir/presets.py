@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 from urllib.parse import parse_qsl
 
-from node.config import EhrSettings
+from node.settings.config import EhrSettings
 from node.summary_definition import CHART_TYPES, EHR_SEARCHES
 
 BirthSearch = Literal["birthdate", "given and family", "family", "name"]

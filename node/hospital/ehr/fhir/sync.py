@@ -16,7 +16,6 @@ from typing import TypeVar, TypeVarTuple
 import trio
 from msgspec.structs import replace
 
-from node.config import EhrSettings
 from node.formats.analysis.bundles import INLINED_TYPES
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
@@ -73,6 +72,7 @@ from node.hospital.records.labels.service import LabelKeyUnavailableError
 from node.hospital.records.release.release_policy import FROZEN
 from node.ledger.contracts.entries import PEOPLE, former_hospitals, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed_patient
+from node.settings.config import EhrSettings
 
 FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition", "Flag")
 """What a physician needs first, in this order."""

@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did
-from node.config import Config
 from node.formats.fhir.patient_matching import is_placeholder_identifier, traits_of
 from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
@@ -33,6 +32,7 @@ from node.hospital.people.mpi_store import MRN_TYPE, find_chart_by_mrns
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.labels.service import LabelKeyUnavailableError
+from node.settings.config import Config
 
 MERGES = ("A18", "A30", "A34", "A36", "A39", "A40")
 RENUMBERINGS = ("A46", "A47")

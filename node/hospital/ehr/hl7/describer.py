@@ -2,7 +2,6 @@
 
 from msgspec.structs import replace
 
-from node.config import EhrSettings
 from node.formats.hl7v2.content import possible_types, reports_wrong_patient
 from node.formats.hl7v2.events import Hl7Event, control_id, parse_hl7_event
 from node.hospital.ehr.hl7.adt import RELATING_EVENTS, AdtHandler
@@ -11,6 +10,7 @@ from node.hospital.ehr.hl7.inbox_store import InboxEntry, MessageFailure
 from node.hospital.ehr.hl7.message_store import message_name
 from node.hospital.member.context import MemberContext
 from node.hospital.vault.data_keys import DataKeyStore
+from node.settings.config import EhrSettings
 
 
 class MessageDescriber:

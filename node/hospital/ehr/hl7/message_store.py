@@ -7,7 +7,6 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from caretrace.protocol.ids import IdKind
-from node.config import EhrSettings
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.dispositions import is_disposition
 from node.formats.conversion.facts import EMBEDDED_CDA, ClinicalFactStatus, Conversion
@@ -47,6 +46,7 @@ from node.hospital.records.release.release_policy import FROZEN
 from node.hospital.records.store.derivation_table import DerivationTable
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
+from node.settings.config import EhrSettings
 
 CONTENT_OUTCOMES = ("stored", "repeated", "withheld", "discarded", "ignored")
 """What can become of a message's content. Appointments, bills and mere orders are ``ignored``."""

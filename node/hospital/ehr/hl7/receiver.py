@@ -1,6 +1,5 @@
 """Puts each HL7 v2 message into the inbox, and acknowledges it as ``source.mllp_ack`` says."""
 
-from node.config import EhrSettings
 from node.formats.hl7v2.ack import Hl7Rejection, build_ack
 from node.formats.hl7v2.events import control_id
 from node.hospital.ehr.hl7.describer import MessageDescriber
@@ -13,6 +12,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.errors import VaultError
+from node.settings.config import EhrSettings
 
 
 class Hl7Receiver:

@@ -5,7 +5,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from msgspec.structs import replace
 
 from caretrace.protocol.treatment import BY_TREATMENT
-from node.config import EhrSettings
 from node.formats.conversion.facts import ANY_TYPE
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.gap_messages import ChartSyncCoverage, CoverageGap, SyncCoverageQuery
@@ -22,6 +21,7 @@ from node.hospital.people.protections import PROTECTED
 from node.hospital.records.release.release_policy import MISFILED, refusal_for_reader, refusal_message
 from node.ledger.contracts.entries import AccessEntry, RecordEntry
 from node.ledger.contracts.signers import is_unclaimed_patient
+from node.settings.config import EhrSettings
 
 _Coverage = Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]]
 

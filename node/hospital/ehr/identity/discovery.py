@@ -16,7 +16,6 @@ from typing_extensions import override
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import TreatmentDeclared, TreatmentEnded
-from node.config import Config
 from node.formats.fhir.patient_matching import TEXT_MAX, Demographics
 from node.hospital.ehr.identity.consenting import ConsentingPatientIndex
 from node.hospital.ehr.identity.discovery_messages import (
@@ -56,6 +55,7 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.signers import DELEGATES, is_unclaimed_patient
 from node.ledger.contracts.treatment import has_other_treating_member, other_treating_members
 from node.ledger.network.peers import NO_SUCH_SERVICE
+from node.settings.config import Config
 
 DESK_WAIT_S = 8.0
 READER_WAIT_S = 1.0

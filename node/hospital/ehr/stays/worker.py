@@ -11,7 +11,6 @@ from typing_extensions import override
 
 from caretrace.protocol.consent import ExclusionEnded, ExclusionSet
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment, TreatmentDeclared, TreatmentEnded
-from node.config import EhrSettings
 from node.hospital.ehr.stays.rules import (
     DAY_S,
     CarePeriod,
@@ -39,6 +38,7 @@ from node.ledger.contracts.treatment import (
     load_unexpired_treatment,
 )
 from node.ledger.views.people import all_patients
+from node.settings.config import EhrSettings
 
 LIFETIME_S = 60
 REVIEW_EVERY_S = 6 * 3600

@@ -25,7 +25,6 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
-from node.config import ProtectionPolicy
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.hospital.member.context import MemberContext
 from node.hospital.people.linked_charts import ChartRelationStore
@@ -70,6 +69,7 @@ from node.ledger.contracts.standing_denials import decide_by_standing_denials
 from node.ledger.contracts.study import RESEARCH_RULES, SEALED_RULES
 from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.activations import activating_account, outdated_copies, unexpired_grants
+from node.settings.config import ProtectionPolicy
 
 log = logging.getLogger("caretrace.custody")
 

@@ -18,7 +18,6 @@ from caretrace.keys.encryption import SealError
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, registered_records
-from node.home import Home
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
@@ -30,6 +29,7 @@ from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, read_re
 from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
 from node.hospital.vault.vault import SMALL_BYTES_MAX, Vault
 from node.ledger.contracts.entries import RECORDS
+from node.settings.home import Home
 
 log = logging.getLogger("caretrace.custody")
 

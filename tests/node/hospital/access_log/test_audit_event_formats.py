@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from node.config import ConfigError, LogSourceSettings, parse_config
 from node.hospital.access_log import formats
 from node.hospital.access_log.entries import LIST, PROGRAM, Access, Line
 from node.hospital.access_log.formats import AuditFileReader
@@ -21,6 +20,7 @@ from node.hospital.access_log.ingest import (
     parse_event_time,
     parse_patient_id,
 )
+from node.settings.config import ConfigError, LogSourceSettings, parse_config
 from tests.support.ehr_events import MRN, TIME_MS, as_xml, audit_event, bundle, dicom_message, openemr_message
 
 COLUMNS = {"time": "Access Time", "patient": "MRN", "who": "LOGIN", "name": "NAME", "what": "WHAT"}

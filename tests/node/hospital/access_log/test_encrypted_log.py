@@ -10,7 +10,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from node.home import Home
 from node.hospital.access_log import databases, patients
 from node.hospital.access_log.anomaly_rules import AnomalyReviewScope
 from node.hospital.access_log.checkpoints import AccessLog
@@ -18,6 +17,7 @@ from node.hospital.access_log.cipher import DAMAGED
 from node.hospital.mail.mailer import BlockScanProgress, MailStore, NotificationAddress, QueuedNotification, Subscriber
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.runtime.at_rest import EncryptionMigration, decrypt_home
+from node.settings.home import Home
 from tests.node.hospital.access_log import planted_log
 from tests.node.hospital.access_log.planted_log import CUSTODIAN, NOW, answers, fill
 from tests.support.past_release import VERSION_3, past_release

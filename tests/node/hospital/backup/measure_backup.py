@@ -22,7 +22,6 @@ from time import sleep
 
 from pyrage import x25519
 
-from node.home import Home
 from node.hospital.backup.backups import TIME_FORMAT
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
@@ -30,6 +29,7 @@ from node.hospital.vault.rows import SCHEMA, encrypt_row, row_lookup_tag
 from node.hospital.vault.store import CustodyStore
 from node.hospital.vault.store_files import StoreFiles
 from node.hospital.vault.vault import SMALL_BYTES_MAX, Vault
+from node.settings.home import Home
 from tests.node.hospital.vault.measure_store import facts, stored
 from tests.support.backup_home import Hospital
 from tests.support.live_node import LiveChain

@@ -13,11 +13,11 @@ from statistics import median
 from tempfile import TemporaryDirectory
 from time import process_time
 
-from node.home import Home
 from node.hospital.access_log.databases import MONTH_SCHEMA
 from node.hospital.backup.backups import restore_home
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.backup.snapshots import open_checked_copy
+from node.settings.home import Home
 from storage.sqlite import query_integer
 from tests.node.hospital.backup.measure_backup import IDENTITY, TURNS, back_up, fill
 from tests.support.backup_home import ignored

@@ -14,12 +14,12 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from node.home import Home, load_config
 from node.hospital.backup.retention import expired_backup_sets
 from node.hospital.backup.sets import TIME_FORMAT, BackupError, read_backup_status
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.tombstones import TombstoneFile
 from node.runtime.scheduled_backups import BackupScheduler
+from node.settings.home import Home, load_config
 from tests.support import backup_home
 from tests.support.backup_home import NOW, Hospital
 from tests.support.program import answer_of, caretrace

@@ -13,7 +13,6 @@ from pyrage import x25519
 
 from caretrace.keys.keyfile import KeyFileError, load_key_file
 from node.formats.fhir.patient_matching import Demographics
-from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Line
 from node.hospital.backup.archive import unpack_backup_set
@@ -28,6 +27,7 @@ from node.hospital.people.search_log import PatientSearchLog, SearchLogEntry
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.small_files import sqlite_transaction
 from node.hospital.vault.vault import STORED_PIECE_BYTES, Vault
+from node.settings.home import Home
 from storage.files import are_votes_lost
 from tests.support.backup_home import Hospital
 from tests.support.full_disk import refusing_writes

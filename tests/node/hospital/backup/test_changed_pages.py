@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 from pyrage import x25519
 
-from node.home import Home, load_config
 from node.hospital.backup import damage, shared_files
 from node.hospital.backup.backups import CreatedBackup, create_backup, restore_file
 from node.hospital.backup.packing import PAGE_BYTES, apply_changed_pages
 from node.hospital.backup.sets import BackupError
 from node.hospital.backup.snapshots import open_database_file_in_place
+from node.settings.home import Home, load_config
 from tests.support.backup_home import CHAIN, NOW, Hospital, ignored
 from tests.support.store_damage import flip
 

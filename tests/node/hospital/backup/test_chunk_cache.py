@@ -9,11 +9,11 @@ from random import Random
 import pyrage
 import pytest
 
-from node.home import Home
 from node.hospital.backup import chunk_cache, store_copy
 from node.hospital.vault.rows import KEY_BYTES, SCHEMA
 from node.hospital.vault.store_files import count_data_keys_and_blob_rows
 from node.hospital.vault.vault import blob_row_name
+from node.settings.home import Home
 from tests.support.backup_home import Hospital
 from tests.support.store_damage import flip, slot_of, store_in
 

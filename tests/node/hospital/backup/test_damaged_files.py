@@ -9,13 +9,13 @@ import pytest
 
 from caretrace.keys.keyfile import create_key_file, new_secrets
 from caretrace.protocol.ids import IdKind
-from node.home import Home, load_config
 from node.hospital.backup.backups import restore_file
 from node.hospital.backup.sets import BackupError
 from node.hospital.backup.store_copy import _Rows
 from node.hospital.records.store.erasure import destroy_record
 from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS, FileInventory
 from node.hospital.vault.rows import KEY_BYTES, NAMES_KEY, encrypt_row
+from node.settings.home import Home, load_config
 from storage.sqlite import FileSchema
 from tests.support.backup_home import Hospital
 from tests.support.store_damage import PAGE_BYTES, flip, flip_in_index, pages_of, slot_of, store_in

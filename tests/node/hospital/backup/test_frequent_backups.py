@@ -9,13 +9,13 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from node.config import ConfigError
-from node.home import Home, load_config
 from node.hospital.backup import store_copy
 from node.hospital.backup.retention import sets_to_thin_out
 from node.hospital.backup.sets import TIME_FORMAT, LastBackupStatus, read_backup_status
 from node.runtime.alerts import backup_alerts
 from node.runtime.scheduled_backups import BackupScheduler
+from node.settings.config import ConfigError
+from node.settings.home import Home, load_config
 from tests.support.backup_home import Hospital
 from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import founded

@@ -9,11 +9,11 @@ from unittest.mock import patch
 
 import pytest
 
-from node.home import Home
 from node.hospital.backup.sets import BackupError, BackupFolder, BackupSetManifest
 from node.hospital.records.store.erasure import destroy_record
 from node.hospital.vault.errors import VaultFullError
 from node.hospital.vault.vault import Vault
+from node.settings.home import Home
 from tests.support.backup_home import CONTENT, Hospital
 
 

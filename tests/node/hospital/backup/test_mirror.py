@@ -9,8 +9,6 @@ from pathlib import Path
 import obstore
 import pytest
 
-from node.config import BucketSettings
-from node.home import Home, load_config
 from node.hospital.backup.mirror import download_backups, upload_backups
 from node.hospital.backup.sets import BackupError, BackupFolder, read_backup_status
 from node.hospital.vault.bucket import S3Bucket
@@ -18,6 +16,8 @@ from node.hospital.vault.errors import VaultUnreachableError
 from node.hospital.vault.tombstones import TombstoneFile
 from node.runtime.scheduled_backups import BackupScheduler
 from node.runtime.vaults import open_bucket
+from node.settings.config import BucketSettings
+from node.settings.home import Home, load_config
 from tests.support.backup_home import CONTENT, Hospital, ignored
 from tests.support.live_node import LiveChain
 from tests.support.object_store import CREDENTIALS, ObjectStore, free_port, object_store

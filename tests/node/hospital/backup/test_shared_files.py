@@ -10,12 +10,12 @@ import pytest
 from pyrage import x25519
 
 from caretrace.keys.keyfile import load_key_file
-from node.home import Home
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.entries import Line
 from node.hospital.backup import archive, snapshots
 from node.hospital.backup.sets import BackupError
 from node.hospital.member.custodian import Custodian
+from node.settings.home import Home
 from tests.support.backup_home import NOW, Hospital
 from tests.support.store_damage import store_in
 

@@ -10,12 +10,12 @@ from threading import Event
 import pyrage
 import pytest
 
-from node.home import Home
 from node.hospital.backup import store_copy
 from node.hospital.vault.errors import StoreMismatchError
 from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.migration import FileToRowMigration
 from node.hospital.vault.vault import Vault, blob_row_name
+from node.settings.home import Home
 from tests.support.backup_home import Hospital
 from tests.support.store_damage import damage_row, key_of, store_in
 

@@ -6,9 +6,9 @@ from datetime import timedelta
 
 import pytest
 
-from node.home import load_config
 from node.hospital.backup.backups import create_backup
 from node.hospital.vault.tombstones import FILE, TombstoneFile, tombstone_id
+from node.settings.home import load_config
 from tests.support.backup_home import CHAIN, NOW, Hospital, ignored
 from tests.support.store_damage import flip
 

@@ -9,8 +9,8 @@ from random import Random
 
 import trio
 
-from node.config import EhrSettings
 from node.formats.fhir.patient_matching import Demographics
+from node.settings.config import EhrSettings
 from tests.support.two_ehrs import two_ehrs
 
 MESSAGES = 150

@@ -1,6 +1,6 @@
 """The registration desk sees what the ADT feed says of a death, a protection and a merge."""
 
-from node.config import EhrSettings
+from node.settings.config import EhrSettings
 from tests.support.two_ehrs import in_region
 
 FEED_ONLY = EhrSettings(mllp="127.0.0.1:2575")

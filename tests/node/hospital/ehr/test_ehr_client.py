@@ -7,8 +7,6 @@ from email.utils import formatdate
 
 import pytest
 
-from node.config import ConfigError, EhrSettings, parse_config
-from node.home import Home
 from node.hospital.ehr.fhir.client import (
     EhrClient,
     EhrDownError,
@@ -18,6 +16,8 @@ from node.hospital.ehr.fhir.client import (
     identifier_query,
 )
 from node.hospital.ehr.fhir.smart import create_missing_client_keys, load_keys, public_jwks
+from node.settings.config import ConfigError, EhrSettings, parse_config
+from node.settings.home import Home
 from tests.support.fixtures.ehr_client_fixtures import bundle, by_epic
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
 

@@ -5,7 +5,6 @@ from random import Random
 import hl7
 import pytest
 
-from node.config import CONVERTED_MESSAGES, EhrSettings
 from node.hospital.ehr.hl7 import inbox
 from node.hospital.ehr.hl7 import parked as parked_messages
 from node.hospital.ehr.hl7.inbox_queue import ROUTINE_MAX, InboxQueue
@@ -15,6 +14,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.unclaimed import RegistrationOptOut
 from node.hospital.vault.errors import VaultFullError
+from node.settings.config import CONVERTED_MESSAGES, EhrSettings
 from tests.support.clinical_files import ccd, encoded, hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA

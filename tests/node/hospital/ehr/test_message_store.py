@@ -3,10 +3,10 @@
 import hl7
 import pytest
 
-from node.config import CONVERTED_MESSAGES, ConfigError, parse_config
 from node.hospital.ehr.gap_messages import SyncCoverageQuery
 from node.hospital.records.ingest.uploads import UploadError
 from node.ledger.contracts.entries import PEOPLE
+from node.settings.config import CONVERTED_MESSAGES, ConfigError, parse_config
 from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import hl7_message, oru
 from tests.support.converting_town import converting_town

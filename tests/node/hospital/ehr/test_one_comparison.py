@@ -3,7 +3,7 @@
 import pytest
 
 from caretrace.keys.did import encode_did
-from node.config import EhrSettings
+from node.settings.config import EhrSettings
 from tests.support.clinical_files import oru
 from tests.support.sso_hospital import LABORATORY
 from tests.support.two_ehrs import ALLERGY, in_region

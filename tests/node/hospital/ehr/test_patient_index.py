@@ -5,8 +5,8 @@ import json
 import pytest
 
 from caretrace.keys.did import encode_did
-from node.config import EhrSettings
 from node.formats.fhir.patient_matching import Demographics, traits_of
+from node.settings.config import EhrSettings
 from tests.support.mock_ehr import entry
 from tests.support.small_ledger import Actor
 from tests.support.sso_hospital import LABORATORY

@@ -5,8 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from node.config import ConfigError, MailSettings, parse_config
-from node.home import Home
 from node.hospital.mail.messages import (
     MailError,
     OutgoingMail,
@@ -14,6 +12,8 @@ from node.hospital.mail.messages import (
     format_email_address,
     parse_email_address,
 )
+from node.settings.config import ConfigError, MailSettings, parse_config
+from node.settings.home import Home
 from tests.support.smtp_server import SmtpServer
 from tests.support.tls_proxy import make_certificate
 

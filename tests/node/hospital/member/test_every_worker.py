@@ -18,7 +18,6 @@ from caretrace.protocol.people import ChooseMember, LinkIdentity
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.transaction import decode_transaction
-from node.home import Home
 from node.hospital.access_log.expiry import LogRetentionWorker
 from node.hospital.backup.sets import restore_marker_file
 from node.hospital.member.patient_worker import PersistentPatientWorker
@@ -38,6 +37,7 @@ from node.hospital.sso.users import ReadConfirmationBatcher
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.stock import Pack
 from node.ledger.contracts.entries import RECORDS
+from node.settings.home import Home
 from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.fixtures.encrypted_rules_fixtures import Sealing
 from tests.support.fixtures.key_boxes_api_fixtures import Hospitals as KeyBackupHospitals

@@ -13,7 +13,6 @@ import trio
 
 from caretrace.keys.did import encode_did
 from node.formats.fhir.patient_matching import Demographics
-from node.home import load_config
 from node.hospital.access_log.entries import Access, Line
 from node.hospital.access_log.store import Complaint
 from node.hospital.backup.backups import restore_file, restore_home
@@ -30,6 +29,7 @@ from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from node.hospital.vault.rows import row_kind
 from node.hospital.vault.tombstones import TombstoneFile
 from node.ledger.network.peers import NO_SUCH_SERVICE
+from node.settings.home import load_config
 from tests.support.backup_home import ignored
 from tests.support.hospitals import PIA
 from tests.support.live_node import MemberNode

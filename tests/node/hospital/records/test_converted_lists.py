@@ -5,12 +5,12 @@ from unittest.mock import patch
 
 import pytest
 
-from node.config import EhrSettings
 from node.formats.conversion.settings import ConversionSettings
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.planner import ConversionPlanner
 from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.ledger.contracts.entries import RECORDS
+from node.settings.config import EhrSettings
 from tests.support.clinical_files import ccd, cda_medicine, hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.r4_schema import faults

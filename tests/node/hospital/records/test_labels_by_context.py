@@ -6,7 +6,6 @@ from unittest.mock import patch
 import pytest
 
 from caretrace.protocol.ids import IdKind
-from node.config import EhrSettings
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.settings import ConversionSettings
 from node.hospital.records.conversion.converter import RecordConverter
@@ -18,6 +17,7 @@ from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOpti
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.ledger.contracts.entries import RECORDS
+from node.settings.config import EhrSettings
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA

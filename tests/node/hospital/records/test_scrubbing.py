@@ -8,7 +8,6 @@ import pytest
 
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
-from node.home import Home
 from node.hospital.backup.sets import restore_marker_file
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.ingest.uploads import RecordMetadata
@@ -18,6 +17,7 @@ from node.hospital.vault.errors import StoreMismatchError
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
 from node.hospital.vault.vault import blob_row_name
+from node.settings.home import Home
 from tests.support.hospitals import PIA, Hospitals, change_record, content_of
 from tests.support.live_node import MemberNode
 from tests.support.snapshot_imports import drop_old_blocks

@@ -9,7 +9,6 @@ import pytest
 import trio
 import trio.testing
 
-from node.config import GatewaySettings
 from node.hospital.sso import provider as caching
 from node.hospital.sso.presets import user_token_rules
 from node.hospital.sso.provider import (
@@ -24,6 +23,7 @@ from node.hospital.sso.provider import (
 )
 from node.hospital.sso.tokens import TokenError
 from node.servers.token_socket.routes import error_to_problem
+from node.settings.config import GatewaySettings
 from testnet.openid_provider import KEY_ID, ROLES, OpenIdProvider, new_key
 from tests.support.sso_hospital import FHIR, URL
 from tests.support.tls_proxy import make_certificate, tls_front

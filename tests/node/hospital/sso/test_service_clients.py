@@ -11,8 +11,6 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from joserfc.jwk import ECKey, RSAKey
 
-from node.config import ConfigError, ServiceClientSettings
-from node.home import Home
 from node.hospital.sso.service_clients import (
     TOKEN_S,
     TOKENS_EACH_MAX,
@@ -22,6 +20,8 @@ from node.hospital.sso.service_clients import (
 )
 from node.hospital.sso.service_clients import ServiceClient as RegisteredProgram
 from node.hospital.sso.tokens import TokenError, parse_jwks
+from node.settings.config import ConfigError, ServiceClientSettings
+from node.settings.home import Home
 from tests.support.sso_hospital import LABORATORY, PROGRAM_KEY, SCOPES, TOKEN_URL, from_now, token_form
 
 KEYS = parse_jwks(msgspec.json.encode({"keys": [PROGRAM_KEY.as_dict(private=False)]}))

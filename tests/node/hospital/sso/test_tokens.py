@@ -9,10 +9,10 @@ import msgspec
 import pytest
 from joserfc.jwk import KeySet, OctKey, OKPKey, RSAKey
 
-from node.config import GatewaySettings
 from node.hospital.sso.presets import user_token_rules
 from node.hospital.sso.schemas import scope_permits_interaction
 from node.hospital.sso.tokens import TokenError, UserTokenRules, VerifiedUserLogin, check_token, parse_jwks
+from node.settings.config import GatewaySettings
 from testnet.openid_provider import KEY_ID, ROLES, OpenIdProvider, new_key
 from tests.support.sso_hospital import FHIR, URL, from_now
 

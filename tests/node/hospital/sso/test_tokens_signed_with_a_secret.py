@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from joserfc.jwk import OctKey
 
-from node.config import GatewaySettings
-from node.home import Home
 from node.hospital.sso.presets import user_token_rules
 from node.hospital.sso.provider import LoginCredential, ProviderMetadataCache, fetch_provider_metadata
 from node.hospital.sso.tokens import TokenError
+from node.settings.config import GatewaySettings
+from node.settings.home import Home
 from testnet.openid_provider import PAGES_CLIENT, ROLES, OpenIdProvider
 
 SECRET = "5e" * 32

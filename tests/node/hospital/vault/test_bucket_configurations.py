@@ -11,13 +11,13 @@ from typing import Any
 
 import pytest
 
-from node.config import BucketSettings, ConfigError
-from node.home import Home
 from node.hospital.vault import bucket as bucket_module
 from node.hospital.vault.bucket import BucketAddress, S3Bucket, S3Credentials
 from node.hospital.vault.errors import ObjectVersionRetainedError, VaultUnreachableError
 from node.hospital.vault.vault import Vault
 from node.runtime.vaults import open_bucket
+from node.settings.config import BucketSettings, ConfigError
+from node.settings.home import Home
 from tests.support.object_store import ObjectStore, free_port, object_store
 from tests.support.patience import PATIENCE_S, pause
 from tests.support.tls_proxy import make_certificate, tls_front

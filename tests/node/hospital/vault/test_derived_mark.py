@@ -5,7 +5,6 @@ from contextlib import closing
 
 import pytest
 
-from node.home import Home
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.ehr.hl7.inbox_store import InboxEntry, InboxStore
 from node.hospital.records.store.derivation_table import ClinicalFactHistory, DerivationTable
@@ -14,6 +13,7 @@ from node.hospital.vault.errors import VaultError
 from node.hospital.vault.rows import SCHEMA
 from node.hospital.vault.store_repair import rebuild_database
 from node.runtime.vaults import downgrade_store_to_files
+from node.settings.home import Home
 from tests.support.backup_home import Hospital
 from tests.support.past_release import VERSION_5, past_release
 

@@ -18,7 +18,6 @@ from caretrace.operations.product import PublishedRecall
 from caretrace.protocol.codec import encode
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.versions import RELEASED
-from node.config import Config, EhrSettings
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.access_log.entries import Access, Line
 from node.hospital.backup.backups import restore_home
@@ -40,6 +39,7 @@ from node.hospital.vault.tables import DECLARED, MARK, TypedDeclaration, ValueFa
 from node.ledger.contracts.entries import RECORDS
 from node.runtime.ledger import LedgerAndVoteLog
 from node.runtime.wiring import NodeComponents
+from node.settings.config import Config, EhrSettings
 from tests.support.backup_home import ignored
 from tests.support.hospitals import PIA, content_of
 from tests.support.live_node import MemberNode

@@ -16,9 +16,9 @@ from starlette.responses import PlainTextResponse
 
 from caretrace.keys.certificates import CertificateError
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import ConfigError, parse_config, serves_users_over_tcp
 from node.servers.api.proxies import TrustedProxyMiddleware
 from node.servers.api.server import address_of, listen_tcp, serve
+from node.settings.config import ConfigError, parse_config, serves_users_over_tcp
 from tests.support.tls_proxy import make_certificate
 
 

@@ -13,11 +13,11 @@ import pytest
 import trio
 
 from caretrace.keys.server_certificate import ServerCertificate
-from node.config import LogSourceSettings
 from node.hospital.access_log.entries import Gap
 from node.servers.gateway import atna
 from node.servers.gateway.atna import AtnaSpool, SyslogReceiver, split_syslog_messages
 from node.servers.gateway.token_socket import TokenSocketClient
+from node.settings.config import LogSourceSettings
 from testnet.openid_provider import OpenIdProvider
 from tests.support.api_server import services_of, until
 from tests.support.ehr_events import MRN, dicom_message, openemr_message

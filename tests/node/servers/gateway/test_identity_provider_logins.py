@@ -11,12 +11,12 @@ import pytest
 from starlette.responses import Response
 
 from caretrace.keys.did import encode_did
-from node.config import GatewaySettings
 from node.hospital.sso.presets import user_token_rules
 from node.hospital.sso.schemas import ID_TOKEN_HEADERS
 from node.hospital.sso.tokens import TokenError, check_token, parse_jwks
 from node.servers.gateway.staff_pages import StaffPagesMiddleware
 from node.servers.gateway.token_socket import TokenSocketClient
+from node.settings.config import GatewaySettings
 from testnet.openid_provider import PAGES_CLIENT, ROLES, OpenIdProvider, new_key
 from tests.support.api_server import asking
 from tests.support.fhir_gateways import PIA

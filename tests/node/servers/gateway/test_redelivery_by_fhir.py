@@ -8,8 +8,8 @@ import pytest
 
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.versions import RELEASED
-from node.config import ServiceClientSettings
 from node.ledger.contracts.record_state import load_versions
+from node.settings.config import ServiceClientSettings
 from testnet.openid_provider import OpenIdProvider
 from tests.support.fhir_gateways import PROGRAMS, Hospital, code_of, gateway_of
 from tests.support.ingest_cases import CASES, MAIN_CASES, Json, Play, hospital

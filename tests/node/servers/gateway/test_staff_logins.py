@@ -15,13 +15,13 @@ from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.emergency import ReviewCase
 from caretrace.protocol.people import AppointGuardian, EnrolPractitioner, FinishRecovery, RevokePractitioner
 from caretrace.protocol.transaction import encode_envelope
-from node.config import ConfigError
 from node.formats.fhir.patient_matching import Demographics
-from node.home import Home, load_config
 from node.hospital.access_log.login_journal import find_login_proof, staff_signing_entries_since
 from node.metrics import Metrics
 from node.servers.gateway.staff_pages import StaffPagesMiddleware
 from node.servers.gateway.token_socket import TokenSocketClient
+from node.settings.config import ConfigError
+from node.settings.home import Home, load_config
 from testnet.openid_provider import OpenIdProvider, new_key
 from tests.support.api_server import asking
 from tests.support.fhir_gateways import PIA, PresentChain

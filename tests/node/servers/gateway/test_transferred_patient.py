@@ -4,9 +4,9 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Exclude, Provision
-from node.config import CONVERTED_MESSAGES, EhrSettings
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.records.conversion.converter import ConversionWorker
+from node.settings.config import CONVERTED_MESSAGES, EhrSettings
 from tests.support.clinical_files import ccd, cda_allergy, hl7_message, letter
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.fhir_gateways import observation

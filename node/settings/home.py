@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from node.config import Config, ConfigError, parse_config
+from node.settings.config import Config, ConfigError, parse_config
 
 if TYPE_CHECKING:
     from caretrace.keys.server_certificate import ServerCertificate

@@ -8,8 +8,8 @@ from pathlib import Path
 import msgspec
 
 from caretrace.keys.private_file import write_private
-from node.config import Config
-from node.home import Home
+from node.settings.config import Config
+from node.settings.home import Home
 
 
 class RunningSettings(msgspec.Struct, frozen=True):

@@ -1,6 +1,6 @@
-"""A node's settings: parses and validates ``config.toml``. ``node.home`` reads the file.
+"""A node's settings: parses and validates ``config.toml``. ``node.settings.home`` reads the file.
 
-An environment variable can override every setting except ``name``: see ``node.variables``.
+An environment variable can override every setting except ``name``: see ``node.settings.variables``.
 """
 
 import ipaddress
@@ -15,8 +15,8 @@ import msgspec
 from caretrace.hosts import is_loopback
 from caretrace.protocol.codec import MemberName
 from caretrace.protocol.codes import ROLES, SENSITIVITIES
+from node.settings.variables import apply_variables
 from node.summary_definition import EHR_SEARCHES
-from node.variables import apply_variables
 
 ENVIRONMENT_PREFIX = "CARETRACE_"
 REACH_MAX = 256

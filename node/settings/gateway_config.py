@@ -10,8 +10,8 @@ from typing import Literal
 
 import msgspec
 
-from node.config import ENVIRONMENT_PREFIX, convert_settings, is_ip_network, parse_host_port, parse_toml
-from node.variables import apply_variables
+from node.settings.config import ENVIRONMENT_PREFIX, convert_settings, is_ip_network, parse_host_port, parse_toml
+from node.settings.variables import apply_variables
 
 GATEWAY_PREFIX = f"{ENVIRONMENT_PREFIX}GATEWAY_"
 FILE_VARIABLE = f"{GATEWAY_PREFIX}CONFIG"

@@ -4,7 +4,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from node.config import (
+from node.settings.config import (
     Config,
     ConfigError,
     format_multiaddr,
@@ -13,7 +13,7 @@ from node.config import (
     parse_host_port,
     user_facing_urls,
 )
-from node.home import Home, load_config
+from node.settings.home import Home, load_config
 from tests.support.source_tree import ROOT
 
 EXAMPLE = ROOT / "configs" / "example-config.toml"

@@ -7,9 +7,9 @@ import msgspec
 import pytest
 
 from cli.environment import describe_unknown_variables
-from node.config import BucketSettings, Config, ConfigError, parse_config
-from node.gateway_config import GATEWAY_PREFIX, GatewayConfig, parse_gateway_config
-from node.variables import variables_of
+from node.settings.config import BucketSettings, Config, ConfigError, parse_config
+from node.settings.gateway_config import GATEWAY_PREFIX, GatewayConfig, parse_gateway_config
+from node.settings.variables import variables_of
 from tests.support.source_tree import ROOT
 
 SHORT = b'name = "north"\nlisten = ["/ip4/127.0.0.1/tcp/4101"]\npatient_number_system = "urn:oid:2.999.1"\n'
