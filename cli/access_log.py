@@ -517,7 +517,9 @@ def _cells(session: Session, row: PersonDayAccesses, zone: Zone, *, is_unfolded:
     said = "; ".join(deed if count == 1 else f"{deed} ({count} times)" for deed, count in deeds.items())
     employer = head.actor_member if isinstance(head, RepeatLook) else None
     yield [row.day, _who(session, head, fields), employer or head.hospital or head.member, said]
-    for access_event, each in looks if is_unfolded else ():
+    if not is_unfolded:
+        return
+    for access_event, each in looks:
         what = access_event.what if isinstance(access_event, EhrLook) else access_event.category
         about = [
             _describe_action(access_event, each),

@@ -83,8 +83,11 @@ def _codings(value: Any, *, is_result: bool) -> Iterator[tuple[str, str]]:
         is_result = is_result or value.get("category") in ("laboratory", "vital-signs")
         if is_result and value.get("system") in (LOINC, "LOINC") and "display" in value:
             yield str(value.get("code", "")), value["display"]
-    for each in value.values() if isinstance(value, dict) else value if isinstance(value, list) else ():
-        yield from _codings(each, is_result=is_result)
+        for each in value.values():
+            yield from _codings(each, is_result=is_result)
+    elif isinstance(value, list):
+        for each in value:
+            yield from _codings(each, is_result=is_result)
 
 
 def _vaccines(folder: Path) -> Iterator[tuple[str, str]]:

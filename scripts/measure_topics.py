@@ -110,7 +110,9 @@ def value_sets(folder: Path) -> Iterator[Name]:
     for file in sorted(folder.glob("canvas_sdk/value_set/v2026/*.py")):
         for part in file.read_text("utf-8").split("\nclass ")[1:]:
             name = part.partition("(")[0]
-            for text in re.findall(r'",  # (.+)', part) if name in topics else ():
+            if name not in topics:
+                continue
+            for text in re.findall(r'",  # (.+)', part):
                 source = "medicines" if file.stem == "medication" else "value sets"
                 family = " ".join(re.findall(r"[a-z]{3,}", text.lower())[: 1 if source == "medicines" else 3])
                 yield Name(source, topics[name], name, family, text)

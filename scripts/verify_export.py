@@ -366,7 +366,9 @@ def check_looks(
     for about in listed["logs"]:
         if not about["checked"]:
             yield f"The own log of {about['member']!a} is not checked. Its state in looks.json: {about['state']!a}."
-        for log in about["logs"] if about["checked"] else ():
+        if not about["checked"]:
+            continue
+        for log in about["logs"]:
             name = f"looks/{about['member']}-{log}.proof"
             lines = [each for each in entries if (each["member"], each.get("log")) == (about["member"], log)]
             yield check_listed(network, name, about["member"], load(folder / name), lines)

@@ -406,7 +406,10 @@ class LedgerIndexes:
         place = height.to_bytes(8, "big")
         listed = {minute: bool(self.seen(minute, height)) for _, minute in expiries}
         for tx_id, minute in expiries:
-            batch.put(TX_INDEX + tx_id, place) if listed[minute] else batch.delete(TX_INDEX + tx_id)
+            if listed[minute]:
+                batch.put(TX_INDEX + tx_id, place)
+            else:
+                batch.delete(TX_INDEX + tx_id)
         for subject, outcome_index in trail:
             batch.delete(trail_key(subject, (height, outcome_index)))
 

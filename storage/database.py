@@ -96,7 +96,6 @@ class DatabaseCorruptError(DatabaseError):
     code = "database.corrupt"
 
     def __init__(self, area: str, detail: str, height: int | None = None) -> None:
-        """Name the area and say what is wrong in it."""
         super().__init__(f"{area}: {detail}" if height is None else f"{area} of block {height}: {detail}")
         self.area = area
         self.detail = detail
@@ -125,7 +124,6 @@ class HistoryIncompleteError(Exception):
     code = "history.incomplete"
 
     def __init__(self, from_height: int) -> None:
-        """Name the lowest stored block."""
         super().__init__(f"this node has the history from block {from_height} on; other members have the older blocks")
         self.from_height = from_height
 
@@ -387,7 +385,10 @@ def add_entries_to_batch(
         return
     for group, ending in zip(groups, endings, strict=True):
         for key, value in group.items():
-            batch.delete(area + key + ending) if value is None else batch.put(area + key + ending, value)
+            if value is None:
+                batch.delete(area + key + ending)
+            else:
+                batch.put(area + key + ending, value)
 
 
 @contextmanager

@@ -246,7 +246,10 @@ class Ledger:
 
     def begin_at(self, height: int, batch: Any) -> None:
         """Apply a batch that changes the lowest stored block to this height. See ``storage.snapshot``."""
-        batch.put(FROM, height_key(height)) if height > 1 else batch.delete(FROM)
+        if height > 1:
+            batch.put(FROM, height_key(height))
+        else:
+            batch.delete(FROM)
         with self._committing:
             self.database.write(batch)
             self.history_from = height

@@ -71,7 +71,6 @@ class ClusterError(CareTraceError):
     """An operation on a test network failed."""
 
     def __init__(self, message: str, code: str = "testnet.failed", hint: str | None = None) -> None:
-        """Give the reason."""
         super().__init__(code, message, hint=hint)
 
 

@@ -80,7 +80,6 @@ class Readings(list[Reading]):
     __slots__ = ("failed",)
 
     def __init__(self, readings: Iterable[Reading] = (), failed: dict[str, CareTraceError] | None = None) -> None:
-        """Store the successful reads, and the errors of the others."""
         super().__init__(readings)
         self.failed = failed or {}
 

@@ -30,7 +30,6 @@ class RecordList(list[Record]):
     def __init__(
         self, records: Iterable[Record], incomplete: list[RecordGap], ehr_copies: list[EhrCopy], withheld: bool = False
     ) -> None:
-        """Keep the records, and what the node has said about them."""
         super().__init__(records)
         self.incomplete = incomplete
         self.ehr_copies = ehr_copies

@@ -123,11 +123,13 @@ def sending_through_outbox(
             with suppress(OSError):
                 _leave_in_outbox(session, resending.outbox, [*stored, *signed], error, was_accepted=was_accepted)
         raise
-    for kept in stored if waits else ():
+    if not waits:
+        return
+    for kept in stored:
         # The transaction is in force, so a wallet that cannot be written is no failure. The next command looks it up.
         with suppress(OSError):
             resending.outbox.change(kept, _finished)
-    session.committed += stored if waits else ()
+    session.committed += stored
 
 
 def _finished(kept: OutboxEntry) -> OutboxEntry | None:

@@ -492,7 +492,6 @@ class EvidenceError(Exception):
     code = "evidence.invalid"
 
     def __init__(self, field: str, detail: str) -> None:
-        """Name the vote and the reason."""
         super().__init__(detail)
         self.field = field
 

@@ -130,7 +130,6 @@ class Layer(dict[bytes, bytes | None]):
     __slots__ = ("__missing__",)
 
     def __init__(self, below: Callable[[bytes], bytes | None]) -> None:
-        """Start without entries."""
         super().__init__()
         self.__missing__ = below
 
@@ -239,7 +238,6 @@ class Table(Generic[V, Default, *Parts]):
         self: "Table[V, V, *Parts]", key: Key[*Parts], form: type[V] | UnionType, about: str, *, default: V
     ) -> None: ...
     def __init__(self, key: Key[*Parts], form: Any, about: str, *, default: Any = None) -> None:
-        """Declare a table."""
         self.key = key
         self.form = form
         self.about = about

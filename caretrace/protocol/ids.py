@@ -39,7 +39,6 @@ class IdKind(Enum):
     EXCLUSION = "x", "exclusion", "consent list --patient PATIENT"
 
     def __init__(self, letter: str, noun: str, listed_by: str) -> None:
-        """Declare a kind."""
         self.letter = letter
         self.noun = noun
         self.listed_by = listed_by

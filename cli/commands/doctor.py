@@ -181,7 +181,10 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Diagno
     if pid:
         yield from _announced_addresses(home, config)
     peers = _peers(ask_status) if pid else None
-    yield from _dial_peers(home, config) if peers is None else map(_connection, peers)
+    if peers is None:
+        yield from _dial_peers(home, config)
+    else:
+        yield from map(_connection, peers)
     if pid is None:
         yield _stopped(home)
         yield from _missed_upgrade(home, config)
@@ -546,7 +549,8 @@ def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[D
     for alert in status.duties or []:
         if alert.kind != "settings_invalid":  # The first check has reported it.
             yield DiagnosticFinding("duty", "doubtful", alert.what, alert.do)
-    yield from _upgrade(status.protocol) if status.protocol else ()
+    if status.protocol:
+        yield from _upgrade(status.protocol)
     behind_s = status.time_ms / 1000 - time.time()
     if behind_s > _CLOCK_BEHIND_S_MAX:
         found = f"this machine's clock is {behind_s:.0f} s behind the newest block"

@@ -535,8 +535,9 @@ def _import_patients(
                 refused += done.problems
                 for result, each in done.results.items():
                     results[_RESULTS.get(result, result)] += each
-    for name in index.without_records() if missing else ():
-        results.update(send(name, (), inventory=inventory(name), registers=False).results)
+    if missing:
+        for name in index.without_records():
+            results.update(send(name, (), inventory=inventory(name), registers=False).results)
     return standings, results, refused
 
 

@@ -117,7 +117,6 @@ class FoundingSession:
     """One side of a founding or an admission. ``names`` has the participants by connection id."""
 
     def __init__(self, transport: FoundingTransport) -> None:
-        """Begin without participants."""
         self.transport = transport
         self.names: dict[int, str] = {}
         self.deadline = time.monotonic() + PATIENCE_S

@@ -148,7 +148,9 @@ def _hidden_rows(sheet: Any) -> list[int]:
                 number = int(stated[1]) if (stated := _ROW_NUMBER.search(attributes)) else number + 1
                 if number <= ROWS_MAX and _HIDDEN.search(attributes):
                     hidden.add(number)
-    return [number for number, cells in enumerate(_rows(sheet) if hidden else (), 1) if cells and number in hidden]
+    if not hidden:
+        return []
+    return [number for number, cells in enumerate(_rows(sheet), 1) if cells and number in hidden]
 
 
 def _lacks_results(archive: ZipFile, sheet: str) -> bool:

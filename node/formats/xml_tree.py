@@ -82,8 +82,9 @@ def local_name(element: Element) -> str:
 def strip_namespaces(root: Element) -> Element:
     """Remove the namespaces from all element names of a tree, and return it."""
     names = {tag: tag.rpartition("}")[2] for tag in {each.tag for each in root.iter()}}
-    for element in root.iter() if any("}" in tag for tag in names) else ():
-        element.tag = names[element.tag]
+    if any("}" in tag for tag in names):
+        for element in root.iter():
+            element.tag = names[element.tag]
     return root
 
 

@@ -38,7 +38,6 @@ class EncryptionMigration(Worker[str]):
     rescan_s = 86_400.0
 
     def __init__(self, context: MemberContext, home: Home, access_log: AccessLog, store: CustodyStore) -> None:
-        """Create the worker without reading any file."""
         super().__init__(context)
         self._home = home
         self._log = access_log

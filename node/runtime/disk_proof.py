@@ -22,7 +22,6 @@ class DiskHeartbeat:
     """Writes one byte to a file, before each connection with a member and every few seconds."""
 
     def __init__(self, data: Path) -> None:
-        """Write nothing yet."""
         self._path = data / FILE_NAME
         self._file = -1
         # A disk that hangs takes one thread, and busy threads of other components do not look like such a disk.

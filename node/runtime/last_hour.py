@@ -53,7 +53,6 @@ class LastHourMetricsRecorder:
     """Collects metrics for each ten seconds, and the newest events."""
 
     def __init__(self, wall_ms: Callable[[], int]) -> None:
-        """Begin now."""
         self._wall_ms = wall_ms
         self._started_ms = wall_ms()
         self._samples: dict[int, Sample] = {}
@@ -139,7 +138,6 @@ class NetworkSampler(SingleJobWorker):
     def __init__(
         self, context: MemberContext, recorder: LastHourMetricsRecorder, observe: Callable[[], NetworkObservation]
     ) -> None:
-        """Take each sample with ``observe``."""
         super().__init__(context)
         self._recorder = recorder
         self._observe = observe

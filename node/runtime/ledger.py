@@ -137,7 +137,6 @@ class LedgerInspectionError(Exception):
     """
 
     def __init__(self, code: str, detail: str) -> None:
-        """Give the code and the reason."""
         super().__init__(detail)
         self.code = code
 

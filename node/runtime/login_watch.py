@@ -53,8 +53,10 @@ class SsoHealthMonitor:
         self._heard_s = trio.current_time()
         checks = [partial(self._read_certificate, *each) for each in _certificates(self._config).items()]
         async with trio.open_nursery() as nursery:
-            for check in (*checks, *([self._ask_provider] if self._config.gateway.issuer else [])):
+            for check in checks:
                 nursery.start_soon(self._repeat, check)
+            if self._config.gateway.issuer:
+                nursery.start_soon(self._repeat, self._ask_provider)
 
     def record_report(self, report: GatewayReport) -> None:
         """Record that a gateway runs. Several gateways may report certificates of the same name."""

@@ -21,7 +21,6 @@ class OptionalPorts:
     """
 
     def __init__(self) -> None:
-        """Begin without a warning."""
         self.warnings = dict[str, str]()
 
     async def serve(

@@ -38,7 +38,6 @@ class ConfigError(Exception):
     """
 
     def __init__(self, code: str, detail: str, field: str | None = None) -> None:
-        """Name the file, the setting and the broken rule."""
         super().__init__(detail)
         self.code = code
         self.field = field

@@ -123,7 +123,6 @@ class Ward:
     """Invents patients and results, and sends and reads them. Several threads may use it at once."""
 
     def __init__(self, cluster: Cluster) -> None:
-        """Use a running pilot."""
         self.cluster = cluster
         self.north = cluster.place(NORTH.name)
         self.south = cluster.place(SOUTH.name)

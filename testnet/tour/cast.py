@@ -43,7 +43,6 @@ class TourActors:
     """Lets the test people act on one network."""
 
     def __init__(self, cluster: Cluster) -> None:
-        """Use a network that has test people."""
         self.cluster = cluster
         self.uninterrupted = threading.Lock()
         """The process takes this lock before it ends, so it starts no node afterwards, and leaves no forged ledger."""

@@ -85,7 +85,6 @@ class QuorumRecoveryFile:
     """A reopening with the chain of epochs that it builds on; both were verified."""
 
     def __init__(self, epochs: Epochs, link: ReopenedLink, genesis: Genesis) -> None:
-        """Wrap a verified reopening."""
         self.epochs = epochs
         self.link = link
         self.genesis = genesis

@@ -460,9 +460,10 @@ def list_privacy_cases(session: Session, case: str, looks: int | None, **asked: 
     rows = [
         [each.case, _subject(each), _why(each), f"{each.open} of {each.total}", _day(each.due)] for each in found.cases
     ]
+    access_events = found.cases[0].looks if case else ()
     of_case = [
         [each.look, _time(each.first), *_visit(each)[1:4], _stays(each), each.reasons, each.verdict]
-        for each in (found.cases[0].looks if case else ())
+        for each in access_events
     ]
     parts = [
         format_fields([("list", found.list_id), ("entries", _scope(found.scope)), *counts.items()]),

@@ -86,7 +86,6 @@ class BundleError(CareTraceError):
     """A file or folder does not contain FHIR R4 resources of one patient."""
 
     def __init__(self, message: str, hint: str | None = None) -> None:
-        """Say what it contains instead."""
         super().__init__("input.no_bundle", message, hint=hint)
 
 
@@ -295,7 +294,8 @@ def _wrapped(data: bytes, depth: int = 0) -> Iterator[RawResource | None]:
         return
     value = _decode_level(data)
     if isinstance(value, dict) and "resourceType" in value:
-        yield from [_parse_entry(data)] if depth else ()
+        if depth:
+            yield _parse_entry(data)
         return
     for each in value.values() if isinstance(value, dict) else value:
         yield from _wrapped(bytes(each), depth + 1)
@@ -338,7 +338,9 @@ def _parse_entry(content: bytes, url: Any = None) -> RawResource | None:
 def _warnings(entry: RawResource) -> Iterator[str]:
     """Yield the warnings that a server has added to its own response."""
     issues = entry.resource.get("issue") if entry.kind == "OperationOutcome" else None
-    for issue in issues if isinstance(issues, list) else []:
+    if not isinstance(issues, list):
+        return
+    for issue in issues:
         if isinstance(issue, dict):
             details = issue.get("details")
             words = issue.get("diagnostics") or (details.get("text") if isinstance(details, dict) else None)
@@ -680,9 +682,10 @@ def _newest(resources: Sequence[ClassifiedResource]) -> list[ClassifiedResource]
 def _petname(person: dict[str, Any]) -> str | None:
     """Return the patient's first name that consists of letters only."""
     for name in _one_or_many(person.get("name")):
-        for given in _one_or_many(name.get("given")) if isinstance(name, dict) else []:
-            if letters := _letters(str(given)):
-                return letters
+        if isinstance(name, dict):
+            for given in _one_or_many(name.get("given")):
+                if letters := _letters(str(given)):
+                    return letters
     return None
 
 

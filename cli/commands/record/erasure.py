@@ -111,10 +111,13 @@ def erase_record(
         for version, each in zip(asked, done, strict=True)
     ]
     lines = [f"{version}  asked for; see: caretrace record erasure {version}" for version in asked]
-    for version in versions if forget else ():
-        signature = sign(secrets["signing"], forget_preimage(session.genesis.chain_id, IdKind.RECORD.parse(version)))
-        session.node.post_msgpack(FORGET_RECORD.path(record=version), signature, Json)
-        lines.append(f"{version}  forgotten; an import can add it again")
+    if forget:
+        for version in versions:
+            signature = sign(
+                secrets["signing"], forget_preimage(session.genesis.chain_id, IdKind.RECORD.parse(version))
+            )
+            session.node.post_msgpack(FORGET_RECORD.path(record=version), signature, Json)
+            lines.append(f"{version}  forgotten; an import can add it again")
     said = [f"Requested the erasure of {format_count(len(asked), 'version')}."] if asked else []
     said += ["The record is forgotten: an import can add it again."] * forget
     return CommandResult(

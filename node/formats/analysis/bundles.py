@@ -66,8 +66,10 @@ def inline_binaries_and_medications(entries: Sequence[ReferenceableResource]) ->
     """
     parts = _Parts(entries)
     done = InlinedResources({}, {})
+    if not parts.places:
+        return done
     added_bytes = 0
-    for place, entry in enumerate(entries if parts.places else ()):
+    for place, entry in enumerate(entries):
         if entry.type in INLINED_TYPES or is_markup(entry.content) or not parts.may_be_named_in(entry):
             continue
         resource = _read(entry.content)
@@ -79,10 +81,18 @@ def inline_binaries_and_medications(entries: Sequence[ReferenceableResource]) ->
         if used and (content := _written(resource)):
             done.contents[place] = content
             done.parents.update(dict.fromkeys(used, place))
-    for place, entry in enumerate(entries if done.parents else ()):
+    if not done.parents:
+        return done
+    for place, entry in enumerate(entries):
         # Earlier versions of a part go with it.
         if entry.type in INLINED_TYPES and (newest := parts.places.get(entry.source or entry.name)) in done.parents:
             done.parents.setdefault(place, done.parents[newest])
+    _link_to_letters(entries, done)
+    return done
+
+
+def _link_to_letters(entries: Sequence[ReferenceableResource], done: InlinedResources) -> None:
+    """Point the references to each inserted Binary at the resource that now contains it."""
     letters = {
         name: letter
         for part, whole in done.parents.items()
@@ -90,11 +100,12 @@ def inline_binaries_and_medications(entries: Sequence[ReferenceableResource]) ->
         for name in (entries[part].source, entries[part].name)
         if name
     }
-    for place, entry in enumerate(entries if letters else ()):
+    if not letters:
+        return
+    for place, entry in enumerate(entries):
         content = done.contents.get(place, entry.content)
         if place not in done.parents and (linked := replace_references(content, letters)) != content:
             done.contents[place] = linked
-    return done
 
 
 def find_inlined_medication(content: bytes, reference: str) -> bytes | None:

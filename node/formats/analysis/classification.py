@@ -317,7 +317,10 @@ def _label_codings(element: dict[str, Any]) -> Iterator[Any]:
     if element.get("resourceType") == "DocumentReference":
         for concept in values_at(element, "securityLabel"):
             is_concept = isinstance(concept, dict) and "coding" in concept
-            yield from values_at(concept, "coding") if is_concept else (concept,)
+            if is_concept:
+                yield from values_at(concept, "coding")
+            else:
+                yield concept
     if element.get("resourceType") == "Composition":
         yield from ({"code": code} for code in values_at(element, "confidentiality"))
     if str(element.get("url")).endswith("/extension-inline-sec-label"):

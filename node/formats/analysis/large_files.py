@@ -51,7 +51,6 @@ class LargeFileOutline:
     """What is kept of a large file: JSON without attachments, an archive without pixels, or else its beginning."""
 
     def __init__(self) -> None:
-        """Begin with nothing."""
         self._head = bytearray()
         self._kept = bytearray()
         self._archive = ZipOutline(HEAD_BYTES)

@@ -124,7 +124,6 @@ class PlaceholderDoses:
     """Finds a coded dose that is impossible for several tablets of a document. It says nothing about the rest."""
 
     def __init__(self) -> None:
-        """Begin without medicines."""
         self._unconfirmed = defaultdict[Decimal, list[ClinicalFact]](list)
         self._impossible_for = defaultdict[Decimal, set[str]](set)
 

@@ -161,16 +161,16 @@ class CdaEntryMapper:
         entries = [each for each in section.iterfind("entry/*") if each.tag in _STATEMENTS]
         mapper = self._find_mapper(kinds[0]) if code in sections.SECTION_BY_CODE else None
         if not entries:
-            for text in () if section.get("nullFlavor") else filter(render_text, section.findall("text")):
-                self._found.add_gap("a section has only narrative", *types)
-                self._found.facts += copy_narrative_allergies(text) if code in sections.ALLERGIES.codes else []
+            if not section.get("nullFlavor"):
+                for text in filter(render_text, section.findall("text")):
+                    self._found.add_gap("a section has only narrative", *types)
+                    self._found.facts += copy_narrative_allergies(text) if code in sections.ALLERGIES.codes else []
         elif mapper is None:
             self._found.add_gap("sections of this kind are not converted", *(types if kinds else [ANY_TYPE]))
             # Such as the placement of an implant.
-            for entry in (
-                section.iterfind("entry/procedure[@moodCode='EVN']") if code in sections.EQUIPMENT.codes else ()
-            ):
-                self._map_entry(entry, self._map_procedure, sections.PROCEDURES)
+            if code in sections.EQUIPMENT.codes:
+                for entry in section.iterfind("entry/procedure[@moodCode='EVN']"):
+                    self._map_entry(entry, self._map_procedure, sections.PROCEDURES)
         else:
             for entry in entries:
                 self._map_entry(entry, mapper, kinds[0])

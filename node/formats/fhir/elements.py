@@ -57,7 +57,9 @@ def values_at(resource: dict[str, Any], path: str) -> Iterator[Any]:
         objects = found
         found = []
         for each in objects:
-            for name in names if isinstance(each, dict) else ():
+            if not isinstance(each, dict):
+                continue
+            for name in names:
                 if isinstance(value := each.get(name), list):
                     found += [item for item in value if item is not None] if None in value else value
                 elif value is not None:
@@ -115,7 +117,6 @@ class FhirError(ValueError):
     left_out: tuple[str, ...] = ()
 
     def __init__(self, code: str, field: str, detail: str) -> None:
-        """Name the element and the rule."""
         super().__init__(f"{field}: {detail}")
         self.code = code
         self.field = field

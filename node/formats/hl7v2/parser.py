@@ -257,7 +257,9 @@ class Hl7Message:
 
     def _field(self, segment: "hl7.Segment", field_number: int) -> Iterator[list[str]]:
         """Yield each repetition of a field as its components: at least six, and the missing ones empty."""
-        for repetition in segment[field_number] if field_number < len(segment) else ():
+        if field_number >= len(segment):
+            return
+        for repetition in segment[field_number]:
             parts = [repetition] if isinstance(repetition, str) else [str(each) for each in repetition]
             if any(parts):
                 if self._has_escapes:

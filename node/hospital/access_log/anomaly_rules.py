@@ -231,7 +231,6 @@ class StaffDirectory:
     """The hospital's staff, by their ids and as possible patients."""
 
     def __init__(self, employees: Iterable[Employee]) -> None:
-        """Use the rows of the staff table."""
         self._by_id: dict[str, StaffMember] = {}
         self._by_birth = defaultdict[str, list[StaffMember]](list)
         self._titles: dict[str, str] = {}

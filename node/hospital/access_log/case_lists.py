@@ -31,7 +31,6 @@ class PrivacyCaseCache:
     """One member's cached lists. Forgetting a patient, or marking or deleting an entry, invalidates them all."""
 
     def __init__(self, queries: PrivacyOfficerQueries, wall_ms: Callable[[], int]) -> None:
-        """Get new lists from ``queries``."""
         self._queries = queries
         self._wall_ms = wall_ms
         self._kept = list[PrivacyCaseList]()

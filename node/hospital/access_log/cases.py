@@ -236,7 +236,9 @@ def _outliers(
         if by_person
         else {c.patient: ("", "") for c in features}
     )
-    for places, factors in choices if jobs else ():
+    if not jobs:
+        return []
+    for places, factors in choices:
         access_events = defaultdict[str, list[int]](list)
         others = defaultdict[str, set[str]](set)
         for at in (each for each in places if each not in without):

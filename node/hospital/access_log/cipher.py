@@ -38,7 +38,6 @@ class LogCipher:
     """
 
     def __init__(self, key: bytes) -> None:
-        """Use the log's key."""
         self.key = key
         self.secrets = Aead(key)
         self._siv = AESSIV(hmac.digest(key, b"texts", "sha512"))

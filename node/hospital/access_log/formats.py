@@ -86,7 +86,10 @@ class AuditFileReader:
         is_table = bool(self._source.columns)
         has_xml = _OPENING.search(head)
         if start in "{[" and (_JSON.search(head) or not (is_table or has_xml)):
-            yield from self._json_lines(_lines(texts)) if _is_ndjson(head) else self._json(_JsonText(texts))
+            if _is_ndjson(head):
+                yield from self._json_lines(_lines(texts))
+            else:
+                yield from self._json(_JsonText(texts))
         elif has_xml or (start == "<" and not is_table):
             found = _BUNDLE_TYPE.search(_OPENING.split(head, maxsplit=1)[0])
             self.bundle_type = found[1] if found else ""

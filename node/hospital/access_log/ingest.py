@@ -55,7 +55,6 @@ class UnreadableInputError(Exception):
     code = "log.unreadable"
 
     def __init__(self, detail: str, hint: str = "") -> None:
-        """Say what is wrong, and what to do."""
         super().__init__(detail)
         self.hint = hint
 

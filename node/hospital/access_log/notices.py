@@ -22,7 +22,6 @@ class PatientNoticeLogger:
     """Adds such entries to the access log. Methods block, and raise ``AccessLogStorageError`` if they store nothing."""
 
     def __init__(self, context: MemberContext, access_log: AccessLog, staff: StaffListService) -> None:
-        """Take names from ``staff``."""
         self._context = context
         self._own_log = access_log
         self._staff = staff

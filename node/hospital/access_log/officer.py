@@ -236,7 +236,9 @@ class PrivacyOfficerQueries:
         """Return the patients of a transaction that concerns this member. Their page shows its first digits."""
         ledger = self._ledger
         patients = list[str]()
-        for tx_id in ledger.transactions_matching(tx_id_text, FOUND_MAX) if _TRANSACTION.fullmatch(tx_id_text) else ():
+        if not _TRANSACTION.fullmatch(tx_id_text):
+            return patients
+        for tx_id in ledger.transactions_matching(tx_id_text, FOUND_MAX):
             if place := ledger.locate(tx_id):
                 seen = visible_outcomes(LedgerViewer(self._member), ledger, *place, ledger.outcome(*place))
                 entries = (entry for part in seen for entry in trail_entries_of_outcome(ledger, *place, 0, part))
@@ -631,7 +633,6 @@ class AccessReviewLog:
     """Signs, stores and verifies one member's reviews, and logs its privacy officers' activity."""
 
     def __init__(self, log: AccessLog, custodian: Custodian, ledger: Ledger, wall_ms: Callable[[], int]) -> None:
-        """Sign as ``custodian``."""
         self._log = log
         self._custodian = custodian
         self._ledger = ledger

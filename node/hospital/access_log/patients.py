@@ -50,7 +50,6 @@ class LogPatientIndex:
     """The patients of one log. Callers with several threads need the lock of its files."""
 
     def __init__(self, files: LogDatabases, store: CustodyStore) -> None:
-        """Read nothing yet."""
         self._files = files
         self._store = store
         self._by_row_id = _PATIENTS.rows(store)

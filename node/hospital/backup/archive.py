@@ -248,9 +248,11 @@ def _small_files(home: Home, config: Config) -> Iterator[tuple[str, Path]]:
         "staff": home.staff_folder,
     }
     for folder, path in folders.items():
+        if not path.is_dir():
+            continue
         listed = {ROW_KEYS, UNPACKED_KEYS}
         # Twice, because a running node of release 0.5.0 renames the key of a record when its block is committed.
-        for _ in range(2 if path.is_dir() else 0):
+        for _ in range(2):
             names = [
                 name
                 for name in PrivateFolder.open_read_only(path).names()

@@ -442,8 +442,9 @@ def verify_backups(backups: BackupFolder, progress: Progress) -> BackupVerificat
         if file_sha256(backups.archive_file(name)) != content.sealed_sha256:
             bad[name] = "its encrypted archive is missing or damaged"
     bad |= find_damaged_chunks(backups, readable) | damaged_store_files(backups, readable)
-    for entry, why in backups.missing_files(readable[-1]).items() if readable else ():
-        bad[archive_name_to_home_path(entry)] = f"the newest backup lacks it, because {why}"
+    if readable:
+        for entry, why in backups.missing_files(readable[-1]).items():
+            bad[archive_name_to_home_path(entry)] = f"the newest backup lacks it, because {why}"
     for count, (name, size_bytes) in enumerate(sizes.items(), 1):
         blob = bytes.fromhex(name)
         try:

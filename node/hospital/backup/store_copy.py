@@ -154,10 +154,11 @@ class _Rows:
         self.blobs = 0
         self.damaged: dict[str, str] = {}
         self._continued = continued
-        for segment in self._continued.segments if self._continued else ():
-            if not _is_there(self._folder, segment):
-                break
-            self.segments.append(segment)
+        if self._continued:
+            for segment in self._continued.segments:
+                if not _is_there(self._folder, segment):
+                    break
+                self.segments.append(segment)
         small = [*takewhile(lambda each: each.size_bytes < SEGMENT_BYTES // 2, reversed(self.segments))]
         if len(small) >= SMALL_SEGMENTS_MAX:
             del self.segments[-len(small) :]

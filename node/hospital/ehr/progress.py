@@ -225,7 +225,6 @@ class SyncStateStore:
     """
 
     def __init__(self, data_keys: DataKeyStore) -> None:
-        """Read nothing yet."""
         self.files: dict[bytes, ChartSyncState] = {}
         self._rows = _ACTIVE.open(data_keys)
         self._copies = COPIES.open(data_keys)

@@ -69,7 +69,6 @@ class SyncTriggers:
     """
 
     def __init__(self, context: MemberContext, searched: Sequence[str]) -> None:
-        """Begin without demands."""
         self._context = context
         self.kinds = [*dict.fromkeys((*searched, *CHART_TYPES))]
         self._demands: dict[bytes, _Demand] = {}

@@ -65,7 +65,6 @@ class WorklistError(Exception):
     """A decision is refused; ``code`` is stable."""
 
     def __init__(self, code: str, detail: str) -> None:
-        """Give the code and the reason."""
         super().__init__(detail)
         self.code = code
 
@@ -109,7 +108,6 @@ class IdentityReviewWorklist:
         activations: ChartActivationService,
         unassigned: UnassignedRecords,
     ) -> None:
-        """Use a node's components."""
         self._context = context
         self._index = index
         self._store = index.store

@@ -163,7 +163,6 @@ class MailError(Exception):
     """Mail cannot be set up or sent. ``code`` is stable, and the text contains no address of a patient."""
 
     def __init__(self, code: str, detail: str) -> None:
-        """Give the code and the reason."""
         super().__init__(detail)
         self.code = code
 

@@ -50,7 +50,6 @@ class SubmissionBarrier:
     """Lets tasks submit their transactions together. Otherwise the first one gets a block of its own."""
 
     def __init__(self) -> None:
-        """Begin without tasks."""
         self._preparing = 0
         self._all_ready = trio.Event()
 

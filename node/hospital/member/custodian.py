@@ -134,7 +134,6 @@ class ReleaseRefusedError(Exception):
     """The custodian refuses to release something, and why."""
 
     def __init__(self, code: str, detail: str) -> None:
-        """Give the stable code and the reason."""
         super().__init__(detail)
         self.code = code
 

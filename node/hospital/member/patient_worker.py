@@ -79,7 +79,6 @@ class PersistentPatientWorker(Worker[bytes]):
                 worker.enqueue(*patients)
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
-        """Read nothing before ``run``."""
         super().__init__(context)
         self._data_keys = data_keys
         self._start_height = context.ledger.head.height

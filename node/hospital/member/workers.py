@@ -61,7 +61,6 @@ class Worker(ABC, Generic[Key]):
     ends_node: ClassVar[bool] = False
 
     def __init__(self, context: MemberContext) -> None:
-        """Do nothing before ``run``."""
         self._context = context
         self.pending: dict[Key, int] = {}
         """The unfinished jobs, oldest first, each with the time in milliseconds at which this run learned of it."""
@@ -197,7 +196,6 @@ class LaneWorker(Worker[Key]):
     """A worker without rounds. The jobs of one lane, such as a patient, run in order, and no lane waits for another."""
 
     def __init__(self, context: MemberContext) -> None:
-        """Do nothing before ``run``."""
         super().__init__(context)
         self._nursery: trio.Nursery | None = None
         # The first job of each lane is running.

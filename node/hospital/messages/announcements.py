@@ -85,7 +85,6 @@ class AnnouncementWorker(RowFollowingWorker):
     def __init__(
         self, context: MemberContext, data_keys: DataKeyStore, store: MessageStore, send_mail: SendMail
     ) -> None:
-        """Announce the messages in ``store``."""
         super().__init__(context, data_keys, store.feed)
         self._rows = _SENDERS.open(data_keys)
         self._messages = store

@@ -119,7 +119,6 @@ class PatientMessageExchange:
     """Both ends of the exchange: the node that a person uses, and the hospital that has the messages."""
 
     def __init__(self, context: MemberContext, store: MessageStore) -> None:
-        """Serve the messages in ``store``."""
         self._context = context
         self._store = store
 

@@ -41,7 +41,6 @@ class UnjustifiedAccessNoticeWorker(Worker[bytes]):
     needs_current_ledger = True
 
     def __init__(self, context: MemberContext, store: MessageStore) -> None:
-        """Write the notices into ``store``."""
         super().__init__(context)
         self._store = store
 

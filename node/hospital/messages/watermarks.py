@@ -35,7 +35,6 @@ class AnnouncementWatermarks:
     """This member's watermarks, as a sender and as a receiver."""
 
     def __init__(self, context: MemberContext, store: CustodyStore) -> None:
-        """Read nothing yet."""
         self._context = context
         self._store = store
 

@@ -366,8 +366,9 @@ class DemographicsStore:
             self._list(index, mrn)
         if before or entry.person != Demographics():
             self._people.put(mrn, entry)
-        for index in _indexes(before.person) - indexes if before else ():
-            self._unlist(index, mrn)
+        if before:
+            for index in _indexes(before.person) - indexes:
+                self._unlist(index, mrn)
 
     def _index_value(self, mrn: str) -> None:
         """Index an MRN for typed searches. A table's MRNs share a few patterns, which saves a row for each."""

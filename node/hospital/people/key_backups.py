@@ -366,7 +366,6 @@ class KeyBackupError(Exception):
     """A box cannot be found, or a list cannot be stored; ``code`` is stable."""
 
     def __init__(self, code: str, detail: str) -> None:
-        """Give the code and the reason."""
         super().__init__(detail)
         self.code = code
 

@@ -69,7 +69,6 @@ class ChartLinkExchange(PersistentPatientWorker):
     stored_as = b"patients with untold links"
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore, relation_store: ChartRelationStore) -> None:
-        """Store links in ``relation_store``."""
         super().__init__(context, data_keys)
         self._relation_store = relation_store
         self._linked: set[bytes] | None = None

@@ -123,7 +123,6 @@ class ChartsMissingMrnScanner(SingleJobWorker):
     rescan_s = 300.0
 
     def __init__(self, context: MemberContext, store: ChartsMissingMrnStore) -> None:
-        """Do nothing before ``run``."""
         super().__init__(context)
         self._store = store
         self._count = 0

@@ -343,7 +343,9 @@ class MrnIndex:
         for mrn in mrns:
             owner = self.owner(mrn)
             system, value = Mrn.parse(mrn)
-            for other in self.mrns_of(owner) if owner else ():
+            if not owner:
+                continue
+            for other in self.mrns_of(owner):
                 other_system = Mrn.parse(other).system
                 is_wanted = not other_system or (other_system != system and not only_ids)
                 if is_wanted and (mrn in self._about(other).came_with or other == f"|{value}"):

@@ -106,7 +106,6 @@ class PatientSearchError(Exception):
     """A search is refused; ``code`` is stable."""
 
     def __init__(self, code: str, detail: str, field: str) -> None:
-        """Give the code, the reason, and the field to correct."""
         super().__init__(detail)
         self.code = code
         self.field = field
@@ -331,10 +330,11 @@ class PatientSearch:
         """
         days = parse_birth_dates(query.birth_date, self.today)
         ranked: list[tuple[int, PatientWithDemographics]] = []
-        for each in self.names.by_typed_mrn(query.number) if query.number else ():
-            if not days or each.person.birth_date in {day[:end] for day in days for end in (4, 7, 10)}:
-                differs = query.name and name_edit_distance(query.name, each.person) != 0
-                ranked.append((1 if differs else -1, each))
+        if query.number:
+            for each in self.names.by_typed_mrn(query.number):
+                if not days or each.person.birth_date in {day[:end] for day in days for end in (4, 7, 10)}:
+                    differs = query.name and name_edit_distance(query.name, each.person) != 0
+                    ranked.append((1 if differs else -1, each))
         for each in (each for day in days if query.name for each in self.names.by_birth_date(day)):
             for person in (one for one in each.person.versions if any(day.startswith(one.birth_date) for day in days)):
                 wrong = name_edit_distance(query.name, person, needs_given=is_for_others)

@@ -116,8 +116,12 @@ def may_inherit_match(link: ChartLink | None) -> bool:
 def _links_of(store: ChartRelationStore, chart: bytes, own: StoredChartRelations) -> Iterator[ChartLink]:
     """Yield a chart's links, and then those that it inherits. A link of its own overrides an inherited one."""
     yield from own.graded
-    for member, relations in merged_group(store, chart).items() if own.matched else ():
-        for link in relations.graded if member != chart else ():
+    if not own.matched:
+        return
+    for member, relations in merged_group(store, chart).items():
+        if member == chart:
+            continue
+        for link in relations.graded:
             direct = own.link_to(link.chart)
             if link.chart != chart and link.by != BY_MERGE and (direct is None or direct.is_suspected_duplicate):
                 yield link

@@ -80,7 +80,6 @@ class StaffListError(Exception):
     """A staff list cannot be changed in this way; ``code`` is stable, such as ``identity.other_member``."""
 
     def __init__(self, code: str, detail: str) -> None:
-        """Give the code and the reason."""
         super().__init__(detail)
         self.code = code
 

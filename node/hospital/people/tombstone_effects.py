@@ -20,7 +20,6 @@ class TombstoneEffects:
     """The effects of tombstones in one store. Applying one again changes nothing."""
 
     def __init__(self, data_keys: DataKeyStore, mrn_index: MrnIndex) -> None:
-        """Use the store of ``data_keys``."""
         self._mrn_index = mrn_index
         self._relations = ChartRelationStore(data_keys)
         self._objections = ChartOptOutStore(data_keys)

@@ -34,7 +34,6 @@ class TombstoneReplay:
     def __init__(
         self, member: str, file: TombstoneFile, cipher: TombstoneCipher, data_keys: DataKeyStore, mrn_index: MrnIndex
     ) -> None:
-        """Read nothing yet."""
         self._member = member
         self._file = file
         self._cipher = cipher

@@ -328,9 +328,10 @@ class ResearchProfileView:
     def show(self) -> answers.PatientResearch:
         """Show the rule, the open studies that the patient takes part in, and tickets that the rule did not permit."""
         parts = [self.show_participation(study) for study in self._profile.studies if study.is_open]
+        withdrawn = self._choices.withdrawn.items() if self._choices else ()
         withdrawals = [
             answers.Withdrawal(study=IdKind.STUDY.id(study), time=self._time(self._rule.times_ms[number]))
-            for study, number in (self._choices.withdrawn.items() if self._choices else ())
+            for study, number in withdrawn
         ]
         return answers.PatientResearch(
             patient=encode_did(self._profile.patient),

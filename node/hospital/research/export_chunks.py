@@ -69,7 +69,6 @@ class ExportChunkBuilder:
     """Builds the chunks of exports. All methods block on the disk."""
 
     def __init__(self, context: MemberContext, records: StudyRecordReader) -> None:
-        """Use one member's records."""
         self._context = context
         self._records = records
 

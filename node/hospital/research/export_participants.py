@@ -140,7 +140,9 @@ class ExportParticipantService:
         envelopes = [
             context.custodian.sign(not_after_s, DECLARED[type(payload)].name, payload)[1] for payload in payloads
         ]
-        for response in await context.submit(envelopes) if envelopes else ():
+        if not envelopes:
+            return
+        for response in await context.submit(envelopes):
             if not isinstance(response, bytes):
                 raise ReleaseRefusedError(response.code, response.detail)
             refused = await await_acceptance_or_refusal(context.ledger, context.commits, response)

@@ -123,7 +123,9 @@ def _rows(rows: Iterator[list[str]], places: dict[str, int], first: int) -> Iter
 
 def _of_concept_map(resource: dict[str, Any]) -> Iterator[_Mapping]:
     for group in _objects(resource, "group"):
-        for element in _objects(group, "element") if canonical_code_system(str(group.get("target"))) == LOINC else ():
+        if canonical_code_system(str(group.get("target"))) != LOINC:
+            continue
+        for element in _objects(group, "element"):
             code = str(element.get("code", ""))
             for target in _objects(element, "target"):
                 if target.get("equivalence", target.get("relationship")) in _SAME and "dependsOn" not in target:

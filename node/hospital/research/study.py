@@ -145,7 +145,6 @@ class StudyMatcher:
     """Matches this member's patients with studies, and asks other members about theirs."""
 
     def __init__(self, context: MemberContext, parameters: Parameters) -> None:
-        """Use the network's ``parameters``."""
         self._context = context
         self._parameters = parameters
         self._opened: dict[bytes, tuple[int, DecryptedResearchChoices | None]] = {}

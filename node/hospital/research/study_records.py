@@ -72,7 +72,6 @@ class StudyRecordReader:
         names: DemographicsStore,
         loinc_map: LoincMap,
     ) -> None:
-        """Use one member's custody."""
         self._context = context
         self._held = held
         self._release_policy = release_policy
@@ -133,7 +132,8 @@ class StudyRecordReader:
         if source is None or not reference or reference.startswith("#"):
             return source
         known = self._held.known(record)
-        related = ((each, RECORDS.get(state, each)) for each in (known.together if known else ()))
+        together = known.together if known else ()
+        related = ((each, RECORDS.get(state, each)) for each in together)
         opened = (self._open(each, its) for each, its in related if its and not self.refusal(state, study, each, its))
         medicines = [each for each in opened if each and each.get("resourceType") == "Medication"]
         named = [each for each in medicines if each.get("id") == reference_id(reference)] or medicines

@@ -62,7 +62,6 @@ class BatchRecordReader:
     """Reads several records for a person who is logged in."""
 
     def __init__(self, services: NodeServices, reads: ReadPermitService, emergencies: BreakGlassService) -> None:
-        """Use a node's services."""
         self._services = services
         self._reads = reads
         self._emergencies = emergencies
@@ -172,9 +171,10 @@ class BatchRecordReader:
                 withheld = {record: is_new for record, is_new in withheld.items() if is_new}
                 withheld |= await self._read(user, left, purpose, found, traces=not is_search)
             # The ledger knows less than the custodian. A consent that only seemed to fit must not block an emergency.
-            for emergency_id, _ in self._emergencies.active_emergencies(user.did, patient) if withheld else ():
-                if left := [record for record in withheld if isinstance(found[record], FailedRead)]:
-                    await self._read(user, left, purpose, found, IdKind.CASE.id(emergency_id), traces=False)
+            if withheld:
+                for emergency_id, _ in self._emergencies.active_emergencies(user.did, patient):
+                    if left := [record for record in withheld if isinstance(found[record], FailedRead)]:
+                        await self._read(user, left, purpose, found, IdKind.CASE.id(emergency_id), traces=False)
         except SsoRequestError as error:
             # A failure for one patient does not affect the others.
             found |= {record: FailedRead(record, error) for record in left}

@@ -23,7 +23,6 @@ class ReadConfirmationBatcher(TransactionOutbox):
     gather_s = 1.0
 
     def __init__(self, context: MemberContext, folder: Path, seed_for: Callable[[bytes], bytes | None]) -> None:
-        """Store the transactions in ``folder``."""
         super().__init__(context, folder, seed_for)
         self._received: dict[bytes, bytes] = {}
         self._sent: list[Transaction] = []

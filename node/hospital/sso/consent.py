@@ -16,7 +16,6 @@ class ConsentRequester:
     """Signs requests for a consent with the keys that this node keeps."""
 
     def __init__(self, services: NodeServices, sender: UserTransactionSender, journal: LoginJournal) -> None:
-        """Use a node's services."""
         self._services = services
         self._sender = sender
         self._journal = journal

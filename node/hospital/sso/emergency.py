@@ -44,7 +44,6 @@ class BreakGlassService:
     """Opens emergencies (break-glass access), vouches for them, and finds the active ones."""
 
     def __init__(self, services: NodeServices, sender: UserTransactionSender, journal: LoginJournal) -> None:
-        """Use a node's services."""
         self._services = services
         self._ledger = services.ledger
         self._sender = sender

@@ -58,7 +58,6 @@ class IssuerMismatchError(ProviderError):
     """The provider calls itself ``stated``, and the settings name another issuer."""
 
     def __init__(self, issuer: str, stated: object) -> None:
-        """Name both."""
         super().__init__(f"the provider at {issuer} calls itself {stated!r}; set issuer to that")
         self.stated = str(stated)
 

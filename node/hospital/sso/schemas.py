@@ -519,7 +519,6 @@ class SsoRequestError(Exception):
         retry_after_s: int | None = None,
         facts: Mapping[str, Any] | None = None,
     ) -> None:
-        """Say what has happened."""
         super().__init__(detail)
         self.failure = failure
         self.code = code

@@ -46,7 +46,6 @@ class TokenRequestError(Exception):
     """A token request is refused; ``code`` is an error code of OAuth (RFC 6749, 5.2)."""
 
     def __init__(self, code: str, detail: str) -> None:
-        """Say why."""
         super().__init__(detail)
         self.code = code
 
@@ -220,9 +219,10 @@ def _load_client(home: Home, name: str, settings: ServiceClientSettings) -> Serv
 
 
 def _read_public(data: bytes) -> KeySet:
-    if b"PRIVATE KEY" in data or any(key.is_private for key in (parse_jwks(data) if data.lstrip()[:1] == b"{" else ())):
+    is_jwks = data.lstrip()[:1] == b"{"
+    if b"PRIVATE KEY" in data or (is_jwks and any(key.is_private for key in parse_jwks(data))):
         raise ValueError("this is a private key, which only the service client may have; use its public key")
-    if data.lstrip()[:1] == b"{":
+    if is_jwks:
         return parse_jwks(data)
     try:
         key = load_pem_public_key(data)

@@ -28,7 +28,6 @@ class IncomingGoodsQueries:
         stock: StockLocator,
         local_recalls: LocalRecallStore,
     ) -> None:
-        """Read only."""
         self._ledger = ledger
         self._stock_store = stock_store
         self._serials = serials
@@ -84,9 +83,10 @@ class IncomingGoodsQueries:
 
     def _line(self, lot: LotEntry, parts: list[tuple[bytes, Runs]], serials_max: int) -> answers.GoodsLine:
         count = sum(unit_count(runs) for _, runs in parts)
+        listed_parts = parts if count <= serials_max else ()
         units = (
             LedgerUnitId(series, number)
-            for series, runs in (parts if count <= serials_max else ())
+            for series, runs in listed_parts
             for run in runs
             for number in range(run.first, run.first + run.count)
         )

@@ -71,7 +71,6 @@ class PartnerMessageWorker(Worker[bytes]):
     def __init__(
         self, context: MemberContext, stock_store: StockStore, stock: StockLocator, lists: SerialListSyncWorker
     ) -> None:
-        """Send and receive messages as the member."""
         super().__init__(context)
         self._stock_store = stock_store
         self._stock = stock

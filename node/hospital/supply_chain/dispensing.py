@@ -88,7 +88,6 @@ class DispensingService:
         submitter: TransactionSubmitter,
         local_recalls: LocalRecallStore,
     ) -> None:
-        """Act for ``member``: find packs with ``stock``, and submit transactions with ``submitter``."""
         self._member = member
         self._ledger = ledger
         self._stock_store = stock_store
@@ -375,7 +374,6 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
         mistakes: PackOperationUndoService,
         commit_waiter: CommitWaiter,
     ) -> None:
-        """Dispense with ``dispensing``, and undo with ``mistakes``."""
         super().__init__(context)
         self.is_connected = context.is_current
         self._stock_store = stock_store

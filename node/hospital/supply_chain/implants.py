@@ -130,7 +130,6 @@ class ImplantRegistry:
         listings: ChartListingLogger,
         unverified: UnverifiedRecallFinder,
     ) -> None:
-        """Track implants for the member."""
         self._context = context
         self._stock_store = stock_store
         self._serials = serials

@@ -68,7 +68,6 @@ class InventoryQueries:
         implants: ImplantRegistry,
         local_recalls: LocalRecallStore,
     ) -> None:
-        """Read only."""
         self._member = member
         self._ledger = ledger
         self._stock_store = stock_store
@@ -279,7 +278,6 @@ class QuarantineQueries:
     """Finds quarantines by the series whose lists this node has, which are those of all makers."""
 
     def __init__(self, ledger: Ledger, serials: SerialListStore) -> None:
-        """Read only."""
         self._ledger = ledger
         self._serials = serials
 

@@ -64,7 +64,6 @@ class LocalRecallStore:
     """The local recalls, in one row for each product. So a damaged row stops only that product."""
 
     def __init__(self, data_keys: DataKeyStore) -> None:
-        """Read nothing yet."""
         self._rows = _RECALLS.open(data_keys)
         self._changing = Lock()
 
@@ -143,7 +142,6 @@ class UnverifiedRecallFinder:
         lots: LotStockLocator,
         mrn_index: MrnIndex,
     ) -> None:
-        """Read only."""
         self._ledger = ledger
         self.packs = packs
         self.local = recalls

@@ -25,7 +25,6 @@ class LostStockRecovery:
     """Compares one member's stock store with the ledger."""
 
     def __init__(self, member: str, stock_store: StockStore, serials: SerialListStore) -> None:
-        """Compare nothing yet."""
         self._member = member
         self._stock_store = stock_store
         self._serials = serials

@@ -45,7 +45,6 @@ class LotStockLocator:
     def __init__(
         self, context: MemberContext, stock_store: StockStore, serials: SerialListStore, stock: StockLocator
     ) -> None:
-        """Read only."""
         self._context = context
         self._stock_store = stock_store
         self._serials = serials

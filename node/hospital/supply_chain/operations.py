@@ -128,7 +128,6 @@ class ShippingService:
         lots: LotStockLocator,
         submitter: TransactionSubmitter,
     ) -> None:
-        """Act for the member."""
         self._context = context
         self._stock_store = stock_store
         self._serials = serials
@@ -381,7 +380,6 @@ class PartialShipmentService:
         submitter: TransactionSubmitter,
         commit_waiter: CommitWaiter,
     ) -> None:
-        """Act for the member."""
         self._context = context
         self._stock_store = stock_store
         self._stock = stock
@@ -616,7 +614,6 @@ class RepackingService:
     def __init__(
         self, stock_store: StockStore, stock: StockLocator, shipping: ShippingService, commit_waiter: CommitWaiter
     ) -> None:
-        """Open and close containers with ``shipping``, the shipping service."""
         self._stock_store = stock_store
         self._stock = stock
         self._shipping = shipping
@@ -718,7 +715,6 @@ class ContainerDispositionService:
         submitter: TransactionSubmitter,
         commit_waiter: CommitWaiter,
     ) -> None:
-        """Act for ``member``."""
         self._member = member
         self._ledger = ledger
         self._stock_store = stock_store
@@ -873,7 +869,6 @@ class LotAmendmentService:
     """Corrects and connects the lots of one member. Requires protocol version 3."""
 
     def __init__(self, ledger: Ledger, stock: StockLocator, submitter: TransactionSubmitter) -> None:
-        """Find packs with ``stock``, and submit transactions with ``submitter``."""
         self._ledger = ledger
         self._stock = stock
         self._submitter = submitter
@@ -930,7 +925,6 @@ class PackOperationUndoService:
     def __init__(
         self, ledger: Ledger, stock_store: StockStore, stock: StockLocator, submitter: TransactionSubmitter
     ) -> None:
-        """Find packs with ``stock``, and submit transactions with ``submitter``."""
         self._ledger = ledger
         self._stock_store = stock_store
         self._stock = stock

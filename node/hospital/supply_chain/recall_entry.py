@@ -31,7 +31,6 @@ class LocalRecallService:
     def __init__(
         self, context: MemberContext, stock_store: StockStore, lots: LotStockLocator, finder: UnverifiedRecallFinder
     ) -> None:
-        """Store the recalls that ``finder`` applies."""
         self._context = context
         self._stock_store = stock_store
         self._lots = lots

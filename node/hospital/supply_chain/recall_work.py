@@ -59,7 +59,6 @@ class RecallTaskList:
         inventory: InventoryQueries,
         unverified: UnverifiedRecipients,
     ) -> None:
-        """Read only."""
         self._ledger = ledger
         self._stock_store = stock_store
         self._stock = stock

@@ -75,7 +75,6 @@ class RecallReportWorker(Worker[bytes | Event]):
     def __init__(
         self, context: MemberContext, stock_store: StockStore, stock: StockLocator, deliveries: PartnerMessageWorker
     ) -> None:
-        """Send the reports through ``deliveries``."""
         super().__init__(context)
         self._stock_store = stock_store
         self._stock = stock
@@ -251,7 +250,6 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
     def __init__(
         self, context: MemberContext, stock_store: StockStore, *listeners: Callable[[LotRecalled], Awaitable[None]]
     ) -> None:
-        """Handle nothing before ``run``."""
         super().__init__(context)
         self.listeners = list(listeners)
         self._stock_store = stock_store
@@ -322,7 +320,9 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
             for event in ledger.outcome(height, index).events
             if isinstance(event, LotRecalled) and event.series is not None and event.lot_id == lot
         ]
-        for name in () if only_packs else sorted({entry.lot for entry in entries}):
+        if only_packs:
+            return recalls, bool(with_packs)
+        for name in sorted({entry.lot for entry in entries}):
             lot = LOTS.get(ledger.state, name)
             if lot is not None and lot.recalled_ms is not None and lot.recaller is not None and lot.level is not None:
                 recalls.append(

@@ -226,7 +226,6 @@ class CommitWaiter:
     """Waits until the ledger has accepted submitted transactions."""
 
     def __init__(self, ledger: Ledger, commits: CommitFeed) -> None:
-        """Read only."""
         self._ledger = ledger
         self._commits = commits
 

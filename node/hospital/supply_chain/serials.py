@@ -258,7 +258,6 @@ class SerialListSyncWorker(Worker[str]):
     rescan_s = 3600.0  # After a start from a snapshot, older blocks arrive later.
 
     def __init__(self, context: MemberContext, serials: SerialListStore) -> None:
-        """Store fetched lists in ``serials``."""
         super().__init__(context)
         self._serials = serials
         self._learning = trio.Lock()

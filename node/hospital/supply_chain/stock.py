@@ -38,7 +38,6 @@ class SupplyChainError(Exception):
     """
 
     def __init__(self, code: str, detail: str, field: str = "", hint: str = "") -> None:
-        """Give the code, the message, and the field."""
         super().__init__(detail)
         self.code = code
         self.field = field

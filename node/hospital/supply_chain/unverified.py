@@ -54,7 +54,6 @@ class UnverifiedDispensingService:
     """Records, undoes and takes back unverified packs."""
 
     def __init__(self, context: MemberContext, stock: StockLocator, recalls: UnverifiedRecallFinder) -> None:
-        """Store the packs that ``recalls`` searches."""
         self._context = context
         self._stock = stock
         self._recalls = recalls

@@ -16,7 +16,6 @@ class UnverifiedRecipients:
     """Says who has the unverified packs of a lot. Patients with an implant are named only if they permit it."""
 
     def __init__(self, member: str, finder: UnverifiedRecallFinder, implants: ImplantRegistry) -> None:
-        """Read only."""
         self._member = member
         self.finder = finder
         self._implants = implants

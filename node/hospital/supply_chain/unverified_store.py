@@ -67,7 +67,6 @@ class UnverifiedPackStore:
     """
 
     def __init__(self, data_keys: DataKeyStore) -> None:
-        """Read nothing yet."""
         self.changing = RLock()
         self._packs = _PACKS.open(data_keys)
         self._lots = _LOTS.open(data_keys)

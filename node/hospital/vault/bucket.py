@@ -403,7 +403,6 @@ class BucketObjectVersions:
     """The versions of objects in one bucket."""
 
     def __init__(self, address: BucketAddress, credentials: Callable[[], S3Credentials], timeout_s: float) -> None:
-        """Send no request yet."""
         self._place = address
         self._credentials = credentials
         self._timeout_s = timeout_s

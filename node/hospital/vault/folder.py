@@ -270,7 +270,6 @@ class BlobFolder:
     """Ciphertexts in 256 subfolders. It also finds those in the folder itself, where earlier releases put them."""
 
     def __init__(self, folder: PrivateFolder) -> None:
-        """Use a folder."""
         self.folder = folder
 
     def begin(self, name: str) -> AtomicFileWriter:

@@ -11,7 +11,6 @@ class StoredIdSet:
     """An index that says where to look. It writes only what changes."""
 
     def __init__(self, store: CustodyStore, kind: str) -> None:
-        """Use the rows of one kind."""
         self._rows = ErasableRows(store, kind)
 
     def __contains__(self, name: bytes) -> bool:

@@ -14,7 +14,6 @@ class BoundedCache(Generic[K, V]):
     """A thread-safe cache with a maximum number, or weight, of entries."""
 
     def __init__(self, count_max: int) -> None:
-        """Begin empty."""
         self._count_max = count_max
         self._count = 0
         self._values = OrderedDict[K, tuple[V, int]]()

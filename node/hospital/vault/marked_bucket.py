@@ -25,7 +25,6 @@ class OwnershipCheckedBucket:
     """
 
     def __init__(self, bucket: BlobBackend, url: str, store: CustodyStore, member: str, chain_id: bytes) -> None:
-        """Send no request yet."""
         self._bucket = bucket
         self._url = url
         self._notes = _MARKED.rows(store)

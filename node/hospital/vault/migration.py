@@ -28,7 +28,6 @@ class FileToRowMigration:
     """Moves the files of one home, in steps that block."""
 
     def __init__(self, store: CustodyStore, vault: Vault) -> None:
-        """Prepare the migration without reading the disk."""
         self._store = store
         self._vault = vault
         self._folder = vault.files if isinstance(vault.files, BlobFolder) else None

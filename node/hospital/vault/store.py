@@ -113,7 +113,6 @@ class CustodyStore:
     """
 
     def __init__(self, paths: StorePaths) -> None:
-        """Open nothing yet."""
         self.place = paths
         self.has_files = True
         self._files: StoreFiles | None = None
@@ -181,9 +180,10 @@ class CustodyStore:
         if self._thread.seen:
             self._thread.seen.clear()
         with self._reading:
-            for name in names if self._watches else ():
-                if watch := self._watches.pop(name, None):
-                    watch.has_changed = True
+            if self._watches:
+                for name in names:
+                    if watch := self._watches.pop(name, None):
+                        watch.has_changed = True
 
     def items(self, kind: str) -> Iterator[tuple[str, bytes]]:
         """Yield the names and contents of one kind, in no order. A row that changes meanwhile may come twice."""

@@ -260,10 +260,8 @@ def _is_new(
         return True
     successors = successors_of(member, state) if context.version >= 3 else ()
     active_consents = _indexed_consents(state, patient, practitioner, member, teams, study, successors)
-    consents = (
-        active.consent
-        for active in (*active_consents, *(_delegate_exclusions(state, patient) if context.version >= 4 else ()))
-    )
+    exclusions = _delegate_exclusions(state, patient) if context.version >= 4 else ()
+    consents = (active.consent for active in (*active_consents, *exclusions))
     return any(entry.height == context.height for consent in consents if (entry := CONSENTS.get(state, consent)))
 
 

@@ -251,9 +251,10 @@ def legal_hold_access_end_s(state: StateReader, record: bytes, person: Person, p
     if purpose != CLAIM_PURPOSE or not isinstance(person, Practitioner) or person.role not in CLAIM_ROLES:
         return None
     holders = HOLDERS.get(state, record) if version_in_force(state) >= 3 else None
-    for holder in holders.holders if holders else ():
-        if holder.member == person.member and holder.basis == "legal-claims" and _is_kept(holder):
-            return holder.until_s if time_s <= (holder.until_s or 0) else None
+    if holders:
+        for holder in holders.holders:
+            if holder.member == person.member and holder.basis == "legal-claims" and _is_kept(holder):
+                return holder.until_s if time_s <= (holder.until_s or 0) else None
     return None
 
 

@@ -76,7 +76,6 @@ class StateOverlay:
     """
 
     def __init__(self, state: StateReader) -> None:
-        """Start without writes."""
         self._writes = Layer(state.get)
         self.get = self._writes.__getitem__
         self.apply: Callable[[Mapping[bytes, bytes | None]], None] = self._writes.update

@@ -333,7 +333,6 @@ class BlockInvalidError(Exception):
     code = "block.invalid"
 
     def __init__(self, reason: str) -> None:
-        """Name the rule."""
         super().__init__(reason)
         self.reason = reason
 

@@ -294,7 +294,9 @@ class AuditTrailIndexer:
         marks = dict.fromkeys(subjects, b"")
         heads = self._heads
         self.entries.append(marks)
-        for did in people if self._is_on else ():
+        if not self._is_on:
+            return
+        for did in people:
             before = heads.get(did)
             if before is None and type(PEOPLE.get(self._state, did)) is Patient:
                 before = TRAIL_HEADS.get(self._state, did)

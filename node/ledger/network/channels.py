@@ -144,7 +144,6 @@ class InboundReader:
     """Reads the messages that one peer sends on any channel, at a bounded pace."""
 
     def __init__(self, peer_name: str, limits: NetworkLimits, traffic: TrafficCounters) -> None:
-        """Read from one peer."""
         self._peer_name = peer_name
         self._limits = limits
         self._traffic = traffic

@@ -649,7 +649,6 @@ class GossipRouter(GossipSub):
     """Decides who gets a message, and which control messages of a peer are accepted."""
 
     def __init__(self, topics: Collection[str], traffic: TrafficCounters) -> None:
-        """Route the messages of these topics."""
         super().__init__(
             protocols=[_PROTOCOL],
             degree=1,

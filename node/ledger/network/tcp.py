@@ -40,7 +40,6 @@ class ListenError(Exception):
     code = "network.cannot_listen"
 
     def __init__(self, address: str, reason: str) -> None:
-        """Name the address and what is wrong with it."""
         super().__init__(f"cannot listen on {address}: {reason}")
         self.address = address
 
@@ -51,7 +50,6 @@ class AddressInUseError(ListenError):
     code = "network.address_in_use"
 
     def __init__(self, address: str) -> None:
-        """Name the address."""
         super().__init__(address, "another process uses this port")
 
 

@@ -341,14 +341,15 @@ class BlockSync:
         last = min((each.header.height for each in reopened if each.header.height >= first), default=head_height)
         size_max = self._answer_bytes_max(peer) if first <= last else 0
         # A node that started from a snapshot lacks the blocks below it, and must not send blocks from above a gap.
-        for height in range(first, last + 1) if first >= self._chain.ledger.history_from else ():
-            encoded = self._chain.ledger.encoded_block(height)
-            if blocks and size + len(encoded) > size_max:
-                self._full_answers[peer] = size, trio.current_time()
-                break
-            blocks.append(encoded)
-            size += len(encoded)
-            await trio.lowlevel.checkpoint()
+        if first >= self._chain.ledger.history_from:
+            for height in range(first, last + 1):
+                encoded = self._chain.ledger.encoded_block(height)
+                if blocks and size + len(encoded) > size_max:
+                    self._full_answers[peer] = size, trio.current_time()
+                    break
+                blocks.append(encoded)
+                size += len(encoded)
+                await trio.lowlevel.checkpoint()
         return encode(BlocksResponse(head_height, tuple(below[:REOPENINGS_MAX]), tuple(blocks)))
 
     def _answer_bytes_max(self, peer: str) -> int:

@@ -5,7 +5,6 @@ class AdaptiveBatchSize:
     """A size that takes about ``target_ms``. It shrinks at once, and grows to at most twice its value in a step."""
 
     def __init__(self, target_ms: int, least: int, most: int) -> None:
-        """Start with the least size."""
         self._target_ms = target_ms
         self._least = least
         self._most = most

@@ -101,7 +101,6 @@ class SnapshotServer:
     """
 
     def __init__(self, chain: Blockchain, network: PeerMessaging) -> None:
-        """Serve ``chain`` over ``network``."""
         self._chain = chain
         self._network = network
         self._held: dict[int, _SnapshotLease] = {}
@@ -589,7 +588,6 @@ class PastTransactionFetcher:
     """
 
     def __init__(self, chain: Blockchain, network: PeerMessaging) -> None:
-        """Fetch over ``network``."""
         self._chain = chain
         self._network = network
         self._blocks: OrderedDict[int, VerifiedBackfillBlock] = OrderedDict()

@@ -383,7 +383,8 @@ def _permitted(state: StateReader, provision: Provision, *, is_grant: bool) -> I
 def _named(state: StateReader, provision: Provision) -> Iterator[bytes]:
     yield from provision.practitioners
     for team in provision.care_teams:
-        yield from entry.practitioners if (entry := CARE_TEAMS.get(state, team)) else ()
+        if entry := CARE_TEAMS.get(state, team):
+            yield from entry.practitioners
 
 
 # --- Requests for a consent -------------------------------------------------------------------------------------------

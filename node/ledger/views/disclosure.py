@@ -106,7 +106,9 @@ def disclosed_access_ids_by_prefix(ledger: Ledger, prefix: str) -> list[bytes]:
 
 
 def _disclosures_matching(ledger: Ledger, hex_digits: str, limit: int) -> Iterator[Disclosure]:
-    for tx_id in ledger.transactions_matching(hex_digits, limit) if hex_digits else ():
+    if not hex_digits:
+        return
+    for tx_id in ledger.transactions_matching(hex_digits, limit):
         with suppress(HistoryIncompleteError):  # The id of a pruned transaction stays until it has expired.
             if disclosure := load_disclosure(ledger, tx_id):
                 yield disclosure
@@ -116,7 +118,6 @@ class StateWithDisclosurePermits:
     """The newest state, in which ``ACCESSES`` also has the permits of disclosed records. No ledger rule reads it."""
 
     def __init__(self, ledger: Ledger) -> None:
-        """Follow a ledger."""
         self._ledger = ledger
         self._permits: Writes = {}
 

@@ -111,7 +111,6 @@ class LedgerIndex:
     """
 
     def __init__(self, ledger: Ledger) -> None:
-        """Read nothing yet."""
         self._ledger = ledger
         self._store = ledger.index_store
 
@@ -433,7 +432,10 @@ def _add_parties(state: StateReader, event: Event, members: set[str | None], peo
     """Add the members that an event's entries in the audit trail may name, and the people whose hospitals they may."""
     for field in ("member", "custodian", "patient", *event.actors):
         party = getattr(event, field, None)
-        people.add(party) if isinstance(party, bytes) else members.add(party)
+        if isinstance(party, bytes):
+            people.add(party)
+        else:
+            members.add(party)
     # One lookup for all records of a patient. Only a refused record may be somebody else's.
     if patient := getattr(event, "patient", None):
         members.update(CUSTODIANS.get(state, patient))

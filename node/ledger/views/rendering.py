@@ -202,7 +202,8 @@ def load_numbered_list(
     A member's list, by its organisation key, begins with the lists of its predecessors, which no longer grow.
     """
     owner = MEMBER_KEYS.get(state, subject)
-    former = (MEMBERS.get(state, name) for name in (PREDECESSORS.get(state, owner.member) if owner else ()))
+    predecessors = PREDECESSORS.get(state, owner.member) if owner else ()
+    former = (MEMBERS.get(state, name) for name in predecessors)
     lengths = {each: counts.get(state, each) for each in (*(one.organisation_key for one in former if one), subject)}
 
     def load(number: int) -> bytes:

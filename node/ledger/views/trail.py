@@ -526,15 +526,18 @@ def _parties_of(state: StateReader, kind: str, raw: bytes) -> Parties:
             yield from _of_people(state, [raw])
         case "record":
             yield from _of_fields(state, RECORDS.get(state, raw))
-            holders = HOLDERS.get(state, raw)
-            yield from (each.member for each in (holders.holders if holders else ()))
+            if holders := HOLDERS.get(state, raw):
+                yield from (each.member for each in holders.holders)
         case "consent":
             yield from _of_consent(state, raw)
         case "case":
             case = CASES.get(state, raw)
             yield from _of_fields(state, case)
             if case is not None:
-                yield from CUSTODIANS.get(state, case.patient) if case.verdict else reviewers_of(case, state)
+                if case.verdict:
+                    yield from CUSTODIANS.get(state, case.patient)
+                else:
+                    yield from reviewers_of(case, state)
         case _:
             yield from _of_fields(state, _TABLES[kind].get(state, raw))
 

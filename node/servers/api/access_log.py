@@ -152,7 +152,6 @@ class AccessLogIngestRoutes:
     """The routes by which the hospital's own systems and its operator add to its access log."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._log = services.access_log
 
@@ -404,7 +403,6 @@ class AccessLogEntryRoutes:
     """The route that lists a patient's access log entries, with their Merkle proofs."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
 
     @route(
@@ -504,7 +502,6 @@ class AccessHistoryRoutes:
     """The read-only routes of a patient's combined access history."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._member = services.custodian.member
@@ -539,9 +536,10 @@ class AccessHistoryRoutes:
             parts.append(part)
 
         async with trio.open_nursery() as nursery:
-            for patient in () if is_withheld else who.ids:
-                for member in {self._member} if self._viewer(request, who, patient) else self._members(patient):
-                    nursery.start_soon(ask, member, patient)
+            if not is_withheld:
+                for patient in who.ids:
+                    for member in {self._member} if self._viewer(request, who, patient) else self._members(patient):
+                        nursery.start_soon(ask, member, patient)
             for did in {"all": dids, "linked": dids[1:], "none": []}[trails]:
                 viewer = delegate if is_withheld else self._viewer(request, who, did)
                 parts.append(await self._trail(viewer, parse_did(did), query))

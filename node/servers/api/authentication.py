@@ -71,7 +71,6 @@ class OperatorAuthenticator(NodeAuthenticator):
     """The Unix socket. Its owner can read the database anyway, and may use every route."""
 
     def __init__(self, table: RouteTable, services: NodeServices) -> None:
-        """Guard the routes in ``table``."""
         super().__init__("operator", table, services)
 
     @asynccontextmanager

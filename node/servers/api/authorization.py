@@ -490,7 +490,6 @@ class StaffNameLookupPolicy:
     """Knows whose names a caller may learn, and counts the strangers whom patients have looked up today."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._named = services.ledger_index
         self._day = 0
         self._choices: dict[bytes, set[bytes]] = {}

@@ -31,7 +31,6 @@ class ChartHoldRoutes:
     """The routes by which the operator corrects who can read a chart."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._chart_holds = services.release_policies.holds
         self._charts = services.release_policies.relation_store

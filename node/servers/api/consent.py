@@ -115,7 +115,6 @@ class ConsentRoutes:
     """The routes about consents. None of them writes."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._genesis = services.genesis
@@ -358,7 +357,6 @@ class SensitivityTagRoutes:
     """The routes that turn a sensitivity into the tags by which a rule names it, and that show its records."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._labels = services.label_tags
 
@@ -477,7 +475,6 @@ class ConsentRequestRoutes:
     """The routes about requests for a consent. They only read."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
 

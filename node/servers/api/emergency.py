@@ -59,7 +59,6 @@ class EmergencyRoutes:
     """The routes about emergencies. They only read."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._custodian = services.custodian

@@ -60,7 +60,6 @@ class EpcisRoutes:
     """The routes of EPCIS."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use the store of captured events."""
         self._capture = services.capture
 
     @route(CAPTURE.name, reveals=DisclosureLevel.GOODS, body=_DOCUMENT.also(OCTETS), status=202)

@@ -25,7 +25,6 @@ class Hl7InboxRoutes:
     """Lists, retries and discards the messages that are not carried out yet."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's EHR connector."""
         self._ehr = services.ehr
 
     @route(operations.INBOX.name, reveals=DisclosureLevel.IDENTITY)

@@ -18,7 +18,6 @@ class LoginProofRoutes:
     """The route that reads the login journal, which is encrypted for the member's key."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
 
     @route(LOGIN_PROOF.name, reveals=DisclosureLevel.NOTHING)

@@ -31,7 +31,6 @@ class MailSubscriptionRoutes:
     """The routes with which people turn their messages on and off. Each returns their addresses."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's subscriptions."""
         self._mail = services.mailer.subscriptions
         self._ledger = services.ledger
 

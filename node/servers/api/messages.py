@@ -108,7 +108,6 @@ class PatientMessageRoutes:
     """The routes of patients, and of those who read for them or treat them."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._messages = services.messaging
 
@@ -311,7 +310,6 @@ class OfficerMessageRoutes:
     """The routes with which a privacy officer answers requests, and notifies patients of accesses."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._store = services.messaging.store
         log = services.access_log

@@ -34,7 +34,6 @@ class Authenticator(ABC):
     """Authenticates and authorizes the callers of one listener, with that listener's kind of login."""
 
     def __init__(self, table: RouteTable, events: SecurityLog, record_bytes_max: int = 0) -> None:
-        """Guard the routes in ``table``."""
         self.table = table
         self.events = events
         self.record_bytes_max = record_bytes_max
@@ -147,7 +146,6 @@ class RejectBodyMiddleware:
     """ASGI middleware for the ports that only answer health checks and metrics: it refuses every body."""
 
     def __init__(self, app: ASGIApp) -> None:
-        """Guard ``app``."""
         self._app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

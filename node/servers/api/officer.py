@@ -178,7 +178,6 @@ class PrivacyOfficerRoutes:
     """The routes with which a privacy officer investigates this hospital's accesses."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._log = services.access_log
         self._names = services.patient_search.names
@@ -748,9 +747,7 @@ class PrivacyOfficerRoutes:
                 ),
                 act=line.act,
                 accounts=list(note.accounts) if note else [],
-                patients=[
-                    self._inquiry.patient(self._log.id_of(each)).shown for each in (note.patients if note else ())
-                ],
+                patients=[self._inquiry.patient(self._log.id_of(each)).shown for each in note.patients] if note else [],
             )
             for line, note in notes[: asked.limit]
         ]

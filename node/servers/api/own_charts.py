@@ -58,7 +58,6 @@ class OwnChartRoutes:
     """The routes about the charts of the patient who asks."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
 
     @route(operations.OWN_CHARTS.name, reveals=DisclosureLevel.REGISTRATION, people=authorization.allow_patient_alone)

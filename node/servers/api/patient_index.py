@@ -103,7 +103,6 @@ class MrnRoutes:
     """The routes that compare, store and find patients' MRNs."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
 
     @route(
@@ -328,7 +327,6 @@ class MrnMoveRoutes:
     """The routes that move an MRN to another patient, and show its history."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._mrn_index = services.mrn_index
         self._mover = MrnMover(services.ingest_components)
@@ -430,7 +428,6 @@ class PatientNameRoutes:
     """The routes that store, find and forget patients' names."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._search = services.patient_search
         self._forgetting = services.patient_erasure
@@ -525,8 +522,9 @@ class PatientNameRoutes:
         new = Demographics(
             sanitise_text(stated.given), sanitise_text(stated.family), "".join(days), sanitise_text(stated.address)
         )
-        for each in () if stated.same_person else known:
-            _require_same(compare(each, new).conflicts)
+        if not stated.same_person:
+            for each in known:
+                _require_same(compare(each, new).conflicts)
         before = known[0] if known else Demographics()
         typed = msgspec.structs.replace(before.updated(new), **{k: v for k, v in msgspec.to_builtins(new).items() if v})
         if not typed.name or not typed.birth_date:
@@ -702,10 +700,11 @@ class PatientNameRoutes:
         )
         did = parse_did_param(body.patient, "patient") if body.patient else found and found.did
         mrns = found.mrns if found else ()
-        for chart in (await in_thread(self._services.ehr.index.person_of, did)).merged if did else ():
-            if merged := await in_thread(self._mrn_index.mrns_of, chart):
-                await self._forgetting.forget("names", chart, merged)
-                found = found or await in_thread(names.by_did, chart)
+        if did:
+            for chart in (await in_thread(self._services.ehr.index.person_of, did)).merged:
+                if merged := await in_thread(self._mrn_index.mrns_of, chart):
+                    await self._forgetting.forget("names", chart, merged)
+                    found = found or await in_thread(names.by_did, chart)
         done = await self._forgetting.forget("names", did or b"", mrns) if did or found else None
         if done is None or not (found or done.found):
             raise ProblemError(404, "patient.unknown", "this hospital knows no such patient")

@@ -100,7 +100,6 @@ class PeopleRoutes:
     """The routes that show people, their patients, and a patient's other DIDs. They only read."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._named = services.ledger_index
@@ -401,7 +400,6 @@ class KeyRecoveryRoutes:
     """
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._ledger = services.ledger
         self._boxes = services.key_backups
 
@@ -431,7 +429,6 @@ class KeyBackupRoutes:
     """The routes with which patients list and change their key boxes: the wrapped backups of their key."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's key boxes."""
         self._boxes = services.key_backups
 
     @route(
@@ -506,7 +503,6 @@ class StaffListRoutes:
     """The routes about staff lists: the names that each member gives its own people in trails."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._staff = services.staff_lists
         self._ledger = services.ledger
         self._member = services.custodian.member

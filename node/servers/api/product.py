@@ -89,7 +89,6 @@ class ProductRoutes:
     """The routes about products."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._ledger = services.ledger
         self._trade = services.supply_chain
         self._member = services.custodian.member
@@ -383,7 +382,6 @@ class ImplantRoutes:
     """The routes about implants. Implanting a device is one of the product operations."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._implants = services.supply_chain.implants
 

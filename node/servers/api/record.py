@@ -83,7 +83,6 @@ class RecordRoutes:
     """The routes that show what the ledger knows of records, and by which a clinician releases one to its patient."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
 
@@ -238,7 +237,9 @@ def _seen_by(request: Request, services: NodeServices, patient: bytes, listing: 
 
     async def select_seen(records: Sequence[bytes]) -> Sequence[bytes]:
         visible = await listing.select(await select_visible(records))
-        for chart in {patient, require_record(services.ledger.state, visible[0]).patient} if visible else ():
+        if not visible:
+            return visible
+        for chart in {patient, require_record(services.ledger.state, visible[0]).patient}:
             if await caller_as_restricted_delegate(request, services, chart):
                 return [
                     each
@@ -272,12 +273,13 @@ async def _page_of_records(
     shown = []
     goes_on = False
     last: dict[bytes, bytes] = {}
-    for text in before.split(",") if before else ():
-        raw = parse_id_param(IdKind.RECORD, text, "before")
-        entry = RECORDS.get(state, raw)
-        if entry is None or entry.patient not in patients or not await select([raw]):
-            raise not_found_error("record", "record.not_found")
-        last[entry.patient] = raw
+    if before:
+        for text in before.split(","):
+            raw = parse_id_param(IdKind.RECORD, text, "before")
+            entry = RECORDS.get(state, raw)
+            if entry is None or entry.patient not in patients or not await select([raw]):
+                raise not_found_error("record", "record.not_found")
+            last[entry.patient] = raw
     for patient in patients:
         person = PEOPLE.get(state, patient)
         seen = list[bytes]()

@@ -36,7 +36,6 @@ class CorrectionRoutes:
     """The routes about corrections that patients ask for, and the hospitals' answers. They only read."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._custodian = services.custodian

@@ -78,7 +78,6 @@ class ClassificationReviewRoutes:
     """The routes that list and correct a hospital's misclassified records."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ingest_components = IngestService(services.ingest_components)
 
@@ -228,7 +227,6 @@ class RecordMixupRoutes:
     """The routes that find and repair a patient's duplicated, wrongly merged or wrongly replaced records."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._review = IngestMistakeReviewer(services.ingest_components)
 
     @route(operations.MIXED_UP_RECORDS.name, reveals=DisclosureLevel.RECORDS)

@@ -79,7 +79,6 @@ class ProblemError(Exception):
         retry_after_s: int | None = None,
         facts: Mapping[str, Any] | None = None,
     ) -> None:
-        """Refuse with an HTTP status."""
         super().__init__(detail)
         self.status = status
         self.code = code

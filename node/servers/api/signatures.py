@@ -48,7 +48,6 @@ class CallerConcurrencyLimiter:
     """Limits the concurrent requests of each person."""
 
     def __init__(self) -> None:
-        """Start without requests."""
         self._busy: Counter[bytes] = Counter()
 
     @contextmanager
@@ -102,7 +101,6 @@ class SignatureProblemError(ProblemError):
     """A request without a valid signature."""
 
     def __init__(self, code: str, detail: str, hint: str = "") -> None:
-        """Say what is wrong."""
         super().__init__(401, code, detail, hint=hint)
 
     @override

@@ -48,7 +48,6 @@ class StaffAccessLogger:
     """Writes an access log entry for each patient in a response to a user with a staff role."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._reviews = AccessReviewLog(services.access_log, services.custodian, services.ledger, services.wall_ms)
         self._period = 0
@@ -121,7 +120,10 @@ def _ids_in(value: object, field: str = "") -> Iterator[str]:
         for each in value:
             yield from _ids_in(each, field)
     elif isinstance(value, str):
-        yield from [value] if field in _NUMBER_FIELDS and "|" in value else _DID.findall(value)
+        if field in _NUMBER_FIELDS and "|" in value:
+            yield value
+        else:
+            yield from _DID.findall(value)
 
 
 def _line(person: PrivacyOfficerIdentity, what: str, now_ms: int) -> Line:

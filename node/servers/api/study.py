@@ -95,7 +95,6 @@ class StudyRoutes:
     """The routes about research. None of them writes to the ledger."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._matching = services.study_matcher

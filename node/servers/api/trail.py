@@ -171,7 +171,6 @@ class AuditTrailRoutes:
     """The routes that show audit trails, the oldest entry first."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
 
@@ -356,7 +355,6 @@ class ActorNameCache:
     """Caches ``add_actor_names`` for one response, whose thousands of entries are about a few people."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._names = cache(lambda actor, member: add_actor_names(services, ActorNames(), actor, member))
 
     def add(self, entry: TrailLine) -> None:

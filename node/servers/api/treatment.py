@@ -48,7 +48,6 @@ class TreatmentRoutes:
     """The routes about declared treatments."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._member = services.custodian.member
 

@@ -50,7 +50,6 @@ class UnclaimedChartRoutes:
     """The routes that register patients without a key, and prepare the claim of their charts."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._registrar = services.registrar
         self._names = services.patient_search.names

@@ -20,7 +20,6 @@ class UnverifiedCounter:
     """Never says that a pack is genuine. Its best answer is ``not-covered``."""
 
     def __init__(self, trade: SupplyChainComponents) -> None:
-        """Use a member's components."""
         self._trade = trade
         self._service = trade.unverified
 

@@ -15,7 +15,6 @@ class RefusedRecordRoutes:
     """The routes that list, retry or destroy refused records. Each response lists those that are left."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._registrations = services.uploads.registrations
 
     @route(operations.REFUSED_REGISTRATIONS.name, reveals=DisclosureLevel.RECORDS)

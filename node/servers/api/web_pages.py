@@ -97,7 +97,6 @@ class ListCompressionMiddleware:
     """
 
     def __init__(self, app: ASGIApp) -> None:
-        """Compress some responses of ``app``."""
         self._app = app
         self._compressing = GZipMiddleware(app, minimum_size=4096, compresslevel=5)
 

@@ -30,7 +30,6 @@ class IdentityWorklistRoutes:
     """The routes that list and decide questions of identity."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
 
     @route(operations.WORKLIST.name, reveals=DisclosureLevel.IDENTITY, offices=[DESK], view=OWN_DATA)

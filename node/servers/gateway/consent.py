@@ -123,7 +123,6 @@ class ConsentHandlers:
     """Creates, reads and finds consents."""
 
     def __init__(self, drafts: ConsentDraftStore) -> None:
-        """Store new drafts in ``drafts``."""
         self._drafts = drafts
 
     async def create(self, request: FhirRequest) -> Response:

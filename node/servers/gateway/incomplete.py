@@ -60,7 +60,6 @@ class SearchGaps:
     """
 
     def __init__(self, kind: str) -> None:
-        """Begin a search for a FHIR type."""
         self._kind = kind
         self._issues: dict[tuple[str, str], _Issue] = {}
         self.as_of: dict[str, str] = {}

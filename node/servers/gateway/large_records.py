@@ -220,7 +220,10 @@ class LargeRecordSpool:
         def pieces() -> Iterator[bytes]:
             for place, part in enumerate(parts):
                 text = self._texts.get(part.decode()) if place % 2 else None
-                yield from (json.dumps(each.decode())[1:-1].encode() for each in text()) if text else [part]
+                if text:
+                    yield from (json.dumps(each.decode())[1:-1].encode() for each in text())
+                else:
+                    yield part
 
         try:
             size_bytes = await measure_content_length(pieces)

@@ -127,7 +127,6 @@ class PatientReferenceCache:
     """Caches the patients that single resources refer to, so that a POST takes one request to the node."""
 
     def __init__(self) -> None:
-        """Begin empty."""
         self._patients: dict[bytes, LocalPatient] = {}
 
     async def call_with_patient(

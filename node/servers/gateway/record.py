@@ -727,7 +727,9 @@ async def _check_groups(
     answers_questions = _parse_new_header(request.headers.get(NEW, ""))
     for draft in drafts.values():
         await _check_id(request, draft)
-    for group in groups if answers_questions or len(groups) > 1 else ():
+    if not answers_questions and len(groups) <= 1:
+        return
+    for group in groups:
         # The node decides about a very large resource only when it stores it.
         while len(group) > 1 or _size_bytes(drafts[group[0].position]) <= _bytes_max(request):
             try:

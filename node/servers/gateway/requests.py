@@ -66,7 +66,6 @@ class InvalidResourceError(ProblemError):
     """A resource is not valid R4. The response names each wrong element."""
 
     def __init__(self, faults: Sequence[FhirError]) -> None:
-        """Refuse for these reasons."""
         super().__init__(400, faults[0].code, str(faults[0]), field=faults[0].field)
         self._faults = faults[:FAULTS_MAX]
 
@@ -413,14 +412,15 @@ def parse_operation_query(
         ProblemError: a parameter is unknown or repeated, or its value is not supported.
     """
     given = [(name, value.replace(" ", "+") if name == "_since" else value) for name, value in query if value]
-    for each in objects_in_element(parse_request_resource(body, "Parameters"), "parameter") if body.strip() else ():
-        name = str(each.get("name"))
-        value = next((each[key] for key in each if key.startswith("value")), None)
-        if isinstance(value, dict):
-            value = value.get("reference") or next(iter(identifiers_of({"identifier": value})), None)
-        if not isinstance(value, str | int):
-            raise ProblemError(400, "request.invalid", f"{name[:64]} needs a value, such as a valueString")
-        given.append((name, str(value)))
+    if body.strip():
+        for each in objects_in_element(parse_request_resource(body, "Parameters"), "parameter"):
+            name = str(each.get("name"))
+            value = next((each[key] for key in each if key.startswith("value")), None)
+            if isinstance(value, dict):
+                value = value.get("reference") or next(iter(identifiers_of({"identifier": value})), None)
+            if not isinstance(value, str | int):
+                raise ProblemError(400, "request.invalid", f"{name[:64]} needs a value, such as a valueString")
+            given.append((name, str(value)))
     names = [name for name, _ in given if name not in ("_type", "targetSystem") or name not in supported]
     if unknown := sorted({*names} - {*supported} - OF_EVERY_READ):
         raise _not_applied(f"{', '.join(unknown)[:200]}: this operation takes {', '.join(supported)}")

@@ -126,7 +126,10 @@ async def find_search_page(
     if is_expired:
         result.gaps.add_expired_snapshot(request.configuration.member)
     for scan in scans:
-        await (scan.run(result, None, None) if wants_all else scan.run(result, after, search.length))
+        if wants_all:
+            await scan.run(result, None, None)
+        else:
+            await scan.run(result, after, search.length)
     is_whole = wants_all or not (after or result.next_rank)
     if (names := search.any_of("_id")) and not search.get("_sort"):
         result.matches = [((names.index(each["id"]), rank[1]), each) for rank, each in result.matches]
@@ -153,7 +156,6 @@ class RecordSearchHandlers:
     """Answers searches for records, and reads their DocumentReferences."""
 
     def __init__(self, reader: FhirRecordReader) -> None:
-        """Read records with ``reader``."""
         self._reading = reader
 
     async def search(self, request: FhirRequest) -> Response:

@@ -264,7 +264,6 @@ class TokenSocketClient:
     """Sends requests to the node with a caller's token."""
 
     def __init__(self, path: Path) -> None:
-        """Ask the node that listens at ``path``."""
         self._connections = ConnectionPool(path)
         self._turns: dict[tuple[str, int], _CallerLimiter] = {}
 

@@ -56,7 +56,6 @@ class ChartOperationHandlers:
     """Answers the operations that return several types of a patient's records."""
 
     def __init__(self, reader: FhirRecordReader) -> None:
-        """Read records with ``reader``."""
         self._reading = reader
 
     async def everything(self, request: FhirRequest) -> Response:

@@ -40,7 +40,6 @@ class EhrPatientDirectory:
     """The patients of one hospital's EHR."""
 
     def __init__(self, context: MemberContext, ehr: EhrClient, index: MasterPatientIndex) -> None:
-        """Ask nothing yet."""
         self._context = context
         self._ehr = ehr
         self._index = index
@@ -97,16 +96,17 @@ class EhrPatientDirectory:
         today = self._today()
         is_complete = True
         try:
-            for day in parse_birth_dates(query.birth_date, today) if query.name else ():
-                born, warning = search_ehr_by_birth_date(self._ehr, day, query.name)
-                if warning:
-                    is_complete = False
-                    log.warning(
-                        "the EHR's result for an emergency search may be incomplete; try: caretrace source test"
-                    )
-                for each in born:
-                    if name_edit_distance(query.name, demographics_of([each])) is not None:
-                        is_complete &= self._keep(EhrPerson((each,), self._ehr.base))
+            if query.name:
+                for day in parse_birth_dates(query.birth_date, today):
+                    born, warning = search_ehr_by_birth_date(self._ehr, day, query.name)
+                    if warning:
+                        is_complete = False
+                        log.warning(
+                            "the EHR's result for an emergency search may be incomplete; try: caretrace source test"
+                        )
+                    for each in born:
+                        if name_edit_distance(query.name, demographics_of([each])) is not None:
+                            is_complete &= self._keep(EhrPerson((each,), self._ehr.base))
             if value := query.number.removeprefix(f"{self._system}|").strip():
                 is_complete &= self._keep(find_person_by_mrns(self._ehr, [f"{self._system}|{value}"]))
         except (PatientIdentityError, EhrError) as error:

@@ -105,7 +105,6 @@ class EhrIngester:
     """Ingests the resources of one member's EHR."""
 
     def __init__(self, components: IngestComponents) -> None:
-        """Use the node's ingest components."""
         self._components = components
         self._ingest_service = IngestService(components)
         self._storing = IngestExecutor(components)

@@ -75,7 +75,6 @@ class BulkExportReconciler:
     """Compares one hospital's charts with its Bulk Data exports."""
 
     def __init__(self, data_keys: DataKeyStore, chart_locks: ChartLocks, progress: SyncStateStore) -> None:
-        """Compare nothing yet."""
         self._data_keys = data_keys
         self._chart_locks = chart_locks
         self._progress = progress

@@ -47,7 +47,6 @@ class PatientMergeReconciler:
         progress: SyncStateStore,
         restrictions: MrnRestrictionCopier,
     ) -> None:
-        """Use a node's components."""
         self._index = index
         store = index.store
         self._system = store.system

@@ -33,7 +33,6 @@ class PatientIdentityError(Exception):
     """It is not certain which of the EHR's patients is meant, so nothing is copied. ``code`` is stable."""
 
     def __init__(self, code: str, detail: str) -> None:
-        """Give the code, and say what a person must check."""
         super().__init__(detail)
         self.code = code
 

@@ -44,7 +44,6 @@ class ReferencedResourceFetcher:
     """
 
     def __init__(self, ehr: EhrClient, wall_ms: Callable[[], int], problems: list[SyncProblem]) -> None:
-        """Add problems to ``problems``."""
         self._ehr = ehr
         self._wall_ms = wall_ms
         self._problems = problems

@@ -120,7 +120,6 @@ class ChartSynchroniser:
         merges: PatientMergeReconciler,
         progress: SyncStateStore,
     ) -> None:
-        """Copy nothing yet."""
         self._context = context
         self._ehr = ehr
         self._registrar = registrar

@@ -17,7 +17,6 @@ class UnassignedRecords:
     """Both methods can be repeated after an interruption."""
 
     def __init__(self, index: MasterPatientIndex, mover: MrnMover, merges: PatientMergeReconciler) -> None:
-        """Use a node's components."""
         self._index = index
         self._mover = mover
         self._merges = merges

@@ -28,7 +28,6 @@ class SyncScheduler:
     def __init__(
         self, worker: Worker[bytes], sync: Callable[[bytes], Awaitable[ChartSyncOutcome]], at_once: int
     ) -> None:
-        """Schedule the jobs of one worker."""
         self._worker = worker
         self._sync = sync
         self._at_once = at_once
@@ -66,7 +65,6 @@ class FullSyncWorker(PersistentPatientWorker):
     needs_current_ledger = True
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore, synchroniser: ChartSynchroniser) -> None:
-        """Do nothing before ``run``."""
         super().__init__(context, data_keys)
         self.turns = SyncScheduler(self, lambda patient: synchroniser.pull(patient, synchroniser.kinds), CHARTS_AT_ONCE)
 

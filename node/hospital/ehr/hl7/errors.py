@@ -17,7 +17,6 @@ class Hl7MessageError(Exception):
     """A message is not carried out. With ``is_transient``, the inbox tries again soon. Otherwise it parks it."""
 
     def __init__(self, code: str, detail: str, *, is_transient: bool = False) -> None:
-        """Give the stable code and the reason."""
         super().__init__(detail)
         self.code = code
         self.is_transient = is_transient

@@ -78,7 +78,6 @@ class Hl7Inbox(SingleJobWorker):
         registrar: PatientRegistrar,
         bytes_max: int,
     ) -> None:
-        """Read nothing yet."""
         super().__init__(context)
         self.store = InboxStore(data_keys)
         self.discarded = DiscardedMessages(data_keys)
@@ -275,9 +274,10 @@ class Hl7Inbox(SingleJobWorker):
             entry = replace(entry, mrns=self._handler.check(notice))
             self._queue.put(entry)
         outcome = await self._handler.carry_out(notice, message)
-        for each in self._queue.of_mrns(entry.mrns) if self._queue.parked else ():
-            if each.is_parked and each.content == entry.content:  # The sender has mended it.
-                await self.discard(each.id, leaves_gap=False)
+        if self._queue.parked:
+            for each in self._queue.of_mrns(entry.mrns):
+                if each.is_parked and each.content == entry.content:  # The sender has mended it.
+                    await self.discard(each.id, leaves_gap=False)
         return outcome
 
     async def _record_failure(self, entry: InboxEntry, failure: MessageFailure) -> None:

@@ -30,7 +30,6 @@ class InboxQueue:
     """
 
     def __init__(self) -> None:
-        """Begin empty."""
         self.entries = dict[str, InboxEntry]()
         self.parked = set[str]()
         self.restricting = set[str]()
@@ -86,12 +85,13 @@ class InboxQueue:
             self._ids_by_mrn[mrn].remove(entry.id)
             if not self._ids_by_mrn[mrn]:
                 del self._ids_by_mrn[mrn]
-        for mrn in () if entry.is_parked else _queue_names(entry):
-            queue = self._queues[mrn]
-            del queue[bisect_left(queue, (entry.serial, entry.id))]
-            self._urgent_counts[mrn] -= entry.is_urgent
-            if not queue:
-                del self._queues[mrn], self._urgent_counts[mrn]
+        if not entry.is_parked:
+            for mrn in _queue_names(entry):
+                queue = self._queues[mrn]
+                del queue[bisect_left(queue, (entry.serial, entry.id))]
+                self._urgent_counts[mrn] -= entry.is_urgent
+                if not queue:
+                    del self._queues[mrn], self._urgent_counts[mrn]
         self._offer_heads(entry)
 
     def first_before(self, entry: InboxEntry) -> InboxEntry:

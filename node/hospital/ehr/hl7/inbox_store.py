@@ -133,7 +133,6 @@ class InboxStore:
     """The messages in one hospital's inbox."""
 
     def __init__(self, data_keys: DataKeyStore) -> None:
-        """Read nothing yet."""
         self._entries = ENTRIES.open(data_keys)
         self._messages = MESSAGES.open(data_keys)
 
@@ -188,7 +187,6 @@ class DiscardedMessages:
     _changing = Lock()
 
     def __init__(self, data_keys: DataKeyStore) -> None:
-        """Read nothing yet."""
         self._lists = DISCARDED_MESSAGES.open(data_keys)
 
     def types_of(self, mrns: Iterable[str]) -> set[str]:
@@ -197,8 +195,10 @@ class DiscardedMessages:
 
     def add(self, mrns: Iterable[str], content: str, types: tuple[str, ...]) -> None:
         """List a message by the digest of its ``content``."""
+        if not types:
+            return
         with self._changing:
-            for mrn in mrns if types else ():
+            for mrn in mrns:
                 listed = self._lists.get(mrn) or {}
                 key = content if content in listed or len(listed) < DISCARDED_MAX else ""
                 self._lists.put(mrn, listed | {key: sorted({*listed.get(key, ()), *types})})

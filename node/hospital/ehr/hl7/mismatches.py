@@ -34,7 +34,6 @@ class MessageMismatchReview:
     def __init__(
         self, context: MemberContext, inbox: Hl7Inbox, index_store: MpiStore, progress: SyncStateStore
     ) -> None:
-        """Use a node's components."""
         self._wall_ms = context.wall_ms
         self._inbox = inbox
         self._index_store = index_store

@@ -31,7 +31,6 @@ class Hl7Receiver:
         inbox: Hl7Inbox,
         progress: SyncStateStore,
     ) -> None:
-        """Use a node's components."""
         self._wall_ms = context.wall_ms
         self._settings = settings
         self._describe = describer.describe

@@ -64,7 +64,6 @@ class RepeatedAdtFilter:
     """Remembers the last stored statements of each chart. All methods block."""
 
     def __init__(self, data_keys: DataKeyStore) -> None:
-        """Read nothing yet."""
         self._rows = LAST_STATEMENTS.open(data_keys)
         self._digest = data_keys.digest
 

@@ -39,7 +39,6 @@ class UnprocessedMessageEffects:
         index: MasterPatientIndex,
         synchroniser: ChartSynchroniser,
     ) -> None:
-        """Use a node's components."""
         self._context = context
         self._settings = settings
         self._inbox = inbox

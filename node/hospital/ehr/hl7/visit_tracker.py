@@ -45,7 +45,6 @@ class VisitTracker:
         histories: VisitHistoryStore,
         time_zone: str,
     ) -> None:
-        """Use a node's components."""
         self._context = context
         self._index = index
         self._registrar = index.store.registrar

@@ -70,7 +70,6 @@ class ActivationWorker(Worker[bytes]):
     def __init__(
         self, context: MemberContext, data_keys: DataKeyStore, relations: ChartRelationStore, holds: ChartHolds
     ) -> None:
-        """Use a node's components."""
         super().__init__(context)
         self._rows = _ACTIVATIONS.open(data_keys)
         self._relations = relations
@@ -110,7 +109,9 @@ class ActivationWorker(Worker[bytes]):
                 delegate = activating_account(state, transaction.arguments.patient)
             if chart and delegate and was_activated_by(state, chart, delegate):
                 yield chart
-        for _, event in block.events("consent.") if self._charts_by_account else ():
+        if not self._charts_by_account:
+            return
+        for _, event in block.events("consent."):
             if isinstance(event, ConsentGranted | ConsentRevoked):
                 for account in filter(None, (event.patient, event.delegate)):
                     yield from self._charts_by_account.get(account, ())

@@ -40,7 +40,6 @@ class PartnerMrnResolver:
     """Sends an MRN only to the partner that has issued it."""
 
     def __init__(self, context: MemberContext, index: MasterPatientIndex) -> None:
-        """Use a node's components."""
         self._context = context
         self._index = index
         self._systems = dict[str, str]()

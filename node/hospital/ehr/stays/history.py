@@ -53,7 +53,6 @@ class VisitHistoryStore:
     """Stores visit histories by MRN, including those of patients without a chart. All methods block."""
 
     def __init__(self, data_keys: DataKeyStore) -> None:
-        """Read nothing yet."""
         self._expired_ms = 0
         self._rows = _VISITS.open(data_keys)
         self._data_keys = data_keys

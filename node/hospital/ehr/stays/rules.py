@@ -80,8 +80,9 @@ def derive_treatment(situation: Situation, limits: TreatmentLimits, now_s: int) 
 def care_periods(situation: Situation, limits: TreatmentLimits, now_s: int) -> list[CarePeriod]:
     """Return the periods that have not ended, also those of a patient who must get no treatment."""
     periods = [_until_discharge(each, situation.visits, limits) for each in situation.declared]
-    for visit in _valid_visits(situation) if limits.length_s else ():
-        periods += _periods_of(visit, limits, now_s)
+    if limits.length_s:
+        for visit in _valid_visits(situation):
+            periods += _periods_of(visit, limits, now_s)
     return [each for each in periods if each.since_ms > situation.ended_ms and each.end_s > now_s]
 
 

@@ -88,7 +88,6 @@ class SituationReader:
         histories: VisitHistoryStore,
         holds: ChartHolds,
     ) -> None:
-        """Use a node's components."""
         self._context = context
         self._relations = ChartRelationStore(data_keys)
         self._holds = holds

@@ -59,6 +59,7 @@ def has_context_topics(
     missing = {topic for each in contexts for topic in (*each.sensitivities, *each.categories)}
     if missing:
         missing -= {*chart.topics(record).all, *chart.denied(record)}
-    for outline in filter(None, map(held.knowledge().outline, chart.ids(record)[-1:])) if missing else ():
-        missing -= outline.categories
+    if missing:
+        for outline in filter(None, map(held.knowledge().outline, chart.ids(record)[-1:])):
+            missing -= outline.categories
     return not missing

@@ -247,7 +247,6 @@ class IngestMistakeReviewer:
     """Finds and corrects the mixups among a patient's records."""
 
     def __init__(self, components: IngestComponents) -> None:
-        """Review the records of a node's member."""
         self._components = components
         self._storing = IngestExecutor(components)
         self._filing = IngestService(components)
@@ -329,11 +328,10 @@ class IngestMistakeReviewer:
         if mistake.kind == "merged":
             return await self._split(chart_records, mistake.record)
         if mistake.kind in ("medicine", "moved"):
-            await (
-                self._withdraw(chart_records, mistake)
-                if mistake.kind == "moved"
-                else self._filing.inline_medication(chart_records.patient, mistake.record)
-            )
+            if mistake.kind == "moved":
+                await self._withdraw(chart_records, mistake)
+            else:
+                await self._filing.inline_medication(chart_records.patient, mistake.record)
             await self._storing.newest(chart_records, mistake.record)
             return len(chart_records.ids(mistake.record)) > count
         if mistake.kind == "labels":
@@ -501,7 +499,6 @@ class MrnMover:
     """Moves MRNs and their records to other patients. Only one move may run at a time."""
 
     def __init__(self, components: IngestComponents) -> None:
-        """Move the MRNs and records of a node's member."""
         self._components = components
         self._mrn_index = components.mrn_index
         self._relation_store = ChartRelationStore(components.fact_store.data_keys)

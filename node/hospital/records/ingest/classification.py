@@ -258,7 +258,6 @@ class ClassificationReviewer:
         data_keys: DataKeyStore,
         wall_ms: Callable[[], int],
     ) -> None:
-        """Review the records that ``custodian`` holds."""
         self._custodian = custodian
         self._ledger = ledger
         self._held = held

@@ -59,7 +59,6 @@ class IngestExecutor:
     """Executes an ingest plan. The caller must hold the patient's lock."""
 
     def __init__(self, components: IngestComponents) -> None:
-        """Store records for a node's member."""
         self._components = components
         self._known = components.fact_store
         self._uploads = components.uploads
@@ -294,7 +293,8 @@ class IngestExecutor:
         stricter = dict[str, tuple[UploadedRecord, bytes]]()
         written = {step.record for step in plan.steps if step.decision.verdict in ADDING | CORRECTING}
         others = plan.topics.keys() - written
-        for record, (metadata, known) in (await in_thread(self._missing, plan, others) if others else {}).items():
+        missing = await in_thread(self._missing, plan, others) if others else {}
+        for record, (metadata, known) in missing.items():
             if done := await self.register_again(plan.chart_records, record, metadata, version_facts=known):
                 await in_thread(self._end_denials, [replace(metadata, amends=done[1])])
                 stricter[record] = done

@@ -120,7 +120,6 @@ class DeduplicationFactStore:
     def __init__(
         self, member: str, ledger: Ledger, data_keys: DataKeyStore, held: HeldRecords, uploads: UploadService
     ) -> None:
-        """Read nothing yet."""
         self.member = member
         self.ledger = ledger
         self.data_keys = data_keys
@@ -294,9 +293,10 @@ class DeduplicationFactStore:
         """Remove the facts of an erased version. After that, a delivery can add it again."""
         first = self.first_of(version)
         known = self.find(version)
-        for name in _pointers(known.facts) if known and known.facts else ():
-            if _POINTERS.open(self.data_keys).get(name) == IdKind.RECORD.parse(first):
-                _POINTERS.open(self.data_keys).erase(name)
+        if known and known.facts:
+            for name in _pointers(known.facts):
+                if _POINTERS.open(self.data_keys).get(name) == IdKind.RECORD.parse(first):
+                    _POINTERS.open(self.data_keys).erase(name)
         FACTS.open(self.data_keys).erase(version)
         # The empty entry also hides the names that an earlier release has stored.
         self.keep(version, VersionDeduplicationFacts(patient, first, None))

@@ -34,7 +34,6 @@ class LostRecords:
     """The records that this member has ingested, and has lost."""
 
     def __init__(self, ledger: Ledger, data_keys: DataKeyStore, held: HeldRecords) -> None:
-        """Read nothing yet."""
         self._ledger = ledger
         self._data_keys = data_keys
         self._held = held

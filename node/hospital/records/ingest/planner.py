@@ -90,7 +90,6 @@ class IngestError(Exception):
         hint: str = "",
         facts: Mapping[str, Any] | None = None,
     ) -> None:
-        """Say what has happened."""
         super().__init__(detail)
         self.kind = kind
         self.code = code
@@ -108,7 +107,6 @@ class IngestEntryError(Exception):
     """
 
     def __init__(self, code: str, detail: str, place: int) -> None:
-        """Give the code, the reason and the entry."""
         super().__init__(detail)
         self.code = code
         self.place = place

@@ -69,7 +69,6 @@ class PatientIngestLocks:
     """
 
     def __init__(self) -> None:
-        """Start with no lock held."""
         self._locks = WeakValueDictionary[bytes, trio.Lock]()
         self._conversion_locks = WeakValueDictionary[bytes, trio.Lock]()
         self._gathering = SubmissionBarrier()

@@ -94,7 +94,6 @@ class IngestService:
     """Ingests contents: checks the patient, classifies and deduplicates them, and stores them as records."""
 
     def __init__(self, components: IngestComponents) -> None:
-        """Store records for a node's member."""
         self._components = components
         self._storing = IngestExecutor(components)
         self._large = trio.CapacityLimiter(1)
@@ -341,7 +340,9 @@ class IngestService:
             if not options.continues_on_error and (error := _error_of(step, place)):
                 raise error
             _require_few_labels(step.metadata)
-        for step in () if options.is_dry_run else plan.steps:
+        if options.is_dry_run:
+            return plan
+        for step in plan.steps:
             if step.metadata.repeats:
                 erased = step.decision.record
                 log.warning(
@@ -731,7 +732,6 @@ class _BufferedBody:
     """A body whose beginning was read already, and is repeated when the whole body is read."""
 
     def __init__(self, content: AsyncIterable[bytes]) -> None:
-        """Start without data."""
         self._rest = aiter(content)
         self._read = bytearray()
         self.is_whole = False

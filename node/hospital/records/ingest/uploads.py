@@ -84,7 +84,6 @@ class UploadError(Exception):
     """
 
     def __init__(self, code: str, detail: str) -> None:
-        """Give the code and the reason."""
         super().__init__(detail)
         self.code = code
 

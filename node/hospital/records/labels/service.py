@@ -166,7 +166,6 @@ class LabelKeyUnavailableError(Exception):
     """
 
     def __init__(self, code: str, detail: str) -> None:
-        """Give the code and the reason."""
         super().__init__(detail)
         self.code = code
 

@@ -118,7 +118,6 @@ class RecordCopyError(Exception):
     """
 
     def __init__(self, code: str, detail: str) -> None:
-        """Give the code and the reason."""
         super().__init__(detail)
         self.code = code
 
@@ -297,8 +296,9 @@ class RecordCopyService:
         size_bytes = sealed_size_bytes(location.size_bytes)
         if self._size_bytes(record) != size_bytes:
             raise RecordCopyError("record.damaged", "this member has only a part of the record")
-        for _ in self._vault.chunks(location.blob, size_bytes) if size_bytes <= CHECKED_BYTES_MAX else ():
-            pass
+        if size_bytes <= CHECKED_BYTES_MAX:
+            for _ in self._vault.chunks(location.blob, size_bytes):
+                pass
         return size_bytes
 
     def _held(self, record: bytes, member: str, *, must_be_permitted: bool = True) -> _HeldRecord:

@@ -39,7 +39,6 @@ class CopyConsentWorker(RowFollowingWorker):
     ends_node = True
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore, erasures: RecordErasureWorker) -> None:
-        """Read nothing before ``run``."""
         super().__init__(context, data_keys, ChangeFeed(data_keys.copies, self.name))
         self._erasures = erasures
         self._patients = data_keys.patients_with_copies

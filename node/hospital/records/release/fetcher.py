@@ -86,7 +86,6 @@ class CustodianUnreachableError(Exception):
     code = "custodian.unreachable"
 
     def __init__(self, custodian: str, since_ms: int, detail: str) -> None:
-        """Give the custodian, the time and the reason."""
         super().__init__(f"{custodian} does not answer: {detail}")
         self.custodian = custodian
         self.since_ms = since_ms

@@ -22,7 +22,6 @@ class OlderHolderFinder(Worker[str]):
     rescan_s = 600.0
 
     def __init__(self, context: MemberContext) -> None:
-        """Know of none yet."""
         super().__init__(context)
         self._older = set[str]()
 

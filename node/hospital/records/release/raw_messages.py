@@ -26,7 +26,6 @@ class RawMessageDetector:
     """Tells messages from other records. It blocks on the disk, and once for each older original on the vault."""
 
     def __init__(self, held: HeldRecords) -> None:
-        """Look at the records in ``held``."""
         self._held = held
         self._is_message = BoundedCache[bytes, bool](_CACHED_MAX)
 

@@ -153,8 +153,9 @@ class ServingRecorder:
         # The block may also have the request.
         accepted = (outcome for outcome in outcomes if outcome.code == "ok")
         serving = next(each for each in accepted if isinstance(each.events[0], AccessServed | ReadsServed))
-        for other in event.accesses if isinstance(event := serving.events[0], ReadsServed) else ():
-            self._served_in.put(other, serving.id)
+        if isinstance(event := serving.events[0], ReadsServed):
+            for other in event.accesses:
+                self._served_in.put(other, serving.id)
         return serving.id
 
     async def log_repeats(self, accesses: Sequence[bytes]) -> list[bytes]:

@@ -42,7 +42,6 @@ class ChartOriginals:
     """Remembers the shapes of one member's originals. All methods block on the disk."""
 
     def __init__(self, context: MemberContext, store: CustodyStore, holds: ChartHolds) -> None:
-        """Begin without shapes."""
         self._context = context
         self._store = store
         self._holds = holds

@@ -51,7 +51,6 @@ class ChartListingLogger:
     """Logs on the ledger who has listed a patient's records, at most once a day per reader and patient."""
 
     def __init__(self, context: MemberContext) -> None:
-        """Sign the transactions as the member."""
         self._context = context
         self._pending_until_ms: dict[tuple[bytes, bytes], int] = {}
 

@@ -206,7 +206,6 @@ class RecordSearchService:
     """
 
     def __init__(self, context: MemberContext, held: HeldRecords, release_policies: ReleasePolicyFactory) -> None:
-        """Search the records in ``held``."""
         self._context = context
         self._held = held
         self._release_policies = release_policies

@@ -77,7 +77,6 @@ class UnlistedRecords:
     """Asks custodians which records a reader may not list, and answers for this member."""
 
     def __init__(self, context: MemberContext, held: HeldRecords, release_policies: ReleasePolicyFactory) -> None:
-        """Decide about the records in ``held``."""
         self._context = context
         self._held = held
         self._release_policies = release_policies
@@ -135,7 +134,6 @@ class ListingFilter:
     def __init__(
         self, context: MemberContext, custodians: UnlistedRecords, patient: bytes, reader: bytes | None
     ) -> None:
-        """Ask nobody yet."""
         self._context = context
         self._custodians = custodians
         self._patient = patient

@@ -63,7 +63,6 @@ class ChartGroups:
     """
 
     def __init__(self) -> None:
-        """Begin with an empty chart."""
         self.changed = set[bytes]()
         self._groups = dict[GroupKey, dict[bytes, int]]()
         self._distinct_keys = dict[GroupKey, GroupKey]()
@@ -81,10 +80,11 @@ class ChartGroups:
         places = {record: place for place, record in enumerate(new, self.count)}
         changed = {self.changed.pop() for _ in range(len(self.changed))}
         try:
-            for record in (*new, *changed) if self._keys else ():
-                # A correction ends the version before it, and an erasure may cover all versions.
-                for version in filter(self._keys.__contains__, load_versions(context.state, record)):
-                    places[version] = self._groups[self._keys[version]][version]
+            if self._keys:
+                for record in (*new, *changed):
+                    # A correction ends the version before it, and an erasure may cover all versions.
+                    for version in filter(self._keys.__contains__, load_versions(context.state, record)):
+                        places[version] = self._groups[self._keys[version]][version]
             keys = {record: self._key_of(context, record, places, held_facts) for record in places}
         except BaseException:
             self.changed |= changed

@@ -130,7 +130,6 @@ class HeldRecords:
         data_keys: DataKeyStore,
         conversion_settings: ConversionSettings = NO_SETTINGS,
     ) -> None:
-        """Read the records that one member holds."""
         self._custodian = custodian
         self._ledger = ledger
         self._vault = vault

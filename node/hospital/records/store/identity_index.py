@@ -73,7 +73,6 @@ class DeduplicationIndex:
     """
 
     def __init__(self) -> None:
-        """List nothing yet."""
         self.has_old_records = False
         self._versions: dict[str, dict[bytes, VersionDeduplicationFacts]] = {}
         # Each record has the rank of its first version with this key.

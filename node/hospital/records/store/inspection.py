@@ -54,7 +54,6 @@ class VaultVerifier:
     """
 
     def __init__(self, held: HeldRecords, ledger: Ledger, vault: Vault, home: Path) -> None:
-        """Verify the records that one member holds."""
         self._held = held
         self._ledger = ledger
         self._vault = vault

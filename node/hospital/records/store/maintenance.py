@@ -42,7 +42,6 @@ class StoreMigration(Worker[str]):
     name = "store_migration"
 
     def __init__(self, context: MemberContext, vault: Vault, data_keys: DataKeyStore) -> None:
-        """Prepare the migration without reading the disk."""
         super().__init__(context)
         self._migration = FileToRowMigration(data_keys.store, vault)
         self._moved = 0

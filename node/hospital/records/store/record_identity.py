@@ -234,10 +234,16 @@ def duplicate_lookup_keys(new: DeduplicationKeys) -> Iterator[tuple[str, ...]]:
     """Yield the keys of all records that a resource may belong to."""
     yield from identifier_lookup_keys(new)
     yield "content", new.content
-    for term in (*_terms(new), *([f"{new.type} {new.inserted}"] if new.inserted else ())):
+    terms = list(_terms(new))
+    if new.inserted:
+        terms.append(f"{new.type} {new.inserted}")
+    for term in terms:
         yield (term, "on", "") if new.day else (term, "any day")
-        yield from ((term, "at", new.moment), (term, "some time on", new.day)) if new.moment else ()
-        yield from ((term, "on", new.day),) if new.day and not new.moment else ()
+        if new.moment:
+            yield (term, "at", new.moment)
+            yield (term, "some time on", new.day)
+        elif new.day:
+            yield (term, "on", new.day)
 
 
 def _of_its_type(existing: Iterable[VersionedRecord], new: DeduplicationKeys) -> list[VersionedRecord]:

@@ -65,7 +65,6 @@ class CaptureService:
     def __init__(
         self, path: Path, supply_chain: SupplyChainComponents, ledger: Ledger, wall_ms: Callable[[], int]
     ) -> None:
-        """Store events in the file at ``path``."""
         self.store = EventStore(path)
         parts = TrackedGoodsFilter(supply_chain, ledger, self.store)
         remade = RecallPropagator(supply_chain, ledger, self.store)

@@ -94,7 +94,6 @@ class UnconfirmedEventError(Exception):
     """
 
     def __init__(self, observed: ObservationReason, transactions: Sequence[bytes] = ()) -> None:
-        """Give the reason."""
         super().__init__(OBSERVATION_MESSAGES[observed])
         self.observed: ObservationReason = observed
         self.transactions = transactions
@@ -130,7 +129,6 @@ class TrackedGoodsFilter:
     """
 
     def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger, store: EventStore) -> None:
-        """Read only."""
         self._supply_chain = supply_chain
         self._ledger = ledger
         self._store = store
@@ -323,7 +321,6 @@ class EventActorResolver:
     """
 
     def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
-        """Read only."""
         self._supply_chain = supply_chain
         self._ledger = ledger
 
@@ -598,7 +595,6 @@ class DispositionChecker:
     """Compares the condition that an event reports with the ledger."""
 
     def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
-        """Read only."""
         self._supply_chain = supply_chain
         self._ledger = ledger
 
@@ -724,7 +720,6 @@ class PartnerEventChecker:
     """Recognises partners' operations, and checks whether they are on the ledger. It submits nothing."""
 
     def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
-        """Read only."""
         self._supply_chain = supply_chain
         self._origin = EventActorResolver(supply_chain, ledger)
         self._conditions = DispositionChecker(supply_chain, ledger)

@@ -351,9 +351,10 @@ def _correct_event(fields: dict[str, Any]) -> None:
         fields["eventTime"] += "Z"
     if fields.get("action") == "ADD" and fields.get("type") == "ObjectEvent":
         lots = fields.get("quantityList")
-        for lot in lots if isinstance(lots, list) else ():
-            if isinstance(lot, dict) and lot.get("quantity") == 0:
-                del lot["quantity"]
+        if isinstance(lots, list):
+            for lot in lots:
+                if isinstance(lot, dict) and lot.get("quantity") == 0:
+                    del lot["quantity"]
 
 
 def _as_uri(name: Any) -> Any:

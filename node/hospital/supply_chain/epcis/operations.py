@@ -100,7 +100,6 @@ class EventExecutor:
     """Turns one EPCIS event into ledger transactions."""
 
     def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
-        """Submit transactions through ``supply_chain``."""
         self._supply_chain = supply_chain
         self._ledger = ledger
         self._origin = EventActorResolver(supply_chain, ledger)
@@ -437,7 +436,9 @@ class EventExecutor:
         return await self._then(done, counted) if used or new else done
 
     def _check_expiries(self, packs: Iterable[Pack], expiry_s: int) -> None:
-        for pack in packs if expiry_s else ():
+        if not expiry_s:
+            return
+        for pack in packs:
             if (ends_s := self._conditions.lot_of(pack).expiry_s) < expiry_s:
                 detail = f"{pack} of {pack.gtin} expires on {format_time_s(ends_s)[:10]}"
                 raise SupplyChainError(
@@ -731,7 +732,6 @@ class ShipmentEventBatcher:
     """
 
     def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
-        """Submit transactions through ``supply_chain``."""
         self._supply_chain = supply_chain
         self._origin = EventActorResolver(supply_chain, ledger)
 
@@ -760,8 +760,9 @@ class ShipmentEventBatcher:
         async def answer(shipment: bytes, goods: Mapping[int, PacksAndContainers], *, is_arriving: bool) -> None:
             async with limit:
                 calls = await self._answer(shipment, list(goods.values()), is_arriving=is_arriving)
-            for place in goods if calls else ():
-                done[place] += calls
+            if calls:
+                for place in goods:
+                    done[place] += calls
 
         async with trio.open_nursery() as nursery:
             for (shipment, is_arriving), some in parts.items():

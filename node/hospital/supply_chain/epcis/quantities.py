@@ -52,7 +52,6 @@ class QuantityEventExecutor:
     """Tells which member performed an event about quantities, and chooses the packs for it."""
 
     def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger) -> None:
-        """Submit transactions through ``supply_chain``."""
         self._supply_chain = supply_chain
         self._ledger = ledger
         self._origin = EventActorResolver(supply_chain, ledger)
@@ -62,9 +61,10 @@ class QuantityEventExecutor:
         counts = PackCounts(
             {lot: count for lot, count in pack_counts_by_lot(quantities).items() if self._origin.is_unserialised(*lot)}
         )
-        for sscc in filter(self._supply_chain.containers.is_closed, containers if counts else ()):
-            for _, entry in self._supply_chain.containers.closed(sscc):
-                counts -= self._directly_in(entry)
+        if counts:
+            for sscc in filter(self._supply_chain.containers.is_closed, containers):
+                for _, entry in self._supply_chain.containers.closed(sscc):
+                    counts -= self._directly_in(entry)
         return counts
 
     def _directly_in(self, entry: HoldingEntry) -> PackCounts:
@@ -144,8 +144,9 @@ class QuantityEventExecutor:
             if not expiry_s:
                 raise UnconfirmedEventError("lot")
             new.append((gtin, lot, expiry_s, placeholder_serials(count)))
-        for each in new if len(new) > 1 else ():
-            await self._supply_chain.shipping.check_commission(*each)
+        if len(new) > 1:
+            for each in new:
+                await self._supply_chain.shipping.check_commission(*each)
         return [await self._supply_chain.shipping.commission(*each) for each in new] or None
 
     async def receive_or_cancel(self, event: AnyEvent, counts: PackCounts) -> list[Submission]:

@@ -186,7 +186,6 @@ class RecallPropagator:
     """
 
     def __init__(self, supply_chain: SupplyChainComponents, ledger: Ledger, store: EventStore) -> None:
-        """Read events from ``store``, and submit transactions through ``supply_chain``."""
         self._supply_chain = supply_chain
         self._ledger = ledger
         self._store = store
