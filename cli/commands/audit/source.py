@@ -24,7 +24,13 @@ from cli.summary import format_count
 from node.hospital.access_log.days import hospital_time_zone_name
 from node.hospital.access_log.entries import Access
 from node.hospital.access_log.formats import LOG_TITLES, AuditFileReader, read_table_fields
-from node.hospital.access_log.ingest import AuditEventIngester, Report, TableHeaderError, UnreadableInputError
+from node.hospital.access_log.ingest import (
+    NOT_A_DATE,
+    AuditEventIngester,
+    Report,
+    TableHeaderError,
+    UnreadableInputError,
+)
 from node.settings.config import LogColumn, LogSourceSettings, parse_config
 from node.settings.home import load_config
 
@@ -137,7 +143,7 @@ def _tried(
     if not source.date_order:
         tried = ((each, *_sample(file, name, each)) for each in (replace(source, date_order=o) for o in ("dmy", "mdy")))
         # A date in the future is refused, and that would make a guess look like a fact.
-        fitting = [each for each in tried if not any("not a date" in one.reason for one in each[1].refusals)]
+        fitting = [each for each in tried if not any(one.reason == NOT_A_DATE for one in each[1].refusals)]
         if len(fitting) == 1:
             return fitting[0]
     return source, report, accesses, notes

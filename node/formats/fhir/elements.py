@@ -135,6 +135,10 @@ class FhirError(ValueError):
         return joined
 
 
+class MissingElementError(FhirError):
+    """A resource lacks an element that FHIR R4 requires."""
+
+
 def reject_duplicate_keys(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
     """Build a JSON object from its pairs, as the ``object_pairs_hook`` of ``json.loads``.
 
@@ -597,7 +601,7 @@ def _element_faults(value: Mapping[str, Any], defined: _Type, name: str, path: s
                 if element.codes and isinstance(item, str) and item not in element.codes:
                     yield FhirError(INVALID, at, _wrong_code(item, element.codes))
     for group in sorted(defined.required - found.keys()):
-        yield FhirError(INVALID, f"{path}.{group.removesuffix('[x]')}", "is missing")
+        yield MissingElementError(INVALID, f"{path}.{group.removesuffix('[x]')}", "is missing")
 
 
 def _primitive_faults(value: Any, name: str, path: str) -> Iterator[FhirError]:

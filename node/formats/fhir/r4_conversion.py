@@ -6,6 +6,7 @@ from typing import Any
 
 from node.formats.fhir.elements import (
     R4_TYPES,
+    MissingElementError,
     find_validation_errors,
     make_codeable_concept,
     type_definition_of,
@@ -79,7 +80,7 @@ def express_in_r4(stored: Json) -> Json | None:
 
 
 def _misfits(resource: Json) -> bool:
-    return any(not str(each).endswith("is missing") for each in find_validation_errors(resource))
+    return any(not isinstance(each, MissingElementError) for each in find_validation_errors(resource))
 
 
 def _convert_resource(stored: Json, lost: list[str]) -> Json:

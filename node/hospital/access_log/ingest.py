@@ -223,9 +223,7 @@ def parse_event_time(text: str, source: LogSourceSettings, element: str) -> tupl
     except _UnclearError as error:
         raise InvalidAuditEventError(element, str(error), text) from None
     except (ValueError, OverflowError):
-        raise InvalidAuditEventError(
-            element, "this is not a date with a time of day, such as 2026-12-20 09:15:00", text
-        ) from None
+        raise InvalidAuditEventError(element, NOT_A_DATE, text) from None
     return (time - _EPOCH) // _MS, warning
 
 
@@ -324,6 +322,7 @@ BODY_BYTES_MAX = 32 << 20
 BATCH_LINES = 2000
 PATIENTS_MAX = 5000
 """How many patients one event may name."""
+NOT_A_DATE = "this is not a date with a time of day, such as 2026-12-20 09:15:00"
 AHEAD = "times in the future; compare the source's clock and time zone"
 UNPLACED = "they name data but no patient, and their id is not that of exactly one record from this source"
 _KINDS_MAX = 50
