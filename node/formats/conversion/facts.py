@@ -52,6 +52,16 @@ class OrderEvent(NamedTuple):
     filler_namespace: str = ""
     product: str = ""
 
+    def is_of_order(self, other: "OrderEvent") -> bool:
+        """Tell whether no number or namespace contradicts another event's."""
+        pairs = (
+            (self.placer, other.placer),
+            (self.filler, other.filler),
+            (self.placer_namespace, other.placer_namespace),
+            (self.filler_namespace, other.filler_namespace),
+        )
+        return all(own == its for own, its in pairs if own and its)
+
 
 class StatedList(NamedTuple):
     """A list of ``medicines`` or ``allergies``. Only a complete one says something about what it omits."""
@@ -171,6 +181,10 @@ class Conversion:
     copied_gaps: set[ConversionGap] = field(default_factory=set)
     lists: list[StatedList] = field(default_factory=list)
     topics: frozenset[str] = frozenset()
+
+    def order_events(self) -> list[OrderEvent]:
+        """Return the events of its prescriptions, and its status changes."""
+        return [*(each.order for each in self.facts if each.order), *self.status_changes]
 
     def add_gap(self, why: str, *types: str) -> None:
         """Note that the original may have further facts of these types."""

@@ -4,6 +4,7 @@ A stored message is an original, which ``node.hospital.records.conversion.conver
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from caretrace.protocol.ids import IdKind
@@ -32,9 +33,10 @@ from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
-from node.hospital.people.unclaimed import PatientRegistrationError
+from node.hospital.people.unclaimed import OBJECTED, PatientRegistrationError
 from node.hospital.records.conversion.converter import RecordConverter
-from node.hospital.records.conversion.planner import fact_id_scope
+from node.hospital.records.conversion.planner import UNREADABLE, fact_id_scope
+from node.hospital.records.conversion.retractor import FactRetractor
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import COMMIT_S
 from node.hospital.records.ingest.planner import IngestEntryError, IngestError, IngestErrorKind, IngestItem
@@ -72,6 +74,16 @@ class _ClinicalMessage(NamedTuple):
 def message_name(message: bytes) -> str:
     """Return the name by which a resend finds a message's record."""
     return f"urn:caretrace:message:{message_content_digest(message)}"
+
+
+@contextmanager
+def _translate_conversion_errors() -> Iterator[None]:
+    try:
+        yield
+    except (IngestError, UploadError, LabelKeyUnavailableError) as error:
+        raise Hl7MessageError(error.code, str(error), is_transient=True) from None
+    except UNREADABLE:
+        raise Hl7MessageError("record.damaged", "a stored message is damaged; see: caretrace vault verify") from None
 
 
 class Hl7MessageStore:
@@ -182,6 +194,8 @@ class Hl7MessageStore:
         if obstacle == FROZEN or (not obstacle and await in_thread(self._index.store.is_held, chart)):
             detail = "the patient's identity is in doubt; the message waits for the registration desk"
             raise Hl7MessageError("patient.unconfirmed", detail)
+        if obstacle == OBJECTED and await self._may_open_later({*mrns}):
+            await self._retract(clinical, chart)
         if bool(obstacle) or await in_thread(self._is_erased, chart, clinical.name):
             return "withheld"
         stated = None
@@ -199,6 +213,13 @@ class Hl7MessageStore:
             await in_thread(self._repeats.reset, chart)
         return "stored" if is_new else "repeated"
 
+    async def _retract(self, clinical: _ClinicalMessage, chart: bytes) -> None:
+        """Apply what a withheld message takes back. Otherwise that would be served again after the opt-out."""
+        await in_thread(self._repeats.reset, chart)
+        with _translate_conversion_errors():
+            for conversion in clinical.conversions:
+                await FactRetractor(self._components).retract(chart, conversion)
+
     def _is_repeat(self, chart: bytes, stated: AdtStatements) -> bool:
         return self._repeats.is_repeat(chart, stated, IngestRecordLookup(self._components.fact_store, chart).current)
 
@@ -207,10 +228,8 @@ class Hl7MessageStore:
         if RECORDS.get(self._components.ledger.state, record) is None:
             raise Hl7MessageError("tx.not_committed", "the ledger does not have its record yet", is_transient=True)
         if reports_wrong_patient(clinical.content):  # Until its conversion, only the inbox withholds those results.
-            try:
+            with _translate_conversion_errors():
                 await RecordConverter(self._components).convert(record)
-            except (IngestError, UploadError, LabelKeyUnavailableError) as error:
-                raise Hl7MessageError(error.code, str(error), is_transient=True) from None
 
     async def _register_patient(self, mrns: Sequence[str], report: mpi.DemographicsReceived) -> bytes | None:
         """Give an outpatient a chart, if an admission would. This declares no treatment, and changes no stored name."""

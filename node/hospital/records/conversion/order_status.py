@@ -42,16 +42,6 @@ def decode_order_event(statement: SourceFactStatement) -> OrderEvent:
     return event._replace(status=status or event.status, product=product)
 
 
-def _is_same_order(one: OrderEvent, other: OrderEvent) -> bool:
-    pairs = (
-        (one.placer, other.placer),
-        (one.filler, other.filler),
-        (one.placer_namespace, other.placer_namespace),
-        (one.filler_namespace, other.filler_namespace),
-    )
-    return all(own == its for own, its in pairs if own and its)
-
-
 class OrderHistory:
     """The current events under an order's numbers, in the sender's order."""
 
@@ -114,7 +104,7 @@ class OrderHistory:
         return status
 
     def _events_of(self, event: OrderEvent) -> _Events:
-        return {each: its for each, its in self._events.items() if _is_same_order(event, its)}
+        return {each: its for each, its in self._events.items() if event.is_of_order(its)}
 
 
 def _is_for_whole_order(event: OrderEvent) -> bool:

@@ -44,6 +44,7 @@ from node.formats.conversion.originals import (
     encode_resource,
     is_convertible,
 )
+from node.formats.conversion.retractions import replay_retractions
 from node.formats.conversion.stays import complete_period, encode_period
 from node.formats.fhir.elements import URI_SYSTEM, FhirError
 from node.formats.fhir.extensions import DERIVED_SYSTEM, SENDER_SYSTEM
@@ -136,7 +137,8 @@ def fact_id_scope(patient: bytes, system: str) -> str:
     return f"{patient.hex()} {'' if system == IMPORT else system}"
 
 
-def _digest_sender(conversion: Conversion, scope: str) -> str:
+def digest_sender(conversion: Conversion, scope: str) -> str:
+    """Return the name of a conversion's sender in the derivation table."""
     return new_content_hasher(f"{scope} {conversion.sender}".encode()).hexdigest()[:16]
 
 
@@ -214,6 +216,7 @@ class ConversionPlanner:
         scope = self._scope_of(system)
         for conversion in conversions if system == EHR_SYSTEM else ():
             conversion.mark_active_medications_unknown()
+        conversions = replay_retractions(conversions, row.retractions, scope)
         self._enter_orders(conversions, scope)
         named = [(each, self._name_facts(each, scope)) for each in conversions]
         self._enter_lists(named, scope)
@@ -319,7 +322,7 @@ class ConversionPlanner:
             conversion.mark_active_medications_unknown()
         scope = self._scope_of(system)
         names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
-        sender = _digest_sender(conversion, scope)
+        sender = digest_sender(conversion, scope)
         facts = list[IngestItem]()
         for fact in (each for each in conversion.facts if each.has_content):
             facts.append(self._build_delivery(conversion, fact, names))
@@ -367,7 +370,7 @@ class ConversionPlanner:
 
     def _name_facts(self, conversion: Conversion, scope: str) -> dict[ClinicalFact, str]:
         """Name each fact by its own id, or by that of the stored fact that it repeats."""
-        sender = _digest_sender(conversion, scope)
+        sender = digest_sender(conversion, scope)
         names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
         taken = {*names.values()}
         for fact in conversion.facts:
@@ -389,7 +392,7 @@ class ConversionPlanner:
         return next((each.name for each in self._histories_of(fitting)), "")
 
     def _enter_conversion(self, conversion: Conversion, names: dict[ClinicalFact, str], scope: str) -> None:
-        sender = _digest_sender(conversion, scope)
+        sender = digest_sender(conversion, scope)
         taken = {*names.values()}
         with self._components.fact_store.data_keys.store.cached_reads():
             unread = taken - self._histories.keys()
@@ -486,7 +489,7 @@ class ConversionPlanner:
         pending = build_pending_report(report)
         name = self._name_facts(dataclasses.replace(conversion, facts=[pending]), scope)[pending]
         if self._chart.named(name):
-            history = self._open_history(name, _digest_sender(conversion, scope))
+            history = self._open_history(name, digest_sender(conversion, scope))
             if ending := end_preliminary_report(history.statements, statement):
                 _add_statement(history, ending)
 
@@ -611,7 +614,7 @@ class ConversionPlanner:
         """Mark the facts that a later list omits, and have the originals before a changed list converted again."""
         entered = []
         for conversion, names in named:
-            sender = _digest_sender(conversion, scope)
+            sender = digest_sender(conversion, scope)
             for subject in sorted({each.subject for each in conversion.lists if each.date}):
                 value = encode_snapshot(
                     conversion, subject, names, is_restricted=self._topics.is_restricted(conversion)
@@ -646,7 +649,7 @@ class ConversionPlanner:
     def _enter_orders(self, conversions: Iterable[Conversion], scope: str) -> None:
         """Give prescriptions the status that other messages have set. A status change without one is a gap."""
         entered = [
-            (fact, *self._enter_order_event(each, event, _digest_sender(each, scope), fact))
+            (fact, *self._enter_order_event(each, event, digest_sender(each, scope), fact))
             for each in conversions
             for fact, event in (
                 *((fact, fact.order) for fact in each.facts if fact.order),

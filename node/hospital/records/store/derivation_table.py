@@ -18,6 +18,7 @@ from caretrace.keys.encryption import SealError
 from caretrace.protocol.declaring import StateReader
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.formats.conversion.facts import DISPUTED, EXCERPT_PREFIX, GAP_NOTICE_PREFIX, ConversionGap
+from node.formats.conversion.retractions import Retraction
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.data_keys import DataKeyStore
@@ -77,6 +78,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         independent: the records that have the labels and categories of their context, and are released by their own.
         quoted: the facts that each narrative or disputed result repeats.
         labels_of_facts: the labels that it has only because one of its records got them later.
+        retractions: what messages that were not stored have taken back of its facts.
     """
 
     version: bytes = b""
@@ -94,6 +96,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     independent: set[bytes] = set()
     quoted: dict[str, list[str]] = {}
     labels_of_facts: set[str] = set()
+    retractions: set[Retraction] = set()
 
     @property
     def is_fully_derived(self) -> bool:

@@ -1,0 +1,151 @@
+"""What a message that must not be stored takes back of the facts that are. An opt-out stops only additions.
+
+A retraction has no value and no reason. It is kept with the original that states its fact, and each conversion of that
+original replays it as if a later message followed in the same file.
+"""
+
+import dataclasses
+from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
+
+from node.formats.conversion.facts import ENDED_STATUSES, ClinicalFact, ClinicalFactStatus, Conversion, Json, OrderEvent
+from node.formats.conversion.originals import assign_fact_ids
+
+OUTDATED_NOTE = "Outdated: its hospital has changed this since, and the change is not included. Ask that hospital."
+_OUTDATED = "outdated"
+_WITHDRAWALS = {"withdrawn": ClinicalFactStatus.WITHDRAWN, "wrong-patient": ClinicalFactStatus.WRONG_PATIENT}
+_TEXT_ELEMENTS = {"DiagnosticReport": "conclusion", "DocumentReference": "description"}
+"""Where the types without a ``note`` say that they are outdated."""
+
+
+class Retraction(NamedTuple):
+    """What has become of a fact, which is named as ``Type/id``, and the sender's times. Stored: only append fields.
+
+    ``status`` is ``withdrawn``, ``wrong-patient``, ``outdated``, or that of a prescription.
+    """
+
+    fact: str
+    status: str
+    issued_s: int = 0
+    sent_s: int = 0
+    is_for_whole_order: bool = False
+
+
+def name_facts(conversion: Conversion, scope: str) -> dict[str, ClinicalFact]:
+    """Return a conversion's facts by ``Type/id``."""
+    return {f"{fact.type}/{own_id}": fact for fact, own_id in assign_fact_ids(conversion, scope)}
+
+
+def find_retractions(stored: Conversion, withheld: Conversion, scope: str) -> Iterator[Retraction]:
+    """Yield what a withheld message does to the facts of a stored one."""
+    news = name_facts(withheld, scope)
+    for name, fact in name_facts(stored, scope).items():
+        if not fact.has_content:
+            continue
+        if name in news:
+            yield from _compare(name, fact, stored, news[name], withheld)
+        elif stored.sender == withheld.sender:
+            yield from _find_order_changes(name, fact, stored, withheld)
+
+
+def _compare(
+    name: str, old: ClinicalFact, stored: Conversion, new: ClinicalFact, withheld: Conversion
+) -> Iterator[Retraction]:
+    times = _times_of(new, withheld)
+    status = new.resource.get("status", "")
+    if new.stage >= ClinicalFactStatus.WITHDRAWN:
+        yield Retraction(name, "withdrawn" if new.stage == ClinicalFactStatus.WITHDRAWN else "wrong-patient", *times)
+    elif times < _times_of(old, stored) or not _is_changed(old, new):
+        return
+    elif old.order:
+        yield Retraction(name, status if status in (*ENDED_STATUSES, "on-hold") else _OUTDATED, *times)
+    else:
+        yield Retraction(name, _OUTDATED)
+
+
+def _times_of(fact: ClinicalFact, conversion: Conversion) -> tuple[int, int]:
+    return fact.issued_s or conversion.issued_s, conversion.sent_s
+
+
+def _is_changed(old: ClinicalFact, new: ClinicalFact) -> bool:
+    """A stay goes on with each message, and a result that only becomes final is still right."""
+    if old.stay or not new.has_content or new.stage < old.stage:
+        return False
+    is_confirmation = old.stage == ClinicalFactStatus.PRELIMINARY and new.stage < ClinicalFactStatus.CORRECTED
+    ignored = dict.fromkeys(("issued", "status", "docStatus") if is_confirmation else ("issued",))
+    return old.resource | ignored != new.resource | ignored
+
+
+def _find_order_changes(
+    name: str, fact: ClinicalFact, stored: Conversion, withheld: Conversion
+) -> Iterator[Retraction]:
+    """Yield the changes of a prescription's order that name no product, or one that the order has not had."""
+    if fact.order is None:
+        return
+    products = {each.product for each in stored.order_events() if _names_order(each, fact.order)}
+    for event in withheld.order_events():
+        if not (event.status and _names_order(event, fact.order)):
+            continue
+        if not event.product:
+            yield Retraction(name, event.status, withheld.issued_s, withheld.sent_s, is_for_whole_order=True)
+        elif event.product not in products and fact.resource["status"] not in ENDED_STATUSES:
+            yield Retraction(name, _OUTDATED, withheld.issued_s, withheld.sent_s)
+
+
+def _names_order(event: OrderEvent, order: OrderEvent) -> bool:
+    has_common_number = (event.placer and order.placer) or (event.filler and order.filler)
+    return bool(has_common_number) and event.is_of_order(order)
+
+
+def replay_retractions(
+    conversions: Sequence[Conversion], retractions: Collection[Retraction], scope: str
+) -> list[Conversion]:
+    """Mark an original's outdated facts. Return its conversions, and one for each withdrawal or change of an order."""
+    replayed = [*conversions]
+    if not retractions:
+        return replayed
+    stated = {name: (fact, each) for each in conversions for name, fact in name_facts(each, scope).items()}
+    for retraction in sorted(each for each in retractions if each.fact in stated):
+        fact, conversion = stated[retraction.fact]
+        if retraction.status == _OUTDATED and not fact.order:
+            fact.resource = _mark_outdated(fact.resource)
+        else:
+            replayed.append(_as_later_message(retraction, fact, conversion))
+    return replayed
+
+
+def _as_later_message(retraction: Retraction, fact: ClinicalFact, stored: Conversion) -> Conversion:
+    # It comes just before the withheld message, so that a resend replaces it. But it must not tie with its own fact.
+    sent_s = retraction.sent_s - 1
+    if retraction.sent_s >= stored.sent_s:
+        sent_s = max(sent_s, stored.sent_s + 1)
+    later = Conversion(
+        format=stored.format, sender=stored.sender, issued_s=retraction.issued_s, sent_s=sent_s, topics=stored.topics
+    )
+    repeated = dataclasses.replace(fact, issued_s=0, results=(), listed=None)
+    if fact.order and retraction.is_for_whole_order:
+        later.status_changes.append(fact.order._replace(status=retraction.status, product=""))
+        return later
+    if retraction.status in _WITHDRAWALS:
+        repeated.stage = _WITHDRAWALS[retraction.status]
+    elif retraction.status == _OUTDATED:
+        repeated.resource = _mark_outdated(fact.resource)
+    else:
+        repeated.resource = fact.resource | {"status": retraction.status}
+    later.facts.append(repeated)
+    return later
+
+
+def _mark_outdated(resource: Json) -> Json:
+    """Return a marked copy. Marking it again changes nothing, because a conversion may be planned twice."""
+    kind = resource["resourceType"]
+    marked = {**resource}
+    if kind in ("DiagnosticReport", "MedicationRequest", "Observation"):
+        marked["status"] = "unknown"
+    if element := _TEXT_ELEMENTS.get(kind):
+        text = resource.get(element, "").removeprefix(OUTDATED_NOTE).strip()
+        marked[element] = f"{OUTDATED_NOTE} {text}".strip()
+    else:
+        note = {"text": OUTDATED_NOTE}
+        marked["note"] = [note, *(each for each in resource.get("note", ()) if each != note)]
+    return marked

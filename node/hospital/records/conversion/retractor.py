@@ -1,0 +1,72 @@
+"""Applies the retractions in a message that must not be stored to the facts that a chart has already."""
+
+from collections.abc import Iterator
+
+from node.formats.conversion.facts import Conversion
+from node.formats.conversion.originals import convert_cda_or_hl7v2
+from node.formats.conversion.retractions import Retraction, find_retractions, name_facts
+from node.hospital.member.threads import in_thread
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.conversion.order_status import digest_order_numbers
+from node.hospital.records.conversion.planner import digest_sender, fact_id_scope
+from node.hospital.records.ingest.request import IMPORT, IngestComponents
+from node.hospital.records.store.derivation_rules import resolve_fact_statements
+from node.hospital.records.store.derivation_table import ORDER_HISTORY, DerivationTable
+from node.ledger.contracts.record_state import load_versions, require_record
+
+
+class FactRetractor:
+    """Stores retractions with the originals that they concern, and converts those again."""
+
+    def __init__(self, components: IngestComponents) -> None:
+        """Use a node's ingest components."""
+        self._components = components
+        self._table = DerivationTable(components.fact_store.data_keys)
+
+    async def retract(self, chart: bytes, withheld: Conversion) -> None:
+        """Wait until the chart shows a message's retractions. Raises the errors of ``RecordConverter.convert``."""
+        async with self._components.patient_locks.converting(chart):
+            originals = await in_thread(self._store_retractions, withheld, fact_id_scope(chart, IMPORT))
+        for original in originals:
+            await RecordConverter(self._components).convert(original)
+
+    def _store_retractions(self, withheld: Conversion, scope: str) -> list[bytes]:
+        """Return the originals that have some, also if an interrupted attempt has stored them."""
+        originals = list[bytes]()
+        for version in sorted({*self._find_candidates(withheld, scope)}):
+            first = load_versions(self._components.ledger.state, version)[0]
+            row = self._table.find_original(first)
+            if row is None or not (found := {*self._find_retractions(version, withheld, scope)}):
+                continue
+            originals.append(first)
+            if not found <= row.retractions:
+                row.retractions |= found
+                row.is_done = False
+                self._table.store_original(first, row)
+        return originals
+
+    def _find_candidates(self, withheld: Conversion, scope: str) -> Iterator[bytes]:
+        """Yield the versions of the originals that state one of a message's facts or orders."""
+        yield from filter(None, map(self._original_of, name_facts(withheld, scope)))
+        events = [digest_order_numbers(each, digest_sender(withheld, scope)) for each in withheld.order_events()]
+        for number in {number for each in events for number in (each.placer, each.filler) if number}:
+            if history := self._table.find_history(ORDER_HISTORY + number):
+                yield from (each.original for each in history.statements if each.is_current)
+
+    def _original_of(self, fact: str) -> bytes | None:
+        """Return the version that states a fact's newest content, unless it is erased."""
+        if (history := self._table.find_history(fact)) is None:
+            return None
+        is_erased = self._components.fact_store.is_erased
+        readable = (each for each in history.statements if each.content and not is_erased(each.original))
+        current = resolve_fact_statements(readable).current
+        return current.original if current else None
+
+    def _find_retractions(self, version: bytes, withheld: Conversion, scope: str) -> Iterator[Retraction]:
+        if self._components.fact_store.is_erased(version):
+            return
+        held = self._components.held
+        content = b"".join(held.content(version, require_record(self._components.ledger.state, version)))
+        for stored in convert_cda_or_hl7v2(content, held.conversion_settings):
+            found = find_retractions(stored, withheld, scope)
+            yield from (each for each in found if self._original_of(each.fact) == version)

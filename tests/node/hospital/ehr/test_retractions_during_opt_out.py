@@ -1,0 +1,113 @@
+"""An opt-out stops additions, but what the sender takes back meanwhile is not served afterwards."""
+
+from functools import partial
+
+import pytest
+
+from node.formats.conversion.retractions import OUTDATED_NOTE
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.store.derivation_table import iter_chart_versions
+from node.settings.config import CONVERTED_MESSAGES
+from tests.support.clinical_files import hl7_message, oru
+from tests.support.converting_town import converting_town
+from tests.support.mock_ehr import SYSTEM
+
+FEED = {"mllp": "127.0.0.1:2575", "mllp_store": (*CONVERTED_MESSAGES,), "registers": True}
+IDA = "9123||Holm^Ida||19800101"
+MRN = f"{SYSTEM}|9123"
+LETTER = f"TXA|1|DS^Letter{'|' * 10}D1"
+early = partial(hl7_message, person=IDA)
+late = partial(hl7_message, person=IDA, sent="20260302080000")
+
+BEFORE = [
+    early("ADT^A01", "PV1|1|I", "IAM|1|DA|^Latex|MI", "IAM|2|DA|^Kiwi"),
+    oru(("K", 6.8, "F"), ("Na", 120, "F"), ("Ca", 3.1, "F"), ("Mg", 0.9, "F"), ("Cl", 99, "P"), person=IDA),
+    early("RDE^O11", "ORC|NW|1", "RXE||^Warfarin|5||mg", "ORC|NW|2", "RXE||^Ramipril|5||mg"),
+    early("RDE^O11", "ORC|NW|3", "RXE||^Digoxin|1||mg", "ORC|NW|4", "RXE||^Lithium|400||mg"),
+    early("RDE^O11", "ORC|NW|5", "RXE||^Aspirin|75||mg", "ORC|NW|6", "RXE||^Insulin|8||U"),
+    early("MDM^T02", LETTER, "OBX|1|TX|T||Dear colleague"),
+]
+DURING = [
+    late("ADT^A60", "IAM|1|DA|^Latex|SV|Secret", "IAM|2|DA|^Kiwi|||D"),
+    oru(("K", 6.8, "W"), ("Na", 120, "D"), ("Ca", 2.3, "C"), ("Cl", 99, "F"), ("Fe", 9, "F"), hour=14, person=IDA),
+    late("RDE^O11", f"ORC|DC|1{'|' * 14}^Secret", "ORC|HD|2"),
+    late("RDE^O11", f"ORC|DC|3{'|' * 14}^Secret", "RXE||^Digoxin|1||mg", "ORC|XO|4", "RXE||^Lithium|800||mg||^Secret"),
+    late("RDE^O11", "ORC|XO|5", "RXE||^Clopidogrel|75||mg"),
+    late("MDM^T11", LETTER),
+]
+# After the opt-out, and after its messages were sent again.
+SHOWN = {
+    "Latex": ("outdated", ""),
+    "Kiwi": (None, None),
+    "K": (None, None),
+    "Na": (None, None),
+    "Ca": ("3.1 unknown outdated", "2.3 corrected"),
+    "Mg": ("0.9 final", "0.9 final"),
+    "Cl": ("99 preliminary", "99 final"),
+    "Fe": (None, "9 final"),
+    "Warfarin": ("stopped", "stopped"),
+    "Ramipril": ("on-hold", "on-hold"),
+    "Digoxin": ("stopped", "stopped"),
+    "Lithium": ("unknown outdated", "active"),
+    "Aspirin": ("unknown outdated", "stopped outdated"),
+    "Clopidogrel": (None, "active"),
+    "Insulin": ("active", "active"),
+}
+
+
+async def send(town, messages):
+    for each in messages:
+        assert b"MSA|AA" in await town.north.source.admissions.handle_message(each)
+        await town.settle()
+
+
+async def set_opt_out(town, *, is_withdrawn):
+    await town.north.forgetting.record_objection([MRN], "desk", is_withdrawn=is_withdrawn)
+    await town.town.settle()
+
+
+async def read_chart(town, chart):
+    """The facts, and whether a search has a gap."""
+    found = [await town.resources(each, chart) for each in ("AllergyIntolerance", "Observation", "MedicationRequest")]
+    return [each for matches, _ in found for each in matches], any(gaps for _, gaps in found)
+
+
+def describe(resources):
+    shown = dict.fromkeys(SHOWN)
+    for each in resources:
+        name = (each.get("code") or each["medicationCodeableConcept"])["text"]
+        parts = (
+            each.get("valueQuantity", {}).get("value"),
+            each.get("status"),
+            OUTDATED_NOTE in str(each) and "outdated",
+        )
+        shown[name] = " ".join(str(part) for part in parts if part)
+    return shown
+
+
+@pytest.mark.slow
+async def test_retractions_apply_without_their_values_and_outlast_a_restart_and_a_new_conversion(tmp_path):
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, BEFORE)
+        await town.town.settle()
+        chart = await town.north.source.index.chart_of(MRN)
+        documents, _ = await town.resources("DocumentReference", chart)
+        (letter,) = (each for each in documents if each.get("type", {}).get("text") == "Letter")
+
+        await set_opt_out(town, is_withdrawn=False)
+        await send(town, DURING)
+        await set_opt_out(town, is_withdrawn=True)
+        await town.start(**FEED)
+        for version in [*iter_chart_versions(town.chain.kept.state, chart)]:
+            await RecordConverter(town.north.filing).convert(version, again=True)
+
+        facts, has_gap = await read_chart(town, chart)
+        assert (describe(facts), has_gap) == ({name: each[0] for name, each in SHOWN.items()}, True)
+        assert "Secret" not in str(facts)
+        assert "record.misfiled" in (await town.town.gateway.send("ito", "GET", f"/Binary/{letter['id']}")).text
+
+        await send(town, DURING)
+
+        facts, has_gap = await read_chart(town, chart)
+        assert (describe(facts), has_gap) == ({name: each[1] for name, each in SHOWN.items()}, False)
