@@ -1,9 +1,10 @@
-// A patient's file as a document that a person can read and print: name, records, who may read, and who has looked.
+// A patient's file as a document that a person can read and print: name, summary, records, who may read, and who has looked.
 import { get, getAll, nowS } from '../js/node.js';
 import { day, time, words, wordsWith } from '../words/words.js';
 import { personOf, sentenceOf } from './activity/cards.js';
 import { AccessHistory } from './activity/history.js';
 import { newestFirst, visitsOf } from './activity/visits.js';
+import { recallsOf } from './chart/chart.js';
 import { gapLines, overviewAfterCopying } from './gaps.js';
 import { ownPurpose } from './my_records.js';
 import { isStanding, isToRead } from './names.js';
@@ -40,7 +41,7 @@ export function show(here) {
 async function documentOf(here, overview, told) {
   const { names, patient } = here;
   await names.lookPatients([patient]);
-  const { gaps, records, appendices } = await recordsPart(here, overview, told);
+  const { gaps, summary, records, appendices } = await recordsPart(here, overview, told);
   const rules = await rulesPart(here);
   const looks = await looksPart(here);
   return html`<p class="no-print"><button class="main" id="print" @click=${() => print()}>${words('document.print')}</button></p>
@@ -50,6 +51,7 @@ async function documentOf(here, overview, told) {
         ${patient === here.me.did ? omitted : html`<p>${words('document.partHidden')}</p>`}</header>
       ${gaps.length ? html`<section class="card alarm tight" id="incomplete"><p class="kind">${words('document.incomplete')}</p>${present(gaps)}
         <p>${words('document.again')}</p></section>` : omitted}
+      <section id="summary"><h2>${words('chart.title')}</h2>${summary}</section>
       <section id="records"><h2>${words('document.records')}</h2>${records}</section>
       <section id="rules"><h2>${words('document.rules')}</h2>${rules}</section>
       <section id="looks"><h2>${words('document.looks')}</h2>${looks}</section>
@@ -64,6 +66,7 @@ async function documentOf(here, overview, told) {
  * @param {HTMLElement} told
  */
 async function recordsPart(here, overview, told) {
+  /** @type {import('./chart/contents.js').RecordFile} */
   const file = new RecordFile(here, here.patient, ownPurpose(here), overview);
   const failed = [];
   for (const { category } of file.kinds) {
@@ -71,9 +74,10 @@ async function recordsPart(here, overview, told) {
     for (let at = 0; at < listed.length; at += AT_ONCE) failed.push(...await file.open(listed.slice(at, at + AT_ONCE), told));
   }
   const waiting = file.kinds.reduce((sum, each) => sum + each.waiting, 0);
-  const { records, appendices } = printedRecords(file);
+  file.recalls = await recallsOf(file, true);
+  const { summary, records, appendices } = printedRecords(file);
   const gaps = [...gapLines(here, overview.incomplete ?? []), ...failures(here, failed), ...waiting ? [html`<p>${words('records.waits', { count: waiting })}</p>`] : []];
-  return { gaps, appendices, records: records.length || gaps.length ? records : html`<p>${words('records.none')}</p>` };
+  return { gaps, summary, appendices, records: records.length || gaps.length ? records : html`<p>${words('records.none')}</p>` };
 }
 
 /** @param {any} here */

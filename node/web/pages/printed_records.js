@@ -1,42 +1,28 @@
-// A patient's records on paper. Nothing can be folded there, so what no longer holds goes into an appendix.
-import { hasWords, number, words } from '../words/words.js';
-import { excerptOf, isMessage, newestLists } from './summary/derived.js';
-import { grouped, isRefuted, isWithdrawn } from './summary/entries.js';
-import { replacedResults } from './summary/interim_results.js';
-import { MEDICINES, readMedicines } from './summary/medicines.js';
-import { staysOf } from './summary/stays.js';
+// A patient's records on paper: the summary of the screen, and then each record with what that summary says of it.
+// Nothing can be folded there, so what no longer holds goes into an appendix.
+import { nowS } from '../js/node.js';
+import { hasWords, words } from '../words/words.js';
+import { summaryOf } from './chart/chart.js';
+import { Contents } from './chart/contents.js';
+import { excerptOf, isMessage } from './summary/derived.js';
+import { grouped, isWithdrawn } from './summary/entries.js';
+import { verdictsByRecord, verdictWords } from './summary/verdicts.js';
 import { html, omitted } from './template.js';
-import { openEntries, printedRecord } from './whole_record.js';
+import { printedRecord } from './whole_record.js';
 
 /** @typedef {import('./summary/contents.js').Entry} Entry */
-/** @typedef {import('./whole_record.js').RecordFile} RecordFile */
+/** @typedef {import('./chart/contents.js').RecordFile} RecordFile */
 /** @typedef {{ record: string, category: string, part: string, labels: string[] }} PlacedRecord */
 
 const APPENDICES = ['former', 'messages'];
 
 /**
- * Find what other records have overtaken, by the chart's rules. Its own status does not show that.
- * @param {ReturnType<typeof openEntries>} entries
- */
-function findOvertaken({ all, find }) {
-  const ofTypes = (/** @type {string[]} */ ...types) => all.filter(({ type }) => types.includes(type));
-  /** @type {import('./summary/medicine_lists.js').Medicine[]} */
-  const medicines = readMedicines(ofTypes(...MEDICINES), newestLists(ofTypes(...MEDICINES)), staysOf(ofTypes('Encounter')), find);
-  const inState = (/** @type {string} */ wanted) => medicines.filter(({ state }) => state === wanted);
-  const interim = replacedResults(ofTypes('Observation'), ofTypes('DiagnosticReport'), find);
-  return {
-    replaced: new Set([...inState('replaced'), ...interim].map(({ resource }) => resource)),
-    wardOrders: new Set(inState('ward').map(({ resource }) => resource)),
-  };
-}
-
-/**
  * Decide in which part a record stands, and what a reader must know before its content.
  * @param {Entry[]} entries Those of one record.
- * @param {ReturnType<typeof findOvertaken>} overtaken
+ * @param {import('./summary/verdicts.js').Verdict[]} verdicts
  * @returns {{ part: string, labels: string[] }}
  */
-function placeOf(entries, { replaced, wardOrders }) {
+function placeOf(entries, verdicts) {
   const [first] = entries;
   if (isMessage(first)) {
     const labels = [words(first.isOutdated ? 'document.correctedMessage' : 'document.message')];
@@ -44,12 +30,10 @@ function placeOf(entries, { replaced, wardOrders }) {
     return { part: 'messages', labels };
   }
   if (entries.every(isWithdrawn)) return { part: 'former', labels: [words('document.withdrawn')] };
-  if (entries.every(({ resource }) => resource.status === 'superseded' || replaced.has(resource))) {
+  if (verdicts.length && verdicts.every(({ isReplaced }) => isReplaced)) {
     return { part: 'former', labels: [words('document.replaced')] };
   }
-  const labels = [];
-  if (entries.every(isRefuted)) labels.push(words('document.refuted'));
-  if (entries.every(({ resource }) => wardOrders.has(resource))) labels.push(words('document.wardOrder'));
+  const labels = verdictWords(verdicts);
   if (entries.some((each) => each.type === 'Composition' || excerptOf(each))) labels.push(words('document.asWritten'));
   if (first.isOutdated) labels.push(words('document.corrected'));
   return { part: 'records', labels };
@@ -73,7 +57,7 @@ function drawKind(file, placed) {
   const own = inPart(placed, 'records');
   const pointers = APPENDICES.filter((part) => inPart(placed, part).length)
     .map((part) => words(`document.${part}.pointer`, { count: inPart(placed, part).length }));
-  return html`<h3>${kindWords(placed[0].category)}${own.length ? ` (${number(own.length)})` : ''}</h3>
+  return html`<h3>${kindWords(placed[0].category)}</h3>
     ${pointers.length ? html`<p class="soft">${pointers.join(' ')}</p>` : omitted}${drawRecords(file, own)}`;
 }
 
@@ -86,15 +70,19 @@ const drawAppendix = (file, part, placed) => html`<section class="appendix" id=$
   ${byKind(placed).map((same) => html`<h3>${kindWords(same[0].category)}</h3>${drawRecords(file, same)}`)}</section>`;
 
 /**
- * Draw each open record once. Each has its own labels, because a sheet may be read without its section's heading.
+ * Draw the summary, and each open record once. Each has its own labels, because a sheet may be read without its section's heading.
  * @param {RecordFile} file
  */
 export function printedRecords(file) {
-  const entries = openEntries(file);
-  const overtaken = findOvertaken(entries);
-  const placed = [...grouped(entries.all, (/** @type {Entry} */ { record }) => record)]
-    .map(([record, own]) => ({ record, category: file.listed.get(record).category, ...placeOf(own, overtaken) }));
+  const contents = new Contents(file, new Date(nowS() * 1000).toISOString(), true);
+  contents.phase = 'loaded';
+  contents.isOnPaper = true;
+  const verdicts = verdictsByRecord(contents.summary.sections.map(({ id }) => contents.section(id)));
+  const { warning } = contents.summary;
+  const placed = [...grouped(contents.entries, (/** @type {Entry} */ { record }) => record)]
+    .map(([record, own]) => ({ record, category: file.listed.get(record).category, ...placeOf(own, verdicts.get(record) ?? []) }));
   return {
+    summary: html`<div class="chart plain" id="chart">${warning ? html`<p class="caution">${warning}</p>` : omitted}${summaryOf(contents)}</div>`,
     records: byKind(placed).map((same) => drawKind(file, same)),
     appendices: APPENDICES.filter((part) => inPart(placed, part).length).map((part) => drawAppendix(file, part, inPart(placed, part))),
   };

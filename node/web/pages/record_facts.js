@@ -5,7 +5,7 @@ import { hasWords, words } from '../words/words.js';
 import { dosageOf } from './summary/dosage.js';
 import { Elements, numberWords, quantityWords, rangeWords, ratioWords } from './summary/elements.js';
 import { isWithdrawn, list, named, qualifiersOf, string, unique } from './summary/entries.js';
-import { ingredientsOf, medicineName } from './summary/medicines.js';
+import { ingredientsOf, medicineName, MEDICINES } from './summary/medicines.js';
 import { specimenNotes } from './summary/specimens.js';
 import { momentWords, periodWords } from './summary/timing.js';
 import { judge, measured } from './summary/values.js';
@@ -141,6 +141,8 @@ function chartWords(element, entry, find) {
     range,
     flag,
     sample: [titleOf(specimen), ...specimenNotes(specimen)].filter(Boolean).join(' · '),
+    // Only the summary can tell whether a medicine is current.
+    status: MEDICINES.includes(element.resourceType) && element.status === 'active' && words('chart.activeAt', entry),
     dose: dosageOf(element, entry.now).text,
     medicine: (element.medicationReference || element.medicationCodeableConcept) && (medicineName({ ...entry, resource: element }, find).name || words('chart.unnamedMedicine')),
   };

@@ -14,6 +14,7 @@ import { drawBlocks } from './narrative.js';
 import { rowsOf } from './record_rows.js';
 import { entriesOf } from './summary/contents.js';
 import { finder, grouped } from './summary/entries.js';
+import { summarise } from './summary/summary.js';
 import { doing, h, save, summary, trend, troubleWords } from './view.js';
 import { recordButton } from './whole_record.js';
 
@@ -190,14 +191,15 @@ export async function openRecords({ me, names, hospitals, network, opened }, bat
 function contentOf(file, records) {
   const { here } = file;
   const now = new Date(nowS() * 1000).toISOString();
-  const all = entriesOf(file.contents(file.opened), now);
+  const open = file.contents(file.opened);
+  const all = entriesOf(open, now);
   const byId = new Map(records.map((each) => [each.record, each]));
   const entries = all.filter(({ record }) => byId.has(record));
   const files = entries.flatMap(({ record, type, resource }) =>
     (type ? readable(resource).attachments : [{ bytes: here.opened.get(record).content, title: record.slice(0, 12) }])
       .map((each) => fileLine(here, byId.get(record).custodian, each)));
   // What is measured again and again is one row, with its newest value. So is a prescription that is only renewed.
-  const said = grouped(rowsOf(entries.filter(({ type }) => type), finder(all), now).filter(({ isIndex }) => !isIndex), (entry, place) => {
+  const said = grouped(rowsOf(entries.filter(({ type }) => type), finder(all), now, summarise(open, now).sections).filter(({ isIndex }) => !isIndex), (entry, place) => {
     const { title, detail, value, type, status, notes, isCancelled, parts } = entry;
     const isSeries = value?.number !== undefined && !isCancelled && !parts.length;
     const isRenewal = type === 'MedicationRequest' && title !== words('chart.unnamedMedicine');

@@ -10,6 +10,7 @@ import { containedResults } from './summary/results.js';
 import { specimenNotes } from './summary/specimens.js';
 import { isUnclosedVisit } from './summary/stays.js';
 import { judge, measured } from './summary/values.js';
+import { verdictsByRecord, verdictWords } from './summary/verdicts.js';
 
 /** @typedef {import('./summary/contents.js').Entry} Entry */
 /** @typedef {import('./summary/elements.js').Fhir} Fhir */
@@ -72,13 +73,28 @@ function rowOf(entry, find, now) {
 }
 
 /**
+ * A medicine that the summary doubts, or does not count as current, is not called current in a list either.
+ * @param {ReturnType<typeof rowOf>} row
+ * @param {import('./summary/verdicts.js').Verdict[]} verdicts Those of its record.
+ */
+function withVerdicts(row, verdicts) {
+  if (!MEDICINES.includes(row.type) || !row.status.startsWith(statusWords('active'))) return row;
+  const remarks = verdictWords(verdicts.filter(({ name }) => name.toLowerCase().startsWith(row.title.toLowerCase())))
+    .filter((remark) => !remark.endsWith(row.status));
+  const status = row.status.replace(statusWords('active'), words('chart.activeAt', row));
+  return remarks.length ? { ...row, status, notes: unique([...row.notes, ...remarks]) } : row;
+}
+
+/**
  * The rows for some entries, and for the results that a laboratory has put into its reports.
  * @param {Entry[]} entries
  * @param {Finder} find
  * @param {string} now
+ * @param {import('./chart/contents.js').Section[]} sections The summary of all open records.
  */
-export function rowsOf(entries, find, now) {
+export function rowsOf(entries, find, now, sections) {
+  const verdicts = verdictsByRecord(sections);
   const contradicted = contradictedAmong(entries);
   return entries.flatMap((entry) => [entry, ...isWithdrawn(entry) ? [] : containedResults(entry)])
-    .map((entry) => ({ ...rowOf(entry, find, now), ...contradicted.includes(entry) ? { flag: words('chart.contradicted') } : {} }));
+    .map((entry) => ({ ...withVerdicts(rowOf(entry, find, now), verdicts.get(entry.record) ?? []), ...contradicted.includes(entry) ? { flag: words('chart.contradicted') } : {} }));
 }

@@ -42,7 +42,7 @@ const factList = (facts) => h('dl', { class: 'record-facts' }, facts.map(({ labe
  * The entries of all open records. They are read again only after more records were opened.
  * @param {RecordFile} file
  */
-export function openEntries(file) {
+function openEntries(file) {
   const { opened } = file;
   const known = READ.get(file);
   if (known && known.count === opened.length) return known;
@@ -94,7 +94,7 @@ export function printedRecord(file, record, labels) {
   // The facts have the text of each attachment, but not a Binary's.
   const unprinted = texts.filter((blocks) => !blocks.length || !resource || resource.resourceType === 'Binary');
   return h('div', { class: 'printed-record' }, h('h4', {}, headingOf(file, record, resource)),
-    labels.length > 0 && h('p', { class: 'caution' }, labels.join(' ')), resource ? inWords(file, record, { isPrinted: true }) : null,
+    labels.map((label) => h('p', { class: 'caution' }, label)), resource ? inWords(file, record, { isPrinted: true }) : null,
     unprinted.map((blocks) => (blocks.length ? drawBlocks(blocks) : h('p', { class: 'soft' }, words('document.notPrinted')))));
 }
 

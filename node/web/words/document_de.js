@@ -21,8 +21,6 @@ export default {
   'document.unconverted': 'Einige ihrer Angaben können unter „Einträge“ fehlen.',
   'document.withdrawn': 'Nicht mehr gültig: zurückgezogen.',
   'document.replaced': 'Nicht mehr gültig: durch einen späteren Eintrag ersetzt.',
-  'document.refuted': 'Ausgeschlossen.',
-  'document.wardOrder': 'Nur für einen Krankenhausaufenthalt verordnet.',
   'document.asWritten': 'Text, wie er damals geschrieben wurde. Spätere Einträge können abweichen.',
   'document.corrected': 'Eines seiner Ergebnisse wurde später korrigiert.',
   'document.notUnderstood': 'Ein Teil dieses Eintrags kann nicht gedruckt werden und kann seine Bedeutung ändern. Der FHIR-Download der Akte enthält ihn.',

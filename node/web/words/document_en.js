@@ -21,8 +21,6 @@ export default {
   'document.unconverted': 'Some of its facts may be missing under “Records”.',
   'document.withdrawn': 'No longer valid: withdrawn.',
   'document.replaced': 'No longer valid: replaced by a later record.',
-  'document.refuted': 'Ruled out.',
-  'document.wardOrder': 'Ordered only for a stay in hospital.',
   'document.asWritten': 'Text as written at the time. Later records may differ.',
   'document.corrected': 'One of its results was corrected later.',
   'document.notUnderstood': 'A part of this record cannot be printed, and may change its meaning. The patient’s FHIR download has it.',

@@ -213,7 +213,23 @@ test('the texts of an imaging report are one line in its order, with the gravest
   const report = { resourceType: 'DiagnosticReport', code: { text: 'CT head' }, result: parts.map(({ id }) => ({ reference: `Observation/${id}` })) };
   const records = [...parts, report].reverse().map((resource, place) => ({ record: `r${place}`, hospital: 'North', resource }));
   const { lines } = summarise(records, VECTORS.now).sections.find(({ id }) => id === 'results');
-  assert.deepEqual(lines.map((each) => [each.title, each.value, each.mark]), [['CT head', 'Technique: Plain\nFindings: Dense crescent\nImpression: Hematoma', 'danger']]);
+  assert.deepEqual(lines.map((each) => [each.title, each.value, each.mark]), [['CT head', 'Technique: Plain\nFindings: Dense crescent\nImpression: Hematoma (critical)', 'danger']]);
+});
+
+test('a record that arrives after the summary is not called older', async () => {
+  const { page, file } = await openChart([north(result('Potassium', '2823-3'))]);
+  globalThis.fetch = async () => Response.json({ kinds: [{ category: 'laboratory', count: 2 }], newest: 'r-9', records: [] });
+  await file.list('procedure');
+  file.onChange();
+  assert.match(sightOf(page).text, /More records have arrived/);
+  assert.doesNotMatch(sightOf(page).text, /older/);
+});
+
+test('a return to a chart that is being copied calls no unopened record older', async () => {
+  const { chart, file } = await openChart([north(result('Potassium', '2823-3'))], { unopened: 1, incomplete: [{ member: 'North', cause: 'copying', types: [] }] });
+  const again = new chart.constructor(file);
+  await again.resume();
+  assert.match(sightOf(again.place).text, /Potassium.*Not loaded yet/);
 });
 
 test('the reason for an admission is provisional, and no suspicion', async () => {

@@ -19,8 +19,8 @@ const letter = (text, status) => north({ resourceType: 'DocumentReference', stat
 
 async function print(...given) {
   const { file } = await openChart(given);
-  const { records, appendices } = printedRecords(file);
-  return { main: drawn(records).wording, appendix: drawn(appendices).all('.printed-record').map(({ wording }) => wording) };
+  const { summary, records, appendices } = printedRecords(file);
+  return { summary: drawn(summary).wording, main: drawn(records).wording, appendix: drawn(appendices).all('.printed-record').map(({ wording }) => wording) };
 }
 
 test('messages stand in the appendix, each with a label, also if their status is unknown', async () => {
@@ -66,7 +66,16 @@ test('an old ward order and a refuted allergy say so before their active status'
     north({ resourceType: 'AllergyIntolerance', clinicalStatus: coded('active'), verificationStatus: coded('refuted'), code: { text: 'Latex' } }),
     north({ resourceType: 'MedicationRequest', status: 'active', category: [coded('inpatient')], authoredOn: '2020-01-01', medicationCodeableConcept: { text: 'Heparin' } }));
 
-  assert.match(main, /Ruled out\..*Latex.*only for a stay.*Heparin/);
+  assert.match(main, /refuted.*Latex.*ended.*Heparin/);
+});
+
+test('the summary comes first, and a record repeats its warning instead of being called current', async () => {
+  const warfarin = (status) => ({ resourceType: 'MedicationRequest', status, medicationCodeableConcept: { text: 'Warfarin' } });
+  const { summary, main } = await print(
+    { hospital: 'South', content: warfarin('active') }, north(warfarin('stopped')), north({ resourceType: 'Flag', status: 'active', code: { text: 'Difficult airway' } }));
+
+  assert.match(summary, /Difficult airway.*Warfarin.*stopped at North/);
+  assert.match(main, /Warfarin, Southstopped at North.*“active” in the records of South/);
 });
 
 for (const [cause, lasts, requests, remains] of [['copying', 2, 3, false], ['copying', Infinity, 31, true], ['unreachable', Infinity, 1, true]]) {

@@ -95,7 +95,7 @@ async function textOfChart(file) {
   return drawn([chart.warnings, chart.place]).textContent;
 }
 
-test('allergies are read first and by themselves, no record is read twice, and coming back reads nothing', async () => {
+test('allergies are read first and by themselves, no record is read twice, and coming back reads what is new', async () => {
   const rows = ['laboratory', 'medication', 'allergy'].map((category) => ({ record: category, custodian: 'north', category, earlier: [] }));
   const kinds = rows.map(({ category }) => ({ category, count: 1 }));
   const me = { kind: 'staff', member: 'north' };
@@ -118,9 +118,9 @@ test('allergies are read first and by themselves, no record is read twice, and c
   rows.push({ ...rows[0], record: 'new' });
   await later.resume();
 
-  assert.deepEqual([...new Set(happened)], ['list allergy', 'read allergy', 'list summary', 'read medication', 'read laboratory']);
-  assert.equal(happened.filter((each) => each.startsWith('read')).length, 3);
-  assert.match(later.place.textContent, /Open the summary.*Apixaban/s);
+  assert.deepEqual([...new Set(happened)], ['list allergy', 'read allergy', 'list summary', 'read medication', 'read laboratory', 'read new']);
+  assert.equal(happened.filter((each) => each.startsWith('read')).length, 4);
+  assert.doesNotMatch(later.place.textContent, /Open the summary|older/);
 });
 
 test('with a login, the medicines do not wait for the allergies, and a failed one is not tried twice', async () => {

@@ -33,6 +33,10 @@ function stampPrintout() {
   for (const place of document.querySelectorAll('.printed')) place.textContent = words('chart.printed', { time: time(nowS() * 1000) });
 }
 
+/** @type {(file: RecordFile, isForPatient: boolean) => Promise<import('./annotations.js').Recalls>} After an error, no hospital has answered. */
+export const recallsOf = ({ here, patient, overview }, isForPatient) =>
+  fetchRecalls(here.me, patient, isForPatient).catch(() => ({ recalls: [], unanswered: overview.custodians }));
+
 export class Chart {
   place = Object.assign(placeOf('chart'), { id: 'chart' });
   /** For the banner: allergies, alerts and the blood group. */
@@ -41,8 +45,8 @@ export class Chart {
   #state = { isStarted: false, isOpening: false, wasTried: false, view: 'summary', query: '', years: Infinity, problem: '' };
   #file;
   #lists;
-  /** @type {ListedRecord[] | undefined} The records of the summary, once all were tried. */
-  #summary;
+  /** @type {{ newest?: string } | undefined} The overview of the summary, once all its records were tried. */
+  #loaded;
   #contents;
   /** @type {unknown} A screen reader repeats an alert that is made again, so typing must not do that. */
   #troubles = omitted;
@@ -77,8 +81,7 @@ export class Chart {
 
   /** Mark the recalled products when the hospitals have answered. Nothing waits for that. */
   async loadRecalls() {
-    const { here, patient, overview } = this.#file;
-    this.#file.recalls = await fetchRecalls(here.me, patient, this.#contents.isPlain).catch(() => ({ recalls: [], unanswered: overview.custodians }));
+    this.#file.recalls = await recallsOf(this.#file, this.#contents.isPlain);
     if (this.#file.recalls.recalls.length || this.#file.recalls.unanswered.length) this.#file.onChange();
   }
 
@@ -98,17 +101,27 @@ export class Chart {
       const [, early] = await Promise.all(reading);
       /** @type {ListedRecord[]} */
       const records = await this.#file.list('summary');
+      const { overview } = this.#file;
       // Records that have failed a moment ago must not hold up the others.
       const others = records.filter(({ record, category }) => !(category === 'allergy' || early.has(record)) || !this.#file.failed.has(record));
       for (const isUrgent of [true, false]) await this.#read(others.filter(({ category }) => URGENT.includes(category) === isUrgent));
-      this.#summary = records;
+      this.#loaded = overview;
     });
   }
 
-  /** Show the chart again if the reader has opened it before. This reads nothing. */
+  /** Show the chart again if the reader has opened it before. This reads only the records that are new. */
   async resume() {
-    const { here, patient } = this.#file;
-    if (openCharts.get(here.opened)?.has(patient)) await this.#opening(async () => { this.#summary = await this.#file.list('summary'); });
+    const { here, patient, overview } = this.#file;
+    if (!openCharts.get(here.opened)?.has(patient)) return;
+    if (!overview.incomplete?.some((/** @type {{ cause: string }} */ { cause }) => cause === 'copying')) {
+      await this.open();
+      return;
+    }
+    // While a hospital copies, other records are the newest each second. The notice of that gap stands above the chart.
+    await this.#opening(async () => {
+      await this.#readAllergies();
+      await this.#file.list('summary');
+    });
   }
 
   /** The summary's list waits for the hospitals to sort their records. This one does not. */
@@ -154,12 +167,15 @@ export class Chart {
   #update(changes) {
     const { isStarted, isOpening, view, query, years, problem } = Object.assign(this.#state, changes);
     const contents = this.#contents;
-    contents.phase = isOpening ? 'loading' : this.#summary ? 'loaded' : 'closed';
+    // A later list, such as that of "Show older", may count records that have arrived since. They must not pass for older ones.
+    const hasNewer = this.#loaded && this.#loaded.newest !== this.#file.overview.newest;
+    contents.phase = isOpening ? 'loading' : this.#loaded && !hasNewer ? 'loaded' : 'closed';
     contents.openOlder = (categories, options) => this.#opening(() => this.#readOlder(categories, options));
     const shown = !isStarted ? 'records' : query.trim() ? 'matches' : view;
     if (!contents.isPlain) drawWarnings(contents, this.warnings);
     this.place.setAttribute('aria-busy', String(isOpening));
     render(html`<p class="printed"></p>${isStarted ? this.#toolbar(shown) : this.#invitation()}${
+      hasNewer ? html`<p><button class="main" id="newer" @click=${doing(() => this.#file.here.show())}>${words('gap.arrived')}</button></p>` : omitted}${
       problem ? html`<p class="card alarm" role="alert">${problem}</p>` : omitted}${isStarted ? this.#troubles : omitted}${
       shown === 'summary' ? summaryOf(contents) : omitted}${
       shown === 'timeline' ? timeline(contents, years, (chosen) => this.#update({ years: chosen })) : omitted}${
@@ -184,12 +200,10 @@ export class Chart {
   /** @param {string} shown */
   #toolbar(shown) {
     const { isOpening, query } = this.#state;
-    // Failed records have their own button.
-    const isComplete = this.#summary?.every(({ record }) => this.#file.here.opened.has(record) || this.#file.failed.has(record));
     const search = (/** @type {{ target: HTMLInputElement }} */ { target }) => this.#update({ query: target.value });
     return html`<div class="toolbar no-print"><div class="views">${VIEWS.map((view) =>
       html`<button data-view=${view} aria-pressed=${view === shown} @click=${() => this.#update({ view, query: '' })}>${words(`chart.view.${view}`)}</button>`)}</div>${
-      this.#progress}${isOpening || isComplete ? omitted : this.#button()}<input type="search" id="search-records" autocomplete="off" spellcheck="false" maxlength="200"
+      this.#progress}${isOpening || this.#loaded ? omitted : this.#button()}<input type="search" id="search-records" autocomplete="off" spellcheck="false" maxlength="200"
       aria-label=${words('matches.search')} placeholder=${words('matches.search')} .value=${query} @input=${search}><button id="print-chart"
       @click=${() => print()}>${words('chart.print')}</button></div>`;
   }
@@ -220,7 +234,7 @@ function plainSection(contents, id) {
 }
 
 /** @param {Contents} contents */
-function summaryOf(contents) {
+export function summaryOf(contents) {
   if (contents.isPlain) return html`<div class="column">${PLAIN_ORDER.map((id) => sectionOf(contents, plainSection(contents, id)))}${sourcesOf(contents)}</div>`;
   // The banner has the blood group.
   const [medicines, results, others] = COLUMNS.map((ids) => ids.map((id) => contents.section(id))

@@ -33,6 +33,8 @@ const CAUSES = {
 export class Contents {
   /** @type {'closed' | 'loading' | 'loaded'} */
   phase = 'closed';
+  /** It is drawn for a document, also on a phone. */
+  isOnPaper = false;
   /** @type {(categories: string[], options?: { withPaperwork: boolean }) => Promise<void>} Opens the other records of some categories. */
   openOlder = async () => {};
   /** @type {import('../summary/contents.js').Entry[] | undefined} */
@@ -158,7 +160,7 @@ export class Contents {
   }
 
   get search() {
-    this.#search ??= searchIn(rowsOf(this.entries, finder(this.entries), this.now));
+    this.#search ??= searchIn(rowsOf(this.entries, finder(this.entries), this.now, this.summary.sections));
     return this.#search;
   }
 }

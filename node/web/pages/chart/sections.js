@@ -86,7 +86,7 @@ export function sectionOf(contents, section) {
   const isRow = (/** @type {import('./contents.js').Line} */ { passage, isDenial }) => layout in COLUMNS && passage === undefined && !isDenial;
   const body = html`${gapsOf(contents, section)}${remarks}${tablesOf(contents, lines.filter(isRow), layout)}${listsOf(contents, lines.filter((line) => !isRow(line)), id)}${
     narrativeLinks(contents, section)}${restOf(contents, section)}${olderOf(contents, lacks, id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}`;
-  if (!contents.isPlain || !globalThis.matchMedia?.('(max-width: 40rem)').matches) return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
+  if (!contents.isPlain || contents.isOnPaper || !globalThis.matchMedia?.('(max-width: 40rem)').matches) return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
   // On a phone, a patient's sections are a menu. What is dangerous or recalled stays in sight.
   const count = lines.filter(({ group, isDenial }) => !['stopped', 'omitted', 'single', 'ward', 'admission', 'pastStay'].includes(group) && !isDenial).length;
   const urgent = [...lines.filter(({ mark }) => mark === 'danger').map((line) => line.title), ...id === 'medicines' ? contents.recalls.recalls.map(formatRecall) : []];

@@ -91,5 +91,6 @@ function allergyLine(same, related) {
     isQuiet: !isCurrent,
     mark: !isCurrent ? '' : isHigh ? 'danger' : doubts.length || contradictsNarrative(entry) ? 'check' : '',
     notes: [...remarksOf(entry), ...doubts],
+    stressed: doubts,
   });
 }

@@ -39,6 +39,9 @@ export const originalOf = ({ resource }) => string(resource.meta?.source).replac
 /** @type {(entry: Entry) => boolean} */
 export const contradictsNarrative = ({ resource }) => extensionsOf(resource, 'contradiction').length > 0;
 
+/** @type {(entry: Entry) => boolean} Its sender has stated another value too, and nothing shows which is right. */
+export const isDisputed = ({ resource }) => extensionsOf(resource, 'disputed').length > 0;
+
 /** @type {(entry: Entry) => boolean} */
 export const isMessage = ({ text = '' }) => /^(MSH|FHS|BHS)\W/.test(text);
 

@@ -2,7 +2,7 @@
 import { words } from '../../words/words.js';
 import { isolateFinder, susceptibilityOf, withAntibiograms } from './cultures.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
-import { clinicalNotesOf, excerptOf, isDerived, localTimeOf, originalOf } from './derived.js';
+import { clinicalNotesOf, excerptOf, isDerived, isDisputed, localTimeOf, originalOf } from './derived.js';
 import {
   alike, codes, day, dayWords, grouped, inOrderOfAge, isWithdrawn, line, list, momentOf, named, notesOf, Section, specificCodes, statusWords, string, unique,
 } from './entries.js';
@@ -11,9 +11,10 @@ import { unknownModifiers } from './modifiers.js';
 import { PREGNANCY, PREGNANCY_YEARS } from './problems.js';
 import { seriesOf } from './series.js';
 import { sampleKey, specimenNotes, specimenOf, testName } from './specimens.js';
+import { issuedAfterDischarge } from './stays.js';
 import { momentWords } from './timing.js';
 import { judge, measured, NAMES_CRITICAL, saysCritical } from './values.js';
-import { withWrittenReports } from './written_reports.js';
+import { joinLines, textOfReport, writtenReports } from './written_reports.js';
 
 const [SYSTOLIC, DIASTOLIC] = ['8480-6', '8462-4'];
 // These never grow old: blood group and red cell antibodies.
@@ -87,11 +88,13 @@ function withPressures(items) {
 
 const amountOf = ({ value }) => `${value.text} ${value.unit}`.trim();
 const isLasting = ({ codes: known, title }) => known.some((code) => LASTING.includes(code)) || LASTING_NAME.test(title);
+const saysPregnant = ({ resource }) => codes(resource.valueCodeableConcept).some((code) => PREGNANCY.test(code));
 // A number replaces only a number of its unit, so "haemolysed" replaces none. Another blood group means a mistake, or a transplant.
 // The next culture does not undo a germ.
 const seriesKey = (item) => [item.value.unit, item.value.number === undefined && item.title.toLowerCase(), item.isOwnSeries && item.value.text].join('|');
 const statusNote = ({ status }) => status && status !== 'final' && statusWords(string(status));
-const remarksOf = (item) => unique([item, ...item.repeats].flatMap((each) => each.parts ?? [each]).flatMap(({ resource, sampleNotes }) => [statusNote(resource), ...clinicalNotesOf(resource), ...sampleNotes]));
+const remarksOf = (item) => unique([item, ...item.repeats].flatMap((each) => each.parts ?? [each])
+  .flatMap(({ resource, sampleNotes, isLate }) => [statusNote(resource), isLate && words('chart.afterDischarge'), ...clinicalNotesOf(resource), ...sampleNotes]));
 
 /** When and where another result was taken, as seen from an item. */
 const sourceWords = (item, other) =>
@@ -129,8 +132,8 @@ function resultLine(same, ofTest) {
   const isOtherGroup = isLasting(item) && ofTest.some((each) => each.value.text !== item.value.text);
   const doubts = unique([outside, isUncompared && words('chart.notCompared'), !flag && isUnjudgedFinding(item) && words('chart.notJudged'), isOtherGroup && words('chart.otherGroup')]);
   const remarks = remarksOf(item);
-  const mark = isCritical ? 'danger' : flag ? 'abnormal' : doubts.length ? 'check' : '';
-  const isPregnancy = !newer && codes(item.resource.valueCodeableConcept).some((code) => PREGNANCY.test(code)) && !(yearsOld(item, item.now) > PREGNANCY_YEARS);
+  const mark = isCritical ? 'danger' : flag ? 'abnormal' : doubts.length || isDisputed(item) ? 'check' : '';
+  const isPregnancy = !newer && saysPregnant(item) && !(yearsOld(item, item.now) > PREGNANCY_YEARS);
   const wasCritical = isNormal(item) ? earlier.filter((each) => each.isCritical)
     .map((each) => words('chart.wasCritical', { value: amountOf(each), flag: each.flag || each.wholeFlag, day: sourceWords(item, each) })) : [];
   const sources = same.flatMap((each) => [each, ...each.repeats]);
@@ -141,7 +144,6 @@ function resultLine(same, ofTest) {
     title, value: amountOf(item), flag: flag || item.susceptibility, range, mark, group, hospitals: unique(sources.map(({ hospital }) => hospital)).sort(), moment: item.when,
     date: localTimeOf(item.resource) && `${dayWords(item.when)}, ${localTimeOf(item.resource)}`,
     isolate: item.isolate, order: string(list(item.resource.identifier)[0]?.value), ownRecords: sources.map(({ record }) => record),
-    texts: item.resource.valueString && !item.resource.component && !range && !earlier.length ? sources.map(({ resource }) => resource) : [],
     isProse: !range && (item.value.text.includes('\n') || item.value.text.length > VALUE_LETTERS_MAX),
     rank: RANKS[group || (isCritical && !newer ? 'critical' : mark && Number.isNaN(item.at) ? 'undated' : 'other')],
     notes: [...doubts, origin, ...remarks, ...wasCritical, !isLasting(item) && !(wasCritical.length && earlier[0].isCritical) && trendOf(item, earlier[0]), newer && words('chart.newer', { value: amountOf(newer), day: sourceWords(item, newer) })],
@@ -155,7 +157,7 @@ const mayBeCritical = (item) => item.isCritical || notesOf(item.resource).some((
 
 const isNormal = (item) => item.isJudged && !item.flag && !item.wholeFlag && item.value.number !== undefined;
 // The line of a normal value names the critical ones before it.
-const needsOwnLine = (item, newest) => !isBefore(item, newest) || (item.isCritical ? !isNormal(newest) : mayBeCritical(item));
+const needsOwnLine = (item, newest) => !isBefore(item, newest) || isDisputed(item) || (item.isCritical ? !isNormal(newest) : mayBeCritical(item));
 
 /** One result may come by message, in a letter and from the EHR. The entry that says most gets the others as `repeats`. */
 function withoutRepeats(items) {
@@ -185,6 +187,12 @@ function linesOfTest(items) {
   return alike(shown, wordsOf).map((same) => resultLine(same, ofTest));
 }
 
+/** A line for each written report. One may come by message, in a letter and from the EHR. */
+function linesOfReports(written) {
+  const copies = grouped(written, (report) => JSON.stringify([report.title, report.items[0].when, textOfReport(report)]));
+  return [...copies.values()].map((same) => joinLines(same[0], same.flatMap(({ items }) => items).flatMap((item) => linesOfTest([item]))));
+}
+
 /** Lines of different tests must not read as one. Those with the same name also get their codes. */
 function toldApart(lines) {
   return [...grouped(lines, ({ title }) => title.toLowerCase()).values()].flatMap((same) => {
@@ -197,7 +205,7 @@ function toldApart(lines) {
 export const containedResults = (entry) => list(entry.resource.contained).filter((each) => each?.resourceType === 'Observation').map((observation) => {
   const modifiers = unique([...unknownModifiers({ ...entry.resource, contained: null }), ...unknownModifiers(observation)]);
   const resource = { contained: list(entry.resource.contained).filter((each) => each?.resourceType === 'Specimen'), ...observation };
-  return { ...entry, resource, type: 'Observation', ...dated(momentOf(resource) || entry.when, entry.now), modifiers, unknown: modifiers };
+  return { ...entry, resource, asContained: observation, type: 'Observation', ...dated(momentOf(resource) || entry.when, entry.now), modifiers, unknown: modifiers };
 });
 
 /** The newest day first, and of one day the marked results first. */
@@ -206,7 +214,8 @@ const inOrder = (a, b) => (day(a.when) === day(b.when) ? 0 : newestFirst(a, b)) 
 /** An HL7 v2 report and its PDF are two records, with one original and one time. */
 const fileKey = (entry, time) => `${originalOf(entry)} ${time}`;
 
-export function results(observations, reports, find, documents) {
+export function results(observations, reports, find, documents, stays) {
+  const late = issuedAfterDischarge([...observations, ...reports], stays, find);
   const files = new Set(documents.filter((each) => isDerived(each.resource) && !excerptOf(each)).map((each) => fileKey(each, each.resource.context?.period?.start)));
   const section = new Section('results');
   const nameOf = ({ resource }) => testName(resource.code);
@@ -216,11 +225,14 @@ export function results(observations, reports, find, documents) {
   const standing = section.without('chart.left.replaced', performed, (entry) => replaced.has(entry), nameOf);
   const isIndex = ({ resource }) => resource.hasMember && !resource.component && !measured(resource) && !resource.interpretation && !notesOf(resource).length;
   const isolateOf = isolateFinder(standing, find);
-  const items = withPressures(section.without('chart.left.index', standing, isIndex, nameOf).flatMap((entry) => itemsOf(entry, find, isolateOf(entry))))
+  const items = withPressures(section.without('chart.left.index', standing, isIndex, nameOf)
+    .flatMap((entry) => itemsOf({ ...entry, isLate: late.has(entry.asContained ?? entry.resource) }, find, isolateOf(entry))))
     .sort((a, b) => newestFirst(a, b) || a.record.localeCompare(b.record));
   const isUnanswered = (item) => item.isHistory && !item.hasValue && !item.flag && !clinicalNotesOf(item.resource).length;
-  const tests = grouped(section.without('chart.left.unanswered', items, isUnanswered, ({ title }) => title), (item) => item.test || JSON.stringify([item.title, item.isolate, isLasting(item) || [amountOf(item), item.when]]));
-  section.lines.push(...toldApart(withAntibiograms(withWrittenReports([...tests.values()].flatMap(linesOfTest), reports, find))));
+  const written = writtenReports(items, reports, find, (item) => item.isHistory || item.pressure || isLasting(item) || saysPregnant(item));
+  const inText = new Set(written.flatMap((report) => report.items));
+  const tests = grouped(section.without('chart.left.unanswered', items.filter((item) => !inText.has(item)), isUnanswered, ({ title }) => title), (item) => item.test || JSON.stringify([item.title, item.isolate, isLasting(item) || [amountOf(item), item.when]]));
+  section.lines.push(...toldApart(withAntibiograms([...tests.values()].flatMap(linesOfTest))), ...linesOfReports(written));
   for (const entry of reports) {
     const { conclusion, conclusionCode, presentedForm, status, result, contained } = entry.resource;
     const isEmpty = status !== 'cancelled' && ![presentedForm, result, contained].some((each) => list(each).length);
@@ -229,7 +241,8 @@ export function results(observations, reports, find, documents) {
     const hasFile = status !== 'registered' && files.has(fileKey(entry, entry.resource.effectiveDateTime));
     const value = [...findings, ...ofSample].join('; ') || (isEmpty && words(hasFile ? 'chart.inDocument' : 'chart.noValue'));
     const about = findings.some(saysCritical) ? { rank: RANKS.critical, mark: 'danger' } : { rank: RANKS.other };
-    if (value) section.lines.push(line([entry], { ...about, moment: entry.when, title: nameOf(entry) || words('chart.report'), value, isProse: true, notes: [statusNote(entry.resource)] }));
+    const stressed = late.has(entry.resource) ? [words('chart.afterDischarge')] : [];
+    if (value) section.lines.push(line([entry], { ...about, moment: entry.when, title: nameOf(entry) || words('chart.report'), value, isProse: true, stressed, notes: [statusNote(entry.resource), ...stressed] }));
     else if (!list(presentedForm).length) section.leave(status === 'cancelled' ? 'chart.left.cancelled' : 'chart.left.index', entry, nameOf(entry));
   }
   return section.done(inOrder);

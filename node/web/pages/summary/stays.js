@@ -81,6 +81,21 @@ export function namesStay(entry, stay, find) {
 export const stayOf = (entry, stays, find) => stays.find((stay) => namesStay(entry, stay, find))
   ?? stays.find((stay) => stay.hospital === entry.hospital && stay.at <= entry.until && (stay.goesOn || (stay.end.when && !isBefore(stay.end, entry))));
 
+/**
+ * Return the reports that were issued after the end of their stay, and their results. The discharge summary cannot have them.
+ * @param {Entry[]} entries
+ * @param {Stay[]} stays
+ * @param {Find} find
+ * @returns {Set<Fhir | undefined>}
+ */
+export function issuedAfterDischarge(entries, stays, find) {
+  const late = entries.filter((entry) => {
+    const stay = entry.resource.issued && stayOf(entry, stays, find);
+    return stay && isBefore(stay.end, dated(string(entry.resource.issued), entry.now));
+  });
+  return new Set(late.flatMap((entry) => [entry.resource, ...list(entry.resource.result).map((each) => find(entry, each))]));
+}
+
 /** @type {(entry: Entry, stay: Entry, find: Find) => boolean} A converted disposition without a visit number has the time of its stay's end. */
 export const isDispositionOf = (entry, stay, find) => entry.type === 'Observation' && hasCode(entry.resource.code, DISPOSITION_CODE)
   && Boolean(entry.resource.valueCodeableConcept) && !isWithdrawn(entry)

@@ -55,7 +55,7 @@ export function summarise(records, now) {
   const documents = valid.filter(({ type }) => type === 'DocumentReference');
   const sections = [
     alerts(inSection('alerts')), allergies(inSection('allergies')), medicines(allMedicines, find, now),
-    problems(inSection('problems'), stays, find, now), results(observations, reports.filter((entry) => !isWithdrawn(entry)), find, documents),
+    problems(inSection('problems'), stays, find, now), results(observations, reports.filter((entry) => !isWithdrawn(entry)), find, documents, stays),
     devices(inSection('devices'), inSection('procedures'), find), procedures(inSection('procedures')), immunisations(inSection('immunisations')),
   ];
   // The excerpt of an open document, or one that a section shows, would only be repeated by a note.

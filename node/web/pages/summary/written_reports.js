@@ -1,47 +1,86 @@
-// A radiologist's report may come as several results, such as technique, findings and impression. It is read as one text.
-import { codes, list, named, unique } from './entries.js';
+// A report may come as one result for each line. A line means nothing out of its place, so they are read as one text.
+// node/formats/summary/reports.py has the same rules.
+import { day, dayWords, grouped, hasCode, list, named, unique } from './entries.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
+/** @typedef {Record<string, any>} Item A value, as `itemsOf` in results.js makes it. */
 /** @typedef {Record<string, any>} Line */
+/** @typedef {{ title: string, parts: (Item | undefined)[], items: Item[] }} WrittenReport A missing part is undefined. The `items` get no other line. */
 
-// FHIR's categories, and HL7's sections for radiology, cardiology and pathology.
-const WRITTEN = ['imaging', 'procedure', 'RAD', 'EC', 'SP', 'CP', 'PAT'];
+const OMISSION = '[…]';
 
-/** @type {(resource: import('./elements.js').Fhir) => boolean} */
-const isWritten = ({ category }) => list(category).flatMap(codes).some((code) => WRITTEN.includes(code));
+/** @type {(item: Item) => boolean} */
+const isBlank = ({ hasValue, resource }) => !hasValue && hasCode(resource.dataAbsentReason, 'unknown');
 
-/** @type {(parts: Line[], title: string) => Line} */
-function joinParts(parts, title) {
-  const all = (/** @type {string} */ field) => unique(parts.flatMap((each) => each[field]));
-  const texts = parts.map((part, place) => {
-    const needsHeading = part.title !== (parts[place - 1]?.title ?? title);
-    return needsHeading ? `${part.title.replace(`${title}: `, '')}: ${part.value}` : part.value;
-  });
-  const gravest = parts.find(({ mark }) => mark === 'danger') ?? parts.find(({ mark }) => mark) ?? parts.find(({ group }) => !group) ?? parts[0];
-  return {
-    ...gravest, title, value: texts.join('\n'), isProse: true, test: '', flag: all('flag').join(', '),
-    notes: all('notes'), stressed: all('stressed'), records: all('records'), ownRecords: all('ownRecords'),
-  };
+/**
+ * Return those of a report's results that form its text. A number belongs to it only if it may be about one of several organisms.
+ * @param {Item[]} results
+ */
+function textAmong(results) {
+  const byTest = grouped(results, (/** @type {Item} */ { title }) => title);
+  const needsContext = (/** @type {Item} */ { susceptibility, title }) => susceptibility || byTest.get(title).length > 1;
+  const parts = results.filter((each) => each.value.number === undefined || needsContext(each));
+  const isText = parts.some((each) => each.resource.valueString || needsContext(each));
+  return new Set(isText ? parts : []);
 }
 
 /**
- * Join the lines that are the texts of one written report, in its order.
- * @param {Line[]} lines Those that may be joined have their resources as `texts`.
+ * Find the reports that are read as one text.
+ * @param {Item[]} items
  * @param {Entry[]} reports
  * @param {import('./stays.js').Find} find
- * @returns {Line[]}
+ * @param {(item: Item) => boolean} standsAlone
+ * @returns {WrittenReport[]}
  */
-export function withWrittenReports(lines, reports, find) {
-  const lineOf = new Map(lines.flatMap((line) => list(line.texts).map((resource) => [resource, line])));
-  const shown = new Set(lines);
+export function writtenReports(items, reports, find, standsAlone) {
+  const itemOf = new Map(items.map((item) => [item.asContained ?? item.resource, item]));
+  const organisms = new Set(items.map(({ isolate }) => isolate?.organism));
+  const hasOwnLine = (/** @type {Item} */ item) => item.range || item.resource.component || item.isolate || organisms.has(item.value.text) || standsAlone(item);
+  const free = new Set(items.filter((item) => !hasOwnLine(item)));
+  const byTest = grouped(items, (/** @type {Item} */ { test }) => test);
   // A correction may have a report of its own, with only the changed parts.
   const fullestFirst = [...reports].sort((a, b) => list(b.resource.result).length - list(a.resource.result).length);
-  for (const report of fullestFirst) {
-    const results = list(report.resource.result).map((each) => find(report, each)).filter((each) => each && (isWritten(each) || isWritten(report.resource)));
-    const parts = unique(results.map((each) => lineOf.get(each))).filter((each) => shown.has(each));
-    if (!parts.length) continue;
-    for (const part of parts) shown.delete(part);
-    shown.add(joinParts(parts, named(report.resource.code) || parts[0].title));
-  }
-  return [...shown];
+  return fullestFirst.flatMap((report) => {
+    const results = list(report.resource.result).map((each) => itemOf.get(find(report, each)));
+    const text = textAmong(unique(results).filter((each) => free.has(each)));
+    const [first] = text;
+    // A single text keeps its own line if it has a trend, or is one test of a panel.
+    const isTest = text.size === 1 && first.test && (byTest.get(first.test).length > 1 || results.length > 1);
+    if (!first || isTest) return [];
+    for (const item of text) free.delete(item);
+    // An organism that has a line of its own still heads the lines below it.
+    const parts = results.filter((each) => !each || text.has(each) || organisms.has(each.value.text));
+    return [{ title: named(report.resource.code) || first.title, parts, items: [...text] }];
+  });
+}
+
+/** @type {(report: WrittenReport) => string} Each part has its own flag, and its name and day where these change. */
+export function textOfReport({ title, parts }) {
+  let previous = { title, when: parts.find(Boolean)?.when };
+  const texts = parts.map((part) => {
+    if (!part) return OMISSION;
+    const name = part.title !== previous.title && part.title.replace(`${title}: `, '');
+    const date = day(part.when) !== day(previous.when) && dayWords(part.when);
+    const heading = unique([name, date]).join(', ');
+    const flag = parts.length > 1 && (part.flag || part.susceptibility);
+    previous = { title: part.title, when: part.when };
+    return [heading && `${heading}:`, !isBlank(part) && part.value.text, part.value.unit, flag && `(${flag})`].filter(Boolean).join(' ');
+  });
+  return texts.filter((text, place) => text !== OMISSION || texts[place - 1] !== OMISSION).join('\n');
+}
+
+/**
+ * Join the lines of a report's parts. It gets the gravest mark.
+ * @param {WrittenReport} report
+ * @param {Line[]} lines
+ * @returns {Line}
+ */
+export function joinLines(report, lines) {
+  const all = (/** @type {string} */ field) => unique(lines.flatMap((each) => each[field]));
+  const gravest = lines.find(({ mark }) => mark === 'danger') ?? lines.find(({ mark }) => mark) ?? lines.find(({ group }) => !group) ?? lines[0];
+  return {
+    ...gravest, title: report.title, value: textOfReport(report), flag: report.parts.length > 1 ? '' : gravest.flag,
+    isProse: true, test: '', codes: [], history: undefined, moment: lines[0].moment, date: lines[0].date,
+    notes: all('notes'), stressed: all('stressed'), hospitals: all('hospitals').sort(), records: all('records'), ownRecords: all('ownRecords'),
+  };
 }

@@ -1,0 +1,37 @@
+// What the summary says of each record. A view that shows a record by itself repeats that, and judges nothing.
+import { words } from '../../words/words.js';
+import { grouped, unique } from './entries.js';
+
+/** @typedef {import('../chart/contents.js').Line} Line */
+/** @typedef {{ record: string, name: string, remarks: string[], isReplaced: boolean }} Verdict `name` tells the entries of one record apart. */
+
+// Other reasons to fold a record do not change its meaning.
+const REASONS = ['chart.left.replaced', 'chart.left.refuted', 'chart.left.ended', 'chart.left.denial'];
+
+/** @type {(line: Line) => string[]} */
+function remarksOf({ group, heading, title, stressed, isDenial, isQuiet }) {
+  const hasHeading = group && !['usual', 'history'].includes(group);
+  return unique([hasHeading && (heading || words(`chart.group.${group}`)), isDenial && isQuiet && title, ...stressed]);
+}
+
+/**
+ * @param {import('../chart/contents.js').Section[]} sections
+ * @returns {Map<string, Verdict[]>}
+ */
+export function verdictsByRecord(sections) {
+  /** @type {Verdict[]} */
+  const verdicts = [];
+  for (const line of sections.flatMap(({ lines }) => lines)) {
+    const name = unique([line.title, !line.isProse && line.value]).join(', ');
+    // A result's other records are its earlier values.
+    for (const record of line.ownRecords ?? line.records) verdicts.push({ record, name, remarks: remarksOf(line), isReplaced: false });
+  }
+  for (const { why, named } of sections.flatMap(({ leftOut }) => leftOut)) {
+    const about = { remarks: REASONS.some((key) => why === words(key)) ? [why] : [], isReplaced: why === words('chart.left.replaced') };
+    for (const { name, records } of named) verdicts.push(...records.map((record) => ({ record, name, ...about })));
+  }
+  return grouped(verdicts, (/** @type {Verdict} */ { record }) => record);
+}
+
+/** @type {(verdicts: Verdict[]) => string[]} */
+export const verdictWords = (verdicts) => unique(verdicts.flatMap(({ name, remarks }) => remarks.map((remark) => (verdicts.length > 1 ? `${name}: ${remark}` : remark))));
