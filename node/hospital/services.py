@@ -5,7 +5,7 @@ at the end get from these components the response fields that are not in the sta
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
@@ -37,7 +37,7 @@ from node.hospital.people.staff import StaffListService
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.ingest.classification import ClassificationReviewer
 from node.hospital.records.ingest.fact_store import DeduplicationFactStore
-from node.hospital.records.ingest.request import IngestComponents, PatientIngestLocks
+from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.ingest.uploads import UploadService
 from node.hospital.records.labels.service import LabelTagService
 from node.hospital.records.release.copies import RecordCopyService
@@ -174,18 +174,46 @@ class RemoteBlockLookup(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeServices:
-    """The components of one node.
+class RuntimeServices:
+    """What the routes need from the running process and its replica.
 
-    ``status`` returns the fields of ``GET /v1/status``, and ``why_not_ready`` the reasons. ``catch_up`` waits until
-    this node has everything that was committed before; None if that cannot be known. ``on_damage`` is called for data
-    that was changed after it was written. ``trade_problem`` returns why requests about products are refused; empty if
-    they are not. ``why_out_of_service`` returns a code for ``node.servers.api.server.require_in_service``, or nothing.
-    ``moved_to`` returns the addresses that a member has announced since those on the ledger; None if it has not moved.
+    Attributes:
+        status: returns the fields of ``GET /v1/status``.
+        is_connected: whether this node reaches a quorum, and has the newest blocks.
+        refusal_of_bulk: why the node takes no bulk work now, unless these envelopes have an urgent transaction.
+        catch_up: waits until this node has everything that was committed before; None if that cannot be known.
+        on_damage: is called for data that was changed after it was written.
+        moved_to: the addresses that a member has announced since those on the ledger; None if it has not moved.
     """
 
-    genesis: Genesis
     genesis_file: bytes
+    status: Callable[[], Status]
+    last_hour: Callable[[], LastHour]
+    why_not_ready: Callable[[], Sequence[str]]
+    is_connected: Callable[[], bool]
+    is_live: Callable[[], bool]
+    metrics: Callable[[], Awaitable[bytes]]
+    outdated_clients: OutdatedClientCounter
+    refusal_of_bulk: Callable[[Sequence[bytes]], TransactionRejection | None]
+    catch_up: Callable[[], Awaitable[int | None]]
+    verify_ledger: VerifyLedger
+    block_pruner: BlockPruner
+    remote_blocks: RemoteBlockLookup
+    on_damage: Callable[[DatabaseCorruptError], None]
+    moved_to: Callable[[str], Sequence[str] | None]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeServices:
+    """The components of one node that its routes use.
+
+    Attributes:
+        trade_problem: why requests about products are refused; empty if they are not.
+        why_out_of_service: returns a code for ``node.servers.api.server.require_in_service``, or nothing.
+    """
+
+    runtime: RuntimeServices
+    genesis: Genesis
     context: MemberContext
     ledger: Ledger
     commits: CommitNotifier
@@ -220,31 +248,15 @@ class NodeServices:
     supply_chain: SupplyChainComponents
     record_copies: RecordCopyService
     capture: CaptureService
-    status: Callable[[], Status]
-    last_hour: Callable[[], LastHour]
-    is_connected: Callable[[], bool]
-    """Whether this node reaches a quorum, and has the newest blocks."""
-    why_not_ready: Callable[[], Sequence[str]]
-    metrics: Callable[[], Awaitable[bytes]]
-    verify_ledger: VerifyLedger
     verify_vault: VerifyVault
-    block_pruner: BlockPruner
-    remote_blocks: RemoteBlockLookup
-    on_damage: Callable[[DatabaseCorruptError], None]
     wall_ms: Callable[[], int]
     record_bytes_max: int
     gln: str
-    catch_up: Callable[[], Awaitable[int | None]]
-    ingest_locks: PatientIngestLocks = field(default_factory=PatientIngestLocks)
-    outdated_clients: OutdatedClientCounter = field(default_factory=OutdatedClientCounter)
-    log_sources: Mapping[str, LogSourceSettings] = field(default_factory=dict)
-    patient_notice: str = ""
-    trade_problem: str = ""
-    refusal_of_bulk: Callable[[Sequence[bytes]], TransactionRejection | None] = lambda _envelopes: None
-    """Why the node takes no bulk work now, unless these envelopes have an urgent transaction; None if it does."""
-    why_out_of_service: Callable[[], str] = lambda: ""
-    is_live: Callable[[], bool] = lambda: True
-    moved_to: Callable[[str], Sequence[str] | None] = lambda _name: None
+    ingest_components: IngestComponents
+    log_sources: Mapping[str, LogSourceSettings]
+    patient_notice: str
+    trade_problem: str
+    why_out_of_service: Callable[[], str]
 
     @property
     def release_policies(self) -> ReleasePolicyFactory:
@@ -265,23 +277,6 @@ class NodeServices:
     def custodian(self) -> Custodian:
         """The member's name and keys."""
         return self.context.custodian
-
-    @property
-    def ingest_components(self) -> IngestComponents:
-        """The components that ingest records."""
-        return IngestComponents(
-            ledger=self.ledger,
-            commits=self.commits,
-            uploads=self.uploads,
-            fact_store=self.fact_store,
-            held=self.held_records,
-            classification_reviewer=self.classification_reviewer,
-            holds=self.release_policies.holds,
-            part_links=self.part_links,
-            mrn_index=self.mrn_index,
-            patient_locks=self.ingest_locks,
-            wall_ms=self.wall_ms,
-        )
 
 
 # --- Fields that the state does not have ------------------------------------------------------------------------------
@@ -323,7 +318,7 @@ async def find_creating_transaction(services: NodeServices, object_id: bytes, he
     """Return the transaction that created something at a height, or None if no connected member has its block."""
     ledger = services.ledger
     if height < ledger.history_from:
-        tx_id = await services.remote_blocks.creator(object_id, height)
+        tx_id = await services.runtime.remote_blocks.creator(object_id, height)
     else:
         tx_id = ledger.outcome(*next(ledger.trail(object_id, from_height=height, limit=1))).id
     return None if tx_id is None else tx_id.hex()

@@ -145,20 +145,18 @@ def _named(patients: Sequence[bytes]) -> str:
 class OperatorAlertMonitor:
     """Keeps one member's operator alerts up to date."""
 
-    def __init__(self, home: Home, components: NodeComponents) -> None:
+    def __init__(self, home: Home, node: NodeComponents) -> None:
         """Read the home's status files."""
         self.older_programs = OutdatedClientCounter(home.path / "older_programs.json")
         self._home = home
-        self._member = components.config.name
-        self._label_keys = components.label_keys
-        self._lost_mrns = components.ehr.lost_mrns
-        self.sampling = components.sampling
-        self.registrations = components.uploads.registrations
-        self.home_watch = HomeIntegrityWatch(components, home)
-        self._backup_minutes = components.config.backup_minutes if components.config.backup_folder else 0
-        self.own_backups = BackupScheduler(
-            home, components.config, components.store, partial(_is_in_service, components)
-        )
+        self._member = node.config.name
+        self._label_keys = node.hospital.label_keys
+        self._lost_mrns = node.hospital.ehr.lost_mrns
+        self.sampling = node.hospital.scrubber
+        self.registrations = node.hospital.uploads.registrations
+        self.home_watch = HomeIntegrityWatch(node, home)
+        self._backup_minutes = node.config.backup_minutes if node.config.backup_folder else 0
+        self.own_backups = BackupScheduler(home, node.config, node.hospital.store, partial(_is_in_service, node))
         self._read_notes()
 
     def all(self, state: StateReader, now_ms: int) -> list[Duty]:
@@ -219,9 +217,9 @@ class OperatorAlertMonitor:
         self._keys_ms = _changed_ms(self._home.key_file)
 
 
-def _is_in_service(components: NodeComponents) -> bool:
+def _is_in_service(node: NodeComponents) -> bool:
     """Tell whether a home is the one in use, and not a restored copy that still has the old keys."""
-    return components.driver.halted is None and not components.why_out_of_service()
+    return node.replica.driver.halted is None and not node.why_out_of_service()
 
 
 def _version_to_support(state: StateReader, now_ms: int) -> int:

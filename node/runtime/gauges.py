@@ -100,13 +100,11 @@ GAUGES = {
 class GaugeCollector(Collector):
     """Gauges of a running node: readiness, votes, peers, lag, clock, disks, and what is running out."""
 
-    def __init__(
-        self, components: NodeComponents, node_status: NodeStatusReporter, folders: Mapping[str, Path]
-    ) -> None:
-        """Read ``components`` and ``node_status``; ``run`` measures the free disk space under ``folders``."""
+    def __init__(self, node: NodeComponents, node_status: NodeStatusReporter, folders: Mapping[str, Path]) -> None:
+        """Read ``node`` and ``node_status``; ``run`` measures the free disk space under ``folders``."""
         self.free_bytes: dict[str, int] = {}
         """Free bytes of each folder whose disk responds."""
-        self._parts = components
+        self._node = node
         self._node_status = node_status
         self._folders = folders
 
@@ -136,20 +134,20 @@ class GaugeCollector(Collector):
             yield family
 
     def _single_values(self) -> dict[str, float]:
-        parts = self._parts
+        node = self._node
         node_status = self._node_status
         watch = self._node_status.login_watch
         alerts = Counter(alert.kind for alert in node_status.alerts())
         return {
             "ready": not node_status.why_not_ready(),
             "validators_voting": len(node_status.voters()),
-            "validators_needed": parts.opened.ledger.validators.quorum,
-            "blocks_behind": parts.catch_up.blocks_behind,
-            "stalled_seconds": parts.driver.stalled_s,
-            "mempool_transactions": len(parts.mempool),
+            "validators_needed": node.replica.opened.ledger.validators.quorum,
+            "blocks_behind": node.replica.catch_up.blocks_behind,
+            "stalled_seconds": node.replica.driver.stalled_s,
+            "mempool_transactions": len(node.replica.mempool),
             "program_too_old": node_status.upgrade_notice() != "",
-            "clock_ahead_seconds": (parts.presences.clock_ahead_ms or 0) / 1000,
-            "state_unchecked": parts.opened.ledger.state.unchecked_share,
+            "clock_ahead_seconds": (node.presences.clock_ahead_ms or 0) / 1000,
+            "state_unchecked": node.replica.opened.ledger.state.unchecked_share,
             "storage_usable": not node_status.storage_problems(),
             "key_used_elsewhere": node_status.duplicate_node_warning() != "",
             "votes_waiting": alerts["vote"],
@@ -158,7 +156,7 @@ class GaugeCollector(Collector):
             "backup_due": alerts["backup_old"],
             "records_not_backed_up": node_status.alert_monitor.own_backups.unsaved,
             "backup_failed": alerts["backup_failed"] > 0,
-            "records_missing": len(parts.sampling.missing),
+            "records_missing": len(node.hospital.scrubber.missing),
             "files_damaged": len(node_status.alert_monitor.home_watch.losses),
             "closed_in_doubt": alerts["closed_in_doubt"],
             "records_refused": sum(len(each.records) for each in node_status.alert_monitor.registrations.refused()),
@@ -168,26 +166,26 @@ class GaugeCollector(Collector):
             "gateway_down": watch.is_gateway_silent,
             "certificate_left_seconds": min(watch.certificate_ends_s().values(), default=math.inf) - wall_ms() // 1000,
             "certificates_unreadable": len(watch.unreadable),
-            "mail_waiting": parts.mailer.waiting,
-            "mail_delay_seconds": parts.mailer.delay_s,
-            "source_down": bool(parts.ehr.ehr.outage),
-            "source_delay_seconds": (source := parts.ehr.metrics()).delay_s,
+            "mail_waiting": node.hospital.mailer.waiting,
+            "mail_delay_seconds": node.hospital.mailer.delay_s,
+            "source_down": bool(node.hospital.ehr.client.outage),
+            "source_delay_seconds": (source := node.hospital.ehr.metrics()).delay_s,
             "source_problems": source.problems,
-            "inbox_waiting": (inbox := parts.ehr.inbox.metrics()).waiting,
+            "inbox_waiting": (inbox := node.hospital.ehr.inbox.metrics()).waiting,
             "inbox_parked": inbox.parked,
             "inbox_delay_seconds": inbox.delay_s,
             "inbox_used_ratio": inbox.used,
-            "feed_silent_seconds": parts.ehr.admissions.silence_s(),
+            "feed_silent_seconds": node.hospital.ehr.admissions.silence_s(),
         }
 
     def _labelled_values(self) -> dict[str, list[tuple[tuple[str, ...], float]]]:
-        parts = self._parts
-        release = parts.programs.own
-        in_force = version_in_force(parts.chain.ledger.state)
+        node = self._node
+        release = node.replica.programs.own
+        in_force = version_in_force(node.replica.chain.ledger.state)
         return {
             "info": [((release.release, str(in_force), str(release.newest_version)), 1)],
-            "work_pending": [((each.name,), each.pending_count()) for each in parts.workers],
-            "work_delay_seconds": [((each.name,), each.delay_s()) for each in parts.workers],
-            "peer_connected": [((peer.name,), peer.connected) for peer in parts.network.statuses()],
+            "work_pending": [((each.name,), each.pending_count()) for each in node.hospital.workers],
+            "work_delay_seconds": [((each.name,), each.delay_s()) for each in node.hospital.workers],
+            "peer_connected": [((peer.name,), peer.connected) for peer in node.replica.network.statuses()],
             "disk_free_bytes": [((name,), free) for name, free in self.free_bytes.items()],
         }

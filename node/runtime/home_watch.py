@@ -52,20 +52,22 @@ _MEND = "caretrace vault verify --backup FOLDER/vault"
 class HomeIntegrityWatch:
     """Keeps the list of one home's losses up to date."""
 
-    def __init__(self, components: NodeComponents, home: Home) -> None:
+    def __init__(self, node: NodeComponents, home: Home) -> None:
         """Compare the files with their inventory once, so that the node never reports a lost file as good."""
-        self._parts = components
-        self._inventory = FileInventory(home, components.config)
-        self._folders = required_writable_folders(home, components.config) | {
-            "store": components.store.place.database.parent
+        self._node = node
+        self._inventory = FileInventory(home, node.config)
+        self._folders = required_writable_folders(home, node.config) | {
+            "store": node.hospital.store.place.database.parent
         }
-        self._boxes = WrappedKeyBackupStore(home.key_boxes_file, components.store)
-        self._goods = LostStockRecovery(components.config.name, components.trade.stock_store, components.trade.serials)
-        self._searches = PatientSearchLog(home.logins_folder, components.custodian)
+        self._boxes = WrappedKeyBackupStore(home.key_boxes_file, node.hospital.store)
+        self._goods = LostStockRecovery(
+            node.config.name, node.hospital.supply_chain.stock_store, node.hospital.supply_chain.serials
+        )
+        self._searches = PatientSearchLog(home.logins_folder, node.hospital.custodian)
         self._damaged_lines = Counter[str]()
         listed = (line.removeprefix("row ") for line in self._inventory.published())
         self.store_watch = StoreIntegrityWatch(
-            components.store, [int(slot) for slot in listed if slot.isdecimal() and len(slot) < 16]
+            node.hospital.store, [int(slot) for slot in listed if slot.isdecimal() and len(slot) < 16]
         )
         self._damaged_files: dict[str, DataLoss] = {}
         self._incomplete: list[DataLoss] = []
@@ -91,7 +93,7 @@ class HomeIntegrityWatch:
             self._update_inventory()
 
     async def _check_after_catching_up(self) -> None:
-        await self._parts.has_reached_others.wait()
+        await self._node.has_reached_others.wait()
         for _ in range(3):  # The serial numbers of missed commissions arrive a little later.
             await self.quick_check()
             await trio.sleep(1)
@@ -110,11 +112,11 @@ class HomeIntegrityWatch:
 
     def check_next_keys(self) -> bool:
         """Check some keys of goods, for ``quick_check`` to report. Return whether this pass has more. This blocks."""
-        store = self._parts.store
+        store = self._node.hospital.store
         start = self._keys_checked
         with suppress(VaultError):  # Readiness names a store that cannot be used.
             start = start or store.get_metadata(_KEYS_CURSOR) or 0
-        damaged, has_more = self._parts.trade.stock_store.keys.check_keys(start, KEYS_PER_TURN)
+        damaged, has_more = self._node.hospital.supply_chain.stock_store.keys.check_keys(start, KEYS_PER_TURN)
         self._suspect_keys |= {*damaged}
         self._keys_checked = start + KEYS_PER_TURN if has_more else 0
         if self._keys_checked != start:
@@ -129,7 +131,7 @@ class HomeIntegrityWatch:
         for loss in (each for each in losses if each not in self.losses):
             log.error("%s; %s", loss.what, loss.do)
             if loss.line.startswith("row "):
-                self._parts.chart_holds.on_store_damage()
+                self._node.hospital.chart_holds.on_store_damage()
         self.losses = losses
 
     async def verify_due_files(self) -> None:
@@ -138,7 +140,7 @@ class HomeIntegrityWatch:
         paths = await in_thread(
             lambda: {name: inventory.path_of(name) for name, _ in inventory.files()}, reads_only=True
         )
-        schedule = IntegrityCheckSchedule(self._parts.store, paths, wall_ms() // 1000)
+        schedule = IntegrityCheckSchedule(self._node.hospital.store, paths, wall_ms() // 1000)
         due = await in_thread(schedule.choose_files, reads_only=True) | (paths.keys() & self._damaged_files.keys())
         await self.read_databases_and_keys(due)
         self._damaged_lines = Counter(await _slowly(self._check_lines(due)))
@@ -158,7 +160,7 @@ class HomeIntegrityWatch:
 
     def _check_lines(self, names: set[str]) -> Iterator[str | None]:
         """Decrypt each entry of the journals and the search log. Yield its file's name if it is damaged."""
-        secrets = self._parts.custodian.encryption_secrets
+        secrets = self._node.hospital.custodian.encryption_secrets
         for name in [name for name, kind in self._inventory.files() if kind.form == "lines" and name in names]:
             try:
                 for line in read_lines(self._inventory.path_of(name)):
@@ -188,9 +190,9 @@ class HomeIntegrityWatch:
         losses = [*files.values(), *self._incomplete, *self._in_lines(), *self._in_store(), *self._full_disks()]
         losses += self._in_keys_of_goods()
         accepted = self._inventory.accepted()
-        if not self._parts.trade_problem and not any(name.startswith("trade/") for name in self._damaged_files):
+        if not self._node.hospital.trade_problem and not any(name.startswith("trade/") for name in self._damaged_files):
             with suppress(sqlite3.Error):  # The daily check names the file.
-                losses += self._goods.recover(self._parts.context.ledger, accepted)
+                losses += self._goods.recover(self._node.hospital.context.ledger, accepted)
         losses = [each for each in losses if each.line not in accepted]
         self._inventory.publish(losses)
         return losses
@@ -199,7 +201,7 @@ class HomeIntegrityWatch:
         losses = []
         with suppress(VaultError):
             try:
-                self._parts.data_keys.find_names_key()
+                self._node.hospital.data_keys.find_names_key()
             except DataKeyDamagedError:
                 losses.append(
                     DataLoss("", "the store has lost the key of the index of patients' names and MRNs", _MEND)
@@ -214,18 +216,21 @@ class HomeIntegrityWatch:
         losses = []
         # A file that cannot be read at all is named already.
         with suppress(VaultError):
-            if seals := self._parts.own_log.missing_checkpoints():
+            if seals := self._node.hospital.access_log.missing_checkpoints():
                 what = f"own_log/ lacks the entries of {len(seals)} checkpoints: a month is missing, or is an old copy"
                 losses.append(DataLoss(f"seals {seals[0]} to {seals[-1]}", what, restore_advice("own_log/YYYY-MM.db")))
-        own = f"staff/{self._parts.config.name}"
-        if self._inventory.path_of(own).exists() and not self._parts.staff.of(self._parts.config.name).time_ms:
+        own = f"staff/{self._node.config.name}"
+        if (
+            self._inventory.path_of(own).exists()
+            and not self._node.hospital.staff_lists.of(self._node.config.name).time_ms
+        ):
             losses.append(DataLoss("", f"{own} is damaged; it held this hospital's list of staff", restore_advice(own)))
         return losses
 
     def _in_keys_of_goods(self) -> list[DataLoss]:
         keys = sorted(self._suspect_keys)
         with suppress(sqlite3.Error):  # Then none is known to be mended.
-            keys = self._parts.trade.stock_store.keys.damaged_keys(keys)
+            keys = self._node.hospital.supply_chain.stock_store.keys.damaged_keys(keys)
         what = f"a key of goods in {_STOCK} is damaged, so these goods cannot be shipped or dispensed"
         return [DataLoss(f"key of goods {key.hex()}", what, restore_advice(_STOCK)) for key in keys]
 

@@ -3,6 +3,7 @@
 import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
@@ -12,7 +13,8 @@ import trio
 import trio.testing
 
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
-from node.hospital.services import NodeServices
+from node.hospital.member.older_clients import OutdatedClientCounter
+from node.hospital.services import NodeServices, RuntimeServices
 from node.runtime.last_hour import LastHourMetricsRecorder
 from node.servers.api.app import create_app
 from node.servers.api.server import listen_unix, serve
@@ -20,7 +22,6 @@ from tests.support.fastapi_cache import remember_parameters
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.statuses import status_with
 
-RECORD_BYTES_MAX = 3 << 20
 GENESIS_FILE = b'{"schema": "as the founders signed it"}\n'
 
 remember_parameters()
@@ -45,63 +46,28 @@ class NoMembers:
 
 
 def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> NodeServices:
-    """The parts of a node, in the shape that the API takes them."""
-    parts: dict[str, Any] = {
-        "genesis": chain.genesis,
-        "genesis_file": GENESIS_FILE,
-        "context": node.context,
-        "ledger": chain.kept,
-        "commits": chain.commits,
-        "submit": chain.submit,
-        "uploads": node.deposits,
-        "label_tags": node.labels,
-        "record_fetcher": node.reader,
-        "fact_store": node.known,
-        "mrn_index": node.patient_numbers,
-        "patient_search": node.patient_search,
-        "registrar": node.registrar,
-        "patient_erasure": node.forgetting,
-        "held_records": node.held,
-        "key_release": node.gatekeeper,
-        "guardian_filter": node.guardian_limits,
-        "classification_reviewer": node.misfiled,
-        "staff_lists": node.staff,
-        "key_backups": node.key_boxes,
-        "mailer": node.mailer,
-        "messaging": node.messages,
-        "ledger_index": chain.named,
-        "linked_chart_finder": node.linked,
-        "study_matcher": node.matching,
-        "research": node.study_data,
-        "record_search": node.catalogue,
-        "listing_logger": node.listings,
-        "chart_gaps": node.gaps,
-        "ehr": node.source,
-        "ingest_locks": node.turns,
-        "logins_folder": node.folder / "logins",
-        "access_log": node.own_log,
-        "patient_logs": node.patient_logs,
-        "supply_chain": node.trade,
-        "record_copies": node.copies,
-        "capture": node.capture,
-        "last_hour": LastHourMetricsRecorder(chain.wall_ms).last_hour,
-        "why_not_ready": list,
-        "is_connected": lambda: True,
-        "metrics": AsyncMock(return_value=b"caretrace_height 1\n"),
-        "verify_ledger": no_verification,
-        "verify_vault": node.inspection.run,
-        "block_pruner": None,
-        "remote_blocks": NoMembers(),
-        "on_damage": lambda _: None,
-        "wall_ms": chain.wall_ms,
-        "record_bytes_max": RECORD_BYTES_MAX,
-        "gln": "0614141000005",
-        "catch_up": no_catching_up,
-    }
+    """A node's services, with stand-ins for its process. ``other`` replaces fields of either."""
     stated = other.pop("status", dict)
     own = {"name": node.name, "member": node.name}
-    parts["status"] = lambda: status_with(**own | {"height": chain.kept.head.header.height} | stated())
-    return NodeServices(**(parts | other))
+    runtime = RuntimeServices(
+        genesis_file=GENESIS_FILE,
+        status=lambda: status_with(**own | {"height": chain.kept.head.header.height} | stated()),
+        last_hour=LastHourMetricsRecorder(chain.wall_ms).last_hour,
+        why_not_ready=list,
+        is_connected=lambda: True,
+        is_live=lambda: True,
+        metrics=AsyncMock(return_value=b"caretrace_height 1\n"),
+        outdated_clients=OutdatedClientCounter(),
+        refusal_of_bulk=lambda _envelopes: None,
+        catch_up=no_catching_up,
+        verify_ledger=no_verification,
+        block_pruner=None,
+        remote_blocks=NoMembers(),
+        on_damage=lambda _: None,
+        moved_to=lambda _name: None,
+    )
+    of_runtime = {name: other.pop(name) for name in [*other] if hasattr(runtime, name)}
+    return replace(node.services(replace(runtime, **of_runtime)), **other)
 
 
 @asynccontextmanager

@@ -8,7 +8,6 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.fhir.elements import URI_SYSTEM
-from node.hospital.records.conversion.converter import ConversionWorker
 from node.hospital.records.ingest.planner import IngestItem
 from node.hospital.records.ingest.request import IMPORT, IngestEntry, IngestOptions
 from node.hospital.records.ingest.service import IngestService
@@ -16,7 +15,6 @@ from node.hospital.records.ingest.uploads import RecordMetadata
 from testnet.openid_provider import OpenIdProvider
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA, gateway_of
-from tests.support.hospitals import erasures_of
 from tests.support.provisions import provision
 
 
@@ -31,18 +29,12 @@ class ConvertingTown:
     def north(self):
         return self.town.north
 
-    async def start(self, retain_years=0, **settings):
-        self.stop()
+    async def start(self, **settings):
         self.town.start(**{"fhir": ""} | settings)
-        conversions = ConversionWorker(self.north.context, self.north.filing, self.north.vault)
-        erasures = erasures_of(self.chain, self.north, retain_years)
-        erasures.before_destroying.append(conversions.destroy_derived)
-        self.chain.followers.append(conversions)
-        self.workers = [erasures, conversions]
+        self.workers = [self.north.erasures, self.north.conversions]
         await self.settle()
 
     def stop(self):
-        self.chain.followers[:] = [each for each in self.chain.followers if each not in self.workers]
         self.workers = []
 
     async def settle(self):
@@ -57,7 +49,7 @@ class ConvertingTown:
         about = RecordMetadata(patient=patient.key, categories=categories, sensitivities=labels)
         unread = {"resource": None, "facts": NO_IDENTITY_KEYS, "about": about, "is_unclassified": True}
         entries = [IngestEntry(IngestItem(content=each, **unread), IMPORT, converts=converts) for each in contents]
-        made = await IngestService(self.north.filing).ingest(entries, IngestOptions(continues_on_error=True))
+        made = await IngestService(self.north.ingest_components).ingest(entries, IngestOptions(continues_on_error=True))
         await self.settle()
         return made
 

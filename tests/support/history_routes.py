@@ -5,8 +5,6 @@ from contextlib import asynccontextmanager
 
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import decrypt_stream
-from node.formats.conversion.settings import ConversionSettings
-from node.hospital.records.conversion.converter import ConversionWorker
 from node.settings.config import CONVERTED_MESSAGES, EhrSettings
 from testnet.histories.ccda import summary_document
 from testnet.histories.fhir import transaction_bundle, visit_updates
@@ -41,10 +39,7 @@ class HistoryRoute:
             partners = tuple(each.name for each in self.sites if each != hospital)
             site.start(source=source, national_identifier_system=NATIONAL_SYSTEM, discovery_partners=partners)
             site.ehr.page_length = 100
-            site.node.held.conversion_settings = ConversionSettings(source)
-        north = region.north.node
-        self.conversions = ConversionWorker(north.context, north.filing, north.vault)
-        region.chain.followers.append(self.conversions)
+        self.conversions = region.north.node.conversions
 
     @property
     def mrn(self):
@@ -93,7 +88,7 @@ class HistoryRoute:
 
     async def _send_messages(self, site, messages):
         for message in messages:
-            ack = await site.node.source.admissions.handle_message(message.encode())
+            ack = await site.node.ehr.admissions.handle_message(message.encode())
             assert b"MSA|AA" in ack, ack
             await self.conversions.step()
 

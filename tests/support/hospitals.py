@@ -13,7 +13,6 @@ from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.versions import RELEASED
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.hospital.records.release.copy_consents import CopyConsentWorker
 from node.hospital.records.release.read_messages import ReleasedKey
 from node.hospital.records.store.erasure import RecordErasureWorker, RetentionPolicy
 from node.ledger.contracts.entries import RECORDS
@@ -48,7 +47,7 @@ class Hospitals:
         self.chain.register(PIA)
         self.chain.enrol(BEN)
         about = RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03))
-        self.record = trio.run(self.north.deposits.upload, content_of(CONTENT), about).record
+        self.record = trio.run(self.north.uploads.upload, content_of(CONTENT), about).record
 
     def grant(self, **criteria: object) -> bytes:
         return self.chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",), **criteria))
@@ -80,27 +79,20 @@ class Hospitals:
         return [each.id for each in outcomes if each.code == "ok" and isinstance(each.events[0], AccessServed)]
 
 
-def erasures_of(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> RecordErasureWorker:
-    retention = RetentionPolicy("legal-obligation", retain_years)
-    erasures = RecordErasureWorker(node.context, node.vault, node.data_keys, retention, node.copies)
-    chain.followers.append(erasures)
-    return erasures
-
-
-def copy_consents_of(chain: LiveChain, node: MemberNode, erasures: RecordErasureWorker) -> CopyConsentWorker:
-    worker = CopyConsentWorker(node.context, node.data_keys, erasures)
-    node.copies.on_kept.append(worker.track_copy)
-    chain.followers.append(worker)
-    return worker
+def erasures_of(node: MemberNode, retain_years: int = 0) -> RecordErasureWorker:
+    """Return a node's worker for erasures, about to look for its jobs as after a start with this setting."""
+    node.erasures.retention = RetentionPolicy("legal-obligation", retain_years)
+    node.erasures.rescan()
+    return node.erasures
 
 
 @asynccontextmanager
-async def erasing(chain: LiveChain, node: MemberNode, retain_years: int = 0) -> AsyncIterator[RecordErasureWorker]:
+async def erasing(node: MemberNode, retain_years: int = 0) -> AsyncIterator[RecordErasureWorker]:
     """Let a member carry out erasures and give up copies, as after a start of its node."""
-    erasures = erasures_of(chain, node, retain_years)
+    erasures = erasures_of(node, retain_years)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(erasures.run)
-        nursery.start_soon(copy_consents_of(chain, node, erasures).run)
+        nursery.start_soon(node.copy_consents.run)
         await all_is_done()
         yield erasures
         await all_is_done()
@@ -117,7 +109,7 @@ async def blob_of(node: MemberNode, access: bytes) -> bytes:
     blob = b""
     size_bytes = 1
     while len(blob) < size_bytes:
-        chunk = await node.reader.fetch_chunk(access, len(blob))
+        chunk = await node.record_fetcher.fetch_chunk(access, len(blob))
         blob = blob + chunk.data
         size_bytes = chunk.size_bytes
     return blob
@@ -125,7 +117,7 @@ async def blob_of(node: MemberNode, access: bytes) -> bytes:
 
 async def refusal_of(node: MemberNode, access: bytes) -> str:
     with pytest.raises(ReleaseRefusedError) as withheld:
-        await node.reader.fetch_key(access)
+        await node.record_fetcher.fetch_key(access)
     return withheld.value.code
 
 
@@ -149,6 +141,6 @@ def hold(hospitals: Hospitals, node: MemberNode, **criteria: object) -> None:
 
 async def whole(hospitals: Hospitals, node: MemberNode, *, anew: bool = False) -> int:
     """Have a copy fetched until all of it is there; returns its length."""
-    while (fetched := await node.copies.fetch(hospitals.record, anew=anew)).received_bytes < fetched.size_bytes:
+    while (fetched := await node.record_copies.fetch(hospitals.record, anew=anew)).received_bytes < fetched.size_bytes:
         pass
     return fetched.size_bytes

@@ -130,7 +130,7 @@ class Play:
             query = {"amends": text, "category": ",".join(step["categories"]), "sensitivity": step["labels"]}
             entry = RECORDS.get(self.chain.kept.state, record)
             assert entry is not None
-            content = b"".join(self.node.held.content(record, entry))
+            content = b"".join(self.node.held_records.content(record, entry))
             assert (await self.operator.post("/v1/records", params=query, content=content)).status_code == 202
 
     def documents(self) -> dict[str, Json]:
@@ -165,7 +165,7 @@ class Play:
         together = {*versions, *load_whole_part_links(keys, entry.patient).together(state, record)}
         is_withdrawn = len(versions) > 1 and is_entered_in_error_version(keys, record, versions[-2])
         return {
-            "state": "erased" if self.node.known.is_erased(record) else "withdrawn" if is_withdrawn else "current",
+            "state": "erased" if self.node.fact_store.is_erased(record) else "withdrawn" if is_withdrawn else "current",
             "labels": {label for label, tag in label_tags(key).items() if tag in entry.tags} if key else set(),
             "categories": {*details.categories},
             "days": [f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}" for day in details.days],

@@ -11,11 +11,7 @@ from cli.home import NewHomeSettings, create_home
 from node.hospital.backup.backups import AdoptedPredecessorBackup, adopt_predecessor_backup, create_backup
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.people.demographics_store import DemographicsStore
-from node.hospital.records.labels.patient_transfers import PatientTransferWorker
-from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner
-from node.hospital.vault.table_rules import Components
 from node.hospital.vault.vault import Vault
-from node.runtime.adoptions import PredecessorBackupImporter, Successor
 from node.settings.home import Home, load_config
 from tests.support.backup_home import NOW, ignored
 from tests.support.governance_ledger import merge
@@ -53,7 +49,7 @@ class Merger(Hospitals):
         self.identity = x25519.Identity.generate()
 
     def names(self, node: MemberNode) -> DemographicsStore:
-        return DemographicsStore(node.data_keys, node.patient_numbers)
+        return DemographicsStore(node.data_keys, node.mrn_index)
 
     def back_up(self) -> None:
         now = NOW + timedelta(days=len(self.backups.names()))
@@ -80,26 +76,13 @@ class Merger(Hospitals):
     async def take_in(self) -> list[str]:
         """Start east's node, let it take in what it can, and return its warnings."""
         east = self.east
-        async with erasing(self.chain, east) as erasures:
-            components = Components(
-                erasures,
-                self.names(east),
-                PatientTransferWorker(east.context, east.data_keys, east.labels, east.key_boxes),
-                ErasedRecordKeyCleaner(east.context, east.vault, east.data_keys, lambda: None),
-                east.mailer,
-                east.trade,
-                *vars(east).values(),
-                *east.trade.followers,
-                east.deposits.registrations,
-                east.messages.store,
-            )
-            successor = Successor(self.home, east.context, self.chain.genesis, erasures, "", lambda: components)
-            adoptions = PredecessorBackupImporter(successor)
-            await adoptions.step()
-        return list(adoptions.warnings.values())
+        async with erasing(east):
+            east.adoptions.rescan()
+            await east.adoptions.step()
+        return list(east.adoptions.warnings.values())
 
     async def is_served(self) -> bool:
         access = self.permit()
-        released = await self.south.reader.fetch_key(access)
+        released = await self.south.record_fetcher.fetch_key(access)
         blob = await blob_of(self.south, access)
         return read(released, blob, self.release(access), BEN) == CONTENT

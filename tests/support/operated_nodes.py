@@ -7,6 +7,7 @@ ones. The homes stand in a test network's folder, so that ``--node north`` finds
 import json
 import threading
 import time
+import tomllib
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -98,12 +99,15 @@ def operated(
     members: dict[str, MemberNode] = {}
 
     async def serve() -> None:
-        members.update({name: MemberNode(name, folder / name, chain) for name in names})
+        for name in names:
+            config = load_config(Home(folder / name), {})
+            given = {setting: getattr(config, setting) for setting in tomllib.loads(settings)}
+            members[name] = MemberNode(name, folder / name, chain, **given)
         for node in members.values():
             node.peers.nodes.update(members)
         async with trio.open_nursery() as nursery, AsyncExitStack() as stack:
             for name, node in members.items():
-                nursery.start_soon(node.staff.run)
+                nursery.start_soon(node.staff_lists.run)
                 services = services_of(
                     node,
                     chain,
@@ -112,7 +116,6 @@ def operated(
                     ),
                     genesis_file=genesis_file.read_bytes(),
                     why_not_ready=lambda: why_not_ready,
-                    log_sources=load_config(Home(folder / name), {}).log_sources,
                     verify_ledger=partial(verify_open_ledger, chain.kept, chain.genesis),
                 )
                 await stack.enter_async_context(served(create_app(services), folder / name / "run" / "node.sock"))

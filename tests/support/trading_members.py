@@ -34,7 +34,7 @@ class Traders:
         self.nodes = {name: MemberNode(name, folder / name, self.chain) for name in names}
         for node in self.nodes.values():
             node.peers.nodes = self.nodes
-        self.houses = {name: node.trade for name, node in self.nodes.items()}
+        self.houses = {name: node.supply_chain for name, node in self.nodes.items()}
         self.decide(AssignPrefix("north", PREFIX, True))
         self.decide(SetRegulator("east", True))
         self.expiry_s = self.chain.time_s + 365 * DAY_S
@@ -48,7 +48,7 @@ class Traders:
         """Start a member's node again, with its files."""
         self.nodes[name] = MemberNode(name, self.folder / name, self.chain)
         self.nodes[name].peers.nodes = self.nodes
-        self.houses[name] = self.nodes[name].trade
+        self.houses[name] = self.nodes[name].supply_chain
 
     def decide(self, change: Change) -> None:
         proposed = self.chain.do("network.propose", Propose(change, None), [organisation("north")], "north")

@@ -14,7 +14,7 @@ from caretrace.protocol.members import ProposeAnyChange, SetTreatmentGround, Vot
 from caretrace.protocol.transaction import derived_id
 from node.hospital.people.patient_search import PatientQuery
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.settings.config import Config, EhrSettings
+from node.settings.config import EhrSettings
 from testnet.openid_provider import OpenIdProvider
 from tests.support import signing_clients
 from tests.support.api_server import operating, services_of
@@ -48,14 +48,14 @@ class Site:
     def start(self, **settings: Any) -> None:
         """Start the node from its files, with other settings."""
         region = self.region
-        self.node = node = region.nodes[self.name] = MemberNode(self.name, region.folder / self.name, region.chain)
-        node.peers.nodes = region.nodes
-        node.registrar.is_on = settings.pop("register_without_key", True)
         source = EhrSettings(fhir=self.ehr.base, fresh_seconds=3600, searches=(ALLERGY, DIAGNOSIS))
         usual = {"patient_number_system": self.system, "national_identifier_system": NATIONAL, "source": source}
         usual["expect_sharing"] = False  # Most tests give a site no partners.
-        node.source = node.new_source(Config(name=self.name, listen=(), **usual | settings), sleep=lambda _: None)
-        region.chain.followers += node.source.workers
+        usual["register_without_key"] = True
+        node = MemberNode(self.name, region.folder / self.name, region.chain, **usual | settings)
+        node.peers.nodes = region.nodes
+        node.ehr.client._sleep = lambda _: None
+        self.node = region.nodes[self.name] = node
         self._gateway: Hospital | None = None
 
     async def gateway(self) -> Hospital:
@@ -91,7 +91,7 @@ class Site:
     async def send(self, event: str, *segments: str, at: str = "") -> str:
         """Send an ADT message. Return AA, or the whole MSA segment."""
         header = f"MSH|^~\\&|EHR|{self.name}|CT|{self.name}|20261201120000||ADT^{event}|{next(_IDS)}|P|2.5"
-        ack = await self.node.source.admissions.handle_message("\r".join((header, f"EVN||{at}", *segments)).encode())
+        ack = await self.node.ehr.admissions.handle_message("\r".join((header, f"EVN||{at}", *segments)).encode())
         return "AA" if b"MSA|AA" in ack else ack.decode().split("\r")[1]
 
     async def report(self, event: str, mrn: str, visit: str = "", kind: str = "I") -> None:
@@ -138,7 +138,7 @@ class Site:
         return who
 
     async def keep_private(self, who: Actor) -> None:
-        rule = Provision(effect="deny", tags=((await self.node.labels.for_rule(who.key, "HIV")).tag,))
+        rule = Provision(effect="deny", tags=((await self.node.label_tags.for_rule(who.key, "HIV")).tag,))
         assert self.region.chain.do("consent.exclude", Exclude(rule, True), [who], self.name).code == "ok"
 
     async def tasks(self) -> list[Json]:
@@ -152,11 +152,11 @@ class Site:
         assert isinstance(response := await self.desk(WORKLIST, task=task["task"], decision=decision), dict), response
 
     def chart(self, mrn: str) -> bytes | None:
-        return self.node.patient_numbers.owner(f"{self.system}|{mrn}")
+        return self.node.mrn_index.owner(f"{self.system}|{mrn}")
 
     async def add_record(self, chart: bytes, category: str, *labels: str) -> None:
         about = RecordMetadata(patient=chart, categories=(category,), sensitivities=labels)
-        await self.node.deposits.upload(content_of(f"An invented {category}.".encode()), about)
+        await self.node.uploads.upload(content_of(f"An invented {category}.".encode()), about)
 
     async def list_records(self, chart: bytes, **query: Any) -> Json:
         """The list or the overview that Eli's pages get."""
@@ -200,7 +200,7 @@ class Region:
 
     async def settle(self) -> None:
         """Let the workers run until they have only retries left."""
-        workers = [each for node in self.nodes.values() for each in node.source.workers]
+        workers = [each for node in self.nodes.values() for each in node.ehr.workers]
         for each in workers:
             await each.step()
         while busy := [each for each in workers if each._fresh]:

@@ -26,6 +26,7 @@ from node.hospital.ehr.gap_messages import (
 from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
@@ -140,13 +141,14 @@ class ChartGapExchange:
         awaited: returns the hospitals for which this one's gap ``matching`` waits. It blocks.
     """
 
+    awaited = RequiredHook[Callable[[bytes], frozenset[str]]]()
+
     def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
         """Begin without an EHR connection."""
         self._context = context
         self._data_keys = data_keys
         self.own: Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]] | None = None
         self.has_feed = False
-        self.awaited: Callable[[bytes], frozenset[str]] = lambda _: frozenset()
         self._sources: set[str] | None = None
         self._without_ehr: set[str] = set()
         self._skipped_until: dict[str, float] = {}

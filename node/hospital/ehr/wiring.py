@@ -1,6 +1,5 @@
 """Wires the components that read a hospital's EHR, and reports their status."""
 
-from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -83,33 +82,33 @@ class EhrConnector:
         home: Home,
         config: Config,
         context: MemberContext,
-        filing: IngestComponents,
+        ingest: IngestComponents,
         search: PatientSearch,
         registrar: PatientRegistrar,
-        forgetting: PatientErasureService,
-        notices: UnclaimedChartMatchWorker,
+        patient_erasure: PatientErasureService,
+        chart_matcher: UnclaimedChartMatchWorker,
         gaps: ChartGapExchange,
         holds: ChartHolds,
-        sleep: Callable[[float], object] = sleep_blocking,
     ) -> None:
         """Connect the components, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
         self.settings, self.system = settings, system = config.source, config.patient_number_system
-        data_keys = filing.fact_store.data_keys
-        numbers = filing.mrn_index
-        intake = EhrIngester(filing)
-        self.ehr = ehr = EhrClient(home, settings, context.wall_ms, sleep)
+        data_keys = ingest.fact_store.data_keys
+        mrn_index = ingest.mrn_index
+        intake = EhrIngester(ingest)
+        self.client = ehr = EhrClient(home, settings, context.wall_ms, sleep_blocking)
         self.progress = progress = SyncStateStore(data_keys)
-        former = InheritedSyncIndexMerger(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
-        targets = ChartLocks(context, system, numbers, intake, progress, former)
-        restrictions = MrnRestrictionCopier(registrar, forgetting)
-        registrar.record_registration = forgetting.record_registration
-        entries = MpiStore(context, config, data_keys, numbers, search.names, registrar)
+        former = InheritedSyncIndexMerger(context, data_keys, mrn_index, ehr.base or UNKNOWN_SERVER)
+        targets = ChartLocks(context, system, mrn_index, intake, progress, former)
+        restrictions = MrnRestrictionCopier(registrar, patient_erasure)
+        entries = MpiStore(context, config, data_keys, mrn_index, search.names, registrar)
         relations = ChartRelationStore(data_keys)
         situations = SituationReader(context, data_keys, entries, progress.histories, holds)
         self.treatments = treatments = TreatmentWorker(context, data_keys, settings, situations)
-        registrar.protections.on_flagged = forgetting.on_objection = treatments.on_restriction
+        registrar.protections.on_flagged = patient_erasure.on_objection = treatments.on_restriction
         holds.on_freeze = treatments.enqueue
-        self.discovery = PatientDiscoveryWorker(context, config, data_keys, entries, treatments, notices, forgetting)
+        self.discovery = PatientDiscoveryWorker(
+            context, config, data_keys, entries, treatments, chart_matcher, patient_erasure
+        )
         self.index = index = MasterPatientIndex(
             context, entries, relations, restrictions, treatments, self.discovery, progress.histories
         )
@@ -117,7 +116,7 @@ class EhrConnector:
             context, data_keys, index, holds, is_offered=config.activation_by_letter
         )
         self.discovery.on_link_changed = self.activations.worker.on_link_changed
-        mover = MrnMover(filing)
+        mover = MrnMover(ingest)
         self.moves = MrnMoveService(mover, index, search.on_move)
         self.merges = merges = PatientMergeReconciler(index, intake, targets, progress, restrictions)
         self.unassigned = UnassignedRecords(index, mover, merges)
@@ -131,8 +130,8 @@ class EhrConnector:
         self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
         self.workers: list[Worker[Any]] = [treatments, *self._copying, *([self.upkeep] if system else ())]
         self.workers += [self.coverage.rereads] if settings.fhir else []
-        self.exports = BulkImporter(ehr, system, data_keys, numbers, registrar, intake, pulls, merges, inventories)
-        self._connect_feed(home, config, context, filing)
+        self.exports = BulkImporter(ehr, system, data_keys, mrn_index, registrar, intake, pulls, merges, inventories)
+        self._connect_feed(home, config, context, ingest)
         self._connect_index(context, config, search, gaps)
 
     def _connect_feed(self, home: Home, config: Config, context: MemberContext, ingest: IngestComponents) -> None:
@@ -163,7 +162,7 @@ class EhrConnector:
         index.store.mrn_index.check_document = index.store.check_document
         index.separate_records = self.merges.separate
         index.withhold_since = self.unassigned.withhold
-        directory = EhrPatientDirectory(context, self.ehr, index) if self.settings.fhir else None
+        directory = EhrPatientDirectory(context, self.client, index) if self.settings.fhir else None
         self.lost_mrns = ChartsMissingMrnScanner(context, registrar.lost_mrns)
         self.lost_mrns.after_restore.append(self.activations.worker.recover_all)
         mismatches = MessageMismatchReview(context, self.inbox, index.store, self.progress)
@@ -236,8 +235,8 @@ class EhrConnector:
     def warning(self) -> str:
         """Say what an operator must look at; empty if all is well."""
         figures = self.metrics()
-        if self.ehr.outage:
-            return f"the EHR cannot be read: {self.ehr.outage}"
+        if self.client.outage:
+            return f"the EHR cannot be read: {self.client.outage}"
         inbox = self.inbox.metrics()
         if inbox.used > INBOX_NEARLY_FULL:
             return f"the HL7 v2 inbox is {inbox.used:.0%} full: caretrace source inbox"

@@ -13,6 +13,7 @@ from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.people.patient_search import REQUEST_TIMEOUT_S
@@ -57,11 +58,12 @@ def decrypt_chart_links(custodian: Custodian, state: StateReader, patient: bytes
 class LinkedChartFinder:
     """Finds the other charts of a patient for an emergency, here and at the patient's hospital."""
 
+    matches = RequiredHook[Callable[[bytes], list[bytes]]]()
+    """Returns the charts that the master patient index has matched with one. It blocks."""
+
     def __init__(self, context: MemberContext) -> None:
         """Use a node's components."""
         self._context = context
-        self.matches: Callable[[bytes], list[bytes]] = lambda _: []
-        """Returns the charts that the master patient index has matched with one. It blocks."""
 
     async def find(self, emergency_id: bytes, entry: EmergencyEntry) -> tuple[list[bytes], list[str]]:
         """Return the DIDs of the patient's other charts, and the name of the member that did not answer, if any."""

@@ -23,6 +23,7 @@ from caretrace.keys.did import encode_did
 from node.formats.fhir.mrn import normalise_mrn
 from node.formats.fhir.patient_matching import Demographics, name_edit_distance
 from node.hospital.member.context import MemberContext
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
 from node.hospital.people.demographics_store import DemographicsStore
@@ -223,6 +224,8 @@ class PatientErasureService(Worker[str]):
     name = "forgetting"
     rescan_s = 600.0
 
+    on_objection = RequiredHook[Callable[[Sequence[str]], Awaitable[None]]]()
+
     def __init__(
         self, context: MemberContext, tombstone_file: TombstoneFile, data: PatientDataStores, *, is_restored: bool
     ) -> None:
@@ -240,7 +243,6 @@ class PatientErasureService(Worker[str]):
         self._warned_on_day: dict[str, int] = {}
         self._has_large_quota = False
         self.replayed = trio.Event()
-        self.on_objection: Callable[[Sequence[str]], Awaitable[None]] | None = None
         data.names.are_withheld = is_restored
         data.mrn_index.on_move = self.announce_changes_soon
         self.exchange = TombstoneExchange(
@@ -288,8 +290,7 @@ class PatientErasureService(Worker[str]):
         except VaultError:
             self.replay_soon()
             raise
-        if self.on_objection:
-            await self.on_objection(mrns)
+        await self.on_objection(mrns)
         return await self.exchange.announce(made)
 
     def _store_objections(self, mrns: Sequence[str], new: Sequence[Tombstone]) -> list[bytes]:

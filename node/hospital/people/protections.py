@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id, normalise_mrn
 from node.formats.fhir.patient_matching import patient_security_labels
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import Import, Keep, Key, Merger, Stage
@@ -75,6 +76,8 @@ class PatientProtections:
 
     _changing = Lock()
 
+    on_flagged = RequiredHook[Callable[[Sequence[str]], Awaitable[None]]]()
+
     def __init__(
         self, data_keys: DataKeyStore, policy: ProtectionPolicy = "closed", wall_ms: Callable[[], int] = lambda: 0
     ) -> None:
@@ -83,7 +86,6 @@ class PatientProtections:
         self._wall_ms = wall_ms
         self.policy = policy
         self.on_change: Callable[[], None] = lambda: None
-        self.on_flagged: Callable[[Sequence[str]], Awaitable[None]] | None = None
 
     def policy_for(self, mrns: Iterable[str]) -> ProtectionPolicy:
         """Return what the hospital has decided for the patient with these MRNs; ``open`` if nothing protects them."""
@@ -128,8 +130,7 @@ class PatientProtections:
         has_changed = await in_thread(self.set_flags, mrns, marks) if marks else False
         if has_changed:
             self.on_change()
-            if self.on_flagged:
-                await self.on_flagged(mrns)
+            await self.on_flagged(mrns)
 
     def set_flags(self, mrns: Iterable[str], marks: Mapping[str, bool]) -> bool:
         """Set or end flags, and tell whether one has changed. Ending ``ARV`` also ends ``ARV LOC``."""

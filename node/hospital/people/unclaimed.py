@@ -39,6 +39,7 @@ from node.hospital.member.custodian import (
     ReleaseRefusedError,
     await_acceptance_or_refusal,
 )
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.identity_rules import compare
@@ -292,6 +293,9 @@ _IN_PLACE_OF = ValueFamily(
 class PatientRegistrar:
     """Finds the chart of a hospital's patient, and registers one without a key if there is none."""
 
+    tombstones_replayed = RequiredHook[trio.Event]()
+    record_registration = RequiredHook[Callable[[bytes, str], Awaitable[None]]]()
+
     def __init__(
         self,
         context: MemberContext,
@@ -313,8 +317,6 @@ class PatientRegistrar:
         self.protections = protections
         self.lost_mrns = ChartsMissingMrnStore(data_keys)
         self.checks = IdentityCheckStore(data_keys)
-        self.tombstones_replayed: trio.Event | None = None
-        self.record_registration: Callable[[bytes, str], Awaitable[None]] | None = None
         self._changing = trio.Lock()
 
     async def register(
@@ -368,7 +370,7 @@ class PatientRegistrar:
         After a restore, no message repeats this registration. So the other members keep its MRN.
         """
         did, is_new = await self.register(mrns, person, EMERGENCY_WAIT_S)
-        if is_new and self.record_registration:
+        if is_new:
             await self.record_registration(did, _first_mrn(self._mrn_index.identifying_mrns(mrns)))
         return did
 
@@ -529,7 +531,7 @@ class PatientRegistrar:
         That can be so after any start: nothing in a home shows that its machine was rolled back.
         """
         with trio.move_on_after(_TOMBSTONES_WAIT_S) as waiting:
-            if self.tombstones_replayed is not None and not self.tombstones_replayed.is_set():
+            if not self.tombstones_replayed.is_set():
                 await self.tombstones_replayed.wait()
         return waiting.cancelled_caught or self._names.are_withheld
 

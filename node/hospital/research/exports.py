@@ -18,6 +18,7 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, ReleaseRefusedError
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.records.release.key_release import KeyReleaseService
@@ -73,8 +74,10 @@ class StudyExportService:
     """Answers for this member's patients and records, and asks other members for a researcher here.
 
     Attributes:
-        copy_files: copies some categories of patients' charts from the EHR, and returns what they still lack.
+        sync_charts: copies some categories of patients' charts from the EHR, and returns what they still lack.
     """
+
+    sync_charts = RequiredHook[SyncCharts]()
 
     def __init__(
         self,
@@ -86,11 +89,10 @@ class StudyExportService:
     ) -> None:
         """``foreseen`` returns the state after the withdrawals and exclusions that are still pending."""
         self._context = context
-        self._gatekeeper = key_release
+        self._key_release = key_release
         self._participants = participants
         self._chunks = chunks
         self._foreseen = foreseen
-        self.copy_files: SyncCharts | None = None
         self._runs = OrderedDict[tuple[bytes, bytes], list[ExportedPatient]]()
 
     async def ask(self, member: str, request: ExportRequest) -> bytes:
@@ -106,7 +108,7 @@ class StudyExportService:
             raise ReleaseRefusedError("research.unreachable", f"no response from {member}")
         if isinstance(response, PeerRefusal):
             raise ReleaseRefusedError(response.code, f"{member}: {response.detail}")
-        await self._gatekeeper.wait_until_ready(response.height)
+        await self._key_release.wait_until_ready(response.height)
         return response.data
 
     @EXPORT_SERVICE.handler
@@ -118,7 +120,7 @@ class StudyExportService:
             return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
     async def _answer(self, peer: str, request: ExportRequest) -> bytes:
-        await self._gatekeeper.wait_until_ready(request.height)
+        await self._key_release.wait_until_ready(request.height)
         state = self._foreseen()
         study = self._permitted(peer, request, state)
         about = (request.study, study, request.start)
@@ -193,7 +195,7 @@ class StudyExportService:
                     each for each in secrets if PEOPLE.get(state, each[0]) and hospital_of(state, each[0]) == hospital
                 )
                 found |= {did: ExportedPatient(pseudonym_of(secret), did, secret, hospital) for did, secret in own}
-        gaps = await self.copy_files([*found], study.terms.categories, COPYING_S) if self.copy_files else {}
+        gaps = await self.sync_charts([*found], study.terms.categories, COPYING_S)
         self._runs[run] = patients = sorted(each._replace(gaps=gaps.get(did, ())) for did, each in found.items())
         if len(self._runs) > RUNS_KEPT:
             self._runs.popitem(last=False)

@@ -45,7 +45,7 @@ class RecordExtractService:
     ) -> None:
         """``key_release`` decides about permits and records them as served, as it does for keys."""
         self._context = context
-        self._gatekeeper = key_release
+        self._key_release = key_release
         self._reader = reader
         self._records = records
 
@@ -76,7 +76,7 @@ class RecordExtractService:
                 reader.sealing_key, custodian.service_seed, custodian.chain_id, request.access, view
             )
 
-        return ReleasedExtract(*await self._gatekeeper.serve_view(peer, request, make))
+        return ReleasedExtract(*await self._key_release.serve_view(peer, request, make))
 
     def _view(self, access: bytes, permit: AccessEntry, record: RecordEntry) -> bytes:
         state = self._context.state

@@ -292,7 +292,7 @@ class ReadPermitService:
 
         def is_progressing() -> bool:
             # A permit and its serving each get ``PATIENCE_S``. This does the work of both.
-            is_early = trio.current_time() < began_s + 2 * PATIENCE_S and not self._services.why_not_ready()
+            is_early = trio.current_time() < began_s + 2 * PATIENCE_S and not self._services.runtime.why_not_ready()
             return is_early or any(map(self._services.context.peers.is_answering, read.asked_holders))
 
         try:
@@ -321,7 +321,7 @@ class ReadPermitService:
             return replace(permit, is_new=True), ReleasedKeyAndCiphertext(result.key.hex(), result.data)
         if result is not None:
             return record_unavailable_error(result)
-        if reasons := "; ".join(self._services.why_not_ready()):
+        if reasons := "; ".join(self._services.runtime.why_not_ready()):
             return SsoRequestError(FailureKind.UNAVAILABLE, "node.not_ready", reasons, retry_after_s=SOON_S)
         return _slow_custodian_error(began_s)
 

@@ -300,7 +300,7 @@ class UserTransactionSender:
                 hint=USUAL_HINT,
                 transaction=tx_id.hex(),
             )
-        reasons = "; ".join(self._services.why_not_ready())
+        reasons = "; ".join(self._services.runtime.why_not_ready())
         if reasons:
             return SsoRequestError(
                 FailureKind.UNAVAILABLE, "node.not_ready", reasons, hint=hint, transaction=tx_id.hex(), retry_after_s=10

@@ -176,7 +176,11 @@ class ReadRequestListRoutes:
 
     def _unreachable(self) -> dict[str, str]:
         """Return the members that this node cannot reach, and since when."""
-        return {peer.name: peer.unreachable_since for peer in self._services.status().peers if peer.unreachable_since}
+        return {
+            peer.name: peer.unreachable_since
+            for peer in self._services.runtime.status().peers
+            if peer.unreachable_since
+        }
 
 
 # --- Reading with a permit --------------------------------------------------------------------------------------------

@@ -177,7 +177,7 @@ class NodeRoutes:
     @route(STATUS.name, reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person, offices=[DESK, OFFICER])
     async def status(self, request: Request) -> Status:
         """The node's status."""
-        status = self._services.status()
+        status = self._services.runtime.status()
         status.zone = hospital_time_zone_name(self._services.log_sources) or UNSET
         if caller_did(request) is not None:
             status.duties = status.older_programs = UNSET
@@ -186,7 +186,7 @@ class NodeRoutes:
     async def count_client_version(self, request: Request) -> None:
         """Record the protocol version of the client that sends a write."""
         if request.method == "POST" and _PROVEN_WRITES.fullmatch(request.scope["path"]):
-            record_client_version(self._services.outdated_clients, request, self._services.wall_ms())
+            record_client_version(self._services.runtime.outdated_clients, request, self._services.wall_ms())
 
     @route("GET /v1/confirmed", reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person)
     async def confirmed(self) -> ConfirmedHeight:
@@ -194,7 +194,7 @@ class NodeRoutes:
 
         ``height`` is the height that it waited for, if known.
         """
-        height = await self._services.catch_up()
+        height = await self._services.runtime.catch_up()
         if height is None:
             detail = "no majority confirmed in time that this node is up to date; only Raft supports this check"
             raise ProblemError(
@@ -205,7 +205,7 @@ class NodeRoutes:
     @route(GENESIS_FILE.name, reveals=DisclosureLevel.NETWORK, anybody=True)
     async def genesis(self) -> GenesisFile:
         """The genesis file of the network, byte for byte."""
-        return Response(self._services.genesis_file, media_type="application/json")
+        return Response(self._services.runtime.genesis_file, media_type="application/json")
 
     @route(EPOCHS_FILE.name, reveals=DisclosureLevel.NETWORK, anybody=True)
     async def epochs(self) -> EpochsFile:
@@ -235,7 +235,7 @@ class NodeRoutes:
     @route("GET /metrics", reveals=DisclosureLevel.NETWORK)
     async def metrics(self) -> Metrics:
         """Metrics for Prometheus."""
-        return _metrics_reply(await self._services.metrics())
+        return _metrics_reply(await self._services.runtime.metrics())
 
 
 def create_app(services: NodeServices, people_url: str = "", *, other_urls: Sequence[str] = ()) -> FastAPI:
@@ -263,9 +263,9 @@ def error_handlers(services: NodeServices) -> ErrorHandlers:
         IngestError: handle_ingest_error,
         HTTPException: handle_http_error,
         RequestValidationError: handle_validation_error,
-        DatabaseError: partial(handle_disk_error, on_damage=services.on_damage),
+        DatabaseError: partial(handle_disk_error, on_damage=services.runtime.on_damage),
         HistoryIncompleteError: handle_missing_history,
-        VaultError: partial(handle_disk_error, on_damage=services.on_damage),
+        VaultError: partial(handle_disk_error, on_damage=services.runtime.on_damage),
     }
 
 
@@ -283,7 +283,7 @@ def create_unguarded_app(services: NodeServices, people_url: str) -> tuple[FastA
     )
     app.login = "signature" if people_url else ""
     node = NodeRoutes(services)
-    health = _Health(services.why_not_ready, services.is_live)
+    health = _Health(services.runtime.why_not_ready, services.runtime.is_live)
     routes = [*DOCUMENTATION, *add_routes(app, health), *add_routes(app, node)]
     for route_group in ROUTE_GROUPS:
         needs_supply_chain = services.trade_problem and route_group in (*_OF_GOODS, EpcisRoutes)

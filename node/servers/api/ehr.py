@@ -87,9 +87,9 @@ class EhrRoutes:
             ccda_not_converted=ehr.messages.embedded_cda_count,
         )
         return SourceStatus(
-            fhir=ehr.ehr.base or None,
-            outage=ehr.ehr.outage or None,
-            answered=format_time_ms(ehr.ehr.answered_ms) if ehr.ehr.answered_ms else None,
+            fhir=ehr.client.base or None,
+            outage=ehr.client.outage or None,
+            answered=format_time_ms(ehr.client.answered_ms) if ehr.client.answered_ms else None,
             mllp=None if ehr.settings.mllp == "off" else ehr.settings.mllp,
             last_message=None if received_ms is None else format_time_ms(received_ms),
             messages={name: n for name, n in feed.outcomes.items() if name in CONTENT_OUTCOMES} or msgspec.UNSET,
@@ -109,7 +109,7 @@ class EhrRoutes:
             return None
         refused = {kind for chart in charts for kind in chart.not_permitted}
         refused |= {each.entry for chart in charts for each in chart.problems if each.code == EhrRefusedError.code}
-        return [kind for kind in self._ehr.ehr.plan.kinds if kind in refused]
+        return [kind for kind in self._ehr.client.plan.kinds if kind in refused]
 
     @route(operations.PROBLEMS.name, reveals=DisclosureLevel.IDENTITY)
     async def source_problems(self, limit: Annotated[int, Query(ge=1, le=10_000)] = 200) -> SourceProblems:
@@ -160,7 +160,7 @@ class EhrRoutes:
             stated = msgspec.msgpack.decode(await request.body(), type=ExportedChart)
         except (ValueError, RecursionError) as error:
             raise ProblemError(400, "bytes.malformed", str(error), hint=hint_for_code("bytes.malformed")) from None
-        if busy := self._services.refusal_of_bulk(()):
+        if busy := self._services.runtime.refusal_of_bulk(()):
             raise rejection_to_problem(busy)
         resources = await in_thread(lambda: {relative_reference_of(each): each for each in stated.resources})
         if not all(map(NAME.fullmatch, resources)):

@@ -143,8 +143,8 @@ class TransactionRoutes:
     async def post(self, request: Request) -> answers.Submission:
         """Submit up to 500 signed envelopes, as a MessagePack array; returns their ids and the refused ones."""
         envelopes = await _decoded(request, _decode_batch)
-        record_client_version(self._services.outdated_clients, request, self._services.wall_ms())
-        if len(envelopes) >= BULK_MIN and (busy := self._services.refusal_of_bulk(envelopes)):
+        record_client_version(self._services.runtime.outdated_clients, request, self._services.wall_ms())
+        if len(envelopes) >= BULK_MIN and (busy := self._services.runtime.refusal_of_bulk(envelopes)):
             raise rejection_to_problem(busy)
         for each in envelopes:
             if _ERASURE in each:
@@ -211,7 +211,7 @@ class TransactionRoutes:
     async def receipt(self, request: Request, tx_id: HexId, wait: Wait = 0) -> ReceiptFile:
         """The file that proves a transaction and its outcome to anyone."""
         raw = parse_hex_id(tx_id, "tx_id")
-        receipt = self._services.remote_blocks.receipt(raw) if self._ledger.history_from > 1 else None
+        receipt = self._services.runtime.remote_blocks.receipt(raw) if self._ledger.history_from > 1 else None
         if receipt is None:
             await self.wait_until_committed(request, raw, wait)
             receipt = self._ledger.receipt(raw)
@@ -640,7 +640,7 @@ class VerificationRoutes:
     @route(operations.PRUNE_LEDGER.name, reveals=DisclosureLevel.NETWORK)
     async def prune_ledger(self) -> PruningLines:
         """Remove blocks that are older than the setting, if enough other members have them; with progress."""
-        pruning = self._services.block_pruner
+        pruning = self._services.runtime.block_pruner
         if not pruning.history_days:
             detail = "pruning is disabled on this node: history_days is 0"
             hint = "history_days = 2192 in config.toml keeps six years; restart the node, then prune"
@@ -653,7 +653,7 @@ class VerificationRoutes:
 
     async def _tell_pruning(self, copies: list[str], write: Write) -> None:
         async with self._busy["ledger"]:
-            blocks = await _Run(self._services.block_pruner.run).run_with_progress(write)
+            blocks = await _Run(self._services.runtime.block_pruner.run).run_with_progress(write)
         await write(
             _line(answers.PruningReport(blocks=blocks, from_=self._services.ledger.history_from, kept_by=copies))
         )
@@ -666,11 +666,11 @@ class VerificationRoutes:
 
     async def _tell_ledger(self, write: Write) -> None:
         async with self._busy["ledger"]:
-            report = await _Run(self._services.verify_ledger).run_with_progress(write)
+            report = await _Run(self._services.runtime.verify_ledger).run_with_progress(write)
         await write(_line(_ledger_report(report)))
         bad = report.first_bad
         if bad is not None:
-            self._services.on_damage(DatabaseCorruptError(bad.area, bad.why, bad.height))
+            self._services.runtime.on_damage(DatabaseCorruptError(bad.area, bad.why, bad.height))
 
     async def _tell_vault(self, backup: FilePath | None, discard: bool, write: Write) -> None:
         report = msgspec.Struct()

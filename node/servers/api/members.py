@@ -56,7 +56,7 @@ class MemberRoutes:
     def __init__(self, services: NodeServices) -> None:
         """Use a node's components."""
         self._ledger = services.ledger
-        self._moved_to = services.moved_to
+        self._moved_to = services.runtime.moved_to
 
     @property
     def _time_ms(self) -> int:

@@ -49,4 +49,4 @@ class NetworkMonitorRoutes:
 
         It has a sample of each 10 s, and the newest 100 events.
         """
-        return self._services.last_hour()
+        return self._services.runtime.last_hour()

@@ -402,7 +402,7 @@ class PharmacyNoticeRoutes:
         overview = await trio.to_thread.run_sync(self._trade.recall_work.overview)
         await trio.to_thread.run_sync(self._add_contacts, overview.recalls, _pharmacist(request))
         return CounterNotices(
-            connected=self._services.is_connected(),
+            connected=self._services.runtime.is_connected(),
             recalls=overview.recalls,
             unreported=unreported,
             entered=overview.entered or UNSET,

@@ -84,7 +84,7 @@ class CopyAndErasureRoutes:
             raise ProblemError(409, "access.not_custodian", detail)
         if not known.is_erased(raw):
             raise ProblemError(409, "record.not_erased", "the patient has not asked for the erasure of this record")
-        locks = self._services.ingest_locks
+        locks = self._services.ingest_components.patient_locks
         async with locks.converting(entry.patient), locks.wait(entry.patient):
             await in_thread(RecordConverter(self._services.ingest_components).forget_original, raw, entry.patient)
             await in_thread(known.forget, raw, entry.patient)

@@ -209,7 +209,7 @@ class IngestRoutes:
                 400, "request.invalid", "`wait` is not supported in a batch upload (`several`)", field="wait"
             )
         stated: list[RecordUpload] = await _read_msgpack(request, RecordUploads, STATED_BYTES_MAX)
-        if len(stated) >= BULK_MIN and not options.is_dry_run and (busy := self._services.refusal_of_bulk(())):
+        if len(stated) >= BULK_MIN and not options.is_dry_run and (busy := self._services.runtime.refusal_of_bulk(())):
             raise rejection_to_problem(busy)
         entries = [_entry(request, each, self._stated(patient, each), system) for each in stated]
         with translate_ingest_errors():

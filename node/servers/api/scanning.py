@@ -79,7 +79,7 @@ class PackFactCollector:
             in_hand=in_hand,
             now_s=self._services.wall_ms() // 1000,
             block_age_s_max=2 * self._services.genesis.parameters.idle_block_s,
-            is_connected=self._services.is_connected(),
+            is_connected=self._services.runtime.is_connected(),
         )
 
 

@@ -535,7 +535,7 @@ def create_token_socket_app(
         staff_roles=staff_roles,
         configuration=about,
         protocol_version=lambda: version_in_force(services.ledger.state),
-        on_damage=services.on_damage,
+        on_damage=services.runtime.on_damage,
         on_report=on_report,
         events=authenticator.events,
     )

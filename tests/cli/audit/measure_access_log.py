@@ -50,7 +50,7 @@ def used_mib(paths: Iterator[Path]) -> float:
 
 def measure(count: int, deliveries: list[list[int]]) -> str:
     with tempfile.TemporaryDirectory() as name, operated(Path(name)) as network:
-        log = network.nodes["north"].own_log
+        log = network.nodes["north"].access_log
         path = Path(name) / "day"
         taking_s = 0.0
         sealing_s = 0.0

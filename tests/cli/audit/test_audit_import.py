@@ -61,7 +61,7 @@ def test_two_looks_in_one_second_are_two_lines_and_an_overlapping_extract_adds_n
     answers = [take(hospital, each, "--source", "ehr") for each in files]
 
     assert [counts(each)[:2] for each in (tried, *answers)] == [[3, 0], [3, 0], [0, 3], [2, 2]]
-    lines = hospital.nodes["north"].own_log.entries_of([f"{MRN}|1"]).lines
+    lines = hospital.nodes["north"].access_log.entries_of([f"{MRN}|1"]).lines
     assert [each.line.time_ms // 1000 % 60 for each in lines] == [3, 2, 2, 2, 1]
 
 
@@ -74,7 +74,7 @@ def test_a_dry_run_shows_that_a_spreadsheet_has_changed_an_extract(hospital: Ope
 
     assert [(each["known_lines"], each["shortened"]) for each in (same, changed)] == [(2, 0), (0, 1)]
     assert stays["shortened"] == 1
-    assert len(hospital.nodes["north"].own_log.entries_of([f"{MRN}|0077", f"{MRN}|77"]).lines) == 2
+    assert len(hospital.nodes["north"].access_log.entries_of([f"{MRN}|0077", f"{MRN}|77"]).lines) == 2
 
 
 def test_a_number_with_separators_of_thousands_is_named_if_the_log_has_it_without(hospital: Operated) -> None:
@@ -163,7 +163,7 @@ def test_a_patient_is_forgotten_with_all_numbers_and_only_after_a_confirmation(h
     hospital.ask("key", "new", "pia", "--no-passphrase")
     did = hospital.ask("patient", "register", "--as", "pia", "--node", "north")["patient"]
     north = hospital.nodes["north"]
-    trio.run(north.patient_numbers.link, parse_did(did), [f"{MRN}|4"])
+    trio.run(north.mrn_index.link, parse_did(did), [f"{MRN}|4"])
     for number in "456":
         take(hospital, extract(number, 1), "--source", "ehr")
     command = ("patient", "forget", "--access-log", "--node", "north")
@@ -172,7 +172,7 @@ def test_a_patient_is_forgotten_with_all_numbers_and_only_after_a_confirmation(h
     answers = [hospital.ask(*command, *each, "--yes") for each in (("--patient", "pia"), (f"{MRN}|5",))]
 
     assert (unconfirmed["code"], [each["forgotten_in_log"] for each in answers]) == ("log.not_confirmed", [1, 1])
-    assert [each.patient for each in north.own_log.entries_of([f"{MRN}|{n}" for n in "456"]).lines] == [f"{MRN}|6"]
+    assert [each.patient for each in north.access_log.entries_of([f"{MRN}|{n}" for n in "456"]).lines] == [f"{MRN}|6"]
 
 
 @pytest.mark.parametrize(

@@ -70,7 +70,7 @@ def week(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
         add = ("record", "add", str(network.folder / "note.txt"), "--patient", "pia", "--category", "laboratory")
         network.ask(*add, "--node", "south")
         network.ask("staff", "name", "ben", "Dr Ben Osei", "--node", "south")
-        until(lambda: network.nodes["north"].staff.of("south").names)
+        until(lambda: network.nodes["north"].staff_lists.of("south").names)
         link(network, "pia", NUMBER, SECOND)
         link(network, "pia", AT_SOUTH, member="south")
         log(network, "OSEI, Ben", AT_SOUTH, member="south")
@@ -322,7 +322,7 @@ def test_the_page_shows_the_same_list_and_checks_the_same_proofs(
     ],
 )
 def test_the_patient_and_the_hospital_find_a_forged_log(week: Operated, change: str, tmp_path: Path) -> None:
-    own_log = week.nodes["south"].own_log
+    own_log = week.nodes["south"].access_log
     folder = week.folder / "south" / "own_log"
     verify = ("audit", "verify-log")
     assert week.ask(*verify, "--node", "south")["lines"] == 2

@@ -42,7 +42,7 @@ def changed(network: Operated, name: str, *replaced: tuple[str, str]) -> Path:
 
 
 def lines(network: Operated, patient: str) -> list[tuple[str, str, str, str]]:
-    found = network.nodes["north"].own_log.entries_of([patient]).lines
+    found = network.nodes["north"].access_log.entries_of([patient]).lines
     return [(each.line.who, each.line.name, each.line.act, each.line.what) for each in found]
 
 
@@ -134,7 +134,7 @@ def test_times_may_name_their_zone_as_oracle_and_java_do(north: Operated) -> Non
     take(north, changed(north, "zone-names.csv", ("EUROPE/BERLIN", "AMERICA/NEW_YORK EST")))
     unknown = take(north, changed(north, "zone-names.csv", ("EUROPE/BERLIN", "MOON/BASE")), exit_code=1)
 
-    found = north.nodes["north"].own_log.entries_of([f"{MRN}|41012"]).lines
+    found = north.nodes["north"].access_log.entries_of([f"{MRN}|41012"]).lines
     times = [f"{datetime.fromtimestamp(each.line.time_ms / 1000, UTC):%d %T}" for each in found]
     assert times == ["11 01:15:02", "10 19:15:02", "10 07:15:02"]
     assert "zone" in unknown["refusals"][0]["reason"]
@@ -300,7 +300,7 @@ def test_a_workbook_keeps_times_and_shown_zeros_and_names_a_sheet_that_it_skips(
 
     said = north.run("audit", "import", str(file), "--node", "north")
 
-    (stored,) = north.nodes["north"].own_log.entries_of([f"{MRN}|00023"]).lines
+    (stored,) = north.nodes["north"].access_log.entries_of([f"{MRN}|00023"]).lines
     assert stored.line.time_ms == datetime(2026, 11, 9, 23, tzinfo=UTC).timestamp() * 1000
     assert "a spreadsheet has changed the number" in said.stdout
     assert "the sheet 'Sheet' was not read" in said.stderr

@@ -60,13 +60,13 @@ def changed(network: Operated, pattern: str, statement: str) -> Iterator[None]:
     """Let somebody with access to the disk change files of the log for a while."""
     folder = network.nodes["north"].folder / "own_log"
     copy = network.folder / "copy"
-    network.nodes["north"].own_log.close()
+    network.nodes["north"].access_log.close()
     shutil.copytree(folder, copy)
     forge(folder, network.nodes["north"].custodian.encryption_secrets, statement, pattern)
     try:
         yield
     finally:
-        network.nodes["north"].own_log.close()
+        network.nodes["north"].access_log.close()
         shutil.rmtree(folder)
         copy.rename(folder)
 

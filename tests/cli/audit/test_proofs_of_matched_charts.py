@@ -47,7 +47,7 @@ def charts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Charts]:
             request = RequestAccess(IdKind.RECORD.parse(desk.add_record(did, name)), "TREAT")
             network.chain.do("access.request", request, [holder(network, "ben")], "south")
             for each in {"north", name}:
-                network.nodes[each].clearance.relation_store.set_link(
+                network.nodes[each].release_policies.relation_store.set_link(
                     network.chain.kept.state, holder(network, "pia").key, ChartLink(chart=parse_did(did), grade="match")
                 )
         yield Charts(desk, *dids)

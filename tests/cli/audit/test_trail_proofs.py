@@ -283,11 +283,11 @@ def test_an_export_has_the_repeated_openings_and_their_changes_are_refused(scrip
         chain = network.chain
         for number in range(3):
             line = repeated_read_entry(chain.time_ms, permit["actor"], *ids, permit["purpose"])
-            north.own_log.add([(permit["patient"], line)], chain.time_ms)
+            north.access_log.add([(permit["patient"], line)], chain.time_ms)
             if number < 2:
-                root = north.own_log.prepare(number, chain.time_ms).root
+                root = north.access_log.prepare(number, chain.time_ms).root
                 sealed = chain.do("log.seal", SealLog(number, root), [service("north")], "north")
-                north.own_log.confirm(number, chain.kept.receipt(sealed.id))
+                north.access_log.confirm(number, chain.kept.receipt(sealed.id))
                 chain.wait(3600)
         assert export(network)["repeats"] == 3
         assert "2 of 3 match" in script.verify(tmp_path / "file")[-1]
@@ -309,7 +309,7 @@ def test_an_export_has_the_repeated_openings_and_their_changes_are_refused(scrip
             with pytest.raises(script.Unproven, match="repeats/north"):
                 script.verify(tmp_path / "file")
 
-        north.own_log.close()
+        north.access_log.close()
         (tmp_path / "north" / "own_log" / "people.db").write_bytes(b"damaged" * 1000)
         answer = export(network)
         assert (answer["repeats"], answer["trail_complete"]) == (None, True)

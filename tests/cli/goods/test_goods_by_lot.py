@@ -50,7 +50,7 @@ def refusal(network: Operated, member: str, *words: str, exit_code: int = 4) -> 
 
 def ship_to_south(network: Operated, *goods: str) -> str:
     shipment = product(network, "north", "ship", "--to", "south", *goods)["shipment"]
-    trio.run(network.nodes["north"].trade.deliveries.step)  # These nodes run no background work.
+    trio.run(network.nodes["north"].supply_chain.deliveries.step)  # These nodes run no background work.
     return shipment
 
 

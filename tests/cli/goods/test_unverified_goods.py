@@ -37,7 +37,7 @@ def product(network, words, exit_code=0, node="north"):
 
 
 def notices(network):
-    messages = network.nodes["north"].messages
+    messages = network.nodes["north"].messaging
     trio.run(messages.recall_notices.step)
     return [(each.kind, each.details.about, each.details.reference) for each in trio.run(messages.store.of, PIA.key)]
 
@@ -121,11 +121,11 @@ def test_a_setting_permits_implants_for_patients_without_a_key_but_not_sharing_t
     assert "implants_without_key" in product(network, implant, 4)["hint"]
 
     for node in network.nodes.values():
-        node.trade.implants.tracks_without_key = True
+        node.supply_chain.implants.tracks_without_key = True
     product(network, implant)
 
     assert [each["patient"] for each in product(network, "implants")["implants"]] == [keyless]
-    north = network.nodes["north"].trade.implants
+    north = network.nodes["north"].supply_chain.implants
     assert trio.run(north.on_notes_request, "south", parse_did(keyless)) == b""
     assert product(network, f"follow --patient {keyless} --from north", 4, "south")["code"] == "product.no_consent"
     assert product(network, f"implant {TO_PIA} --serial 2", 4)["code"] == "product.no_consent"
@@ -146,7 +146,7 @@ def test_the_recall_of_a_manufacturer_that_has_joined_finds_the_earlier_packs(ne
 
 def test_a_recall_follows_an_mrn_that_has_moved_to_the_patients_own_chart(network):
     product(network, f"dispense {OF_LOT} --patient {register_without_key(network)} --unverified")
-    trio.run(network.nodes["north"].patient_numbers.link, PIA.key, ["urn:north|1"], ChangeAttribution(1, "desk", ""))
+    trio.run(network.nodes["north"].mrn_index.link, PIA.key, ["urn:north|1"], ChangeAttribution(1, "desk", ""))
 
     product(network, f"{RECALL} --yes")
 
@@ -155,9 +155,9 @@ def test_a_recall_follows_an_mrn_that_has_moved_to_the_patients_own_chart(networ
 
 def test_an_implant_follows_a_moved_mrn_and_obeys_an_exclusion_in_its_new_chart(network):
     north = network.nodes["north"]
-    north.trade.implants.tracks_without_key = True
+    north.supply_chain.implants.tracks_without_key = True
     product(network, f"implant {OF_LOT} --patient {register_without_key(network)} --unverified")
-    trio.run(north.patient_numbers.link, PIA.key, ["urn:north|1"], ChangeAttribution(1, "desk", ""))
+    trio.run(north.mrn_index.link, PIA.key, ["urn:north|1"], ChangeAttribution(1, "desk", ""))
     product(network, f"{RECALL} --yes")
 
     for option in ("--recalled", f"--patient {DID}"):

@@ -12,7 +12,6 @@ from caretrace.keys.did import encode_did
 from node.hospital.ehr.fhir.bulk import BulkExportFileIndex, InvalidExportError
 from node.settings.home import Home, load_config
 from tests.support.ehr_network import FOR_SOUTH
-from tests.support.live_node import MemberNode
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import answer_of, caretrace
@@ -28,13 +27,9 @@ NORTH = ("--node", "north")
 
 
 @pytest.fixture
-def network(tmp_path: Path, monkeypatch) -> Iterator[Operated]:
+def network(tmp_path: Path) -> Iterator[Operated]:
     """North takes exports, but has no EHR to ask."""
-    config = load_config_with(tmp_path, "")
-    monkeypatch.setattr(
-        MemberNode, "source", property(lambda node: vars(node).setdefault("own", node.new_source(config)))
-    )
-    with operated(tmp_path, names=("north",)) as running:
+    with operated(tmp_path, names=("north",), settings=f'patient_number_system = "{SYSTEM}"') as running:
         yield running
 
 
@@ -46,7 +41,7 @@ def load_config_with(home: Path, source: str, more: str = ""):
 
 def link(network: Operated, number: str) -> str:
     network.chain.register(who := Actor(number))
-    network.nodes["north"].patient_numbers._link(who.key, [f"{SYSTEM}|{number}"], None)
+    network.nodes["north"].mrn_index._link(who.key, [f"{SYSTEM}|{number}"], None)
     return encode_did(who.key)
 
 

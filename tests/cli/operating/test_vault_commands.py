@@ -100,17 +100,17 @@ def test_records_that_were_refused_late_are_listed_and_then_registered_or_destro
     pia = holder(network, "pia")
     chain.is_holding = True
     accepted = trio.run(
-        south.deposits.upload, content_of(b"a note"), RecordMetadata(patient=pia.key, categories=("note",))
+        south.uploads.upload, content_of(b"a note"), RecordMetadata(patient=pia.key, categories=("note",))
     )
     chain.is_holding = False
     chain.wait(300)
     chain.order_held()
-    trio.run(south.deposits.registrations.step)
+    trio.run(south.uploads.registrations.step)
     chain.grant(pia, provision(members=("south",), actions=("correct",), purposes=("TREAT",)))
 
     (listed,) = network.ask("vault", "refused", "--node", "south")["records"]
     left = network.ask("vault", "refused", option, "--node", "south")["records"]
-    trio.run(south.deposits.registrations.step)
+    trio.run(south.uploads.registrations.step)
 
     assert (listed["record"], listed["patient"]) == (IdKind.RECORD.id(accepted.record), encode_did(pia.key))
     assert (listed["code"], left) == ("record.not_permitted", [])

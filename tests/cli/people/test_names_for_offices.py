@@ -77,7 +77,7 @@ def test_the_officer_sees_the_own_patients_name_on_a_foreign_chart_only_while_th
 
     for grade, name in (("possible", None), ("match", "Una Lind"), ("distinct", None)):
         link = ChartLink(chart=parse_did(foreign), grade=grade)
-        network.nodes["south"].clearance.relation_store.set_link(network.chain.kept.state, parse_did(own), link)
+        network.nodes["south"].release_policies.relation_store.set_link(network.chain.kept.state, parse_did(own), link)
 
         (visit,) = ask(desk, "south", "/v1/officer/person", accounts=[account["key"]])["visits"]
         (found,) = ask(desk, "south", "/v1/officer/patients", text=foreign)["patients"]

@@ -113,7 +113,7 @@ def test_the_holder_of_a_frozen_file_erases_only_what_has_reached_the_right_pati
 def test_undo_claim_takes_both_numbers_of_a_renumbered_patient(desk: Desk) -> None:
     record = desk.wrongly_claimed(12, "renumbered")
     desk(f"patient name {SYSTEM}|13 --patient renumbered --confirm")
-    desk.network.nodes["north"].patient_numbers.record_renumbering(f"{SYSTEM}|12", f"{SYSTEM}|13")
+    desk.network.nodes["north"].mrn_index.record_renumbering(f"{SYSTEM}|12", f"{SYSTEM}|13")
 
     undone = desk("patient undo-claim 13 --reason false-card")
 

@@ -128,7 +128,7 @@ def test_the_command_builds_the_view_and_warns_if_the_custodian_is_older(reading
 @pytest.mark.parametrize("reading", [3], indirect=True, ids=["the last version of 0.5.0"])
 def test_a_node_passes_no_key_for_a_study_to_a_gateway_a_page_or_an_older_command(reading):
     access = IdKind.ACCESS.parse(reading.get()["access"])
-    reader = reading.network.nodes["south"].reader
+    reader = reading.network.nodes["south"].record_fetcher
 
     for fetch in (lambda: reader.fetch_key(access), lambda: reader.fetch_keys([access], with_contents=True)):
         with pytest.raises(ReleaseRefusedError) as refusal:
@@ -138,7 +138,7 @@ def test_a_node_passes_no_key_for_a_study_to_a_gateway_a_page_or_an_older_comman
 
 def test_a_custodian_gives_a_study_no_key_whatever_the_researchers_node_asks(reading):
     request = RecordKeyRequest(IdKind.ACCESS.parse(reading.get()["access"]), 0)
-    gatekeeper = reading.network.nodes["north"].gatekeeper
+    gatekeeper = reading.network.nodes["north"].key_release
 
     with pytest.raises(ReleaseRefusedError) as refusal:
         trio.run(gatekeeper.key, "south", request)

@@ -176,7 +176,9 @@ def test_converted_facts_meet_criteria_and_obey_an_exclusion_of_their_original(n
 def test_an_original_that_is_not_converted_yet_is_a_gap(network):
     study = TwoRoutes(network, 1)
     for original in study.originals:
-        network.nodes["north"].held.derivations.store_original(IdKind.RECORD.parse(original), SourceConversionState())
+        network.nodes["north"].held_records.derivations.store_original(
+            IdKind.RECORD.parse(original), SourceConversionState()
+        )
 
     assert [each["cause"] for each in study.export("")["incomplete"]] == ["converted"]
 

@@ -161,11 +161,11 @@ def test_criteria_that_fewer_than_five_patients_meet_give_no_file(own):
 def test_a_custodian_copies_from_its_ehr_first_and_names_what_it_lacks_also_if_too_few_match(shared, monkeypatch):
     asked = []
 
-    async def copy_files(patients, categories, _timeout_s):
+    async def sync_charts(patients, categories, _timeout_s):
         asked.append((set(patients), set(categories)))
         return {patients[0]: [RecordGap(member="north", cause="unreachable", types=["Observation"])]}
 
-    monkeypatch.setattr(shared.network.nodes["north"].study_data.exports, "copy_files", copy_files)
+    monkeypatch.setattr(shared.network.nodes["north"].research.exports, "sync_charts", sync_charts)
 
     answer = shared.begin().export()
     error = shared.begin("--include loinc:718-7").export(exit_code=4)
@@ -395,7 +395,7 @@ def test_rows_keep_panels_coded_results_medicines_and_mapped_codes_and_the_rest_
         },
     )
     (tmp_path / "map.csv").write_text("system,code,loinc\nurn:lab,NIT,5802-4\n")
-    own.network.nodes["north"].study_data.records.loinc_map = LoincMap(tmp_path / "map.csv")
+    own.network.nodes["north"].research.records.loinc_map = LoincMap(tmp_path / "map.csv")
 
     answer = own.begin("--category medication --category vital-signs").export()
 
@@ -545,7 +545,7 @@ def test_an_export_has_every_patient_although_a_node_keeps_few_of_their_rules_op
     monkeypatch.setattr("node.hospital.research.study.OPENED_MAX", 1)
 
     assert own.begin().export()["patients"] == len(own.patients)
-    assert [len(own.network.nodes[name].matching._opened) for name in HOSPITALS] == [1, 1, 1]
+    assert [len(own.network.nodes[name].study_matcher._opened) for name in HOSPITALS] == [1, 1, 1]
 
 
 def test_an_export_needs_protocol_version_4(tmp_path_factory):

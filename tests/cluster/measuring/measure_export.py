@@ -54,7 +54,7 @@ async def store(network, patients, count):
     chain = network.chain
     chain.is_holding = True
     for number, (patient, home) in enumerate(patients, 1):
-        deposits = network.nodes[home].deposits
+        deposits = network.nodes[home].uploads
         about = RecordMetadata(patient=patient.key, categories=("laboratory",))
         left = iter(contents)
         for group in await deposits.plan(patient.key, [about] * count):

@@ -79,7 +79,7 @@ def parts_of(folder: Path) -> Iterator[NodeComponents]:
     keys["encryption"] = sealing_secret(of_member("north", "encryption"))
     with closing(open_ledger(folder / "data", GENESIS)) as ledger:
         parts = NodeComponents(Home(folder), CONFIG, GENESIS, keys, LedgerAndVoteLog(ledger, None))
-        with closing(parts.trade), closing(parts.capture), closing(parts.own_log), closing(parts.store):
+        with closing(parts.hospital):
             yield parts
 
 
@@ -100,26 +100,30 @@ def use(folder: Path, number: int) -> None:
     home = Home(folder)
     patient = bytes([number]) * 32
     with parts_of(folder) as parts:
-        parts.data_keys.put_value(patient, b"a name")
-        parts.trade.stock_store.keys.new_key()
-        WrappedKeyBackupStore(home.key_boxes_file, parts.store).keep(patient, "", b"boxes", [patient], b"")
+        parts.hospital.data_keys.put_value(patient, b"a name")
+        parts.hospital.supply_chain.stock_store.keys.new_key()
+        WrappedKeyBackupStore(home.key_boxes_file, parts.hospital.store).keep(patient, "", b"boxes", [patient], b"")
         mailbox = NotificationAddress(
             id="1", address="a@example.org", language="en", names=False, key=b"", code="1", asked_ms=0
         )
         code = QueuedNotification(patient, mailbox, "code", 0, patient)
-        mail = MailStore(home.mail_file, parts.custodian, parts.store)
+        mail = MailStore(home.mail_file, parts.hospital.custodian, parts.hospital.store)
         mail.keep(patient, Subscriber(pending=mailbox), [code], BlockScanProgress(0), 0)
         with closing(sqlite3.connect(folder / "trade" / "events.db")) as events, events:
             events.execute("INSERT INTO events (id, context, content) VALUES (?, '[]', '{}')", (number,))
         TombstoneFile(folder).add("north", [patient])
         line = Line(time_ms=wall_ms(), who="ben", name="", act="read", what="", purpose="", outcome="", source="kis")
-        parts.own_log.add([("kis|1", line)], wall_ms())
-        parts.own_log.confirm(parts.own_log.prepare(number, wall_ms()).number, b"receipt")
-        PatientSearchLog(home.logins_folder, parts.custodian).add(SearchLogEntry(time_ms=0, who="ben", member="north"))
+        parts.hospital.access_log.add([("kis|1", line)], wall_ms())
+        parts.hospital.access_log.confirm(parts.hospital.access_log.prepare(number, wall_ms()).number, b"receipt")
+        PatientSearchLog(home.logins_folder, parts.hospital.custodian).add(
+            SearchLogEntry(time_ms=0, who="ben", member="north")
+        )
     signature = StaffSigningEntry(time_s=1, office="desk", sub="ben", name="", login="ab", method="", transaction="")
     for name, entry in ((LINES[0], Proof(login="ab", key="cd", said="{}")), (LINES[2], signature)):
         with (folder / name).open("ab") as journal:
-            journal.write(encrypt_journal_entry(msgspec.json.encode(entry), parts.custodian.encryption_key) + b"\n")
+            journal.write(
+                encrypt_journal_entry(msgspec.json.encode(entry), parts.hospital.custodian.encryption_key) + b"\n"
+            )
     (home.staff_folder / "east").write_text(f"list {number}")
     FileInventory(home, CONFIG).update(month_file_name(wall_ms()))
 
@@ -160,11 +164,11 @@ async def complaints(folder: Path) -> str:
     """Start a node's parts. Return what stops the start, or what ``health`` would say."""
     try:
         async with watched(folder) as (parts, watch):
-            parts.store.check_database()
+            parts.hospital.store.check_database()
             if not watch.losses:
-                boxes = WrappedKeyBackupStore(Home(folder).key_boxes_file, parts.store)
+                boxes = WrappedKeyBackupStore(Home(folder).key_boxes_file, parts.hospital.store)
                 for patient in (bytes(32), b"\x01" * 32):
-                    assert (parts.data_keys.get_value(patient), boxes.find(patient)) == (b"a name", b"boxes")
+                    assert (parts.hospital.data_keys.get_value(patient), boxes.find(patient)) == (b"a name", b"boxes")
             return "\n".join(f"{each.what}: {each.do}" for each in watch.losses)
     except (FileDamagedError, VaultError) as error:
         return str(error)
@@ -257,8 +261,8 @@ async def test_an_old_copy_stays_named_when_it_has_grown_again_until_its_loss_is
 ) -> None:
     set_back(home / "trade" / "book.db", homes / "older" / "trade" / "book.db")
     async with watched(home) as (parts, _):
-        parts.trade.stock_store.keys.new_key()
-        parts.trade.stock_store.keys.new_key()
+        parts.hospital.supply_chain.stock_store.keys.new_key()
+        parts.hospital.supply_chain.stock_store.keys.new_key()
 
     grown = await complaints(home)
     shutil.copyfile(home / MISSING, home / ACCEPTED)
@@ -268,7 +272,7 @@ async def test_an_old_copy_stays_named_when_it_has_grown_again_until_its_loss_is
 
 async def test_notes_that_shrink_when_a_patient_is_forgotten_are_no_loss(home: Path) -> None:
     with parts_of(home) as parts:
-        notes = PatientSearchLog(Home(home).logins_folder, parts.custodian)
+        notes = PatientSearchLog(Home(home).logins_folder, parts.hospital.custodian)
         notes.rewrite(home / LINES[1], lambda _: SearchLogEntry(time_ms=0, who="", member=""))
 
     assert await complaints(home) == ""
@@ -294,7 +298,7 @@ async def test_a_changed_key_of_goods_is_named(home: Path) -> None:
 @pytest.mark.parametrize("count", [5, 50])
 async def test_keys_of_goods_are_checked_at_a_fixed_pace_across_restarts(home: Path, count: int) -> None:
     with parts_of(home) as parts, patch.object(home_watch, "KEYS_PER_TURN", 4):
-        goods = parts.trade.stock_store
+        goods = parts.hospital.supply_chain.stock_store
         keys = [goods.keys.new_key() for _ in range(count)]
         intact = goods._file.rows("SELECT * FROM keys")
         goods._file.write("UPDATE keys SET sealed = x'00' WHERE public = ?", [(key,) for key in keys])
@@ -313,12 +317,12 @@ async def test_keys_of_goods_are_checked_at_a_fixed_pace_across_restarts(home: P
 
 async def test_a_damaged_row_is_named_until_it_is_mended(home: Path, homes: Path) -> None:
     with parts_of(home) as parts:
-        damage_row(parts.store.place, parts.data_keys._known(bytes(32)))
+        damage_row(parts.hospital.store.place, parts.hospital.data_keys._known(bytes(32)))
 
     async with watched(home) as (parts, watch):
         (loss,) = watch.losses
         with closing(sqlite3.connect(homes / "older" / STORE)) as copy:
-            parts.store.restore_rows(copy.execute("SELECT slot, sealed FROM items"))
+            parts.hospital.store.restore_rows(copy.execute("SELECT slot, sealed FROM items"))
         await watch.quick_check()
 
     assert ("vault verify --backup" in loss.do, watch.losses) == (True, [])
@@ -338,8 +342,8 @@ async def test_a_duty_names_each_patient_whose_exclusion_closes_more_after_a_los
     with_lost_record = service("east").key
     with_lost_key = service("west").key
     with parts_of(home) as parts:
-        parts.sampling.closed_in_doubt = [with_lost_record]
-        parts.label_keys.outdated_rules = {with_lost_key}
+        parts.hospital.scrubber.closed_in_doubt = [with_lost_record]
+        parts.hospital.label_keys.outdated_rules = {with_lost_key}
 
         named = [(each.kind, each.what.split()[-1]) for each in NodeStatusReporter(parts, Home(home)).alerts()]
 
@@ -348,7 +352,7 @@ async def test_a_duty_names_each_patient_whose_exclusion_closes_more_after_a_los
 
 async def test_a_running_node_moves_a_new_row_out_of_the_write_ahead_log(home: Path) -> None:
     with parts_of(home) as parts, closing(sqlite3.connect(home / STORE)) as reader:
-        parts.data_keys.put_value(b"later", b"a name")
+        parts.hospital.data_keys.put_value(b"later", b"a name")
         (row,) = reader.execute("SELECT sealed FROM items ORDER BY slot DESC LIMIT 1").fetchone()
         assert row not in (home / STORE).read_bytes()
 
@@ -376,13 +380,13 @@ async def test_a_full_disk_is_a_duty(home: Path, monkeypatch: pytest.MonkeyPatch
 
 async def test_a_damaged_chart_hold_is_fetched_again_before_anybody_reads_that_chart(home: Path) -> None:
     with parts_of(home) as parts:
-        await parts.chart_holds.mark_misfiled([bytes(32)], 1, None)
-        await parts.chart_holds.pending_jobs()
-        peers_digest = await parts.chart_holds._digest("east")
-    damage_row(parts.store.place, f"closure-{bytes(32).hex()}")
+        await parts.hospital.chart_holds.mark_misfiled([bytes(32)], 1, None)
+        await parts.hospital.chart_holds.pending_jobs()
+        peers_digest = await parts.hospital.chart_holds._digest("east")
+    damage_row(parts.hospital.store.place, f"closure-{bytes(32).hex()}")
 
     async with watched(home) as (parts, _):
-        assert await parts.chart_holds._digest("east") != peers_digest
+        assert await parts.hospital.chart_holds._digest("east") != peers_digest
 
 
 async def test_ending_enrolments_are_counted_outside_the_thread_of_consensus(home: Path) -> None:

@@ -54,7 +54,7 @@ async def node_status_of(
     keys = {"node": node.seed, "service": service(name).seed}
     keys["encryption"] = sealing_secret(of_member(name, "encryption"))
     parts = NodeComponents(home, config, genesis, keys, LedgerAndVoteLog(ledger, vote_log), invite=invite)
-    async with parts.network.run(), trio.open_nursery() as nursery:
+    async with parts.replica.network.run(), trio.open_nursery() as nursery:
         parts.start(nursery, partial(secrets.token_bytes, 16))
         await trio.testing.wait_all_tasks_blocked(0.01)
         try:
@@ -104,7 +104,7 @@ async def test_a_node_alone_says_that_it_waits_and_how_many_it_lacks(tmp_path: P
 
 async def test_a_disk_that_hangs_is_the_first_reason_why_a_node_is_not_ready(tmp_path: Path) -> None:
     async with node_status_of_west(tmp_path, make_genesis()) as node_status:
-        node_status._parts.disk_proof._waiting_since_s = trio.current_time() - 12
+        node_status._node.disk_proof._waiting_since_s = trio.current_time() - 12
 
         assert node_status.why_not_ready()[0].startswith(f"the disk of {tmp_path / 'data'} has not answered for 1")
 
@@ -252,7 +252,7 @@ async def test_a_node_is_not_ready_while_a_folder_takes_no_writes(
 ) -> None:
     monkeypatch.setattr("node.runtime.supervision.DISKS_EVERY_S", 0.01)
     async with node_status_of_west(tmp_path, make_genesis()) as node_status, trio.open_nursery() as nursery:
-        nursery.start_soon(node_status._parts.write_watch.run)
+        nursery.start_soon(node_status._node.write_watch.run)
         with refusing_writes(tmp_path / folder, code):
             await until(lambda: bool(node_status.storage_problems()))
             (problem,) = node_status.storage_problems()
@@ -276,11 +276,11 @@ async def test_registering_without_a_key_under_older_rules_is_a_warning(
 async def test_one_report_of_a_second_machine_is_a_warning_and_two_end_readiness(tmp_path: Path) -> None:
     report = encode(DuplicateNodeRuns((NodeProcessIdentity(bytes(32), "10.0.4.7"),)))
     async with node_status_of_west(tmp_path, make_genesis()) as node_status:
-        await node_status._parts.twins._answer("east", report)
+        await node_status._node.twins._answer("east", report)
         assert node_status.duplicate_node_warning() == ""
         assert ["10.0.4.7" in warning for warning in node_status.warnings()] == [True]
 
-        await node_status._parts.twins._answer("north", report)
+        await node_status._node.twins._answer("north", report)
         reasons = node_status.why_not_ready()
 
     assert "10.0.4.7" in reasons[0]

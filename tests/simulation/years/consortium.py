@@ -49,7 +49,7 @@ class Consortium:
 
     @property
     def state(self) -> StateReader:
-        return self.sites[0].node.opened.ledger.state
+        return self.sites[0].node.replica.opened.ledger.state
 
     @property
     def now_s(self) -> int:
@@ -61,19 +61,23 @@ class Consortium:
         while True:
             await trio.sleep(LOOK_EVERY_S)
             nodes = [site.node for site in self.sites]
-            heights = [node and node.has_reached_others.is_set() and node.chain.head.height + 1 for node in nodes]
+            heights = [
+                node and node.has_reached_others.is_set() and node.replica.chain.head.height + 1 for node in nodes
+            ]
             if all(heights) and len(set(heights)) == 1 and condition():
                 return
             names = [site.name for site in self.sites]
             assert trio.current_time() < deadline, f"waited in vain until {what}: {names} are at {heights}"
 
     async def settle(self) -> None:
-        await self.until("the nodes agree", lambda: not any(site.node.mempool for site in self.sites))
+        await self.until("the nodes agree", lambda: not any(site.node.replica.mempool for site in self.sites))
 
     async def skip(self, days: float) -> None:
         self.calendar.skip(days)
         now_ms = self.calendar.wall_ms()
-        await self.until("a block has the new time", lambda: self.sites[0].node.chain.head.header.time_ms >= now_ms)
+        await self.until(
+            "a block has the new time", lambda: self.sites[0].node.replica.chain.head.header.time_ms >= now_ms
+        )
 
     async def send(self, site: Site, call: Value, signers: Sequence[Actor], payer: str = "") -> Outcome:
         """Send a call through a site's node, and return its outcome."""
@@ -83,9 +87,11 @@ class Consortium:
         body = encode_call(
             self.chain_id, nonce, self.now_s + 600, payer or site.name, keys, DECLARED[type(call)].name, call
         )
-        (tx_id,) = await node.intake.submit([encode_envelope(body, [sign_body(body, each.seed) for each in signers])])
+        (tx_id,) = await node.replica.intake.submit(
+            [encode_envelope(body, [sign_body(body, each.seed) for each in signers])]
+        )
         assert isinstance(tx_id, bytes), f"{site.name} rejects {call}: {tx_id}"
-        outcome = await wait_for_outcome(node.opened.ledger, node.commits, tx_id, PATIENCE_S)
+        outcome = await wait_for_outcome(node.replica.opened.ledger, node.hospital.commits, tx_id, PATIENCE_S)
         assert outcome is not None, f"no block has {call}"
         return outcome
 

@@ -110,7 +110,7 @@ class Decade:
     async def go_bankrupt(self) -> None:
         """A hospital is removed. Its patients go elsewhere, and only weeks later does another one take its records."""
         old = await self._last_days()
-        stranded = list(old.node.data_keys.records())
+        stranded = list(old.node.hospital.data_keys.records())
         await self._switch_off(old)
         await self.network.decide(Remove(old.name), self._some())
         for patient in self.people.patients:

@@ -60,7 +60,7 @@ class ServiceKey:
     """Signs as a member's node."""
 
     def __init__(self, site: Site) -> None:
-        self.seed = site.node.custodian.service_seed
+        self.seed = site.node.hospital.custodian.service_seed
         self.key = public_key_of(self.seed)
 
 
@@ -98,7 +98,7 @@ class Population:
         await self.add_record(patient, site, is_hidden=True)
         for whom in ({"members": (site.name,)}, {"practitioners": (physician.actor.key,)}):
             await self._sign(patient, Grant(provision(**whom, **READING), None))
-        tagged = await site.node.labels.for_rule(actor.key, "HIV")
+        tagged = await site.node.hospital.label_tags.for_rule(actor.key, "HIV")
         await self._sign(patient, Exclude(provision("deny", tags=(tagged.tag,)), False))
 
     async def _sign(self, patient: Patient, call: object) -> None:
@@ -109,7 +109,7 @@ class Population:
         about = RecordMetadata(
             patient=patient.actor.key, categories=("laboratory",), sensitivities=("HIV",) * is_hidden
         )
-        record = (await site.node.uploads.upload(content_of(content), about)).record
+        record = (await site.node.hospital.uploads.upload(content_of(content), about)).record
         await self._network.until("a record is registered", lambda: RECORDS.get(self._network.state, record))
         patient.records.append(Record(record, content, is_hidden))
 
@@ -120,12 +120,14 @@ class Population:
 
     async def erase(self, site: Site) -> None:
         """Let a patient erase one of the records that a site keeps. Each patient keeps the first two."""
-        kept = set(site.node.data_keys.records())
+        kept = set(site.node.hospital.data_keys.records())
         found = [(each, record) for each in self.patients for record in each.records[2:] if record.id in kept]
         if found:
             patient, record = self._chance.choice(found)
             await self._sign(patient, RequestErasure(record.id))
-            await self._network.until("the key is destroyed", lambda: record.id not in site.node.data_keys.records())
+            await self._network.until(
+                "the key is destroyed", lambda: record.id not in site.node.hospital.data_keys.records()
+            )
             await self._network.settle()
             patient.records.remove(record)
             self._erased.append(record.id)
@@ -181,7 +183,7 @@ class Population:
                         nursery.start_soon(expect, physician, patient, record)
         assert not wrong, "\n".join(wrong)
         # A restored node destroys the keys that its backup has brought back once it has the current ledger.
-        stores = [site.node.data_keys for site in self._network.sites]
+        stores = [site.node.hospital.data_keys for site in self._network.sites]
         await self._network.until(
             "no node has an erased record", lambda: not any(each.has(one) for each in stores for one in self._erased)
         )
@@ -197,7 +199,7 @@ class Population:
         access = derived_id(outcome.id)
         commitment = RECORDS.get(network.state, record).commitment
         try:
-            released = await node.reader.fetch_key(access)
+            released = await node.hospital.record_fetcher.fetch_key(access)
             blob = await blob_of(node, access)
         except ReleaseRefusedError as withheld:
             return withheld.code

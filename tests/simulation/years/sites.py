@@ -166,7 +166,7 @@ class Site:
                         home, config, genesis, secrets, disk, older_encryption=older, invite=invite
                     )
                     try:
-                        with closing(node.trade), closing(node.capture), closing(node.own_log), closing(node.store):
+                        with closing(node.hospital):
                             await process._run(home, ActiveSettings(home, {}), genesis_file, node, heals=False)
                     finally:
                         self.node = None
@@ -174,12 +174,12 @@ class Site:
 
     def invite(self, other: "Site", members: Sequence["Site"]) -> None:
         """Put an invite into another home, as ``members invite`` and ``join`` do."""
-        ledger = self.node.opened.ledger
+        ledger = self.node.replica.opened.ledger
         genesis = self.home.genesis_file.read_bytes()
         contacts = tuple(Contact(each.name, each.node.node_key, (ADDRESS,)) for each in members)
         head = ledger.head
         now_s = self._calendar.wall_ms() // 1000
-        custodian = self.node.custodian
+        custodian = self.node.hospital.custodian
         invite = Invite(
             version=INVITE_VERSION,
             name=other.name,
@@ -212,7 +212,7 @@ class Site:
         now = datetime.fromtimestamp(self._calendar.wall_ms() / 1000, UTC)
         to = [self._backup_key.to_public()]
         home = self.home
-        chain_id = self.node.genesis.chain_id
+        chain_id = self.node.replica.genesis.chain_id
         made = create_backup(home, load_config(home, {}), chain_id, self._backups, to, now, now - BACKUPS_KEPT, ignored)
         assert made.damaged == {}
 
@@ -229,10 +229,10 @@ class Site:
             old._backups.newest(),
             [old._backup_key],
             home=self.home,
-            chain_id=self.node.genesis.chain_id,
+            chain_id=self.node.replica.genesis.chain_id,
             own_name=self.name,
             own_passphrase=None,
-            vault=Vault(self.node.vault.files),
+            vault=Vault(self.node.hospital.vault.files),
             open_keys=lambda files: [each.open_secrets(None)["encryption"] for each in files],
             progress=ignored,
         )

@@ -190,12 +190,12 @@ async def a_revocation_outlives_its_node_and_the_change_of_version(at: Hospitals
     consent = (await at.do("harbour", "consent grant --patient pia --to wim --purpose TREAT"))["consent"]
     with at.cut_off("harbour"):
         await at.type_at("harbour", f"consent revoke {consent} --as pia --timeout 2")
-        (revocation,) = harbour.node.mempool.in_fair_order(1)
+        (revocation,) = harbour.node.replica.mempool.in_fair_order(1)
         await harbour.stop()
         await network.decide(Upgrade(3, (network.now_s // 60 + 60) * 60_000).proposed_by("east"), at.sites["east"])
         await network.skip(2 * HOUR)
         assert version_in_force(network.state) == 3
-        ledger = at.sites["west"].node.opened.ledger
+        ledger = at.sites["west"].node.replica.opened.ledger
         assert ledger.locate(revocation.id) is None
     harbour.start()
 
@@ -272,7 +272,7 @@ async def pia_chooses_west_whose_records_fall_under_her_exclusion_too(at: Hospit
 
 
 async def pia_takes_back_the_copy_at_east(at: Hospitals) -> None:
-    keys = at.sites["east"].node.data_keys
+    keys = at.sites["east"].node.hospital.data_keys
     record = parse_typed_id("r", at.records["result"])
     assert record in keys.records()
 
@@ -286,7 +286,7 @@ async def her_diagnosis_gets_a_65th_version(at: Hospitals) -> None:
     newest = first = parse_typed_id("r", at.records["diagnosis"])
     for number in range(2, 65):
         about = RecordMetadata(patient=parse_did(at.pia), categories=("condition",), amends=newest)
-        newest = (await at.sites["harbour"].node.uploads.upload(content_of(b"%d" % number), about)).record
+        newest = (await at.sites["harbour"].node.hospital.uploads.upload(content_of(b"%d" % number), about)).record
         await at.network.until("a version is registered", lambda new=newest: RECORDS.get(at.network.state, new))
 
     amended = await at.do("harbour", f"record amend {typed_id('r', newest)} {at.file('65', 'the 65th')}")
@@ -331,7 +331,8 @@ async def the_makers_successor_recalls_a_lot_and_finds_a_pack_given_out_offline(
         assert (await at.counter("west", "give", pack | {"unchecked": True}))["reported"] is False
         await at.do("hill", f"product recall --gtin {GTIN} --lot A-17 --class 1")
     await at.network.until(
-        "west reports the pack", lambda: not at.sites["west"].node.trade.stock_store.dispensings.unreported()
+        "west reports the pack",
+        lambda: not at.sites["west"].node.hospital.supply_chain.stock_store.dispensings.unreported(),
     )
 
     (recall,) = (await at.counter("west", "notices"))["recalls"]

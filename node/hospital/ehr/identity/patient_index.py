@@ -17,6 +17,7 @@ from node.hospital.ehr.stays.visits import Visit
 from node.hospital.ehr.stays.worker import TreatmentWorker
 from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.member.context import MemberContext
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
 from node.hospital.people.identity_rules import LinkGrade
@@ -54,10 +55,10 @@ class MasterPatientIndex:
         withhold_since: withholds what a chart has got since its merge with another. It tells whether there is any.
     """
 
-    resync: Callable[[bytes], Awaitable[None]]
-    on_change: Callable[[str], Awaitable[None]]
-    separate_records: Callable[[bytes, Sequence[str]], Awaitable[bool]]
-    withhold_since: Callable[[bytes, bytes, int], Awaitable[bool]]
+    resync = RequiredHook[Callable[[bytes], Awaitable[None]]]()
+    on_change = RequiredHook[Callable[[str], Awaitable[None]]]()
+    separate_records = RequiredHook[Callable[[bytes, Sequence[str]], Awaitable[bool]]]()
+    withhold_since = RequiredHook[Callable[[bytes, bytes, int], Awaitable[bool]]]()
 
     def __init__(
         self,

@@ -20,6 +20,7 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.record import AmendRecord, AmendRecordOfKinds, RegisterRecords
 from caretrace.protocol.transaction import LASTING_S, decode_transaction, registered_records
 from node.hospital.member.context import MemberContext
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
@@ -124,6 +125,8 @@ class RecordRegistrationWorker(Worker[bytes]):
     # A ledger that is behind may lack the block with the registration.
     needs_current_ledger = True
 
+    on_new_ids = RequiredHook[Callable[[bytes, Mapping[bytes, bytes]], Awaitable[None]]]()
+
     def __init__(
         self,
         context: MemberContext,
@@ -136,7 +139,6 @@ class RecordRegistrationWorker(Worker[bytes]):
         self._vault = vault
         self._data_keys = data_keys
         self._rows = PENDING_REGISTRATIONS.open(data_keys)
-        self.on_new_ids: Callable[[bytes, Mapping[bytes, bytes]], Awaitable[None]] | None = None
         self._on_decided = on_decided
         self._changing = trio.Lock()
         self._registrations: dict[bytes, PendingRegistration] = {}
@@ -343,7 +345,7 @@ class RecordRegistrationWorker(Worker[bytes]):
             found = await in_thread(self._registered, before, reads_only=True)
             registration = replace(registration, records=found or registration.records)
         new_ids = {old: new for old, new in zip(before.records, registration.records, strict=True) if old != new}
-        if new_ids and self.on_new_ids:
+        if new_ids:
             await self.on_new_ids(self.patient_of(before), new_ids)
         await in_thread(self._replace, key, registration, new_ids)
         self._note(key, registration)

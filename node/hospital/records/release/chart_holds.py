@@ -20,6 +20,7 @@ from caretrace.protocol.codec import Bytes32, Form, Uint, Value, encode
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from node.hospital.member.context import MemberContext
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
@@ -84,6 +85,8 @@ class ChartHolds(Worker[str]):
     rescan_s = 30.0
     needs_current_ledger = True
 
+    on_freeze = RequiredHook[Callable[[bytes], None]]()
+
     def __init__(
         self, context: MemberContext, data_keys: DataKeyStore, notify_of_reads: Callable[[bytes, Sequence[bytes]], None]
     ) -> None:
@@ -99,7 +102,6 @@ class ChartHolds(Worker[str]):
         self._fetched = set[str]()
         self._informed = set[str]()
         self._has_asked = trio.Event()
-        self.on_freeze: Callable[[bytes], None] = lambda _: None
 
     # The next methods block on the disk.
 

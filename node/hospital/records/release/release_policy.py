@@ -27,6 +27,7 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.hospital.member.context import MemberContext
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.lost_mrns import ChartsMissingMrnStore
 from node.hospital.people.mrn_index import MrnIndex
@@ -411,14 +412,26 @@ class _ChartFacts(NamedTuple):
 _OPEN_CHART = _ChartFacts(False, None, "open", RelatedCharts())
 
 
+PermitCheck = Callable[[AccessEntry, RecordEntry], Awaitable[None]]
+
+
+class PermitChecks(NamedTuple):
+    """The refusals that need more than ``RecordReleasePolicy`` has, in order. Each raises ``ReleaseRefusedError``."""
+
+    restored_home: PermitCheck
+    guardian_limit: PermitCheck
+    ehr_changes: PermitCheck
+    unprocessed_messages: PermitCheck
+
+
 class ReleasePolicyFactory:
     """Builds each record's ``RecordReleasePolicy`` from what this member knows.
 
     Attributes:
-        permit_checks: refusals that need more than ``RecordReleasePolicy`` has, such as a guardian's limits. Each
-        raises
-            ``ReleaseRefusedError``. ``PermitChecker`` awaits them for each permit.
+        permit_checks: ``PermitChecker`` awaits them for each permit.
     """
+
+    permit_checks = RequiredHook[PermitChecks]()
 
     def __init__(
         self,
@@ -439,7 +452,6 @@ class ReleasePolicyFactory:
         self.holds = holds
         self.relation_store = relation_store
         self.protections = protections
-        self.permit_checks: list[Callable[[AccessEntry, RecordEntry], Awaitable[None]]] = []
 
     def for_request(self) -> Callable[[bytes, RecordFacts | None], RecordReleasePolicy]:
         """Return a function that blocks on the disk, and takes a record with its off-ledger facts.

@@ -25,6 +25,7 @@ from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import DestroyedRecord, HoldRecord, RequestErasure, RetainRecord, TakeBackCopy
 from caretrace.protocol.transaction import calls_of
 from node.hospital.member.context import MemberContext
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, SingleJobWorker
 from node.hospital.records.store.held_records import OffLedgerRecordFactsReader
@@ -134,6 +135,9 @@ class RecordErasureWorker(SingleJobWorker):
     needs_current_ledger = True
     ends_node = True
 
+    before_destroying = RequiredHook[Callable[[bytes], Awaitable[bool]]]()
+    """Destroys what depends on a record, and returns False if the erasure must be tried again later."""
+
     def __init__(
         self,
         context: MemberContext,
@@ -151,7 +155,7 @@ class RecordErasureWorker(SingleJobWorker):
         self._ledger = context.ledger
         self._vault = vault
         self._data_keys = data_keys
-        self._retention = retention
+        self.retention = retention
         self._held_copies = copies
         # By record: when our submitted response expires (seconds since 1970).
         self._answered_until_s: dict[bytes, int] = {}
@@ -161,8 +165,6 @@ class RecordErasureWorker(SingleJobWorker):
         self._reported_as_last: set[bytes] = set()
         self.adopting: set[str] = set()
         """Predecessors whose backups are not imported yet. Their erasures wait, because the keys are still there."""
-        self.before_destroying: list[Callable[[bytes], Awaitable[bool]]] = []
-        """Each destroys what depends on a record, and returns False if the erasure must be tried again later."""
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[None]:
@@ -270,9 +272,9 @@ class RecordErasureWorker(SingleJobWorker):
         if mine is None or mine.destroyed_ms is not None or (mine.until_s is not None and now_s <= mine.until_s):
             return False
         await in_thread(self._require_disks)
-        until_s = self._retention.until_s(entry)
-        if self._retention.years and mine.basis is None and now_s <= until_s:
-            await self._submit_answer(RetainRecord(record, self._retention.basis, until_s))
+        until_s = self.retention.until_s(entry)
+        if self.retention.years and mine.basis is None and now_s <= until_s:
+            await self._submit_answer(RetainRecord(record, self.retention.basis, until_s))
             return True
         if not is_member_or_successor(self._custodian.member, entry.custodian, self._ledger.state):
             await self._held_copies.abandon(record)
@@ -282,7 +284,7 @@ class RecordErasureWorker(SingleJobWorker):
                     self._reported_as_last.add(record)
                     log.warning("the copy of record %s stays until another holder confirms it has it", record.hex())
                 return True
-        if not all([await destroy(record) for destroy in self.before_destroying]):
+        if not await self.before_destroying(record):
             return True
         await in_thread(erase_search_index, self._data_keys, entry.patient)
         await in_thread(destroy_record, self._vault, self._data_keys, record)

@@ -49,8 +49,8 @@ def look(logged: Logged, number: int, patient: str = NUMBER) -> Access:
 async def fill(logged: Logged) -> None:
     """Give pia a long log, then an hour with many patients, and a long trail."""
     chain = logged.chain
-    own_log = logged.north.own_log
-    await logged.north.patient_numbers.link(PIA.key, [NUMBER])
+    own_log = logged.north.access_log
+    await logged.north.mrn_index.link(PIA.key, [NUMBER])
     for _ in range(MONTHS):
         chain.time_ms += 31 * DAY_MS
         own_log.ingest([look(logged, number) for number in range(LINES // MONTHS + 1)], chain.time_ms)

@@ -45,11 +45,14 @@ async def test_each_key_after_the_first_is_a_line_also_after_a_restart(logged: L
     access = logged.permit()
     counts = []
 
-    for fetch in (logged.south.reader.fetch_key, lambda one: logged.south.reader.fetch_keys([one], with_contents=True)):
+    for fetch in (
+        logged.south.record_fetcher.fetch_key,
+        lambda one: logged.south.record_fetcher.fetch_keys([one], with_contents=True),
+    ):
         await fetch(access)
         counts.append(len(logged.pages()[0].waiting))
     logged.restart()
-    await logged.south.reader.fetch_key(access)
+    await logged.south.record_fetcher.fetch_key(access)
 
     lines = logged.pages()[0].waiting
     assert (counts, len(lines)) == ([0, 1], 2)
@@ -62,8 +65,8 @@ async def test_a_seal_signed_while_the_clock_was_days_ahead_does_not_delay_the_n
     chain = logged.chain
     north = logged.north
     ahead_ms = 0
-    north.sealer = CheckpointWorker(
-        dataclasses.replace(north.context, wall_ms=lambda: chain.wall_ms() + ahead_ms), north.own_log
+    north.checkpoints = CheckpointWorker(
+        dataclasses.replace(north.context, wall_ms=lambda: chain.wall_ms() + ahead_ms), north.access_log
     )
 
     ahead_ms = 48 * HOUR_S * 1000
@@ -78,7 +81,7 @@ async def test_of_three_keys_that_are_requested_at_once_two_are_lines(logged: Lo
 
     async with trio.open_nursery() as nursery:
         for _ in range(3):
-            nursery.start_soon(logged.south.reader.fetch_key, access)
+            nursery.start_soon(logged.south.record_fetcher.fetch_key, access)
 
     assert len(logged.pages()[0].waiting) == 2
 
@@ -86,10 +89,10 @@ async def test_of_three_keys_that_are_requested_at_once_two_are_lines(logged: Lo
 async def test_no_key_leaves_again_unless_its_line_is_stored(logged: Logged) -> None:
     (logged.north.folder / "own_log").write_text("not a folder")
     access = logged.permit()
-    await logged.south.reader.fetch_key(access)
+    await logged.south.record_fetcher.fetch_key(access)
     new = logged.chain.request(BEN, logged.record)
 
-    (answer,) = await logged.south.reader.fetch_keys([access, new], with_contents=True)
+    (answer,) = await logged.south.record_fetcher.fetch_keys([access, new], with_contents=True)
 
     assert await refusal_of(logged.south, access) == "access.not_logged"
     assert [(each.access, each.code) for each in answer.withheld] == [(access, "access.not_logged")]
@@ -178,8 +181,8 @@ async def test_lines_that_were_deleted_for_their_age_or_forgotten_are_no_forgery
         await logged.seal(0 if who == "kept" else 1)
         logged.chain.wait(0 if who == "kept" else 800 * 24 * HOUR_S)
 
-    logged.north.own_log.expire(logged.chain.time_ms, 1)
-    logged.north.own_log.forget(["another patient"])
+    logged.north.access_log.expire(logged.chain.time_ms, 1)
+    logged.north.access_log.forget(["another patient"])
 
     assert (logged.sealed(), logged.checked().kept_ms is None) == ({2: ["kept"]}, False)
     assert logged.inspected() == (1, 1, 1, (), {})
@@ -261,9 +264,9 @@ async def test_the_command_shows_the_repeats_and_which_of_them_are_checked(logge
     access = logged.permit()
     path = f"/v1/audit/patients/{DID}/log"
     for _ in range(3):
-        await logged.south.reader.fetch_key(access)
+        await logged.south.record_fetcher.fetch_key(access)
     await logged.seal(0)
-    await logged.south.reader.fetch_key(access)
+    await logged.south.record_fetcher.fetch_key(access)
     async with operating(services_of(logged.north, logged.chain), tmp_path / "node.sock") as client:
         own = await client.get(path)
 
@@ -300,7 +303,7 @@ async def test_a_delegate_who_may_read_sees_the_list_and_a_clinician_does_not(lo
         until_s = max(logged.chain.time_s, int(time.time())) + 86_400
         assert logged.chain.do("identity.delegate", Delegate(who.key, (scope,), until_s), [PIA]).code == "ok"
     logged.grant()
-    await logged.north.patient_numbers.link(PIA.key, [NUMBER])
+    await logged.north.mrn_index.link(PIA.key, [NUMBER])
     logged.look(patient=NUMBER)
     services = services_of(logged.north, logged.chain, wall_ms=lambda: int(time.time() * 1000))
 

@@ -57,11 +57,11 @@ async def test_ten_times_the_patients_lock_the_log_no_longer_for_the_daily_tree_
     proofs = []
     for count in (20, 200):
         await add_patients(logged, count)
-        with counting_steps(logged.north.own_log) as steps:
+        with counting_steps(logged.north.access_log) as steps:
             await logged.seal(24)
         longest_turns.append(max(steps))
         logged.restart()
-        with counting_steps(logged.north.own_log) as steps:
+        with counting_steps(logged.north.access_log) as steps:
             logged.pages()
         proofs.append(sum(steps))
 
@@ -94,7 +94,7 @@ async def test_an_interrupted_daily_tree_is_built_again_with_the_specified_root(
     logged.look("porter")
     await logged.seal()
 
-    leaves = logged.north.own_log._files.people.execute("SELECT key_hash, value_hash FROM entries").fetchall()
+    leaves = logged.north.access_log._files.people.execute("SELECT key_hash, value_hash FROM entries").fetchall()
     assert len(leaves) == 151
     assert logged.pages()[0].closing.seal.newest_root == build_checkpoint_tree(leaves, NEWEST_DEPTH).root
     assert logged.sealed() == {0: ["nurse"], 1: ["porter"]}
@@ -105,7 +105,7 @@ async def test_a_daily_tree_whose_upper_hashes_are_missing_or_damaged_still_prov
     await add_patients(logged, 5)
     before = logged.pages()
 
-    with logged.north.own_log._files.people as file:
+    with logged.north.access_log._files.people as file:
         assert file.execute(f"{change} WHERE name GLOB 'tree *'").rowcount == 1
     logged.restart()
 
@@ -120,7 +120,7 @@ async def test_a_start_opens_no_more_files_to_find_a_lost_month_among_ten_times_
         for _ in range(2):
             logged.restart()
             with patch.object(sqlite3, "connect", wraps=sqlite3.connect) as connect:
-                assert logged.north.own_log.missing_checkpoints() == []
+                assert logged.north.access_log.missing_checkpoints() == []
         opened.append(connect.call_count)
 
     assert opened[1] == opened[0]
@@ -137,7 +137,7 @@ async def test_a_month_that_was_complete_is_found_when_it_is_an_old_copy_or_miss
     for change in (lambda: None, lambda: shutil.copy2(old_copy, month), month.unlink):
         logged.restart()
         change()
-        found += [logged.north.own_log.missing_checkpoints() for _ in range(2)]
+        found += [logged.north.access_log.missing_checkpoints() for _ in range(2)]
 
     assert found == [[], [], [1], [1], [0, 1], [0, 1]]
 
@@ -182,7 +182,7 @@ async def test_a_backup_that_overlaps_the_daily_checkpoint_proves_after_its_rest
     if has_new_patient:
         logged.look(patient="urn:north|new")
     await logged.seal(24)
-    logged.north.own_log.forget(["urn:north|new"])  # The backup's store lacks this patient.
+    logged.north.access_log.forget(["urn:north|new"])  # The backup's store lacks this patient.
     logged.restart()
     for month in (logged.north.folder / "own_log").glob("2*.db"):
         shutil.copy(month, backup)

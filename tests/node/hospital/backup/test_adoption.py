@@ -63,7 +63,7 @@ def fail(*_: object) -> None:
 
 
 async def test_a_backup_that_is_adopted_after_the_vote_is_indexed_for_searches(merger: Merger) -> None:
-    index = merger.east.catalogue.index
+    index = merger.east.record_search.index
     merger.back_up()
     merger.vote()
     await index.step()
@@ -102,7 +102,7 @@ async def test_a_record_that_was_erased_after_the_backup_does_not_come_back(merg
     merger.back_up()
     assert merger.chain.do("record.request_erasure", RequestErasure(merger.record), [PIA]).code == "ok"
     if by_north:
-        async with erasing(merger.chain, merger.north):
+        async with erasing(merger.north):
             await all_is_done()
     merger.vote()
 
@@ -136,7 +136,7 @@ async def test_a_successor_confirms_no_erasure_while_the_backup_still_has_the_ke
     assert not is_confirmed()
 
     assert await merger.take_in() == []
-    async with erasing(merger.chain, merger.east):
+    async with erasing(merger.east):
         await all_is_done()
     assert is_confirmed()
 
@@ -179,16 +179,16 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     now_ms = merger.chain.time_ms
     chain.register(PAT, "east")
     for node, who, person in ((north, PIA, Demographics("Pia", "Weiss")), (east, PAT, Demographics("Pat", "Ost"))):
-        await node.patient_numbers.link(who.key, [NUMBER])
+        await node.mrn_index.link(who.key, [NUMBER])
         merger.names(node).learn(who.key, [NUMBER], person)
     metadata = RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03))
-    part = (await north.deposits.upload(content_of(b"a part"), metadata)).record
-    await north.wholes.add(PIA.key, {(merger.record, part)})
+    part = (await north.uploads.upload(content_of(b"a part"), metadata)).record
+    await north.part_links.add(PIA.key, {(merger.record, part)})
     box = WrappedKeyBackup(
         place=b"p" * 32, key=PIA.key, kind="sheet", made_s=0, site="", credential=b"", sealed=b"her sealed key"
     )
     boxes = encode(WrappedKeyBackupList(chain.genesis.chain_id, PIA.key, 1, 0, None, (box,)))
-    await north.key_boxes.change(PIA.key, encode((boxes, PIA.key, sign(PIA.seed, b"CARETRACE/key-boxes/1" + boxes))))
+    await north.key_backups.change(PIA.key, encode((boxes, PIA.key, sign(PIA.seed, b"CARETRACE/key-boxes/1" + boxes))))
     mailbox = NotificationAddress(
         id="m", address="pia@example.org", language="en", names=False, key=PIA.key, code="", asked_ms=now_ms
     )
@@ -198,13 +198,13 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     line = Line(
         time_ms=now_ms, who="u1", name="A Clerk", act="read", what="chart", purpose="", outcome="ok", source="ehr"
     )
-    north.own_log.ingest([Access(NUMBER, line, "clerk"), Access(NUMBER, line, "clerk", 2)], now_ms)
-    await north.sealer.checkpoint_if_due()
-    north.own_log.keep_complaint(encode_did(PIA.key), Complaint("17", "a neighbour knew", "kim", now_ms))
+    north.access_log.ingest([Access(NUMBER, line, "clerk"), Access(NUMBER, line, "clerk", 2)], now_ms)
+    await north.checkpoints.checkpoint_if_due()
+    north.access_log.keep_complaint(encode_did(PIA.key), Complaint("17", "a neighbour knew", "kim", now_ms))
     merger.old.logins_folder.mkdir(exist_ok=True)
     for name, content in (("a" * 64, b"a kept key"), ("journal-2027-01.jsonl", b"one\ntwo\n")):
         (merger.old.logins_folder / name).write_bytes(content)
-    goods = north.trade.stock_store.keys.new_key()
+    goods = north.supply_chain.stock_store.keys.new_key()
     await trio.to_thread.run_sync(merger.back_up)
     merger.vote()
 
@@ -219,25 +219,25 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
         (f"urn:caretrace:patient-number:north:{NUMBER}",),
         PAT.key,
     )
-    assert [(each.line.source, each.role) for each in east.own_log.entries_of(pia.mrns).lines] == [
+    assert [(each.line.source, each.role) for each in east.access_log.entries_of(pia.mrns).lines] == [
         ("north/ehr", "clerk")
     ] * 2
-    assert (east.own_log.entries_of([NUMBER]).lines, east.own_log.sources()) == ([], [])
-    await east.sealer.checkpoint_if_due()
-    assert [len(each.lines) for each in east.own_log.page(pia.mrns[0]).sealed] == [2]
-    assert [each.number for each in east.own_log.complaints_of([encode_did(PIA.key)])] == ["north/17"]
+    assert (east.access_log.entries_of([NUMBER]).lines, east.access_log.sources()) == ([], [])
+    await east.checkpoints.checkpoint_if_due()
+    assert [len(each.lines) for each in east.access_log.page(pia.mrns[0]).sealed] == [2]
+    assert [each.number for each in east.access_log.complaints_of([encode_did(PIA.key)])] == ["north/17"]
     assert set(load_whole_part_links(east.data_keys, PIA.key).all) == {(merger.record, part)}
-    assert await east.key_boxes.find(box.place) == box.sealed
+    assert await east.key_backups.find(box.place) == box.sealed
     assert (await east.mailer.subscriptions.show(PIA.key)).confirmed == mailbox
     assert (merger.home.logins_folder / ("a" * 64)).read_bytes() == b"a kept key"
     decrypt_journals(merger.home.logins_folder, east.custodian.encryption_secrets)
     assert (merger.home.logins_folder / "journal-2027-01.jsonl").read_bytes().split() == [b"one", b"two"]
-    assert east.trade.stock_store.keys.seed_of(goods) == north.trade.stock_store.keys.seed_of(goods)
+    assert east.supply_chain.stock_store.keys.seed_of(goods) == north.supply_chain.stock_store.keys.seed_of(goods)
 
 
 async def test_the_successor_reports_the_recalled_packs_that_it_adopts(merger: Merger) -> None:
-    north = merger.north.trade
-    east = merger.east.trade
+    north = merger.north.supply_chain
+    east = merger.east.supply_chain
     lot = lot_id(GTIN, LOT)
     vote_for(merger.chain, AssignPrefix("north", PREFIX, True), "north", "south", "west")
     await north.shipping.commission(GTIN, LOT, merger.chain.time_s + DAY_S, ["A1", "A2"])
@@ -286,25 +286,25 @@ def test_the_successors_node_signs_for_old_staff_under_their_old_payer(merger: M
 
 async def test_a_successor_without_old_blocks_lists_the_records_and_adopts_their_links(merger: Merger) -> None:
     about = RecordMetadata(patient=PIA.key, categories=("laboratory",))
-    part = (await merger.north.deposits.upload(content_of(b"a part"), about)).record
-    await merger.north.wholes.add(PIA.key, {(merger.record, part)})
+    part = (await merger.north.uploads.upload(content_of(b"a part"), about)).record
+    await merger.north.part_links.add(PIA.key, {(merger.record, part)})
     merger.back_up()
     merger.chain.register(PAT, "east")
     drop_old_blocks(merger.chain.kept)
-    assert list(merger.east.held.after(None)) == []
+    assert list(merger.east.held_records.after(None)) == []
 
     merger.vote()
     merger.adopt()
 
     assert await merger.take_in() == []
-    assert list(merger.east.held.after(None)) == sorted((merger.record, part))
+    assert list(merger.east.held_records.after(None)) == sorted((merger.record, part))
     assert load_whole_part_links(merger.east.data_keys, PIA.key).all == {(merger.record, part)}
 
 
 async def test_adopted_records_get_their_links_and_keep_their_facts_after_an_erasure(merger: Merger) -> None:
     async def stored(resource: dict[str, object]) -> bytes:
         about = RecordMetadata(patient=PIA.key, categories=("laboratory",))
-        return (await merger.north.deposits.upload(content_of(json.dumps(resource).encode()), about)).record
+        return (await merger.north.uploads.upload(content_of(json.dumps(resource).encode()), about)).record
 
     result = await stored({"resourceType": "Observation", "status": "final", "code": {"text": "Potassium"}})
     reference = {"reference": RECORD_URN + typed_id("r", result)}
@@ -315,20 +315,20 @@ async def test_adopted_records_get_their_links_and_keep_their_facts_after_an_era
 
     assert await merger.take_in() == []
     assert merger.chain.do("record.request_erasure", RequestErasure(merger.record), [PIA]).code == "ok"
-    async with erasing(merger.chain, merger.east):
+    async with erasing(merger.east):
         await all_is_done()
 
     assert sorted(merger.east.data_keys.records()) == sorted((result, report))
-    assert merger.east.known.find(merger.record) is not None
+    assert merger.east.fact_store.find(merger.record) is not None
     assert load_whole_part_links(merger.east.data_keys, PIA.key).all == {(report, result)}
 
 
 async def test_the_successor_gets_small_records_and_registers_those_that_were_only_accepted(merger: Merger) -> None:
     chain = merger.chain
     about = RecordMetadata(patient=PIA.key, categories=("note",))
-    small = (await merger.north.deposits.upload(content_of(b"registered"), about)).record
+    small = (await merger.north.uploads.upload(content_of(b"registered"), about)).record
     chain.is_holding = True
-    accepted = (await merger.north.deposits.upload(content_of(b"only accepted"), about)).record
+    accepted = (await merger.north.uploads.upload(content_of(b"only accepted"), about)).record
     chain.held.clear()
     chain.is_holding = False
     merger.back_up()
@@ -337,10 +337,12 @@ async def test_the_successor_gets_small_records_and_registers_those_that_were_on
     merger.vote()
 
     await merger.take_in()
-    await merger.east.deposits.registrations.step()
+    await merger.east.uploads.registrations.step()
 
-    records = [small, await merger.east.deposits.current_id(accepted)]
-    contents = [b"".join(merger.east.held.content(each, RECORDS.get(chain.kept.state, each))) for each in records]
+    records = [small, await merger.east.uploads.current_id(accepted)]
+    contents = [
+        b"".join(merger.east.held_records.content(each, RECORDS.get(chain.kept.state, each))) for each in records
+    ]
     assert contents == [b"registered", b"only accepted"]
 
 
@@ -352,11 +354,11 @@ async def test_an_older_backup_does_not_remove_a_record_that_has_got_another_id_
     merger.adopt()
     first_block_after(chain, 2 * DAY_S)
     await settle(merger.north)
-    new = await merger.north.deposits.current_id(old)
+    new = await merger.north.uploads.current_id(old)
     merger.back_up()
     merger.adopt()
     merger.vote()
 
     await merger.take_in()
 
-    assert b"".join(merger.east.held.content(new, RECORDS.get(chain.kept.state, new))) == b"correction"
+    assert b"".join(merger.east.held_records.content(new, RECORDS.get(chain.kept.state, new))) == b"correction"

@@ -89,7 +89,7 @@ async def read(south, reader, purpose="TREAT"):
     permit = chain.do("access.request", RequestAccess(allergy_at(south), purpose), [reader], member)
     assert permit.code == "ok"
     try:
-        await south.node.gatekeeper.key(member, RecordKeyRequest(derived_id(permit.id), chain.kept.head.height))
+        await south.node.key_release.key(member, RecordKeyRequest(derived_id(permit.id), chain.kept.head.height))
     except ReleaseRefusedError as error:
         return error.code
     return "ok"
@@ -209,7 +209,7 @@ async def test_a_copy_opens_nothing_once_its_original_is_revoked_but_a_treatment
     north.region.chain.do("consent.revoke", Revoke(original), [ada], "north")
 
     assert (await read(south, OLA), await read(south, ELI)) == ("consent.denied", "ok")
-    assert not south.node.source.matches.may_read(OLA.key, south.chart("901"))
+    assert not south.node.ehr.matches.may_read(OLA.key, south.chart("901"))
     assert not is_revoked(south, copy)
 
 
@@ -220,17 +220,17 @@ async def test_a_frozen_account_neither_reads_nor_shares_nor_erases_its_activate
     entry = RECORDS.get(south.region.chain.ledger.state, record)
 
     for is_frozen, code in ((True, "file.frozen"), (False, "ok")):
-        await north.node.closures.freeze(ada.key, IN_DOUBT, is_frozen=is_frozen)
-        await north.node.closures.step()
+        await north.node.chart_holds.freeze(ada.key, IN_DOUBT, is_frozen=is_frozen)
+        await north.node.chart_holds.step()
 
         assert (await read(south, ada, "PATRQT"), await read(south, OLA), await read(south, ELI)) == (code, code, "ok")
-        assert north.node.clearance.is_frozen(record, entry) == is_frozen
+        assert north.node.release_policies.is_frozen(record, entry) == is_frozen
 
 
 @in_region
 async def test_her_exclusions_bind_the_chart_after_its_hospital_has_lost_the_match(north, south):
     ada, _, _ = await with_copied_consent(north, south)
-    south.node.source.index.relations.change(south.chart("901"), lambda _: StoredChartRelations())
+    south.node.ehr.index.relations.change(south.chart("901"), lambda _: StoredChartRelations())
 
     exclusion = Exclude(Provision(effect="deny", practitioners=(OLA.key,)), False)
     north.region.chain.do("consent.exclude", exclusion, [ada], "north")
@@ -252,7 +252,7 @@ async def test_an_emergency_reads_the_chart_of_an_undone_match_until_a_person_fr
     await gateway.ask("ito", "POST", f"/{patient}/$break-the-glass", 201, json=parameters)
     assert "Latex" in (await gateway.send("ito", "GET", allergies)).text
 
-    await south.node.closures.freeze(south.chart("901"), IN_DOUBT)
+    await south.node.chart_holds.freeze(south.chart("901"), IN_DOUBT)
     assert "Latex" not in (await gateway.send("ito", "GET", allergies)).text
 
 
@@ -263,7 +263,7 @@ async def test_only_a_hospital_with_one_of_her_charts_learns_their_number(north,
     await north.merge("102", "101")
 
     east = Site(north.region, "east", "2.999.3")
-    assert [await each.node.source.matches.count_at_sponsor(ada.key) for each in (south, east)] == [2, 1]
+    assert [await each.node.ehr.matches.count_at_sponsor(ada.key) for each in (south, east)] == [2, 1]
 
 
 @in_region

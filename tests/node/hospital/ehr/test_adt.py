@@ -46,7 +46,7 @@ async def send(town, text, encoding="utf-8"):
 
 
 def owner(town, number):
-    return town.north.patient_numbers.owner(f"{SYSTEM}|{number}")
+    return town.north.mrn_index.owner(f"{SYSTEM}|{number}")
 
 
 def treatment(town, did=PIA.key):
@@ -232,7 +232,7 @@ async def test_messages_are_read_as_systems_write_them(town, text, encoding):
 )
 async def test_a_message_that_is_refused_is_named_to_its_sender_and_to_the_operator(town, text, words):
     town.vote_for_treatments()
-    await town.north.patient_numbers.learn(PIA.key, [f"{SYSTEM}|4711"], traits_of([patient("p1", "4711")]))
+    await town.north.mrn_index.learn(PIA.key, [f"{SYSTEM}|4711"], traits_of([patient("p1", "4711")]))
     height = town.chain.kept.head.height
 
     code, said = await send(town, text)
@@ -292,7 +292,7 @@ async def test_a_merge_of_two_files_waits_for_a_person(town):
     ((_, problem),) = await town.source.problems()
     assert (owner(town, "4711"), f"move-number '{SYSTEM}|4711' --to did:" in problem.detail) == (PIA.key, True)
 
-    await town.north.patient_numbers.link(other.key, [f"{SYSTEM}|4711"], ChangeAttribution(0, "operator", "merged"))
+    await town.north.mrn_index.link(other.key, [f"{SYSTEM}|4711"], ChangeAttribution(0, "operator", "merged"))
     assert await town.problems() == []
 
 

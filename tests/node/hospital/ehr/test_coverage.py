@@ -59,7 +59,7 @@ async def as_of(town, kind):
 
 
 async def lacks(node, question=SyncCoverageQuery(), did=PIA.key):  # noqa: B008
-    return [(each.cause, each.types) for each in (await node.gaps.find(did, question)).gaps]
+    return [(each.cause, each.types) for each in (await node.chart_gaps.find(did, question)).gaps]
 
 
 # --- Fresh when it matters --------------------------------------------------------------------------------------------
@@ -111,7 +111,7 @@ async def test_if_the_ehr_is_slow_the_reader_gets_the_copy_and_its_age_and_the_n
 
     async with working(town):
         found, codes = await town.search(ALLERGY)
-        (gap,) = (await town.south.gaps.find(PIA.key, SyncCoverageQuery(fresh=(ALLERGY,)))).gaps
+        (gap,) = (await town.south.chart_gaps.find(PIA.key, SyncCoverageQuery(fresh=(ALLERGY,)))).gaps
         assert ([each["code"]["text"] for each in found], codes) == (["Penicillin"], ["source.outdated"])
         assert (gap.as_of, copied in gap.words()) == (copied, True)
 
@@ -178,7 +178,7 @@ async def test_a_hospital_that_copies_no_optional_types_has_a_gap_only_in_their_
     if obstacle == "refusal":
         town.ehr.intercept = lambda path: outcome(403, "no") if path.startswith(SUPPLEMENTARY_TYPES) else None
     elif obstacle == "scope":
-        town.source.ehr._granted = " ".join(f"system/{each}.read" for each in CHART_TYPES)
+        town.source.client._granted = " ".join(f"system/{each}.read" for each in CHART_TYPES)
     else:
         town.start(searches=CHART_TYPES)
     await copy(town, PENICILLIN)
@@ -189,7 +189,7 @@ async def test_a_hospital_that_copies_no_optional_types_has_a_gap_only_in_their_
     assert "alerts in the EHR of north are not included" in summary["entry"][0]["resource"]["section"][0]["text"]["div"]
     assert "advance directives in the EHR of north are not included" in str(summary)
     assert "orders that limit treatment in the EHR of north are not included" in str(summary)
-    (ehr_copy,) = (await town.south.gaps.find(PIA.key)).ehr_copies
+    (ehr_copy,) = (await town.south.chart_gaps.find(PIA.key)).ehr_copies
     assert "Flag" not in ehr_copy.as_of
     assert (await lacks(town.south), await town.problems()) == ([], [])
     assert [await town.search(each) for each in ("Flag", "ServiceRequest")] == [([], ["source.not_copied"])] * 2
@@ -291,10 +291,10 @@ async def test_a_file_whose_number_is_lost_or_damaged_does_not_look_complete(tow
     def damaged(_):
         raise DataKeyDamagedError("one bit")
 
-    monkeypatch.setattr(town.north.patient_numbers, "mrns_of", lambda _: [])
+    monkeypatch.setattr(town.north.mrn_index, "mrns_of", lambda _: [])
     assert await lacks(town.north, OWN) == [("identity", [])]
 
-    monkeypatch.setattr(town.north.patient_numbers, "mrns_of", damaged)
+    monkeypatch.setattr(town.north.mrn_index, "mrns_of", damaged)
     assert await lacks(town.north, OWN) == [("unreachable", [])]
 
 
@@ -306,14 +306,14 @@ async def test_a_patients_own_look_copies_her_file_and_other_members_learn_nothi
     assert await lacks(town.north) == []
 
     ((cause, kinds),) = await lacks(town.north, OWN)
-    assert (cause, "Condition" in kinds, await town.south.gaps.find(PIA.key)) == ("copying", True, ([], []))
+    assert (cause, "Condition" in kinds, await town.south.chart_gaps.find(PIA.key)) == ("copying", True, ([], []))
     await town.settle()
 
     assert (await lacks(town.north, OWN), [*(await town.source.progress.copies(PIA.key)).entries]) == (
         [],
         ["Condition/c1"],
     )
-    assert await town.south.gaps.find(PIA.key) == ([], [])
+    assert await town.south.chart_gaps.find(PIA.key) == ([], [])
 
 
 async def test_another_look_costs_the_ehr_nothing_and_an_export_compares_everything(town):
@@ -359,7 +359,7 @@ async def test_a_study_has_its_categories_copied_and_learns_whose_file_is_incomp
 
     assert [*(await town.source.progress.copies(PIA.key)).entries] == ["Observation/o1"]
     assert {did: [each.cause for each in gaps] for did, gaps in found.items()} == {MAX.key: ["identity"]}
-    assert await town.south.gaps.find(PIA.key) == ([], [])
+    assert await town.south.chart_gaps.find(PIA.key) == ([], [])
 
 
 async def test_a_study_that_cannot_wait_is_told_what_is_still_being_copied(town):

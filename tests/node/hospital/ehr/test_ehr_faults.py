@@ -39,7 +39,7 @@ async def copied(town, who=PIA):
 
 
 async def gap_types(town, who=PIA, *read):
-    gaps = (await town.north.gaps.find(who.key, SyncCoverageQuery(fresh=read))).gaps
+    gaps = (await town.north.chart_gaps.find(who.key, SyncCoverageQuery(fresh=read))).gaps
     return {kind for each in gaps if each.cause != "only_directives" for kind in each.types or ["all"]}
 
 
@@ -106,7 +106,7 @@ async def test_each_request_of_a_sync_can_fail(town, fault):
             if failed.startswith(("Patient", *more)) or name.partition("/")[0] == search != "Encounter"
         }
         assert needs.keys() - await copied(town, person) == dependent, failed
-        assert (town.source.ehr.outage, await gap_types(town)) == ("", set()), failed
+        assert (town.source.client.outage, await gap_types(town)) == ("", set()), failed
         kinds = {name.partition("/")[0] for name in dependent} | {search} - {None}
         assert await gap_types(town, person) == ({*town.source.pulls.kinds} if search == "Patient" else kinds), failed
         assert "source.failed" in {code for _, code in await town.problems()}, failed
@@ -196,7 +196,7 @@ async def test_an_emergency_search_protects_only_the_restricted_one_of_its_match
     people = [patient(each, f"47{each}") for each in ids]
     town.ehr.intercept = lambda path: bundle(people[1]) if "_id=p2" in path else bundle(*people, RESTRICTED)
 
-    found = search_ehr_by_birth_date(town.source.ehr, "1951-02-09", "Pia Sommer").patients
+    found = search_ehr_by_birth_date(town.source.client, "1951-02-09", "Pia Sommer").patients
 
     assert {each["id"]: protection_flags_from_ehr([each])["label"] for each in found} == {e: e == "p1" for e in ids}
 

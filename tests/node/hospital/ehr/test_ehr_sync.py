@@ -38,7 +38,7 @@ def labelled(code):
 
 
 async def exclude(town, label):
-    tag = (await town.north.labels.for_rule(PIA.key, label)).tag
+    tag = (await town.north.label_tags.for_rule(PIA.key, label)).tag
     assert (
         town.chain.do("consent.exclude", Exclude(provision("deny", tags=(tag,)), emergency=False), [PIA]).code == "ok"
     )
@@ -50,7 +50,7 @@ async def exclude(town, label):
 async def test_nothing_is_copied_before_a_consent_and_searches_are_incomplete_until_the_file_is_here(town):
     town.ehr.put(PENICILLIN, *(entry("Observation", f"o{each}", f"Test {each}") for each in range(7)))
     await town.settle()
-    assert (searched(town), (await town.south.gaps.find(PIA.key)).gaps) == ([], [])
+    assert (searched(town), (await town.south.chart_gaps.find(PIA.key)).gaps) == ([], [])
 
     town.grant()
     assert await town.search(ALLERGY) == ([], ["source.copying"])
@@ -106,7 +106,7 @@ async def test_a_search_starts_the_copy_if_the_number_was_linked_after_the_conse
     town.chain.register(MAX)
     town.grant(MAX)
     await town.settle()
-    await town.north.patient_numbers.link(MAX.key, [f"{DESK_SYSTEM}|4712"])
+    await town.north.mrn_index.link(MAX.key, [f"{DESK_SYSTEM}|4712"])
 
     assert await town.search(ALLERGY, MAX.key) == ([], ["source.copying"])
     await town.settle()
@@ -144,7 +144,7 @@ async def test_an_emergency_gets_allergies_while_other_files_hang(town):
 
 async def test_another_hospital_s_patient_is_copied_only_as_far_as_they_permit_and_is_not_asked_again(town):
     town.chain.register(MAX, "south")
-    await town.north.patient_numbers.link(MAX.key, [f"{SYSTEM}|4712"])
+    await town.north.mrn_index.link(MAX.key, [f"{SYSTEM}|4712"])
     town.ehr.put(patient("p2", "4712"), entry(ALLERGY, "a2", "Latex", "p2"), entry("Condition", "c2", "Asthma", "p2"))
 
     def grant(root):
@@ -153,7 +153,7 @@ async def test_another_hospital_s_patient_is_copied_only_as_far_as_they_permit_a
     grant(FOR_SOUTH)
     await town.settle()
     # A gap would tell that north knows this patient.
-    assert (searched(town), (await town.south.gaps.find(MAX.key)).gaps) == ([], [])
+    assert (searched(town), (await town.south.chart_gaps.find(MAX.key)).gaps) == ([], [])
 
     adding = {"members": ("north",), "actions": ("correct",), "purposes": ("TREAT",)}
     grant(Provision(effect="permit", categories=("allergy",), **adding))
@@ -302,7 +302,7 @@ async def test_a_resource_that_the_ehr_has_moved_to_another_patient_is_a_questio
 )
 async def test_nothing_is_copied_unless_it_is_certain_who_the_patient_is(town, people, code):
     await town.link(MAX, "4712")
-    await town.north.patient_numbers.learn(PIA.key, [f"{SYSTEM}|4711"], traits_of([patient("p1", "4711")]))
+    await town.north.mrn_index.learn(PIA.key, [f"{SYSTEM}|4711"], traits_of([patient("p1", "4711")]))
     await copy(town, PENICILLIN, *people)
 
     assert (await town.search(ALLERGY), await town.problems()) == (([], ["source.identity"]), [("Patient", code)])
@@ -337,7 +337,7 @@ async def test_an_outage_shows_in_searches_and_in_the_status_and_ends_by_itself(
     assert (await town.texts(ALLERGY), town.source.warning(), town.source.metrics().waiting) == (["Penicillin"], "", 0)
 
     town.ehr.intercept = lambda _: outcome(502, "bad gateway")
-    town.source.ehr.answered_ms = 0
+    town.source.client.answered_ms = 0
     await town.source.refreshes.pending_jobs()
     assert "status 502" in town.source.warning()
 
@@ -374,7 +374,7 @@ async def test_a_hospital_with_a_source_that_does_not_answer_makes_a_search_inco
     town.grant()
     await town.search(ALLERGY)
     del town.south.peers.nodes["north"]
-    restarted = type(town.south.gaps)(town.south.context, town.south.data_keys)
+    restarted = type(town.south.chart_gaps)(town.south.context, town.south.data_keys)
 
     assert await town.search(ALLERGY) == ([], ["source.unreachable"])
     assert [(each.member, each.cause) for each in (await restarted.find(PIA.key)).gaps] == [("north", "unreachable")]
@@ -383,7 +383,7 @@ async def test_a_hospital_with_a_source_that_does_not_answer_makes_a_search_inco
 async def test_the_patient_s_hospital_is_a_gap_if_it_is_down_before_the_first_request(town):
     town.grant()
     del town.south.peers.nodes["north"]
-    await town.south.gaps.find(MAX.key)
+    await town.south.chart_gaps.find(MAX.key)
 
     assert [await town.search(ALLERGY) for _ in range(2)] == [([], ["source.unreachable"])] * 2
 

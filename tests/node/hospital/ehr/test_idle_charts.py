@@ -55,7 +55,7 @@ async def test_a_study_s_export_refreshes_an_idle_chart(town, path):
     await pass_time(town, 3 * HOUR_S)
     async with working(town):
         assert await town.source.coverage.sync_for_study([PIA.key], ["condition"], PATIENCE_S) == {}
-    assert town.north.closures.is_misfiled(await town.record_of(ASTHMA))
+    assert town.north.chart_holds.is_misfiled(await town.record_of(ASTHMA))
 
 
 @pytest.mark.parametrize("action", ["share", "read"])
@@ -66,4 +66,4 @@ async def test_only_a_chart_that_another_member_may_copy_is_refreshed_without_a_
 
     await pass_time(town, HOUR_S + 1)
 
-    assert town.north.closures.is_misfiled(await town.record_of(ASTHMA)) == (action == "share")
+    assert town.north.chart_holds.is_misfiled(await town.record_of(ASTHMA)) == (action == "share")

@@ -35,7 +35,7 @@ async def town(tmp_path):
 
 
 async def receive(town, message):
-    ack = await town.north.source.admissions.handle_message(message)
+    ack = await town.north.ehr.admissions.handle_message(message)
     return str(hl7.parse(ack.decode()).segment("MSA")[1])
 
 
@@ -50,11 +50,11 @@ async def send(town, *messages):
 
 
 def stored(town):
-    return town.north.source.inbox.store.entries()
+    return town.north.ehr.inbox.store.entries()
 
 
 async def check_parked(town):
-    for each in town.north.source.workers:
+    for each in town.north.ehr.workers:
         each.rescan()
     await work(town)
 
@@ -62,14 +62,14 @@ async def check_parked(town):
 async def test_a_message_that_has_left_the_inbox_is_a_gap_for_a_reader_who_lacks_its_block(town, monkeypatch):
     readers_height = town.chain.kept.head.height
     await send(town, oru(POTASSIUM))
-    assert (await town.town.south.gaps.find(PIA.key)).gaps == []
+    assert (await town.town.south.chart_gaps.find(PIA.key)).gaps == []
 
     async def stay_behind(context, height):
         return context.member == "north" or height <= readers_height
 
     monkeypatch.setattr(MemberContext, "catch_up", stay_behind)
 
-    (gap,) = (await town.town.south.gaps.find(PIA.key)).gaps
+    (gap,) = (await town.town.south.chart_gaps.find(PIA.key)).gaps
     assert (gap.member, gap.cause) == ("north", "copying")
 
 
@@ -106,10 +106,10 @@ async def test_what_came_during_a_hold_arrives_after_the_desks_decision(town, mo
     held = (oru(POTASSIUM, person=other), hl7_message("ADT^A08", "AL1|1|DA|^Heparin", person=other))
     assert {await receive(town, each) for each in held} == {code}
     await work(town)
-    assert all(patient for patient, _ in await town.north.source.problems())
+    assert all(patient for patient, _ in await town.north.ehr.problems())
 
-    (task,) = (await town.north.source.worklist.show_tasks()).tasks
-    await town.north.source.worklist.decide_task(task.task, "same", "Eva")
+    (task,) = (await town.north.ehr.worklist.show_tasks()).tasks
+    await town.north.ehr.worklist.decide_task(task.task, "same", "Eva")
     await work(town)
 
     assert (await town.search("Observation"), await town.search("AllergyIntolerance")) == (["K 6.8"], ["Heparin"])
@@ -121,7 +121,7 @@ async def test_later_messages_pass_a_parked_one_which_the_operator_can_discard(t
     await send(town, hl7_message("ADT^A08"), oru(("Na", 120, "F"), person="4711||Holm^Ida||19800101"), oru(POTASSIUM))
     assert await town.search("Observation") == ["K 6.8", "gap"]
 
-    assert await town.north.source.inbox.discard(stored(town)[0].id, leaves_gap=leaves_gap)
+    assert await town.north.ehr.inbox.discard(stored(town)[0].id, leaves_gap=leaves_gap)
 
     assert (await town.search("Observation"), stored(town)) == (["K 6.8", *["gap"] * leaves_gap], [])
 
@@ -130,7 +130,7 @@ async def test_later_messages_pass_a_parked_one_which_the_operator_can_discard(t
 @pytest.mark.parametrize(("decision", "found", "problems"), [("same", ["K 6.8"], 0), ("different", [], 1)])
 async def test_the_desk_decides_about_a_result_with_another_name(town, decision, found, problems):
     await send(town, hl7_message("ADT^A08"), oru(POTASSIUM, person="4711||Sommer^Olympia||19510209"))
-    source = town.north.source
+    source = town.north.ehr
     (task,) = (await source.worklist.show_tasks()).tasks
     assert (task.kind, task.first.name, task.second.name) == ("message", "Pia Sommer", "Olympia Sommer")
 
@@ -145,9 +145,9 @@ async def test_the_desk_decides_about_a_result_with_another_name(town, decision,
 async def test_the_stay_of_another_person_leaves_neither_a_gap_nor_a_second_task(town):
     await send(town, hl7_message("ADT^A08"))
     await send(town, hl7_message("ADT^A01", f"PV1|1|I{'|' * 17}V1", person="4711||Holm^Ida||19800101"))
-    (task,) = (await town.north.source.worklist.show_tasks()).tasks
+    (task,) = (await town.north.ehr.worklist.show_tasks()).tasks
 
-    await town.north.source.worklist.decide_task(task.task, "different", "Eva")
+    await town.north.ehr.worklist.decide_task(task.task, "different", "Eva")
     await work(town)
 
     assert (await town.resources("Encounter"), stored(town)) == (([], []), [])
@@ -182,7 +182,7 @@ async def test_an_erasure_or_an_objection_removes_a_patients_messages(town):
     await send(town, oru(POTASSIUM, person=IDA), oru(POTASSIUM, person="9124||Berg^Una||19700202"))
     await check_parked(town)
 
-    await town.north.forgetting.forget("names", b"", [f"{SYSTEM}|9123"])
+    await town.north.patient_erasure.forget("names", b"", [f"{SYSTEM}|9123"])
     assert [each.mrns for each in stored(town)] == [(f"{SYSTEM}|9124",)]
     town.north.registrar.objections.add(RegistrationOptOut(f"{SYSTEM}|9124", ChangeAttribution(0, "desk", "")))
     await check_parked(town)
@@ -202,9 +202,9 @@ async def test_a_message_whose_entry_is_damaged_keeps_its_place_and_arrives(town
 
     await town.start(**FEED)
 
-    assert [*(await town.north.source.inbox.load()).entries] == [each.id for each in before]
+    assert [*(await town.north.ehr.inbox.load()).entries] == [each.id for each in before]
     await work(town)
-    assert (await town.search("Observation"), town.north.source.inbox.outcomes["stored"]) == (["K 4.2"], 3)
+    assert (await town.search("Observation"), town.north.ehr.inbox.outcomes["stored"]) == (["K 4.2"], 3)
 
 
 async def test_a_damaged_message_is_a_gap_until_it_is_sent_again(town):
@@ -237,7 +237,7 @@ async def test_no_message_gets_aa_from_a_full_disk_or_inbox(town, monkeypatch, f
         raise VaultFullError("no space left")
 
     await receive(town, oru(("Na", 140, "F")))
-    receivers = [town.north.source.admissions]
+    receivers = [town.north.ehr.admissions]
     await town.start(**FEED | {"mllp_ack": "committed"})
     if full == "disk":
         monkeypatch.setattr("node.hospital.vault.store._commit", fail)
@@ -265,7 +265,7 @@ async def test_a_result_of_the_wrong_patient_is_withheld_as_soon_as_that_is_rece
 async def test_a_protection_closes_a_chart_as_soon_as_it_is_received(town):
     await town.start(registers=True, **FEED)
     await send(town, oru(POTASSIUM, person=IDA))
-    chart = await town.north.source.index.chart_of(f"{SYSTEM}|9123")
+    chart = await town.north.ehr.index.chart_of(f"{SYSTEM}|9123")
     await town.town.open_emergency(chart)
     (result,), _ = await town.resources("Observation", chart)
 
@@ -281,7 +281,7 @@ async def test_an_adt_message_is_stored_only_if_it_says_something_new(town):
     for minute, allergies in enumerate(said):
         visit = (f"EVN||20260301080{minute}", f"PV1|1|I|Bed {minute}{'|' * 16}V1{'|' * 25}202603010700")
         await send(town, hl7_message("ADT^A08", *visit, *(f"AL1|1|DA|^{each}" for each in allergies)))
-        counts.append(town.north.source.inbox.outcomes["stored"])
+        counts.append(town.north.ehr.inbox.outcomes["stored"])
 
     assert counts == [1, 1, 1, 1, 2, 3, 3]
 
@@ -312,7 +312,7 @@ async def test_an_a47_corrects_the_national_identifier_that_it_names(tmp_path, f
 
         assert await north.send("A47", north.pid("301"), f"MRG|{former}^^^&2.999.9&ISO^NI") == "AA"
 
-        source = north.node.source
+        source = north.node.ehr
         assert source.index.store.load(f"{north.system}|301").person.national_id == national_id
         assert (await source.worklist.show_tasks()).total == tasks
 
@@ -381,7 +381,7 @@ async def test_each_message_is_in_exactly_one_count_also_after_a_restart(north):
     foreign = b"MSH|^~\\&|LAB|N|CT|N|20260301||ORU^R01|7|P|2.5\rPID|1||9^^^ELSEWHERE"
     update = hl7_message("ADT^A31")
     for each in (update, update, oru(POTASSIUM), oru(POTASSIUM), hl7_message("SIU^S12"), foreign, foreign, b"noise"):
-        await north.node.source.admissions.handle_message(each)
+        await north.node.ehr.admissions.handle_message(each)
 
     status = await north.desk("/v1/source")
     assert status["messages"] == {"stored": 1, "repeated": 1, "ignored": 1}
@@ -389,8 +389,8 @@ async def test_each_message_is_in_exactly_one_count_also_after_a_restart(north):
     assert (status["feed"]["received"], status["inbox_waiting"], status["inbox_parked"]) == (8, 0, 1)
 
     north.start(**settings)
-    (parked,) = (await north.node.source.inbox.load()).entries
-    await north.node.source.inbox.discard(parked, leaves_gap=False)
+    (parked,) = (await north.node.ehr.inbox.load()).entries
+    await north.node.ehr.inbox.discard(parked, leaves_gap=False)
 
     feed = (await north.desk("/v1/source"))["feed"]
     assert (feed["received"], feed["inbox_at_start"], feed["outcomes"]) == (0, 1, {"removed": 1})
@@ -401,7 +401,7 @@ async def test_the_status_counts_the_messages_whose_ccda_stays_text(north):
     north.start(source=EhrSettings(**FEED | {"mllp_ack": "committed"}), patient_number_system=SYSTEM)
     for file in (ccd(), ccd(), b"<html>Dear colleague</html>"):
         letter = hl7_message("MDM^T02", "TXA|1|DS", f"OBX|1|ED|||^text^xml^Base64^{encoded(file)}")
-        await north.node.source.admissions.handle_message(letter)
+        await north.node.ehr.admissions.handle_message(letter)
 
     feed = (await north.desk("/v1/source"))["feed"]
     assert (feed["outcomes"]["stored"], feed["ccda_not_converted"]) == (2, 1)

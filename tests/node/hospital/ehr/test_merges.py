@@ -40,11 +40,11 @@ async def town(tmp_path):
 
 
 async def know_her_name(town):
-    await town.north.patient_numbers.learn(PIA.key, [f"{SYSTEM}|4711"], traits_of([OWN]))
+    await town.north.mrn_index.learn(PIA.key, [f"{SYSTEM}|4711"], traits_of([OWN]))
 
 
 def numbers(town):
-    return [each.partition("|")[2] for each in town.north.patient_numbers.mrns_of(PIA.key)]
+    return [each.partition("|")[2] for each in town.north.mrn_index.mrns_of(PIA.key)]
 
 
 @pytest.mark.parametrize("knows_name", [True, False])
@@ -83,7 +83,7 @@ async def test_a_merge_that_the_ehr_undoes_is_undone_here_and_a_person_checks_th
     assert (await compared(town), await compared(town), numbers(town)) == (ONLY_HERS, ONLY_HERS, ["4711"])
     ((_, problem),) = await town.source.problems()
     assert (problem.code, len(problem.candidates)) == ("source.unmerged", 1)
-    assert town.north.closures.is_misfiled(IdKind.RECORD.parse(problem.candidates[0]))
+    assert town.north.chart_holds.is_misfiled(IdKind.RECORD.parse(problem.candidates[0]))
     assert problem.detail.endswith("caretrace source pull 4711 --other-person 4800")
 
     await town.source.merges.separate(PIA.key, [f"{SYSTEM}|4800"], is_checked=True)
@@ -182,7 +182,7 @@ def objectors(town):
 
 
 async def note_objection(town, number, *, is_withdrawn=False):
-    await town.north.forgetting.record_objection([f"{SYSTEM}|{number}"], "desk", is_withdrawn=is_withdrawn)
+    await town.north.patient_erasure.record_objection([f"{SYSTEM}|{number}"], "desk", is_withdrawn=is_withdrawn)
 
 
 @pytest.mark.parametrize("objects_too", ["", "before", "after"])
@@ -222,6 +222,6 @@ async def test_a_merge_passes_on_an_objection_that_is_older_than_a_withdrawal_of
         await note_objection(town, number, is_withdrawn=is_withdrawn)
 
     await send(town, "A40", pid(BRUNO), "MRG|5007")
-    await town.north.forgetting.step()
+    await town.north.patient_erasure.step()
 
     assert objectors(town) == ["4800", "5007"]

@@ -25,7 +25,7 @@ async def town(tmp_path):
 
 
 async def send(town, message):
-    answer = hl7.parse((await town.north.source.admissions.handle_message(message)).decode())
+    answer = hl7.parse((await town.north.ehr.admissions.handle_message(message)).decode())
     await town.settle()
     return str(answer.segment("MSA")[1])
 
@@ -47,14 +47,14 @@ async def test_each_type_reaches_a_physician_elsewhere_and_a_resend_adds_nothing
     assert found == [["Penicillin"], ["Ramipril"], ["K 6.9"]]
     assert "MMR" in str(await town.resources("Immunization"))
     assert "Letter" in str(await town.resources("DocumentReference"))
-    assert town.north.source.inbox.outcomes == {"stored": 5, "repeated": 1, "event_only": 1}
+    assert town.north.ehr.inbox.outcomes == {"stored": 5, "repeated": 1, "event_only": 1}
 
 
 async def test_appointments_and_mere_orders_are_counted_as_ignored(town):
     await send(town, hl7_message("SIU^S12", "SCH|1"))
     await send(town, hl7_message("ORM^O01", "ORC|NW|7", "OBR|1|7||^Blood count"))
 
-    assert town.north.source.inbox.outcomes == {"ignored": 2}
+    assert town.north.ehr.inbox.outcomes == {"ignored": 2}
 
 
 async def test_a_discarded_result_is_a_gap_and_a_problem_until_it_is_stored(town):
@@ -77,17 +77,17 @@ async def test_a_result_or_a_stay_during_an_opt_out_is_a_gap_after_it_until_it_i
     admission = hl7_message("ADT^A01", f"PV1|1|I{'|' * 17}V2{'|' * 25}20260301080000", person=ida)
     message = admission if kind == "Encounter" else oru(POTASSIUM, person=ida)
     await send(town, hl7_message("ADT^A01", "PV1|1|I", person=ida))
-    chart = await town.north.source.index.chart_of(mrn)
+    chart = await town.north.ehr.index.chart_of(mrn)
 
     async def has_gap():
-        gaps = (await town.north.gaps.find(chart, SyncCoverageQuery(is_own=True))).gaps
+        gaps = (await town.north.chart_gaps.find(chart, SyncCoverageQuery(is_own=True))).gaps
         return any(each.cause == "refused" and kind in each.types for each in gaps)
 
-    await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=False)
+    await town.north.patient_erasure.record_objection([mrn], "desk", is_withdrawn=False)
     assert await send(town, message) == "AA"
-    assert not (await town.north.gaps.find(chart)).gaps
+    assert not (await town.north.chart_gaps.find(chart)).gaps
 
-    await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=True)
+    await town.north.patient_erasure.record_objection([mrn], "desk", is_withdrawn=True)
     assert await has_gap()
 
     await send(town, message)
@@ -105,22 +105,22 @@ async def test_a_result_that_was_withheld_before_the_chart_began_is_a_gap_in_it(
         (False, hl7_message("ADT^A01", "PV1|1|I", person=ida)),
     ):
         if obstacle == "opt-out":
-            await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=not is_closed)
+            await town.north.patient_erasure.record_objection([mrn], "desk", is_withdrawn=not is_closed)
         else:
             town.north.protections.set_flags([mrn], {"PD1-12": is_closed})
-        assert await town.north.source.index.chart_of(mrn) is None
+        assert await town.north.ehr.index.chart_of(mrn) is None
         assert await send(town, message) == "AA"
 
-    gaps, _ = await town.north.gaps.find(await town.north.source.index.chart_of(mrn), SyncCoverageQuery(is_own=True))
+    gaps, _ = await town.north.chart_gaps.find(await town.north.ehr.index.chart_of(mrn), SyncCoverageQuery(is_own=True))
     assert [each.cause for each in gaps if "Observation" in each.types] == ["refused"]
 
 
 async def test_forgetting_a_patient_without_a_chart_erases_the_digests_of_her_withheld_messages(town, tmp_path):
     await town.start(registers=True, **STORING)
     mrn = f"{SYSTEM}|9123"
-    await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=False)
+    await town.north.patient_erasure.record_objection([mrn], "desk", is_withdrawn=False)
     await send(town, oru(POTASSIUM, person="9123||Holm^Ida||19800101"))
-    discarded = town.north.source.inbox.discarded
+    discarded = town.north.ehr.inbox.discarded
     assert discarded.types_of([mrn])
 
     async with operating(services_of(town.north, town.town.chain), tmp_path / "op.sock") as operator:
@@ -138,14 +138,14 @@ async def test_the_ward_reads_again_after_an_opt_out_and_is_told_of_the_missing_
     result = oru(POTASSIUM, person=ida)
     await send(town, hl7_message("ADT^A01", "PV1|1|I", person=ida))
     await town.town.settle()
-    chart = await town.north.source.index.chart_of(mrn)
-    assert town.north.source.index.treatments.current(chart)
-    await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=False)
+    chart = await town.north.ehr.index.chart_of(mrn)
+    assert town.north.ehr.index.treatments.current(chart)
+    await town.north.patient_erasure.record_objection([mrn], "desk", is_withdrawn=False)
     await send(town, result)
     await town.town.settle()
-    assert town.north.source.index.treatments.current(chart) is None
+    assert town.north.ehr.index.treatments.current(chart) is None
 
-    await town.north.forgetting.record_objection([mrn], "desk", is_withdrawn=True)
+    await town.north.patient_erasure.record_objection([mrn], "desk", is_withdrawn=True)
     await town.town.settle()
 
     async with town.reading_at_north():
@@ -195,14 +195,14 @@ async def test_the_sender_must_repeat_a_message_that_the_ledger_cannot_take_now(
     async def refuse(*_, **__):
         raise UploadError("mempool.full", "too many transactions wait")
 
-    monkeypatch.setattr(town.north.deposits, "upload", refuse)
+    monkeypatch.setattr(town.north.uploads, "upload", refuse)
 
     assert await send(town, oru(POTASSIUM)) == "AR"
 
 
 @pytest.mark.slow
 async def test_an_erased_message_does_not_come_back_with_another_id(town):
-    await town.north.source.admissions.handle_message(oru(POTASSIUM))
+    await town.north.ehr.admissions.handle_message(oru(POTASSIUM))
     original = PEOPLE.get(town.chain.kept.state, PIA.key).newest_record
     await town.settle()
     await town.erase(original)
@@ -222,7 +222,7 @@ def test_the_setting_refuses_a_second_channel_for_a_type(kind, why):
 async def test_an_outpatients_result_registers_her_without_a_treatment_if_it_says_who_she_is(town):
     await town.start(registers=True, **STORING)
     town.town.vote_for_treatments()
-    index = town.north.source.index
+    index = town.north.ehr.index
     ida = "9123||Holm^Ida||19800101"
     assert await send(town, oru(POTASSIUM, person="9123||Holm^Ida")) == "AE"
 
@@ -244,5 +244,5 @@ async def test_a_result_neither_registers_a_protected_patient_nor_renames_a_know
 
     answers = [await send(town, oru(POTASSIUM, person=each)) for each in (ida, "9124||Lund^Kaja||19610303")]
 
-    assert (answers, town.north.source.inbox.outcomes) == (["AA", "AE"], {"withheld": 1, "event_only": 2})
-    assert await town.north.source.index.chart_of(f"{SYSTEM}|9123") is None
+    assert (answers, town.north.ehr.inbox.outcomes) == (["AA", "AE"], {"withheld": 1, "event_only": 2})
+    assert await town.north.ehr.index.chart_of(f"{SYSTEM}|9123") is None

@@ -37,12 +37,12 @@ def pid_with_middle_name(site, mrn):
 
 async def by_adt(site, mrn):
     await site.send("A08", pid_with_middle_name(site, mrn))
-    return not site.node.source.index.store.is_held(site.chart(mrn))
+    return not site.node.ehr.index.store.is_held(site.chart(mrn))
 
 
 async def by_result(site, mrn):
     result = oru(("K", 6.9, "F"), person=pid_with_middle_name(site, mrn).removeprefix("PID|1||"))
-    return b"MSA|AA" in await site.node.source.admissions.handle_message(result)
+    return b"MSA|AA" in await site.node.ehr.admissions.handle_message(result)
 
 
 async def by_gateway(site, mrn):
@@ -60,7 +60,7 @@ async def by_import(site, mrn):
 
 async def by_ehr(site, mrn):
     await site.region.settle()
-    return site.chart(mrn) not in dict(await site.node.source.problems())
+    return site.chart(mrn) not in dict(await site.node.ehr.problems())
 
 
 async def by_desk(site, mrn):

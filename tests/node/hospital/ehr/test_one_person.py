@@ -62,7 +62,7 @@ async def test_while_one_partner_is_offline_not_every_read_asks_the_others_again
     north.start(discovery_partners=("south", "east"))
     await north.admit("101", "Ada Berg")
     await north.region.settle()
-    store = north.node.source.index.relations
+    store = north.node.ehr.index.relations
     chart = north.chart("101")
     store.change(chart, lambda now: replace(now, discovered_at=frozenset({"south", "east"}), discovered_ms=0))
     requests = store.relations(chart).revision
@@ -196,7 +196,7 @@ async def test_a_move_takes_nothing_from_the_patient_who_once_had_the_duplicates
         await north.region.settle()
     await merge_into_account(north)
     mistyped = f"{north.system}|999"
-    await north.node.patient_numbers.link(north.chart("103"), [mistyped])
+    await north.node.mrn_index.link(north.chart("103"), [mistyped])
     moved = await north.desk(
         "/v1/patient-numbers/moves", numbers=[mistyped], patient=encode_did(north.chart("102")), reason="mistyped"
     )
@@ -344,7 +344,7 @@ async def test_a_former_hospital_without_shared_records_is_matched_named_and_tol
     assert [each["second"]["name"] for each in await south.tasks()] == ["Ada Berg"]
     await south.decide("match", "same")
     assert await south.see("901") == ["Latex", "source.identity", "source.not_copied"], "east lacks her MRN"
-    assert north.node.source.index.person_of(ada.key).same == (south.chart("901"),)
+    assert north.node.ehr.index.person_of(ada.key).same == (south.chart("901"),)
 
 
 @in_region

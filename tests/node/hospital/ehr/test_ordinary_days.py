@@ -27,7 +27,7 @@ async def test_an_emergency_visit_becomes_a_stay_that_a_ward_transfer_prolongs(n
     await north.report("A02", "101")
     north.region.chain.time_ms += 6 * DAY_MS
 
-    assert north.node.source.index.treatments.current(north.chart("101")).reason == "inpatient"
+    assert north.node.ehr.index.treatments.current(north.chart("101")).reason == "inpatient"
 
 
 @in_region
@@ -123,7 +123,7 @@ async def test_a_duplicate_stays_with_its_patient_when_her_wrong_merge_is_undone
 
     await north.unmerge(*unmerged)
 
-    assert north.node.source.index.relations.relations(north.chart("102")).matched == [north.chart("101")]
+    assert north.node.ehr.index.relations.relations(north.chart("102")).matched == [north.chart("101")]
     assert {"Iodine", "Latex", "Penicillin"} & {*await north.see("103")} == {"Iodine"}
 
 
@@ -134,6 +134,6 @@ async def test_the_desk_confirms_a_held_patient_with_her_later_corrections(north
         north.put_patient("101", "Ada Stein", born)
         await north.report("A08", "101")
 
-    (task,) = (await north.node.source.worklist.show_tasks()).tasks
+    (task,) = (await north.node.ehr.worklist.show_tasks()).tasks
 
     assert (task.kind, task.second.birth_date) == ("overlay", "1980-04-17")

@@ -61,5 +61,5 @@ async def test_the_matching_of_charts_is_not_searched_for_snooping(north, south)
     await transfer(north, south)
     assert (await north.desk("/v1/officer/cases", from_ms=1))["visits"] == 0
 
-    north.node.notices.log_discovery(north.chart("101"), "south", ELI.key)
+    north.node.chart_notices.log_discovery(north.chart("101"), "south", ELI.key)
     assert (await north.desk("/v1/officer/cases", from_ms=2))["visits"] == 1

@@ -73,14 +73,14 @@ async def test_what_an_earlier_release_has_stored_is_the_baseline(north, has_nam
     mrns = [f"{north.system}|183"]
     person = Demographics("Ida", "Alt", "1991-02-01")
     north.region.chain.register(ida)
-    await north.node.patient_numbers.link(ida.key, mrns)
-    await north.node.patient_numbers.learn(ida.key, mrns, traits_of([person.resource()]))
+    await north.node.mrn_index.link(ida.key, mrns)
+    await north.node.mrn_index.learn(ida.key, mrns, traits_of([person.resource()]))
     if has_name:
         north.node.patient_search.names.learn(ida.key, mrns, person)
 
     await north.admit("183", "Bruno Klee")
 
-    assert ([each["kind"] for each in await north.tasks()], north.node.source.index.treatments.current(ida.key)) == (
+    assert ([each["kind"] for each in await north.tasks()], north.node.ehr.index.treatments.current(ida.key)) == (
         ["overlay"],
         None,
     )
@@ -169,18 +169,18 @@ async def test_a_restore_opens_no_private_topic_of_a_patient_whose_mrn_it_has_lo
     await north.keep_private(kim := await north.register_with_key("203", "Kim Key"))
     store.change(dict.fromkeys(dict(store.rows())) | backup)
     north.start()
-    north.node.source.lost_mrns.backup_ms = backup_ms
+    north.node.ehr.lost_mrns.backup_ms = backup_ms
     assert [each["first"]["patient"] for each in await north.tasks()] == [encode_did(kim.key)]
     north.start()
 
     north.put_fact("203", "Infection", DIAGNOSIS, meta=HIV)
     await north.report("A01", "203")
     assert await north.see("203", DIAGNOSIS) == ["record.in_doubt"]
-    assert "(1): caretrace patient worklist" in north.node.source.lost_mrns.warning()
+    assert "(1): caretrace patient worklist" in north.node.ehr.lost_mrns.warning()
 
     await (north.scan_code("203", kim) if is_kim else north.decide("lost_mrn", "done"))
     assert await north.see("203", DIAGNOSIS) == ["record.in_doubt" if is_kim else "Infection"]
-    assert (await north.tasks(), north.node.source.lost_mrns.warning()) == ([], "")
+    assert (await north.tasks(), north.node.ehr.lost_mrns.warning()) == ([], "")
 
 
 @pytest.mark.parametrize(("death", "follow_up_days", "days_left"), [("Y", 0, 14), ("N", 3, 3)])
@@ -195,7 +195,7 @@ async def test_the_ward_reads_late_reports_after_a_death_and_during_the_follow_u
     north.put_fact("101", "Carcinoma", DIAGNOSIS)
 
     assert await north.see("101", DIAGNOSIS) == ["Carcinoma"]
-    treatment = north.node.source.index.treatments.current(north.chart("101"))
+    treatment = north.node.ehr.index.treatments.current(north.chart("101"))
     assert round((treatment.end_s - north.region.chain.time_s) / 86_400) == days_left
 
 
@@ -211,7 +211,7 @@ async def test_a_restore_asks_for_the_mrn_of_an_emptied_account_unless_it_was_me
     assert north.chart("132") == survivor.key
 
     north.start()
-    north.node.source.lost_mrns.backup_ms = north.region.chain.wall_ms()
+    north.node.ehr.lost_mrns.backup_ms = north.region.chain.wall_ms()
 
     assert [each["kind"] for each in await north.tasks()] == ([] if is_merged else ["lost_mrn"])
 
@@ -219,7 +219,7 @@ async def test_a_restore_asks_for_the_mrn_of_an_emptied_account_unless_it_was_me
 @in_region
 async def test_a_restore_reports_no_lost_mrn_at_a_hospital_that_makes_no_unclaimed_charts(north):
     north.start(register_without_key=False)
-    north.node.source.lost_mrns.backup_ms = 1
+    north.node.ehr.lost_mrns.backup_ms = 1
     north.region.chain.register(Actor("a patient who never had an MRN"))
 
     assert await north.tasks() == []
@@ -254,5 +254,5 @@ async def test_an_export_names_an_unidentified_patient_but_overlays_nobody(north
     for name in ("Uwe Kern", "Bruno Klee"):
         north.put_patient("132", name)
         patient = json.dumps(north.ehr.resources["Patient/p132"]).encode()
-        await north.node.source.exports.import_patient("Patient/p132", patient, {}, None, registers=True)
+        await north.node.ehr.exports.import_patient("Patient/p132", patient, {}, None, registers=True)
         assert north.node.patient_search.names.by_did(north.chart("132")).person.name == "Uwe Kern"

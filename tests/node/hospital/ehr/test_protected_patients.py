@@ -59,7 +59,7 @@ async def found(town):
 async def send(town, event, *segments):
     header = f"MSH|^~\\&|EHR|NORTH|CARETRACE|NORTH|20261201120000||ADT^{event}|{next(IDS)}|P|2.5"
     assert b"MSA|AA" in await town.source.admissions.handle_message("\r".join((header, *segments)).encode())
-    return town.north.patient_numbers.owner(NUMBER)
+    return town.north.mrn_index.owner(NUMBER)
 
 
 def treat_at_south(town, did):
@@ -122,13 +122,13 @@ async def test_an_older_message_ends_no_protection_and_the_survivor_of_a_merge_k
 async def test_a_protection_and_its_end_outlast_the_disk(town, tmp_path, before, after, files):
     await send(town, "A08", PID, before)
     shutil.copytree(town.north.folder, tmp_path / "backup")
-    await town.north.forgetting.step()
+    await town.north.patient_erasure.step()
     await send(town, "A08", PID, after)
-    await town.north.forgetting.step()
+    await town.north.patient_erasure.step()
 
     town.north.folder = tmp_path / "backup"
     start(town)
-    for follower in (town.north.tombstones, town.north.forgetting):
+    for follower in (town.north.patient_erasure.exchange, town.north.patient_erasure):
         await follower.step()
 
     assert len(await found(town)) == files
@@ -202,7 +202,7 @@ async def test_death_and_mrn_are_told_in_an_emergency_that_opens_the_records_but
 
 async def test_no_search_or_export_brings_a_forgotten_patient_back_but_her_next_admission_does(town):
     town.north.patient_search.names.store_manually_entered(NUMBER, demographics_of([UNA]))
-    await town.north.forgetting.forget("names", b"", [NUMBER])
+    await town.north.patient_erasure.forget("names", b"", [NUMBER])
 
     exported = await town.source.exports.import_patient("Patient/p7", b"", {}, None, registers=True)
     assert (await found(town), exported.status) == ([], "patient.forgotten")
@@ -215,7 +215,7 @@ async def test_the_file_of_a_forgotten_patient_is_not_copied_any_more_and_says_s
     (did,) = await found(town)
     await town.open_emergency(did)
     await town.settle()
-    await town.north.forgetting.forget("names", did, [NUMBER])
+    await town.north.patient_erasure.forget("names", did, [NUMBER])
     town.ehr.put(entry(ALLERGY, "a8", "Iodine", of="p7"))
 
     assert await served(town, did) == (["Latex"], True)

@@ -57,12 +57,12 @@ SHOWN = {
 
 async def send(town, messages):
     for each in messages:
-        assert b"MSA|AA" in await town.north.source.admissions.handle_message(each)
+        assert b"MSA|AA" in await town.north.ehr.admissions.handle_message(each)
         await town.settle()
 
 
 async def set_opt_out(town, *, is_withdrawn):
-    await town.north.forgetting.record_objection([MRN], "desk", is_withdrawn=is_withdrawn)
+    await town.north.patient_erasure.record_objection([MRN], "desk", is_withdrawn=is_withdrawn)
     await town.town.settle()
 
 
@@ -91,7 +91,7 @@ async def test_retractions_apply_without_their_values_and_outlast_a_restart_and_
         town.town.vote_for_treatments()
         await send(town, BEFORE)
         await town.town.settle()
-        chart = await town.north.source.index.chart_of(MRN)
+        chart = await town.north.ehr.index.chart_of(MRN)
         documents, _ = await town.resources("DocumentReference", chart)
         (letter,) = (each for each in documents if each.get("type", {}).get("text") == "Letter")
 
@@ -100,7 +100,7 @@ async def test_retractions_apply_without_their_values_and_outlast_a_restart_and_
         await set_opt_out(town, is_withdrawn=True)
         await town.start(**FEED)
         for version in [*iter_chart_versions(town.chain.kept.state, chart)]:
-            await RecordConverter(town.north.filing).convert(version, again=True)
+            await RecordConverter(town.north.ingest_components).convert(version, again=True)
 
         facts, has_gap = await read_chart(town, chart)
         assert (describe(facts), has_gap) == ({name: each[0] for name, each in SHOWN.items()}, True)

@@ -179,7 +179,7 @@ async def transfer(north, south, event="A01", **visit):
 
 
 async def send(site, event, **visit):
-    assert b"MSA|AA" in await site.node.source.admissions.handle_message(message(event, pid=site.pid("901"), **visit))
+    assert b"MSA|AA" in await site.node.ehr.admissions.handle_message(message(event, pid=site.pid("901"), **visit))
 
 
 async def past_causes(site):
@@ -188,11 +188,11 @@ async def past_causes(site):
 
 async def treated(north, south, days_later=0):
     """Whether south has a treatment on north's chart, and on its own."""
-    treatments = south.node.source.treatments
+    treatments = south.node.ehr.treatments
     if days_later:
         chain = south.region.chain
         chain.time_ms = chain.wall_ms() + days_later * DAY_S * 1000
-        for worker in south.node.source.workers:
+        for worker in south.node.ehr.workers:
             worker._rescan_within(0)
     await south.region.settle()
     return [bool(each and treatments.current(each)) for each in (north.chart("101"), south.chart("901"))]
@@ -208,7 +208,7 @@ async def test_a_restriction_during_a_stay_closes_the_matched_chart_until_it_end
         elif cause == "opt-out":
             await south.desk("/v1/patient-files/objections", number="901", withdraw=not is_on, by="Carla")
         else:
-            await south.node.closures.freeze(south.chart("901"), ChangeAttribution(0, "desk", ""), is_frozen=is_on)
+            await south.node.chart_holds.freeze(south.chart("901"), ChangeAttribution(0, "desk", ""), is_frozen=is_on)
 
     await transfer(north, south)
     assert await south.see("901") == ["Penicillin"]
@@ -230,7 +230,7 @@ async def test_an_excepted_topic_stays_closed_in_a_stay_after_its_consent_is_rev
     north.put_fact("101", "Infection", DIAGNOSIS, meta=HIV)
     assert await south.see("901", DIAGNOSIS) == ["Fracture", "Infection"]
     chain = north.region.chain
-    topic = Provision(effect="deny", tags=((await north.node.labels.for_rule(ada.key, "HIV")).tag,))
+    topic = Provision(effect="deny", tags=((await north.node.label_tags.for_rule(ada.key, "HIV")).tag,))
     consent = chain.grant(ada, msgspec.structs.replace(FOR_SOUTH, provisions=(topic,)))
 
     assert chain.do("consent.revoke", Revoke(consent), [ada]).code == "ok"
@@ -440,7 +440,7 @@ async def test_a_stay_of_release_0_8_is_prolonged_and_ends_with_its_discharge(to
 async def test_a_freeze_also_ends_the_treatment_that_release_0_8_has_left_on_a_matched_chart(north, south):
     ada = await transfer(north, south)
     await south.region.settle()
-    await south.node.closures.freeze(south.chart("901"), ChangeAttribution(0, "desk", ""), is_frozen=True)
+    await south.node.chart_holds.freeze(south.chart("901"), ChangeAttribution(0, "desk", ""), is_frozen=True)
     await south.region.settle()
     chain = south.region.chain
     declared = DeclareTreatment(ada.key, chain.time_s, chain.time_s + DAY_S, "inpatient")

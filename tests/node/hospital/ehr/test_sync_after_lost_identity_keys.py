@@ -19,7 +19,7 @@ async def test_a_correction_replaces_a_record_that_has_lost_its_facts(tmp_path):
         town.grant()
         await town.settle()
         FACTS.open(town.north.data_keys).erase(await town.record_of(PENICILLIN))
-        town.north.known.drop_indexes()
+        town.north.fact_store.drop_indexes()
 
         town.ehr.put(entry(ALLERGY, "a1", "Latex"))
         await town.refresh()
@@ -43,7 +43,7 @@ async def test_an_operators_pull_copies_an_unchanged_entry_again_if_its_record_i
 
 async def fetch_copy(node, record):
     while not node.data_keys.has(record):
-        await node.copies.fetch(record)
+        await node.record_copies.fetch(record)
 
 
 @pytest.mark.slow

@@ -34,7 +34,9 @@ async def town(tmp_path):
 
 async def move(town, to, number="4711", *, is_all=False):
     wish = MrnMoveRequest(numbers=(f"{SYSTEM}|{number}",), only=False, records=(), all=is_all, dry_run=False)
-    while (done := await MrnMover(town.north.filing).move(wish, to.key, ChangeAttribution(0, "desk", "typo"))).left:
+    while (
+        done := await MrnMover(town.north.ingest_components).move(wish, to.key, ChangeAttribution(0, "desk", "typo"))
+    ).left:
         pass
     return done
 
@@ -71,7 +73,7 @@ async def test_a_withdrawn_record_does_not_move_and_closes_in_the_wrong_file(tow
 
     done = await move(town, SECOND)
 
-    assert (done.moved, done.refused, town.north.closures.is_misfiled(record)) == ([], [], True)
+    assert (done.moved, done.refused, town.north.chart_holds.is_misfiled(record)) == ([], [], True)
 
 
 async def test_a_lost_record_is_named_and_closes_in_the_wrong_file(town):
@@ -82,7 +84,7 @@ async def test_a_lost_record_is_named_and_closes_in_the_wrong_file(town):
 
     assert (await move(town, SECOND)).undecided == [IdKind.RECORD.id(lost)]
     (refused,) = (await move(town, SECOND, is_all=True)).refused
-    assert (refused.code, town.north.closures.is_misfiled(lost)) == ("record.not_held", True)
+    assert (refused.code, town.north.chart_holds.is_misfiled(lost)) == ("record.not_held", True)
 
 
 async def test_the_exclusion_of_a_record_follows_it_through_two_moves(town):

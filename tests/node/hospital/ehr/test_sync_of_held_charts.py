@@ -27,9 +27,9 @@ async def test_a_closed_file_gets_no_copies_until_its_patient_opens_it(tmp_path)
 async def test_a_frozen_file_gets_no_copies_and_says_so(tmp_path):
     async with ehr_town(tmp_path) as town:
         town.ehr.put(entry("Condition", "c1", "Depression"))
-        await town.north.closures.freeze(PIA.key, ChangeAttribution(0, "Carla", "claim in doubt"))
+        await town.north.chart_holds.freeze(PIA.key, ChangeAttribution(0, "Carla", "claim in doubt"))
 
-        gaps, _ = await town.north.gaps.find(PIA.key, SyncCoverageQuery(is_own=True))
+        gaps, _ = await town.north.chart_gaps.find(PIA.key, SyncCoverageQuery(is_own=True))
         await town.settle()
 
         assert [each.cause for each in gaps] == ["identity"]

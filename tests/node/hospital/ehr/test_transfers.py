@@ -90,7 +90,7 @@ async def test_name_and_birth_date_alone_join_no_charts(north, south, national):
     await transfer(north, south, national=national)
 
     assert await south.see("901") == ["Contrast", "source.possible_match"]
-    assert south.node.source.index.treatments.current(north.chart("101")) is None
+    assert south.node.ehr.index.treatments.current(north.chart("101")) is None
 
 
 @in_region
@@ -100,7 +100,7 @@ async def test_the_code_of_another_person_counts_only_until_her_hospital_has_com
     await south.scan_code("901", ada)
 
     assert await south.see("901") == ["Contrast", "source.possible_match"]
-    assert ((await south.tasks())[0]["second"]["name"], south.node.source.index.treatments.current(ada.key)) == (
+    assert ((await south.tasks())[0]["second"]["name"], south.node.ehr.index.treatments.current(ada.key)) == (
         None,
         None,
     )
@@ -169,9 +169,9 @@ async def test_the_exclusions_of_a_match_outlast_a_restore(north, south):
     await south.region.settle()
     south.node.store.change(dict.fromkeys(dict(south.node.store.rows())) | backup)
 
-    await south.node.forgetting.step()
+    await south.node.patient_erasure.step()
 
-    assert south.node.source.index.relations.relations(south.chart("901")).possible_charts == [north.chart("101")]
+    assert south.node.ehr.index.relations.relations(south.chart("901")).possible_charts == [north.chart("101")]
 
 
 @in_region
@@ -198,7 +198,7 @@ async def test_only_the_desk_matches_an_adolescent_whose_parent_would_see_the_tr
 
     await south.admit("901", "Kim Berg", born, "X123", allergy="Contrast")
     assert await south.see("901") == ["Contrast", "source.possible_match"]
-    assert south.node.source.index.treatments.current(kim.key) is None
+    assert south.node.ehr.index.treatments.current(kim.key) is None
 
     await south.decide("match", "same")
     assert await south.see("901") == BOTH
@@ -208,7 +208,7 @@ async def test_only_the_desk_matches_an_adolescent_whose_parent_would_see_the_tr
 async def test_a_partner_with_an_older_release_is_a_gap_and_a_warning_until_it_compares_patients(north, south):
     await transfer(north, south)
     request = south.node.peers.request
-    discovery = south.node.source.discovery
+    discovery = south.node.ehr.discovery
 
     async def as_older_release(member, service, *more):
         if service.startswith("identity."):
@@ -268,7 +268,7 @@ async def test_a_chart_with_only_a_national_identifier_gets_a_task_for_its_possi
     await south.decide("match", "same")
 
     assert await south.tasks() == []
-    assert [*map(encode_did, north.node.source.matches.known_matches(north.chart("101")))] == [chart]
+    assert [*map(encode_did, north.node.ehr.matches.known_matches(north.chart("101")))] == [chart]
 
 
 @pytest.mark.parametrize("unclaimed_at", ["north", "south"])
@@ -295,7 +295,7 @@ async def test_she_sees_the_reads_of_her_unclaimed_chart_at_either_node(north, s
     for accesses in (await list_accesses(north), await list_accesses(south)):
         assert (read in accesses, discovery in accesses) == (True, site is south)
 
-    await site.node.source.index.link_charts(site.chart("901"), ada.key, "distinct", "the desk")
+    await site.node.ehr.index.link_charts(site.chart("901"), ada.key, "distinct", "the desk")
     await north.region.settle()
     assert read not in await list_accesses(north)
 

@@ -143,7 +143,7 @@ async def test_a_narrower_scope_or_a_401_is_a_gap_of_that_type_alone(town, vendo
 
     found, codes = await town.search(MEDICINE)
     assert (found, len(codes), await town.problems()) == ([], 1, [(MEDICINE, code)])
-    assert (await town.texts("Condition"), town.source.ehr.outage) == (["Asthma", "Sepsis"], "")
+    assert (await town.texts("Condition"), town.source.client.outage) == (["Asthma", "Sepsis"], "")
 
 
 async def test_what_epic_withholds_is_a_gap_and_only_a_certain_deletion_withdraws_a_record(town):
@@ -159,7 +159,7 @@ async def test_what_epic_withholds_is_a_gap_and_only_a_certain_deletion_withdraw
     found, codes = await town.search("Condition")
     assert (sorted(each["code"]["text"] for each in found), bool(codes)) == (["Asthma", "Hidden", "Sepsis"], True)
     assert ("withheld", ["Condition"]) in [
-        (each.cause, each.types) for each in (await town.south.gaps.find(PIA.key)).gaps
+        (each.cause, each.types) for each in (await town.south.chart_gaps.find(PIA.key)).gaps
     ]
     details = [each.detail for _, each in await town.source.problems() if each.entry == "Condition"]
     assert "Client not authorized for Condition - encounter-diagnosis" in details[0]

@@ -87,8 +87,8 @@ async def test_codes_cannot_be_guessed_kept_or_used_to_flood_a_stranger(town: To
 @pytest.mark.parametrize(("language", "names", "who"), [("en", False, "Somebody"), ("de", True, "Dr. Bö")])
 async def test_each_kind_of_event_is_told_without_its_content(town: Town, language: str, names: bool, who: str) -> None:
     town.node.peers.nodes["south"] = south = MemberNode("south", town.node.folder / "south", town)
-    await south.staff.change(None, None, {BEN.key: "Dr. Bö"})
-    await town.node.staff._ask("south")
+    await south.staff_lists.change(None, None, {BEN.key: "Dr. Bö"})
+    await town.node.staff_lists._ask("south")
     await town.subscribe(language=language, names=names)
     town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
     town.register(sam := Actor("sam"), "south")
@@ -209,7 +209,7 @@ async def test_a_guardian_is_not_told_of_the_read_of_a_record_that_is_closed_to_
     town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
     about = RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=("NOPAT",))
     ordinary = town.record
-    town.record = (await town.node.deposits.upload(content_of(b"a note"), about)).record
+    town.record = (await town.node.uploads.upload(content_of(b"a note"), about)).record
     await town.subscribe(EMIL, "emil@example.org")
 
     town.read()
@@ -232,10 +232,10 @@ async def test_after_a_day_without_the_server_and_restarts_each_message_comes_on
 
     town.smtp.start()
     ((_, text),) = await town.sent()
+    assert town.metrics.registry.get_sample_value("caretrace_mail_sent_total") == 1
     town.restart()
 
     assert (len(lines(text)), await town.sent(), town.mailer.warning()) == (2, [], "")
-    assert town.metrics.registry.get_sample_value("caretrace_mail_sent_total") == 2  # With the code.
 
 
 async def test_a_refused_address_holds_up_no_other(town: Town, caplog: pytest.LogCaptureFixture) -> None:

@@ -28,8 +28,6 @@ from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.labels.keys import LANDING_S
-from node.hospital.records.labels.patient_transfers import PatientTransferWorker
-from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner, StoreMigration
 from node.hospital.records.store.part_links import load_whole_part_links
 from node.hospital.records.store.scrubbing import VaultScrubber
 from node.hospital.research.study import ParticipantCountWorker
@@ -46,7 +44,7 @@ from tests.support.fixtures.log_entry_store_fixtures import look
 from tests.support.fixtures.mailer_fixtures import Town
 from tests.support.fixtures.registrations_fixtures import accept_without_quorum, first_block_after
 from tests.support.fixtures.release_policy_fixtures import deposit
-from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, copy_consents_of, erasures_of
+from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, erasures_of
 from tests.support.json_views import as_json
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.product_ledger import GTIN, LOT
@@ -121,8 +119,6 @@ class Trial:
             self.node.peers.nodes = old.peers.nodes
         self.followers = self._followers_of(self.node)
         self.chain.followers.clear()
-        if old and "trade" in vars(self.node):
-            self.closing.callback(self.node.trade.close)
 
     async def settle(self):
         for follower in self.followers * 3:
@@ -186,15 +182,15 @@ def calls(chain, method):
 
 @case(hospitals)
 async def staff_lists(world, trial):
-    await trial.begin(world.north, lambda node: [node.staff])
-    await world.south.staff.change(None, None, {BEN.key: "Ben"})
-    return lambda: len(trial.node.staff.of("south").names)
+    await trial.begin(world.north, lambda node: [node.staff_lists])
+    await world.south.staff_lists.change(None, None, {BEN.key: "Ben"})
+    return lambda: len(trial.node.staff_lists.of("south").names)
 
 
 @case(hospitals_with_pages)
 async def key_boxes(world, trial):
     await world.connect()
-    await trial.begin(world.nodes["south"], lambda node: [node.key_boxes])
+    await trial.begin(world.nodes["south"], lambda node: [node.key_backups])
     world.nodes["north"].peers.nodes = {}
     await world.keep(box("sheet"))
     return lambda: bool(
@@ -206,9 +202,7 @@ async def key_boxes(world, trial):
 async def new_patients(world, trial):
     await world.connect()
     await world.keep(box("sheet"))
-    await trial.begin(
-        world.nodes["east"], lambda it: [PatientTransferWorker(it.context, it.data_keys, it.labels, it.key_boxes)]
-    )
+    await trial.begin(world.nodes["east"], lambda it: [it.patient_transfers])
     world.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("east")], "east")
     return lambda: bool(
         WrappedKeyBackupStore(trial.node.folder / "key_boxes.db", trial.node.store).find(place("sheet"))
@@ -218,8 +212,8 @@ async def new_patients(world, trial):
 @case(hospitals)
 async def record_links(world, trial):
     await copied(world, world.east)
-    await trial.begin(world.east, lambda node: [node.wholes])
-    await world.north.wholes.link(PIA.key, {await deposit(world, "laboratory"): [world.record]})
+    await trial.begin(world.east, lambda node: [node.part_links])
+    await world.north.part_links.link(PIA.key, {await deposit(world, "laboratory"): [world.record]})
     return lambda: len(load_whole_part_links(trial.node.data_keys, PIA.key).all)
 
 
@@ -227,27 +221,27 @@ async def record_links(world, trial):
 async def closures(world, trial):
     world.north.peers.nodes = {}
     world.east.peers.nodes = {}
-    await trial.begin(world.east, lambda node: [node.closures])
-    await world.north.closures.freeze(PIA.key, ChangeAttribution(0, "Carla", "doubt"))
+    await trial.begin(world.east, lambda node: [node.chart_holds])
+    await world.north.chart_holds.freeze(PIA.key, ChangeAttribution(0, "Carla", "doubt"))
     trial.node.peers.nodes["north"] = world.north
-    return lambda: len(trial.node.closures.freezes(PIA.key))
+    return lambda: len(trial.node.chart_holds.freezes(PIA.key))
 
 
 @case(hospitals)
 async def link_notices(world, trial):
     other = Actor("pia at east")
     world.chain.register(other, "east")
-    await trial.begin(world.north, lambda node: [node.link_notices])
+    await trial.begin(world.north, lambda node: [node.link_exchange])
     same = Same(world.chain.genesis.chain_id, PIA.key, other.key)
     readers = [world.north.custodian.encryption_key]
     world.chain.do("identity.link", LinkIdentity(make_link(same, other.seed, other.key, readers)), [PIA])
-    return lambda: len(trial.node.clearance.relation_store.relations(other.key).links)
+    return lambda: len(trial.node.release_policies.relation_store.relations(other.key).links)
 
 
 @case(hospitals)
 async def label_keys(world, trial):
     about = RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=("PSY",))
-    record = (await world.north.deposits.upload(content_of(b"note"), about)).record
+    record = (await world.north.uploads.upload(content_of(b"note"), about)).record
     await trial.begin(world.north, lambda node: [node.label_keys])
     world.chain.do("record.request_erasure", RequestErasure(record), [PIA])
     trial.pause_s = LANDING_S + 1  # After a start, a label may be pending for so long.
@@ -256,7 +250,7 @@ async def label_keys(world, trial):
 
 @case(hospitals)
 async def erasures(world, trial):
-    await trial.begin(world.north, lambda node: [node.deposits.registrations, erasures_of(world.chain, node)])
+    await trial.begin(world.north, lambda node: [node.uploads.registrations, erasures_of(node)])
     world.chain.do("record.request_erasure", RequestErasure(world.record), [PIA])
     return lambda: calls(world.chain, "record.destroyed")
 
@@ -264,14 +258,14 @@ async def erasures(world, trial):
 @case(hospitals)
 async def copy_consents(world, trial):
     await copied(world, world.east)
-    await trial.begin(world.east, lambda node: [copy_consents_of(world.chain, node, erasures_of(world.chain, node))])
+    await trial.begin(world.east, lambda node: [node.copy_consents])
     world.chain.do("consent.exclude", Exclude(provision("deny", members=("east",)), False, None), [PIA])
     return lambda: calls(world.chain, "record.destroyed")
 
 
 @case(hospitals)
 async def registrations(world, trial):
-    await trial.begin(world.north, lambda node: [node.deposits.registrations])
+    await trial.begin(world.north, lambda node: [node.uploads.registrations])
     record = await accept_without_quorum(
         world.chain, world.north, b"note", RecordMetadata(patient=PIA.key, categories=("note",))
     )
@@ -280,12 +274,10 @@ async def registrations(world, trial):
 
 @case(hospitals)
 async def stale_keys(world, trial):
-    await trial.begin(
-        world.north, lambda node: [ErasedRecordKeyCleaner(node.context, node.vault, node.data_keys, lambda: None)]
-    )
+    await trial.begin(world.north, lambda node: [node.stale_keys])
     key = trial.node.data_keys.get(world.record)
     world.chain.do("record.request_erasure", RequestErasure(world.record), [PIA])
-    await erasures_of(world.chain, trial.node).step()
+    await erasures_of(trial.node).step()
     trial.node.data_keys.keep(world.record, key)
     trial.before_adoption = trial.followers[0].check_all_keys
     return lambda: not trial.node.data_keys.has(world.record)
@@ -295,7 +287,9 @@ async def stale_keys(world, trial):
 async def sampling(world, trial):
     def followers_of(node):
         home = Home(node.folder)
-        return [VaultScrubber(node.context, home, restore_marker_file(home), node.held, node.vault, node.data_keys)]
+        return [
+            VaultScrubber(node.context, home, restore_marker_file(home), node.held_records, node.vault, node.data_keys)
+        ]
 
     await trial.begin(world.north, followers_of)
     trial.node.data_keys.destroy(await deposit(world, "laboratory"))
@@ -304,7 +298,7 @@ async def sampling(world, trial):
 
 @case(hospitals)
 async def store_migration(world, trial):
-    await trial.begin(world.north, lambda node: [StoreMigration(node.context, node.vault, node.data_keys)])
+    await trial.begin(world.north, lambda node: [node.migration])
     # An adopted backup of an earlier release brings its ciphertexts as files.
     (trial.node.folder / "vault" / ("ab" * 16)).write_bytes(b"ciphertext")
     return lambda: trial.node.vault.is_row(b"\xab" * 16)
@@ -312,17 +306,17 @@ async def store_migration(world, trial):
 
 @case(hospitals)
 async def log_seals(world, trial):
-    await trial.begin(world.north, lambda node: [node.sealer])
-    trial.node.own_log.prepare(0, world.chain.time_ms)  # The node ends before it sends the seal.
+    await trial.begin(world.north, lambda node: [node.checkpoints])
+    trial.node.access_log.prepare(0, world.chain.time_ms)  # The node ends before it sends the seal.
     return lambda: calls(world.chain, "log.seal")
 
 
 @case(hospitals)
 async def log_expiry(world, trial):
-    await trial.begin(world.north, lambda node: [LogRetentionWorker(node.context, node.own_log, 1)])
-    trial.node.own_log.ingest([look(world.chain.time_ms)], world.chain.time_ms)
+    await trial.begin(world.north, lambda node: [LogRetentionWorker(node.context, node.access_log, 1)])
+    trial.node.access_log.ingest([look(world.chain.time_ms)], world.chain.time_ms)
     first_block_after(world.chain, 500 * DAY_S)
-    return lambda: not trial.node.own_log.entries_of(["mrn|1"]).lines
+    return lambda: not trial.node.access_log.entries_of(["mrn|1"]).lines
 
 
 class Research(Sealing):
@@ -362,25 +356,25 @@ async def mail(world, trial):
 async def serial_lists(world, trial):
     await world.commission(["1"])
     await world.houses["south"].lists.fetch_missing(GTIN)
-    await trial.begin(world.nodes["south"], lambda node: [node.trade.lists])
+    await trial.begin(world.nodes["south"], lambda node: [node.supply_chain.lists])
     await world.commission(["2"], "B-1")
-    return lambda: len(trial.node.trade.serials.find(GTIN, "2"))
+    return lambda: len(trial.node.supply_chain.serials.find(GTIN, "2"))
 
 
 @case(traders)
 async def deliveries(world, trial):
     await world.commission(["1"])
-    await trial.begin(world.nodes["north"], lambda node: [node.trade.deliveries])
+    await trial.begin(world.nodes["north"], lambda node: [node.supply_chain.deliveries])
     agreed = ShippingAgreement((), "", world.chain.time_s + 3600)
-    shipment = (await trial.node.trade.shipping.ship([Pack(GTIN, "1")], [], "west", agreed)).holding
+    shipment = (await trial.node.supply_chain.shipping.ship([Pack(GTIN, "1")], [], "west", agreed)).holding
     return lambda: world.houses["west"].stock_store.shipments.terms_of(shipment) is not None
 
 
 @case(traders)
 async def recall_reports(world, trial):
     await world.commission(["1"])
-    await trial.begin(world.nodes["north"], lambda node: [node.trade.reports, node.trade.deliveries])
-    await trial.node.trade.dispensing.recall(GTIN, LOT, [], 1)
+    await trial.begin(world.nodes["north"], lambda node: [node.supply_chain.reports, node.supply_chain.deliveries])
+    await trial.node.supply_chain.dispensing.recall(GTIN, LOT, [], 1)
     return lambda: sum(
         each["held"] for each in as_json(world.houses["east"].inventory.of_lot(lot_id(GTIN, LOT)))["holders"]
     )
@@ -390,15 +384,15 @@ async def recall_reports(world, trial):
 async def recall_notices(world, trial):
     world.chain.register(PIA)
     await world.commission(["1"])
-    await trial.begin(world.nodes["north"], lambda node: [node.messages.recall_notices])
-    await trial.node.trade.dispensing.dispense(Pack(GTIN, "1"), PIA.key)
-    await trial.node.trade.dispensing.recall(GTIN, LOT, [], 1)
+    await trial.begin(world.nodes["north"], lambda node: [node.messaging.recall_notices])
+    await trial.node.supply_chain.dispensing.dispense(Pack(GTIN, "1"), PIA.key)
+    await trial.node.supply_chain.dispensing.recall(GTIN, LOT, [], 1)
     return lambda: (trial.node.data_keys.rows("messages").get(PIA.key) or b"").count(b"recall")
 
 
 @case(Hospitals)
 async def verdict_notices(world, trial):
-    await trial.begin(world.north, lambda node: [node.messages.verdict_notices])
+    await trial.begin(world.north, lambda node: [node.messaging.verdict_notices])
     for verdict in ("justified", "unjustified"):
         opened = world.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), JUSTIFICATION), [BEN], "south")
         world.chain.do("access.review", ReviewCase(opened.events[0].case, verdict), [service("north")], "north")
@@ -407,8 +401,8 @@ async def verdict_notices(world, trial):
 
 @case(hospitals)
 async def message_announcements(world, trial):
-    await trial.begin(world.south, lambda node: [node.messages.announcements])
-    await trial.node.messages.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(), 1))
+    await trial.begin(world.south, lambda node: [node.messaging.announcements])
+    await trial.node.messaging.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(), 1))
     return lambda: (world.north.data_keys.rows("senders").get(PIA.key) or b"").count(b"south")
 
 
@@ -420,22 +414,22 @@ async def recall_answers(world, trial):
         answered.append(event)
 
     def followers_of(node):
-        node.trade.recalls.listeners.append(answer)
-        return [node.trade.recalls]
+        node.supply_chain.recalls.listeners.append(answer)
+        return [node.supply_chain.recalls]
 
     await world.commission(["1", "2"])
     await trial.begin(world.nodes["north"], followers_of)
     world.chain.wait(1)
-    await trial.node.trade.dispensing.recall(GTIN, LOT, [Pack(GTIN, "1")], 1)
+    await trial.node.supply_chain.dispensing.recall(GTIN, LOT, [Pack(GTIN, "1")], 1)
     return lambda: len(answered)
 
 
 @case(traders, "owed_calls", ReadConfirmationBatcher.name)
 async def owed_calls(world, trial):
     await world.commission(["1"])
-    await trial.begin(world.nodes["north"], lambda node: [node.trade.outbox])
+    await trial.begin(world.nodes["north"], lambda node: [node.supply_chain.outbox])
     world.chain.is_holding = True
-    await trial.node.trade.dispensing.recall(GTIN, LOT, [], 1)
+    await trial.node.supply_chain.dispensing.recall(GTIN, LOT, [], 1)
     world.chain.is_holding = False
     world.chain.held = []
     trial.followers[0].pending.clear()
@@ -446,7 +440,7 @@ async def owed_calls(world, trial):
 @case(traders)
 async def handovers(world, trial):
     await world.commission(["1"])
-    await trial.begin(world.nodes["north"], lambda node: [node.trade.handovers])
+    await trial.begin(world.nodes["north"], lambda node: [node.supply_chain.handovers])
     await world.houses["north"].handovers.give(Pack(GTIN, "1"), BEN.key, None, world.chain.time_s, later=True)
     return lambda: calls(world.chain, "product.dispense")
 

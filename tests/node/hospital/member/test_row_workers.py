@@ -21,7 +21,7 @@ from node.hospital.records.store import erasure
 from node.hospital.vault import store
 from tests.support.fixtures.registrations_fixtures import first_block_after
 from tests.support.governance_ledger import merge
-from tests.support.hospitals import PIA, Hospitals, content_of, copy_consents_of, erasures_of
+from tests.support.hospitals import PIA, Hospitals, content_of, erasures_of
 from tests.support.live_node import MemberNode
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -34,29 +34,29 @@ class Network(Hospitals):
 
     async def start(self, retain_years: int = 0) -> None:
         peers = self.east.peers.nodes
-        self.east = MemberNode("east", self.east.folder, self.chain)
+        self.east = MemberNode("east", self.east.folder, self.chain, retain_years=retain_years)
         self.east.peers.nodes = peers
-        copies = copy_consents_of(self.chain, self.east, erasures_of(self.chain, self.east, retain_years))
+        copies = self.east.copy_consents
         self.chain.followers.clear()
-        self.east.messages.announcements.on_connected("north")
-        for worker in (copies, self.east.messages.announcements) * 2:
+        self.east.messaging.announcements.on_connected("north")
+        for worker in (copies, self.east.messaging.announcements) * 2:
             await worker.step()
             self.chain.wait(61)
 
     async def copy(self, patient: Actor = PIA, **criteria: object) -> bytes:
         about = RecordMetadata(patient=patient.key, categories=("note",))
-        record = (await self.north.deposits.upload(content_of(b"note"), about)).record
+        record = (await self.north.uploads.upload(content_of(b"note"), about)).record
         sharing = provision(members=("east",), actions=("share",), purposes=("TREAT",), **criteria)
         self.consent = self.chain.grant(patient, sharing)
         self.chain.do("record.hold", HoldRecord(record), [service("east")], "east")
-        await self.east.copies.fetch(record)
+        await self.east.record_copies.fetch(record)
         return record
 
     async def write(self, patient: Actor = PIA, author: bytes = b"") -> None:
         kind = "complaint" if author else "recall"
         details = PrivateMessageDetails()
         message = StoredMessage(id=bytes(16), kind=kind, time_ms=1, details=details, author=author)
-        await self.east.messages.store.add(patient.key, message)
+        await self.east.messaging.store.add(patient.key, message)
 
     def exclude_east(self, **criteria: object) -> None:
         exclusion = Exclude(provision("deny", members=("east",), **criteria), False, None)
@@ -67,7 +67,7 @@ class Network(Hospitals):
 
 
 async def is_announced(at: MemberNode, reader: Actor = PIA) -> bool:
-    return [each.member for each in await at.messages.announcements.senders(reader.key)] == ["east"]
+    return [each.member for each in await at.messaging.announcements.senders(reader.key)] == ["east"]
 
 
 @pytest.fixture
@@ -97,7 +97,7 @@ async def test_a_start_and_the_officers_inbox_read_no_more_rows_with_ten_times_t
         await network.start()
         with patch.object(store, "decrypt_row", wraps=store.decrypt_row) as decrypt:
             await network.start()
-            assert await network.east.messages.store.open_counts() == {PIA.key: 1}
+            assert await network.east.messaging.store.open_counts() == {PIA.key: 1}
         reads.append(decrypt.call_count)
 
     assert reads[1] <= 1.5 * reads[0]
@@ -154,14 +154,14 @@ async def test_the_sweep_finds_what_the_indexes_have_lost(network: Network, monk
     await network.write(author=PIA.key)
     await network.start()
     network.east.store.erase(*network.rows("copied", "requesting"))
-    await network.north.messages.announcements.forget(PIA.key)
+    await network.north.messaging.announcements.forget(PIA.key)
     network.exclude_east()
 
     monkeypatch.setattr(row_worker, "ROWS_PER_MINUTE", 100)
     await network.start()
 
     assert not network.east.data_keys.has(record)
-    assert await network.east.messages.store.open_counts() == {PIA.key: 1}
+    assert await network.east.messaging.store.open_counts() == {PIA.key: 1}
     assert await is_announced(network.north)
 
 
@@ -173,7 +173,7 @@ async def test_a_link_that_arrives_after_an_exclusion_destroys_the_copy_of_the_p
         await network.start()
     assert network.east.data_keys.has(part)
 
-    await network.east.wholes.link(PIA.key, {whole: [part]})
+    await network.east.part_links.link(PIA.key, {whole: [part]})
     await network.start()
 
     assert not network.east.data_keys.has(part)
@@ -194,7 +194,7 @@ async def test_a_label_key_that_arrives_later_has_its_patients_copies_checked(ne
 
 
 async def test_retained_records_are_read_again_only_when_their_time_ends(network: Network) -> None:
-    worker = erasures_of(network.chain, network.east, retain_years=1)
+    worker = erasures_of(network.east, retain_years=1)
     records = [await network.copy() for _ in range(5)]
     reads = []
     for record in records:
@@ -219,7 +219,7 @@ async def test_a_request_that_takes_the_place_of_a_retained_one_is_answered(
     chain = network.chain
     first = await network.copy()
     second = await network.copy()
-    worker = erasures_of(chain, network.east, retain_years=1)
+    worker = erasures_of(network.east, retain_years=1)
     chain.do("record.take_back", TakeBackCopy(first, "east"), [PIA])
     assert [await worker.do(), await worker.do()] == [False, True]
 
@@ -256,11 +256,11 @@ async def test_a_hospital_that_goes_back_a_month_gets_all_announcements_when_it_
         with patch.object(announcements, "REPEATS_PER_TURN", 1):
             await network.start()
     elif how == "with an older release":
-        network.north.messages.announcements.watermarks.on_update = AsyncMock(side_effect=PeerUnreachableError(""))
+        network.north.messaging.announcements.watermarks.on_update = AsyncMock(side_effect=PeerUnreachableError(""))
     await network.start()
 
     assert all([await is_announced(network.north, patient) for patient in patients])
-    assert await network.east.messages.announcements.watermarks.is_complete_at("north") == ("older" not in how)
+    assert await network.east.messaging.announcements.watermarks.is_complete_at("north") == ("older" not in how)
 
 
 @pytest.mark.parametrize("how", ["move", "merger"])
@@ -284,6 +284,6 @@ async def test_no_index_of_messages_names_a_forgotten_patient(network: Network) 
     await network.start()
     assert len(network.rows("requesting")) == 1
 
-    await network.east.messages.forget(PIA.key)
+    await network.east.messaging.forget(PIA.key)
 
     assert network.rows("messages", "requesting") == []

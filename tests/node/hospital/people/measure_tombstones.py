@@ -21,17 +21,22 @@ from tests.support.live_node import MemberNode
 async def start(town: Hospitals) -> tuple[float, float]:
     """Return the time until the node may search its EHR, and until it has nothing left to do."""
     town.north.store.close()
-    north = town.north = MemberNode("north", town.north.folder, town.chain)
+    north = town.north = MemberNode("north", town.north.folder, town.chain, is_starting=True)
     north.peers.nodes = {"south": town.south}
 
     async def work() -> None:
-        for worker in (north.forgetting, north.tombstones, north.forgetting, north.namesakes):
+        for worker in (
+            north.patient_erasure,
+            north.patient_erasure.exchange,
+            north.patient_erasure,
+            north.chart_matcher,
+        ):
             await worker.step()
 
     began_s = process_time()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(work)
-        await north.forgetting.replayed.wait()
+        await north.patient_erasure.replayed.wait()
         replayed_s = process_time() - began_s
     return replayed_s, process_time() - began_s
 
@@ -43,13 +48,13 @@ async def measure(town: Hospitals, matches: int) -> dict[str, float]:
     await start(town)
     times = {"start": median([(await start(town))[1] for _ in range(3)])}
     began_s = process_time()
-    town.north.forgetting.rescan()
-    await town.north.forgetting.step()
+    town.north.patient_erasure.rescan()
+    await town.north.patient_erasure.step()
     times["background round"] = process_time() - began_s
     began_s = process_time()
     ChartRelationStore(town.north.data_keys).record_move(matches.to_bytes(32), b"n" * 32)
-    town.north.namesakes.on_found()
-    await town.north.forgetting.step()
+    town.north.chart_matcher.on_found()
+    await town.north.patient_erasure.step()
     times["move of a match"] = process_time() - began_s
     with closing(sqlite3.connect(town.north.store.place.database)) as database, database:
         database.execute("DELETE FROM notes WHERE name LIKE 'own %'")  # A backup leaves them out.

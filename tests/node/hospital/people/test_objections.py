@@ -29,7 +29,7 @@ class Objector(Town):
     async def with_record(self) -> None:
         self.did = await self.register()
         about = RecordMetadata(patient=self.did, categories=("allergy",))
-        self.record = (await self.north.deposits.upload(content_of(b"Nuts"), about)).record
+        self.record = (await self.north.uploads.upload(content_of(b"Nuts"), about)).record
         emergency = OpenEmergency(self.did, "OVRER", (), (SealedWords(bytes(32), bytes(560)),))
         self.case = derived_id(self.chain.do("access.emergency", emergency, [BEN], "south").id)
 
@@ -39,7 +39,7 @@ class Objector(Town):
     async def read(self, purpose: str = "ETREAT", who: Actor = BEN, at: str = "south") -> str:
         request = RequestAccess(self.record, purpose, self.case if purpose == "ETREAT" else None)
         try:
-            await self.north.gatekeeper.key(
+            await self.north.key_release.key(
                 at, RecordKeyRequest(derived_id(self.chain.do("access.request", request, [who], at).id), 0)
             )
         except ReleaseRefusedError as error:
@@ -58,7 +58,7 @@ class Objector(Town):
         self.north = self.start("north")
 
     async def ask_the_others(self) -> None:
-        for follower in (self.north.forgetting, self.north.tombstones, self.north.forgetting):
+        for follower in (self.north.patient_erasure, self.north.patient_erasure.exchange, self.north.patient_erasure):
             await follower.step()
 
 
@@ -98,7 +98,7 @@ async def test_a_withdrawal_from_after_the_last_backup_opens_it(town: Objector) 
 async def test_an_objection_that_an_earlier_release_has_noted_goes_to_the_other_members(town: Objector) -> None:
     await town.with_record()
     town.north.registrar.objections.add(RegistrationOptOut(NUMBER, ChangeAttribution(5, "Carla", "")))
-    await town.north.forgetting.step()
+    await town.north.patient_erasure.step()
     town.restore()
 
     await town.ask_the_others()
@@ -129,7 +129,7 @@ async def test_after_the_claim_only_the_objector_reads_and_those_whom_she_lets_i
     reads = [await town.read("PATRQT", NEW, "north"), await town.read("TREAT"), await town.read()]
 
     assert reads == ["served", "served", "record.not_released"]
-    assert await town.north.source.pulls.why_unsynced(town.did) == "not_copied"
+    assert await town.north.ehr.pulls.why_unsynced(town.did) == "not_copied"
     assert await town.north.registrar.has_objected(town.did)
 
 
@@ -144,7 +144,7 @@ async def test_reads_searches_and_copies_of_a_claimed_file_need_a_consent_from_a
 
     async def ways_out() -> list[str]:
         state = chain.kept.state
-        _, clearance = await town.north.gatekeeper.opener.find(town.record)
+        _, clearance = await town.north.key_release.opener.find(town.record)
         treatment = PractitionerChartRights(state, BEN.key, PEOPLE.get(state, BEN.key), town.did, chain.time_ms)
         codes = [
             clearance.for_search(state, BEN.key, treatment, chain.time_s),

@@ -51,14 +51,14 @@ class Town(Merger):
         north = self.north
         now_ms = self.chain.time_ms
         self.connect()
-        await north.patient_numbers.link(PIA.key, [NUMBER])
+        await north.mrn_index.link(PIA.key, [NUMBER])
         line = Line(time_ms=now_ms, who="u1", name="", act="read", what="chart", purpose="", outcome="ok", source="ehr")
         for number, person in ((NUMBER, FRIDA), (OTHER, OTTO)):
             north.patient_search.names.store_manually_entered(number, person)
-            north.own_log.ingest([Access(number, line)], now_ms)
+            north.access_log.ingest([Access(number, line)], now_ms)
             await north.patient_search.find(PatientQuery(name=person.family, birth_date=person.birth_date), "desk")
         await north.patient_search.find(PatientQuery(name="Vergessen", birth_date="1972-07-08"), "desk")
-        north.own_log.keep_complaint(NUMBER, Complaint("17", "a neighbour knew", "kim", now_ms))
+        north.access_log.keep_complaint(NUMBER, Complaint("17", "a neighbour knew", "kim", now_ms))
         to = NotificationAddress(
             id="m", address="f@example.org", language="en", names=False, key=PIA.key, code="", asked_ms=now_ms
         )
@@ -74,33 +74,33 @@ class Town(Merger):
         return MailStore(node.folder / "mail.db", node.custodian, node.store)
 
     async def forget(self) -> PatientErasureResult:
-        await self.north.forgetting.forget("names", PIA.key, [NUMBER])
-        return await self.north.forgetting.forget("log", PIA.key, [NUMBER])
+        await self.north.patient_erasure.forget("names", PIA.key, [NUMBER])
+        return await self.north.patient_erasure.forget("log", PIA.key, [NUMBER])
 
     def restore(self, name: str) -> None:
         """North loses its home, and starts from a backup."""
-        self.north.own_log.close()
+        self.north.access_log.close()
         self.north.store.close()
         shutil.rmtree(self.old.path)
         restore_home(self.backups, name, [self.identity], self.old, ignored)
         (self.old.path / "restored").write_text(name)
-        self.north = MemberNode("north", self.old.path, self.chain)
+        self.north = MemberNode("north", self.old.path, self.chain, is_starting=True)
         self.connect()
 
     async def restore_file(self, pattern: str) -> None:
         """North stops, gets one file from its last backup, and starts."""
-        self.north.own_log.close()
+        self.north.access_log.close()
         self.north.store.close()
         (path,) = self.old.path.glob(pattern)
         config = load_config(self.old, {})
         name = str(path.relative_to(self.old.path))
         restore_file(self.backups, self.backups.newest(), [self.identity], self.old, config, name)
-        self.north = MemberNode("north", self.old.path, self.chain)
+        self.north = MemberNode("north", self.old.path, self.chain, is_starting=True)
         self.connect()
         await self.start()
 
     async def start(self) -> None:
-        for follower in (self.north.forgetting, self.north.tombstones, self.north.forgetting):
+        for follower in (self.north.patient_erasure, self.north.patient_erasure.exchange, self.north.patient_erasure):
             await follower.step()
 
     def known(self, node: MemberNode) -> set[str]:
@@ -109,12 +109,12 @@ class Town(Merger):
         searches = str([*node.patient_search.search_log.read(date.min, date.max)])
         assert names.by_birth_date(OTTO.birth_date)
         assert (searches.count("Bleibt"), searches.count("who='desk'")) == (1, 3)
-        assert node.own_log.entries_of([OTHER]).lines
+        assert node.access_log.entries_of([OTHER]).lines
         found = {
             "name": names.by_family_word("vergessen") or names.by_did(PIA.key).person.name,
             "mail": self.mail(node).subscriber(PIA.key).confirmed,
-            "log": node.own_log.entries_of([NUMBER]).lines,
-            "complaint": node.own_log.complaints_of([NUMBER]),
+            "log": node.access_log.entries_of([NUMBER]).lines,
+            "complaint": node.access_log.complaints_of([NUMBER]),
             "search": any(word in searches for word in ("Vergessen", "1972", NUMBER)),
         }
         return {name for name, each in found.items() if each}
@@ -137,10 +137,10 @@ async def test_an_objection_or_a_protection_reaches_the_other_members(town: Town
     town.connect()
     await town.start()
 
-    await town.north.forgetting.record_objection([NUMBER], "desk", is_withdrawn=False)
+    await town.north.patient_erasure.record_objection([NUMBER], "desk", is_withdrawn=False)
     for is_set in (True, False):
         await town.north.protections.learn([OTHER], {"VIP": is_set})
-        await town.north.forgetting.step()
+        await town.north.patient_erasure.step()
 
     assert len(TombstoneFile(town.south.folder).of("north")) == 3
 
@@ -149,14 +149,14 @@ async def test_a_match_and_a_move_get_one_tombstone_each(town: Town) -> None:
     town.connect()
     await town.start()
     ChartRelationStore(town.north.data_keys).add_source(PIA.key, bytes(32))
-    await town.north.forgetting.record_possible_match(PIA.key, bytes(32))
+    await town.north.patient_erasure.record_possible_match(PIA.key, bytes(32))
     for chart in (bytes(32), PIA.key):
-        await town.north.patient_numbers.link(chart, [NUMBER], ChangeAttribution(1, "desk", ""))
-        await town.north.forgetting.step()
+        await town.north.mrn_index.link(chart, [NUMBER], ChangeAttribution(1, "desk", ""))
+        await town.north.patient_erasure.step()
     kept = TombstoneFile(town.south.folder).of("north")
 
-    town.north.forgetting.rescan()
-    await town.north.forgetting.step()
+    town.north.patient_erasure.rescan()
+    await town.north.patient_erasure.step()
 
     assert (len(kept), TombstoneFile(town.old.path).of("north")) == (2, kept)
 
@@ -181,11 +181,11 @@ async def test_a_comparison_repairs_both_copies_and_fetches_only_differing_bucke
 
     town.connect()
     monkeypatch.setattr(town.north.peers, "request", request_of_release)
-    monkeypatch.setattr(town.north.tombstones, "_is_own", bool)
+    monkeypatch.setattr(town.north.patient_erasure.exchange, "_is_own", bool)
     monkeypatch.setattr(tombstone_exchange, "PAGE", 5)
     monkeypatch.setattr(TombstoneFile, "of", lambda *given: pages.append(given) or read(*given))
 
-    await town.north.tombstones.work(["south"])
+    await town.north.patient_erasure.exchange.work(["south"])
 
     assert (len(pages) <= 4) == has_buckets
     assert sorted(own.of("north")) == sorted(theirs.of("north")) == stored
@@ -213,8 +213,8 @@ def test_digests_read_only_new_rows_and_notice_a_damaged_or_lost_file(
 
 
 async def test_the_quota_holds_five_years_of_200_matches_or_registrations_a_day(town: Town) -> None:
-    await town.north.forgetting.record_possible_match(PIA.key, bytes(32))
-    await town.north.forgetting.record_registration(PIA.key, NUMBER)
+    await town.north.patient_erasure.record_possible_match(PIA.key, bytes(32))
+    await town.north.patient_erasure.record_registration(PIA.key, NUMBER)
 
     assert 5 * 366 * 200 * max(map(len, TombstoneFile(town.old.path).of("north"))) < patient_erasure.ROUTINE_BYTES_MAX
 
@@ -229,11 +229,11 @@ async def test_matches_and_registrations_leave_space_for_an_erasure(
     town.connect()
     await town.start()
     for number in range(5):
-        await town.north.forgetting.record_possible_match(PIA.key, bytes([number]) * 32)
-        await town.north.forgetting.record_registration(bytes([number]) * 32, f"urn:north|{number}")
-        await town.north.forgetting.step()
+        await town.north.patient_erasure.record_possible_match(PIA.key, bytes([number]) * 32)
+        await town.north.patient_erasure.record_registration(bytes([number]) * 32, f"urn:north|{number}")
+        await town.north.patient_erasure.step()
 
-    assert (await town.north.forgetting.forget("names", PIA.key, [NUMBER])).kept_by == ["east", "south"]
+    assert (await town.north.patient_erasure.forget("names", PIA.key, [NUMBER])).kept_by == ["east", "south"]
     assert caplog.text.count("matches and registrations is full") == 1
 
 
@@ -247,7 +247,7 @@ async def test_a_full_quota_is_fetched_completely_and_without_a_summary_for_each
     town.connect()
     TombstoneFile(town.south.folder).add("north", stored)
 
-    assert await town.north.tombstones.fetch("north") == stored
+    assert await town.north.patient_erasure.exchange.fetch("north") == stored
 
 
 async def test_after_a_forget_no_file_of_the_home_has_the_keys_of_what_was_forgotten(town: Town) -> None:
@@ -280,7 +280,7 @@ async def test_a_restored_node_shows_no_name_until_it_has_its_tombstones_from_th
     await town.forget()
     town.restore(older)
 
-    await town.north.forgetting.step()
+    await town.north.patient_erasure.step()
     with pytest.raises(VaultUnreachableError, match="restored"):
         town.north.patient_search.names.by_did(PIA.key)
     await town.start()
@@ -329,7 +329,7 @@ async def test_a_member_that_answers_late_still_makes_the_node_forget(town: Town
     assert town.known(town.north) == EVERYTHING
 
     town.connect()
-    town.north.tombstones.enqueue("south")
+    town.north.patient_erasure.exchange.enqueue("south")
     await town.start()
 
     assert town.known(town.north) == set()
@@ -372,7 +372,7 @@ async def test_a_forget_that_was_interrupted_or_takes_long_is_finished_in_the_ba
         with pytest.raises(VaultFullError):
             await town.forget()
     monkeypatch.setattr(patient_erasure, "NOTES_WAIT_S", 0)
-    assert not (await town.north.forgetting.forget("log", PIA.key, [NUMBER])).is_search_log_redacted
+    assert not (await town.north.patient_erasure.forget("log", PIA.key, [NUMBER])).is_search_log_redacted
     assert town.known(town.north) == {"name", "search"}
 
     await town.start()
@@ -383,14 +383,17 @@ async def test_a_forget_that_was_interrupted_or_takes_long_is_finished_in_the_ba
 @pytest.mark.slow
 async def test_a_member_can_neither_invent_nor_read_the_tombstones_of_another(town: Town) -> None:
     await town.fill()
-    await town.south.forgetting.forget("names", PIA.key, [NUMBER])
+    await town.south.patient_erasure.forget("names", PIA.key, [NUMBER])
     (invented,) = TombstoneFile(town.south.folder).of("south")
     TombstoneFile(town.south.folder).add("north", [invented])
 
     await town.start()
 
     assert (town.known(town.north), TombstoneFile(town.old.path).of("north")) == (EVERYTHING, [])
-    assert [await town.east.tombstones._ask("south", "north", *each) for each in ([], [[b"x"]])] == [None, None]
+    assert [await town.east.patient_erasure.exchange._ask("south", "north", *each) for each in ([], [[b"x"]])] == [
+        None,
+        None,
+    ]
     assert not any(each in invented for each in (PIA.key, b"880021"))
 
 
@@ -408,13 +411,13 @@ async def test_one_restored_file_brings_nothing_back(town: Town, pattern: str) -
 
 async def test_a_damaged_row_of_one_erasure_delays_no_other(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
     await town.fill()
-    await town.north.forgetting.forget("log", b"", ["urn:north|8"])
+    await town.north.patient_erasure.forget("log", b"", ["urn:north|8"])
     (first,) = TombstoneFile(town.old.path).ids("north")
     damage_row(town.north.store.place, f"forgot-{first.hex()}")
     with monkeypatch.context() as patch:
         patch.setattr(town.north.patient_search.names, "forget", Mock(side_effect=VaultFullError("the disk is full")))
         with pytest.raises(VaultFullError):
-            await town.north.forgetting.forget("names", PIA.key, [NUMBER])
+            await town.north.patient_erasure.forget("names", PIA.key, [NUMBER])
 
     await town.start()
 

@@ -36,7 +36,7 @@ def hospitals(tmp_path: Path) -> Iterator[tuple[MemberNode, MemberNode]]:
 async def exchanging(*nodes: MemberNode) -> AsyncIterator[None]:
     async with trio.open_nursery() as nursery:
         for node in nodes:
-            nursery.start_soon(node.staff.run)
+            nursery.start_soon(node.staff_lists.run)
         yield
         nursery.cancel_scope.cancel()
 
@@ -51,10 +51,10 @@ async def test_a_changed_list_reaches_the_other_members_and_stays_after_a_restar
 ) -> None:
     north, south = hospitals
     async with exchanging(north, south):
-        await south.staff.change("South General", "privacy@south.example", {BEN.key: "Dr Ben Osei"})
+        await south.staff_lists.change("South General", "privacy@south.example", {BEN.key: "Dr Ben Osei"})
         await all_is_done()
-        first = north.staff.name_of(BEN.key, "south")
-        await south.staff.change(None, None, {BEN.key: "Dr Ben Osei-Bonsu"})
+        first = north.staff_lists.name_of(BEN.key, "south")
+        await south.staff_lists.change(None, None, {BEN.key: "Dr Ben Osei-Bonsu"})
         await all_is_done()
 
     kept = reopened(north)
@@ -65,20 +65,23 @@ async def test_a_changed_list_reaches_the_other_members_and_stays_after_a_restar
 async def test_names_that_are_added_at_once_are_all_kept(hospitals: tuple[MemberNode, MemberNode]) -> None:
     _, south = hospitals
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(south.staff.change, None, None, {BEN.key: "Dr Ben Osei"})
-        nursery.start_soon(south.staff.change, "South General", None, {})
+        nursery.start_soon(south.staff_lists.change, None, None, {BEN.key: "Dr Ben Osei"})
+        nursery.start_soon(south.staff_lists.change, "South General", None, {})
 
-    assert (south.staff.of("south").hospital, south.staff.name_of(BEN.key, "south")) == ("South General", "Dr Ben Osei")
+    assert (south.staff_lists.of("south").hospital, south.staff_lists.name_of(BEN.key, "south")) == (
+        "South General",
+        "Dr Ben Osei",
+    )
 
 
 async def test_a_removed_name_is_removed_everywhere(hospitals: tuple[MemberNode, MemberNode]) -> None:
     north, south = hospitals
     async with exchanging(north, south):
-        await south.staff.change(None, None, {BEN.key: "Dr Ben Osei"})
-        await south.staff.change(None, None, {BEN.key: ""})
+        await south.staff_lists.change(None, None, {BEN.key: "Dr Ben Osei"})
+        await south.staff_lists.change(None, None, {BEN.key: ""})
         await all_is_done()
 
-    assert north.staff.name_of(BEN.key, "south") is None
+    assert north.staff_lists.name_of(BEN.key, "south") is None
     assert b"Osei" not in (north.folder / "staff" / "south").read_bytes()
 
 
@@ -86,42 +89,42 @@ async def test_a_member_that_does_not_answer_is_asked_again(
     hospitals: tuple[MemberNode, MemberNode], autojump_clock: trio.testing.MockClock
 ) -> None:
     north, south = hospitals
-    await south.staff.change(None, None, {BEN.key: "Dr Ben Osei"})
+    await south.staff_lists.change(None, None, {BEN.key: "Dr Ben Osei"})
     del north.peers.nodes["south"]
     async with exchanging(north):
         await trio.sleep(RETRY_S / 2)
-        before = north.staff.name_of(BEN.key, "south")
+        before = north.staff_lists.name_of(BEN.key, "south")
         north.peers.nodes["south"] = south
         await trio.sleep(RETRY_S)
         await all_is_done()
 
-    assert (before, north.staff.name_of(BEN.key, "south")) == (None, "Dr Ben Osei")
+    assert (before, north.staff_lists.name_of(BEN.key, "south")) == (None, "Dr Ben Osei")
 
 
 async def test_a_list_that_its_member_has_not_signed_is_not_taken(hospitals: tuple[MemberNode, MemberNode]) -> None:
     north, south = hospitals
-    await south.staff.change(None, None, {BEN.key: "Dr Ben Osei"})
-    kept = south.staff._kept["south"]
+    await south.staff_lists.change(None, None, {BEN.key: "Dr Ben Osei"})
+    kept = south.staff_lists._kept["south"]
     forged = kept.signed.replace(b"Osei", b"Oser")
 
-    south.staff._kept["south"] = kept._replace(signed=forged)
+    south.staff_lists._kept["south"] = kept._replace(signed=forged)
     async with exchanging(north):
         await all_is_done()
 
     assert len(forged) == len(kept.signed)
-    assert north.staff.name_of(BEN.key, "south") is None
+    assert north.staff_lists.name_of(BEN.key, "south") is None
 
 
 async def test_another_members_list_is_not_taken(hospitals: tuple[MemberNode, MemberNode]) -> None:
     north, south = hospitals
-    await north.staff.change("North", None, {})
-    await south.staff.change("South General", None, {})
-    south.staff._kept["south"] = north.staff._kept["north"]
+    await north.staff_lists.change("North", None, {})
+    await south.staff_lists.change("South General", None, {})
+    south.staff_lists._kept["south"] = north.staff_lists._kept["north"]
 
     async with exchanging(north):
         await all_is_done()
 
-    assert north.staff.of("south").hospital == ""
+    assert north.staff_lists.of("south").hospital == ""
 
 
 async def test_a_member_names_its_own_practitioners_only(hospitals: tuple[MemberNode, MemberNode]) -> None:
@@ -129,7 +132,7 @@ async def test_a_member_names_its_own_practitioners_only(hospitals: tuple[Member
     refused = []
     for node, who in ((north, BEN), (south, PIA)):
         with pytest.raises(StaffListError) as error:
-            await node.staff.change(None, None, {who.key: "Somebody"})
+            await node.staff_lists.change(None, None, {who.key: "Somebody"})
         refused.append(error.value.code)
 
     assert refused == ["identity.other_member", "identity.not_practitioner"]
@@ -137,7 +140,7 @@ async def test_a_member_names_its_own_practitioners_only(hospitals: tuple[Member
 
 async def test_a_malformed_request_is_answered_with_nothing(hospitals: tuple[MemberNode, MemberNode]) -> None:
     _, south = hospitals
-    await south.staff.change("South General", None, {})
+    await south.staff_lists.change("South General", None, {})
 
-    assert await south.staff.on_request("north", b"\xc1") == b""
-    assert await south.staff.on_request("north", encode((0, 0))) != b""
+    assert await south.staff_lists.on_request("north", b"\xc1") == b""
+    assert await south.staff_lists.on_request("north", encode((0, 0))) != b""

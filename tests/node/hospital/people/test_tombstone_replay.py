@@ -46,27 +46,27 @@ class Town(Hospitals):
             self.relations.add_source(chart(each), chart(each, 9))
             for place in range(3):
                 cause = ChangeAttribution(place, "desk", "")
-                await self.north.patient_numbers.link(chart(each, place), [mrn(each)], cause)
+                await self.north.mrn_index.link(chart(each, place), [mrn(each)], cause)
 
     def restrictions(self, person: int) -> list[bool]:
         return [
             bool(self.north.registrar.objections.find([mrn(person)])),
             self.north.protections.policy_for([mrn(person)]) == "closed",
             chart(person, 9) in self.relations.relations(chart(person)).namesakes,
-            self.north.patient_numbers.owner(mrn(person)) == chart(person, 2),
+            self.north.mrn_index.owner(mrn(person)) == chart(person, 2),
         ]
 
     async def restart(self) -> None:
         self.north.store.close()
-        self.north = MemberNode("north", self.north.folder, self.chain)
+        self.north = MemberNode("north", self.north.folder, self.chain, is_starting=True)
         self.north.peers.nodes = {"south": self.south}
-        for worker in (self.north.forgetting, self.north.tombstones, self.north.forgetting):
+        for worker in (self.north.patient_erasure, self.north.patient_erasure.exchange, self.north.patient_erasure):
             await worker.step()
-        assert self.north.forgetting.replayed.is_set()
-        await self.north.namesakes.pending_jobs()
+        assert self.north.patient_erasure.replayed.is_set()
+        await self.north.chart_matcher.pending_jobs()
 
     async def idle_round(self) -> None:
-        for worker in (self.north.forgetting, self.north.tombstones):
+        for worker in (self.north.patient_erasure, self.north.patient_erasure.exchange):
             worker.rescan()
             await worker.step()
 
@@ -121,10 +121,10 @@ def work(monkeypatch):
 @pytest.mark.slow
 async def test_ten_times_the_history_adds_no_work_to_a_start_an_idle_round_or_a_new_restriction(work, town):
     async def restrict(person):
-        await town.north.forgetting.record_objection([mrn(person)], "desk", is_withdrawn=False)
+        await town.north.patient_erasure.record_objection([mrn(person)], "desk", is_withdrawn=False)
         await town.restrict(person)
         town.relations.record_move(chart(person - 1, 9), chart(person - 1, 8))
-        await town.north.forgetting.step()
+        await town.north.patient_erasure.step()
 
     costs = []
     for people in (range(20), range(21, 200)):
@@ -153,11 +153,11 @@ async def test_ten_times_the_history_adds_no_work_to_a_start_an_idle_round_or_a_
 async def test_a_rollback_loses_no_restriction(town, monkeypatch, names):
     monkeypatch.setattr(tombstones, "PAGE_ROWS", 1)
     await town.restrict(0)
-    await town.north.patient_numbers.link(chart(1), [mrn(1)])
+    await town.north.mrn_index.link(chart(1), [mrn(1)])
     await town.restart()
     town.copy_home()
     await town.restrict(1)
-    await town.north.forgetting.record_objection([mrn(0)], "desk", is_withdrawn=True)
+    await town.north.patient_erasure.record_objection([mrn(0)], "desk", is_withdrawn=True)
     await town.restart()
 
     town.roll_back(*names)
@@ -172,7 +172,7 @@ async def test_tombstones_that_only_a_rolled_back_file_had_are_made_again(town):
     town.copy_home()
     town.north.peers.nodes = {}
     await town.restrict(1)
-    await town.north.forgetting.step()
+    await town.north.patient_erasure.step()
 
     town.roll_back(FILE)
     await town.restart()
@@ -192,7 +192,7 @@ async def test_a_lost_file_is_fetched_and_fills_no_quota_with_duplicates(town, n
 
 
 async def test_an_interrupted_replay_is_repeated(town, monkeypatch):
-    await town.north.patient_numbers.link(chart(0), [mrn(0)])
+    await town.north.mrn_index.link(chart(0), [mrn(0)])
     town.copy_home()
     await town.restrict(0)
     await town.restart()
@@ -210,7 +210,7 @@ async def test_an_interrupted_replay_is_repeated(town, monkeypatch):
 
 async def test_a_damaged_row_delays_only_its_own_tombstone(town, caplog):
     town.relations.add_source(chart(0), chart(0, 8))
-    await town.north.patient_numbers.link(chart(0), [mrn(0)])
+    await town.north.mrn_index.link(chart(0), [mrn(0)])
     town.copy_home()
     await town.restrict(0)
     await town.restart()
@@ -241,11 +241,11 @@ async def test_the_background_check_repairs_silent_losses_in_the_store_and_in_th
 
 async def test_a_copied_objection_remains_after_a_restart_when_another_copy_is_withdrawn(town):
     for origin in ("7", "8"):
-        await town.north.forgetting.record_objection([mrn(0)], "desk", is_withdrawn=False, origin=origin)
+        await town.north.patient_erasure.record_objection([mrn(0)], "desk", is_withdrawn=False, origin=origin)
     town.change_file("UPDATE checkpoints SET content = substr(content, 2)")
     await town.restart()
 
-    await town.north.forgetting.record_objection([mrn(0)], "desk", is_withdrawn=True, origin="7")
+    await town.north.patient_erasure.record_objection([mrn(0)], "desk", is_withdrawn=True, origin="7")
 
     assert town.north.registrar.objections.find([mrn(0)]).origin == "8"
 
@@ -261,7 +261,7 @@ async def test_indexed_and_newer_charts_are_found_for_a_move_and_for_a_start(tow
     for name in (f"matchedby-{old.hex()}", f"peerwork-{chart(0).hex()}") if is_damaged else ():
         damage_row(town.north.store.place, name)
 
-    assert sorted(await town.north.namesakes.pending_jobs()) == [chart(0), chart(1)]
+    assert sorted(await town.north.chart_matcher.pending_jobs()) == [chart(0), chart(1)]
     town.relations.record_move(old, new)
 
     assert [town.relations.relations(chart(each)).namesakes for each in (0, 1)] == [(old, new)] * 2

@@ -40,7 +40,7 @@ class Ward(Hospitals):
 
     def add(self, content: bytes) -> bytes:
         about = RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03))
-        return trio.run(self.north.deposits.upload, content_of(content), about).record
+        return trio.run(self.north.uploads.upload, content_of(content), about).record
 
     def ask(self, *records: bytes) -> tuple[bytes, ...]:
         outcome = self.chain.do("access.request/2", RequestReads(records, "TREAT"), [BEN], "south")
@@ -74,7 +74,7 @@ def ward(tmp_path: Path) -> Iterator[Ward]:
 
 
 async def fetched(ward: Ward, accesses: tuple[bytes, ...], *, with_contents: bool = True) -> ReleasedKeys:
-    (answer,) = await ward.south.reader.fetch_keys(accesses, with_contents=with_contents)
+    (answer,) = await ward.south.record_fetcher.fetch_keys(accesses, with_contents=with_contents)
     return answer
 
 
@@ -137,7 +137,7 @@ async def test_what_the_custodian_has_lost_comes_from_another_that_holds_it(ward
     blob = ward.north.data_keys.locate(ward.record, entry.pointer, entry.commitment).blob
     ward.north.vault.remove(blob)
 
-    answers = await ward.south.reader.fetch_keys(accesses, with_contents=False)
+    answers = await ward.south.record_fetcher.fetch_keys(accesses, with_contents=False)
 
     assert {read.access for answer in answers for read in answer.reads} == {*accesses}
     assert [each for answer in answers for each in answer.withheld] == []

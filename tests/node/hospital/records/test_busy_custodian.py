@@ -72,7 +72,7 @@ async def test_during_a_long_conversion_her_messages_are_stored_and_those_of_oth
             his = await town.ingest(panel("F", 2).replace(b"\rPID|", b"\rZID|"), patient=paul)
             await until_converted(his)
             assert [*conversions.pending] == [document, hers]
-            assert town.north.filing.held.derivations.find_original(his).is_done
+            assert town.north.ingest_components.held.derivations.find_original(his).is_done
         finally:
             may_go_on.set()
         await until_converted(hers)
@@ -100,7 +100,10 @@ async def test_forgetting_an_original_waits_for_a_conversion_that_could_store_it
     signature = SigningKey(PIA.seed).sign(forget_preimage(services.custodian.chain_id, original)).signature
     monkeypatch.setattr(request, "TURN_WAIT_S", 0.05)
 
-    async with operating(services, town.north.folder / "a.sock") as client, services.ingest_locks.converting(PIA.key):
+    async with (
+        operating(services, town.north.folder / "a.sock") as client,
+        services.ingest_components.patient_locks.converting(PIA.key),
+    ):
         response = await client.post(
             f"/v1/records/{IdKind.RECORD.id(original)}/forget",
             content=encode(signature),
@@ -140,7 +143,7 @@ async def test_the_facts_of_a_long_chart_leave_the_memory_and_still_find_a_corre
     monkeypatch.setattr(fact_store, "LOADED_VERSIONS_MAX", 4)
     monkeypatch.setattr(identity_index, "UNSAVED_MAX", 2)
     await town.ingest(panel("P"))
-    assert not town.north.filing.fact_store._indexes
+    assert not town.north.ingest_components.fact_store._indexes
 
     await town.ingest(panel("F"))
 

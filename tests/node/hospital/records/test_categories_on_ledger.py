@@ -29,7 +29,7 @@ def upgraded(tmp_path: Path) -> Iterator[Hospitals]:
 
 async def deposit(node: MemberNode, *categories: str, **said: Any) -> bytes:
     return (
-        await node.deposits.upload(
+        await node.uploads.upload(
             content_of(b"finding"), RecordMetadata(patient=PIA.key, categories=categories, **said)
         )
     ).record
@@ -52,7 +52,7 @@ async def reading(hospitals: Hospitals, record: bytes) -> tuple[str, str]:
     if asked.code != "ok":
         return asked.code, ""
     try:
-        await hospitals.south.reader.fetch_key(derived_id(asked.id))
+        await hospitals.south.record_fetcher.fetch_key(derived_id(asked.id))
     except ReleaseRefusedError as error:
         return asked.code, error.code
     return asked.code, "ok"
@@ -76,7 +76,7 @@ async def test_the_ledger_refuses_what_lies_below_an_excluded_label(upgraded: Ho
     infection = await deposit(upgraded.north, "note", sensitivities=("HIV", "R"))
 
     # Release 0.1.0 names only this label, not those below it.
-    exclude(upgraded, tags=((await upgraded.north.labels.for_rule(PIA.key, "SUD")).tag,))
+    exclude(upgraded, tags=((await upgraded.north.label_tags.for_rule(PIA.key, "SUD")).tag,))
 
     assert await reading(upgraded, opioids) == ("consent.denied", "")
     assert await reading(upgraded, infection) == ("ok", "ok")
@@ -86,7 +86,7 @@ async def test_a_grant_by_label_covers_the_confidentiality_and_no_other_sensitiv
     restricted = await deposit(upgraded.north, "note", sensitivities=("PSY", "R"))
     of_two_kinds = await deposit(upgraded.north, "note", sensitivities=("PSY", "HIV"))
 
-    upgraded.grant(tags=((await upgraded.north.labels.for_rule(PIA.key, "PSY")).tag,))
+    upgraded.grant(tags=((await upgraded.north.label_tags.for_rule(PIA.key, "PSY")).tag,))
 
     assert await reading(upgraded, restricted) == ("ok", "ok")
     assert await reading(upgraded, of_two_kinds) == ("consent.denied", "")

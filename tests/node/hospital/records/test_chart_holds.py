@@ -49,7 +49,7 @@ class Town:
 
     async def add(self, at: str) -> bytes:
         about = RecordMetadata(patient=PIA.key, categories=("allergy",))
-        return (await self.nodes[at].deposits.upload(content_of(b"Nuts"), about)).record
+        return (await self.nodes[at].uploads.upload(content_of(b"Nuts"), about)).record
 
     def hold(self, record: bytes) -> None:
         assert self.chain.do("record.hold", HoldRecord(record), [service("east")], "east").code == "ok"
@@ -57,7 +57,7 @@ class Town:
     async def read(self, record: bytes, at: str) -> str:
         request = RecordKeyRequest(self.chain.request(BEN, record), self.chain.kept.head.height)
         try:
-            await self.nodes[at].gatekeeper.key("south", request)
+            await self.nodes[at].key_release.key("south", request)
         except ReleaseRefusedError as error:
             return error.code
         return "ok"
@@ -74,15 +74,15 @@ async def test_a_freeze_by_the_patients_hospital_closes_all_hospitals_records_un
     own = await town.add("north")
     other = await town.add("east")
 
-    await town.north.closures.freeze(PIA.key, WHY)
+    await town.north.chart_holds.freeze(PIA.key, WHY)
     assert await town.read(own, "north") == "file.frozen"
-    await town.north.closures.step()
+    await town.north.chart_holds.step()
     assert await town.read(other, "east") == "file.frozen"
-    assert [sorted(each.owed_to) for each in town.north.closures.frozen_charts()] == [["south", "west"]]
-    assert [each.cause for each in town.east.closures.frozen_charts()] == [None], "the reason stays at north"
+    assert [sorted(each.owed_to) for each in town.north.chart_holds.frozen_charts()] == [["south", "west"]]
+    assert [each.cause for each in town.east.chart_holds.frozen_charts()] == [None], "the reason stays at north"
 
-    await town.north.closures.freeze(PIA.key, WHY, is_frozen=False)
-    await town.north.closures.step()
+    await town.north.chart_holds.freeze(PIA.key, WHY, is_frozen=False)
+    await town.north.chart_holds.step()
     assert [await town.read(own, "north"), await town.read(other, "east")] == ["ok", "ok"]
 
 
@@ -90,9 +90,9 @@ async def test_another_hospital_closes_only_what_it_has_itself(town: Town) -> No
     own = await town.add("north")
     other = await town.add("east")
 
-    await town.east.closures.freeze(PIA.key, WHY)
-    await town.east.closures.mark_misfiled([own], 1, None)
-    await town.east.closures.step()
+    await town.east.chart_holds.freeze(PIA.key, WHY)
+    await town.east.chart_holds.mark_misfiled([own], 1, None)
+    await town.east.chart_holds.step()
 
     assert [await town.read(own, "north"), await town.read(other, "east")] == ["ok", "file.frozen"]
 
@@ -101,26 +101,26 @@ async def test_a_misfiled_record_closes_at_the_holder_of_a_copy_and_no_new_copy_
     copied = await town.add("north")
     wanted = await town.add("north")
     town.hold(copied), town.hold(wanted)
-    await town.east.copies.fetch(copied)
+    await town.east.record_copies.fetch(copied)
 
     for record in (copied, wanted):
-        await town.north.closures.mark_misfiled([record], 1, None)
-    await town.north.closures.step()
+        await town.north.chart_holds.mark_misfiled([record], 1, None)
+    await town.north.chart_holds.step()
 
     assert await town.read(copied, "east") == "record.misfiled"
     with pytest.raises(RecordCopyError, match="another patient"):
-        await town.east.copies.fetch(wanted)
+        await town.east.record_copies.fetch(wanted)
 
 
 async def test_a_home_without_its_closures_gets_them_back_from_another_member(town: Town, monkeypatch) -> None:
     monkeypatch.setattr("node.hospital.records.release.chart_holds.PAGE_LENGTH", 1)
     monkeypatch.setattr("node.hospital.records.release.chart_holds.START_WAIT_S", PATIENCE_S)
     record = await town.add("north")
-    await town.north.closures.freeze(PIA.key, WHY)
-    await town.north.closures.mark_misfiled([record], 1, None)
-    await town.north.closures.step()
+    await town.north.chart_holds.freeze(PIA.key, WHY)
+    await town.north.chart_holds.mark_misfiled([record], 1, None)
+    await town.north.chart_holds.step()
 
-    restored = town.start("north", "restored").closures
+    restored = town.start("north", "restored").chart_holds
     async with trio.open_nursery() as nursery:
         nursery.start_soon(restored.step)
         await restored.wait_for_others()
@@ -130,17 +130,17 @@ async def test_a_home_without_its_closures_gets_them_back_from_another_member(to
 
 async def test_a_damaged_freeze_keeps_the_file_closed_until_another_member_returns_it(town: Town) -> None:
     record = await town.add("north")
-    await town.north.closures.freeze(PIA.key, WHY)
-    await town.north.closures.step()
+    await town.north.chart_holds.freeze(PIA.key, WHY)
+    await town.north.chart_holds.step()
     ErasableRows(town.north.store, "closure").put(PIA.key, b"not sealed")
 
     assert await town.read(record, "north") == "record.damaged"
-    await town.start("north").closures.step()
+    await town.start("north").chart_holds.step()
     assert await town.read(record, "north") == "file.frozen"
 
 
 async def test_no_member_ends_another_ones_freeze_and_an_old_word_does_not_return(town: Town) -> None:
-    closures = town.north.closures
+    closures = town.north.chart_holds
     await closures.freeze(PIA.key, WHY)
     (frozen,) = (each.signed for each in closures.freezes(PIA.key))
     forged = replace(frozen, closure=replace(frozen.closure, count=0, time_ms=frozen.closure.time_ms + 1))
@@ -154,15 +154,15 @@ async def test_no_member_ends_another_ones_freeze_and_an_old_word_does_not_retur
 
 async def test_a_start_and_a_new_freeze_read_no_more_with_ten_times_the_holds(town: Town) -> None:
     async def count_reads(more: int) -> int:
-        await town.nodes["north"].closures.freeze(PIA.key, WHY, is_frozen=False)
+        await town.nodes["north"].chart_holds.freeze(PIA.key, WHY, is_frozen=False)
         for _ in range(more):
-            await town.nodes["north"].closures.mark_misfiled([await town.add("north")], 1, None)
+            await town.nodes["north"].chart_holds.mark_misfiled([await town.add("north")], 1, None)
         for node in town.nodes.values():
-            node.closures.rescan()
-            await node.closures.step()
+            node.chart_holds.rescan()
+            await node.chart_holds.step()
         with patch.object(Table, "decode", autospec=True, side_effect=Table.decode) as decode:
-            north = town.start("north").closures
-            east = town.start("east").closures
+            north = town.start("north").chart_holds
+            east = town.start("east").chart_holds
             await east.step()
             await north.step()
             await north.freeze(PIA.key, WHY)
@@ -170,7 +170,7 @@ async def test_a_start_and_a_new_freeze_read_no_more_with_ten_times_the_holds(to
             assert len(east.frozen_charts()) == 1
         return sum(call.args[0] is HOLDS for call in decode.call_args_list)
 
-    await town.north.closures.freeze(PIA.key, WHY)
+    await town.north.chart_holds.freeze(PIA.key, WHY)
 
     assert await count_reads(2) == await count_reads(18)
 
@@ -178,30 +178,30 @@ async def test_a_start_and_a_new_freeze_read_no_more_with_ten_times_the_holds(to
 async def test_a_hold_that_the_stored_summary_lacks_is_listed_and_sent_after_a_kill(town: Town) -> None:
     """An older release leaves such a summary too."""
     for is_frozen in (True, False):
-        await town.north.closures.freeze(PIA.key, WHY, is_frozen=is_frozen)
-        await town.north.closures.step()
-    await town.north.closures.freeze(PIA.key, WHY)
+        await town.north.chart_holds.freeze(PIA.key, WHY, is_frozen=is_frozen)
+        await town.north.chart_holds.step()
+    await town.north.chart_holds.freeze(PIA.key, WHY)
 
-    north = town.start("north").closures
+    north = town.start("north").chart_holds
     await north.step()
 
-    assert (len(north.frozen_charts()), len(town.east.closures.frozen_charts())) == (1, 1)
+    assert (len(north.frozen_charts()), len(town.east.chart_holds.frozen_charts())) == (1, 1)
 
 
 async def test_a_lost_hold_returns_at_a_start_and_a_damaged_one_without_it(town: Town) -> None:
     record = await town.add("north")
     rows = ErasableRows(town.north.store, "closure")
-    await town.north.closures.freeze(PIA.key, WHY)
-    await town.north.closures.step()
+    await town.north.chart_holds.freeze(PIA.key, WHY)
+    await town.north.chart_holds.step()
 
     rows.put(PIA.key, b"not encrypted")
     assert await town.read(record, "north") == "record.damaged"
-    town.north.closures.rescan()
-    await town.north.closures.step()
+    town.north.chart_holds.rescan()
+    await town.north.chart_holds.step()
     assert await town.read(record, "north") == "file.frozen"
 
     rows.remove(PIA.key)
-    await town.start("north").closures.step()
+    await town.start("north").chart_holds.step()
     assert await town.read(record, "north") == "file.frozen"
 
 
@@ -211,8 +211,8 @@ async def test_holds_are_fetched_from_a_release_that_compares_no_digests(town: T
             raise PeerUnreachableError("no such service")
         return await request(member, name, *rest)
 
-    await town.north.closures.freeze(PIA.key, WHY)
+    await town.north.chart_holds.freeze(PIA.key, WHY)
     with patch.object(town.east.peers, "request", refuse_digests):
-        await town.east.closures.step()
+        await town.east.chart_holds.step()
 
-    assert town.east.closures.is_frozen(PIA.key)
+    assert town.east.chart_holds.is_frozen(PIA.key)

@@ -57,13 +57,15 @@ async def add_file(town, content):
     entry = IngestEntry(
         IngestItem(content=b"", resource=None, facts=NO_IDENTITY_KEYS, about=about), IMPORT, converts=True
     )
-    await IngestService(town.north.filing).ingest_stream(as_chunks(content), entry, IngestOptions(), once=False)
+    await IngestService(town.north.ingest_components).ingest_stream(
+        as_chunks(content), entry, IngestOptions(), once=False
+    )
     await town.settle()
 
 
 @pytest.mark.parametrize("send", [import_file, add_file])
 async def test_a_summary_with_an_x_ray_and_a_sensitive_topic_takes_one_parse_and_two_blocks(town, monkeypatch, send):
-    await town.north.labels.for_record(PIA.key, ("HIV",))
+    await town.north.label_tags.for_record(PIA.key, ("HIV",))
     parses = spy_on(monkeypatch, expat, "ParserCreate")
     before = height_of(town)
 
@@ -86,7 +88,7 @@ async def test_results_by_mllp_take_one_parse_and_two_blocks(town, monkeypatch):
     parses = spy_on(monkeypatch, hl7, "parse")
     before = height_of(town)
 
-    await town.north.source.admissions.handle_message(ELECTROLYTES)
+    await town.north.ehr.admissions.handle_message(ELECTROLYTES)
     await town.settle()
 
     assert (sum("OBX" in each.args[0] for each in parses.call_args_list), height_of(town) - before) == (1, 2)
@@ -114,14 +116,14 @@ async def test_converting_again_adds_the_category_that_a_stored_repeat_lacks(tow
     town.exclude(categories=("imaging",))
     assert await town.can_read(repeat)
 
-    await RecordConverter(town.north.filing).convert(repeat, again=True)
+    await RecordConverter(town.north.ingest_components).convert(repeat, again=True)
 
     assert not await town.can_read(repeat)
 
 
 @pytest.mark.slow
 async def test_an_original_that_is_no_longer_in_memory_is_converted_from_the_vault(town, monkeypatch):
-    monkeypatch.setattr(town.north.filing.held.just_parsed, "pop", lambda _: None)
+    monkeypatch.setattr(town.north.ingest_components.held.just_parsed, "pop", lambda _: None)
 
     await town.ingest(ELECTROLYTES)
 
@@ -129,18 +131,18 @@ async def test_an_original_that_is_no_longer_in_memory_is_converted_from_the_vau
 
 
 async def test_a_converted_original_does_not_stay_in_memory(town):
-    assert town.north.filing.held.just_parsed.get(await town.ingest(ELECTROLYTES)) is None
+    assert town.north.ingest_components.held.just_parsed.get(await town.ingest(ELECTROLYTES)) is None
 
 
 @pytest.mark.slow
 async def test_an_original_that_is_erased_before_its_conversion_leaves_no_facts_and_no_parse(town):
     town.stop()
     original = await town.ingest(ELECTROLYTES)
-    waiting = town.north.filing.held.just_parsed
+    waiting = town.north.ingest_components.held.just_parsed
     await town.erase(original)
     assert waiting.get(original)
 
-    await RecordConverter(town.north.filing).convert(original)
+    await RecordConverter(town.north.ingest_components).convert(original)
 
     assert (await town.search("Observation"), waiting.get(original)) == ([], None)
 

@@ -111,7 +111,7 @@ async def test_withdrawing_a_list_undoes_its_omissions_but_erasing_it_does_not(t
         await town.erase(later)
     else:
         await withdraw_record(
-            town.north.filing, later, RECORDS.get(town.chain.kept.state, later), "Carla", is_misfiled=False
+            town.north.ingest_components, later, RECORDS.get(town.chain.kept.state, later), "Carla", is_misfiled=False
         )
         await town.settle()
 
@@ -222,9 +222,9 @@ async def test_an_admission_and_a_summary_are_one_stay_which_only_a_discharge_su
 @slow
 async def test_converting_again_gives_a_stored_result_its_time_in_the_hospitals_zone(town):
     original = await town.ingest(oru(("K", 4.1, "F")))
-    town.north.held.conversion_settings = ConversionSettings(EhrSettings(time_zone="America/New_York"))
+    town.north.held_records.conversion_settings = ConversionSettings(EhrSettings(time_zone="America/New_York"))
 
-    await RecordConverter(town.north.filing).convert(original, again=True)
+    await RecordConverter(town.north.ingest_components).convert(original, again=True)
 
     (found,) = await valid(town, "Observation")
     assert (found["effectiveDateTime"], found["meta"]["versionId"], notes_of(found)) == (

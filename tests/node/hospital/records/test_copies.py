@@ -19,7 +19,7 @@ async def test_a_reader_is_served_by_a_copy_when_the_custodian_is_away(hospitals
     access = hospitals.permit()
     del hospitals.south.peers.nodes["north"]
 
-    released = await hospitals.south.reader.fetch_key(access)
+    released = await hospitals.south.record_fetcher.fetch_key(access)
     blob = await blob_of(hospitals.south, access)
 
     assert len(blob) == size_bytes == released.size_bytes
@@ -29,8 +29,8 @@ async def test_a_reader_is_served_by_a_copy_when_the_custodian_is_away(hospitals
 
 async def test_nobody_gets_a_copy_whom_the_ledger_does_not_name(hospitals: Hospitals) -> None:
     with pytest.raises(RecordCopyError) as refused:
-        await hospitals.east.copies.fetch(hospitals.record)
-    asked_all_the_same = await hospitals.north.copies.on_request(
+        await hospitals.east.record_copies.fetch(hospitals.record)
+    asked_all_the_same = await hospitals.north.record_copies.on_request(
         "east", b"\x93\xc4\x20" + hospitals.record + b"\x00\xc0"
     )
 
@@ -43,7 +43,7 @@ async def test_nobody_gets_a_copy_of_a_day_that_the_patient_has_not_let_them_hav
     hold(hospitals, hospitals.east, days=Period(2026_01_01, 2026_11_02))
 
     with pytest.raises(RecordCopyError) as refused:
-        await hospitals.east.copies.fetch(hospitals.record)
+        await hospitals.east.record_copies.fetch(hospitals.record)
     hospitals.chain.grant(PIA, provision(members=("east",), purposes=("TREAT",), days=Period(2026_11_03, None)))
 
     assert refused.value.code == "record.not_permitted"
@@ -68,17 +68,17 @@ async def test_what_one_holder_has_begun_to_give_another_goes_on_with(
     hold(hospitals, hospitals.east)
     monkeypatch.setattr(node.hospital.records.release.copies, "TURN_S", 0)
     asked = []
-    answer = hospitals.south.copies.on_request
+    answer = hospitals.south.record_copies.on_request
 
     async def noted(peer: str, payload: bytes) -> bytes:
         asked.append(COPY_REQUEST.decode(payload).offset)
         return await answer(peer, payload)
 
-    monkeypatch.setattr(hospitals.south.copies, "on_request", noted)
+    monkeypatch.setattr(hospitals.south.record_copies, "on_request", noted)
 
-    begun = await hospitals.east.copies.fetch(hospitals.record)
+    begun = await hospitals.east.record_copies.fetch(hospitals.record)
     del hospitals.east.peers.nodes["north"]
-    ended = await hospitals.east.copies.fetch(hospitals.record)
+    ended = await hospitals.east.record_copies.fetch(hospitals.record)
 
     assert 0 < begun.received_bytes < begun.size_bytes == ended.received_bytes
     assert asked == [begun.received_bytes]
@@ -88,14 +88,14 @@ async def test_where_a_holder_gives_something_else_the_copy_comes_from_another(
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     size_bytes = await copied(hospitals, hospitals.south)
-    answer = hospitals.north.copies.on_request
+    answer = hospitals.north.record_copies.on_request
 
     async def changed(peer: str, payload: bytes) -> bytes:
         given = bytearray(await answer(peer, payload))
         given[-1] ^= COPY_REQUEST.decode(payload).offset is not None
         return bytes(given)
 
-    monkeypatch.setattr(hospitals.north.copies, "on_request", changed)
+    monkeypatch.setattr(hospitals.north.record_copies, "on_request", changed)
 
     assert await copied(hospitals, hospitals.east) == size_bytes
     assert len(hospitals.east.files()) == 2
@@ -110,13 +110,13 @@ async def test_where_a_holder_gives_another_key_or_day_they_come_from_another(
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch, lie: dict[str, Any]
 ) -> None:
     size_bytes = await copied(hospitals, hospitals.south)
-    answer = hospitals.north.copies.on_request
+    answer = hospitals.north.record_copies.on_request
 
     async def changed(peer: str, payload: bytes) -> bytes:
         given = COPY_ANSWER.decode(await answer(peer, payload))
         return encode(msgspec.structs.replace(given, **lie) if isinstance(given, RecordCopyKeyResponse) else given)
 
-    monkeypatch.setattr(hospitals.north.copies, "on_request", changed)
+    monkeypatch.setattr(hospitals.north.record_copies, "on_request", changed)
 
     assert await copied(hospitals, hospitals.east) == size_bytes
     copy = hospitals.east.data_keys.get(hospitals.record).copy
@@ -129,18 +129,18 @@ async def test_who_gave_something_else_is_not_asked_for_ever_while_the_others_ar
 ) -> None:
     await copied(hospitals, hospitals.south)
     hold(hospitals, hospitals.east)
-    answer = hospitals.north.copies.on_request
+    answer = hospitals.north.record_copies.on_request
 
     async def cut_short(peer: str, payload: bytes) -> bytes:
         given = COPY_ANSWER.decode(await answer(peer, payload))
         return encode(given if isinstance(given, RecordCopyKeyResponse) else msgspec.structs.replace(given, data=b""))
 
-    monkeypatch.setattr(hospitals.north.copies, "on_request", cut_short)
+    monkeypatch.setattr(hospitals.north.record_copies, "on_request", cut_short)
     del hospitals.east.peers.nodes["south"]
 
-    first = await hospitals.east.copies.fetch(hospitals.record)
+    first = await hospitals.east.record_copies.fetch(hospitals.record)
     with pytest.raises(RecordCopyError) as refused:
-        await hospitals.east.copies.fetch(hospitals.record)
+        await hospitals.east.record_copies.fetch(hospitals.record)
 
     assert first.received_bytes == 0
     assert refused.value.code == "record.changed"

@@ -28,7 +28,7 @@ def add(hospitals: Hospitals, *labels: str, amends: bytes | None = None) -> byte
     about = RecordMetadata(
         patient=PIA.key, categories=("laboratory",), sensitivities=labels, days=(2026_11_03, 2026_11_03), amends=amends
     )
-    return trio.run(hospitals.north.deposits.upload, content_of(b"positive"), about).record
+    return trio.run(hospitals.north.uploads.upload, content_of(b"positive"), about).record
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def read(hospitals: Hospitals, record: bytes, reader: Actor = PIA, member: str =
     """Let somebody read, and return the code by which the key is withheld; empty if it is given."""
     access = hospitals.chain.request(reader, record, member)
     try:
-        trio.run(getattr(hospitals, member).reader.fetch_key, access)
+        trio.run(getattr(hospitals, member).record_fetcher.fetch_key, access)
     except ReleaseRefusedError as withheld:
         return withheld.code
     return ""
@@ -52,14 +52,14 @@ def release(hospitals: Hospitals, record: bytes, who: Actor, *, signed: bytes | 
     """Let somebody release a record at north, and return the code of a refusal."""
     signature = sign(who.seed, release_preimage(hospitals.chain.genesis.chain_id, signed or record))
     try:
-        trio.run(hospitals.north.gatekeeper.waiting.release, record, who.key, signature)
+        trio.run(hospitals.north.key_release.waiting.release, record, who.key, signature)
     except DelayedReleaseError as refused:
         return refused.code
     return ""
 
 
 def until(hospitals: Hospitals, record: bytes) -> int | None:
-    (until_ms,) = trio.run(hospitals.north.gatekeeper.waiting.until, [record])
+    (until_ms,) = trio.run(hospitals.north.key_release.waiting.until, [record])
     return until_ms
 
 
@@ -119,7 +119,7 @@ def test_a_release_that_the_ledger_refuses_lets_nobody_read(tmp_path: Path) -> N
     async def release_while_cara_is_dismissed() -> None:
         chain.is_holding = True
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(hospitals.north.gatekeeper.waiting.release, result, CARA.key, signature)
+            nursery.start_soon(hospitals.north.key_release.waiting.release, result, CARA.key, signature)
             await all_is_done()
             chain.do("identity.revoke_practitioner", RevokePractitioner(CARA.key), [service("north")])
             chain.order_held()
@@ -147,11 +147,11 @@ def test_a_copy_elsewhere_does_not_let_the_patient_read_earlier(hospitals: Hospi
     chain = hospitals.chain
     chain.grant(PIA, provision(members=("east",), actions=("share",), purposes=("TREAT",)))
     chain.do("record.hold", HoldRecord(result), [service("east")], "east")
-    copied = trio.run(hospitals.east.copies.fetch, result)
+    copied = trio.run(hospitals.east.record_copies.fetch, result)
     access = chain.request(PIA, result, "north")
 
     with pytest.raises(ReleaseRefusedError) as withheld:
-        trio.run(hospitals.east.gatekeeper.key, "north", RecordKeyRequest(access, 0))
+        trio.run(hospitals.east.key_release.key, "north", RecordKeyRequest(access, 0))
 
     assert copied.received_bytes == copied.size_bytes
     assert withheld.value.code == "record.waits"

@@ -63,7 +63,7 @@ def methotrexate(dose):
 
 
 async def exclude_hiv(town):
-    town.exclude(tags=await town.north.labels.for_record(PIA.key, ("HIV",)))
+    town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("HIV",)))
 
 
 async def test_a_search_returns_each_fact_once_and_names_a_document_only_for_what_was_not_converted(town):
@@ -76,7 +76,7 @@ async def test_a_search_returns_each_fact_once_and_names_a_document_only_for_wha
         ["gap"],
     ]
     assert IdKind.RECORD.id(first) in (await town.resources(ALLERGY))[0][0]["meta"]["source"]
-    assert await IngestMistakeReviewer(town.north.filing).find(PIA.key) == []
+    assert await IngestMistakeReviewer(town.north.ingest_components).find(PIA.key) == []
 
 
 @slow
@@ -155,7 +155,7 @@ async def test_results_end_their_pending_report_in_either_order(town, order, pen
     assert (sorted(each["status"] for each in found), gaps) == (statuses, [])
 
     for each in originals:
-        await RecordConverter(town.north.filing).convert(each, again=True)
+        await RecordConverter(town.north.ingest_components).convert(each, again=True)
 
     assert await town.resources("DiagnosticReport") == (found, [])
 
@@ -205,7 +205,7 @@ async def test_a_preliminary_report_ends_when_a_later_or_final_one_has_all_its_r
     assert (sorted((each["status"], len(each["result"])) for each in found), gaps) == (reports, [])
 
     for each in originals:
-        await RecordConverter(town.north.filing).convert(each, again=True)
+        await RecordConverter(town.north.ingest_components).convert(each, again=True)
 
     assert await town.resources("DiagnosticReport") == (found, [])
 
@@ -227,7 +227,7 @@ async def test_a_private_title_hides_all_but_the_allergy_until_a_person_rules_it
     assert (await town.search(ALLERGY), await town.search(MEDICINE)) == (["Heparin"], [])
     assert not await town.can_read(original)
 
-    await IngestService(town.north.filing).reclassify(original, (), ("HIV",), "Carla")
+    await IngestService(town.north.ingest_components).reclassify(original, (), ("HIV",), "Carla")
     await town.settle()
 
     assert await town.search(MEDICINE) == ["Ramipril"]
@@ -242,7 +242,9 @@ async def test_a_label_that_somebody_has_set_or_relied_on_hides_the_allergy_too(
     elif how == "by a person":
         await town.ingest(ccd(HEPARIN, PRIVATE), "HIV")
     else:
-        await RecordConverter(town.north.filing).convert(await town.ingest(ccd(HEPARIN, PRIVATE), converts=False))
+        await RecordConverter(town.north.ingest_components).convert(
+            await town.ingest(ccd(HEPARIN, PRIVATE), converts=False)
+        )
     assert await town.search(ALLERGY) == ["Heparin"]
 
     await exclude_hiv(town)
@@ -360,7 +362,7 @@ async def test_erasing_an_original_destroys_the_facts_that_no_other_states_also_
     assert not await town.can_read(medicine)
     await town.start()
 
-    assert (town.north.data_keys.has(medicine), town.north.held.must_keep(medicine, 0)) == (False, False)
+    assert (town.north.data_keys.has(medicine), town.north.held_records.must_keep(medicine, 0)) == (False, False)
     assert (await town.search(ALLERGY), await town.search(MEDICINE)) == (["Heparin"], [])
 
     await town.ingest(ccd(RAMIPRIL, own_id="3"))
@@ -412,7 +414,9 @@ async def test_facts_follow_their_original_to_the_right_patient(town):
     await town.ingest(ccd(HEPARIN))
 
     request = MrnMoveRequest(numbers=(f"{SYSTEM}|4711",), only=False, records=(), all=False, dry_run=False)
-    moved = await MrnMover(town.north.filing).move(request, una.key, ChangeAttribution(0, "Carla", "mixed up"))
+    moved = await MrnMover(town.north.ingest_components).move(
+        request, una.key, ChangeAttribution(0, "Carla", "mixed up")
+    )
     await town.settle()
 
     assert (len(moved.moved), moved.undecided) == (1, [])
@@ -432,11 +436,11 @@ async def test_an_original_is_a_gap_until_a_restarted_node_has_converted_it(town
 @slow
 async def test_a_fact_whose_row_is_lost_is_a_gap_until_its_original_is_converted_again(town):
     original = await town.ingest(oru(("K", 4.1, "F"), ("Na", 140, "F")))
-    table = town.north.held.derivations
+    table = town.north.held_records.derivations
     HISTORIES.open(town.north.data_keys).erase(town.north.data_keys.digest([*table.find_original(original).records][1]))
     assert await town.search(RESULT) == ["K 4.1", "gap"]
 
-    await RecordConverter(town.north.filing).convert(original, again=True)
+    await RecordConverter(town.north.ingest_components).convert(original, again=True)
 
     assert await town.search(RESULT) == ["K 4.1", "Na 140"]
 
@@ -444,7 +448,7 @@ async def test_a_fact_whose_row_is_lost_is_a_gap_until_its_original_is_converted
 @slow
 async def test_a_successor_gets_the_table_under_its_own_keys(town):
     original = await town.ingest(ccd(HEPARIN))
-    table = town.north.held.derivations
+    table = town.north.held_records.derivations
     successor = DerivationTable(town.town.south.data_keys)
 
     successor.adopt_chart(table, town.chain.kept.state, PIA.key)
@@ -456,7 +460,7 @@ async def test_a_successor_gets_the_table_under_its_own_keys(town):
 async def test_a_chart_learns_what_is_unconverted_outdated_and_withheld(town):
     summary = await town.ingest(ccd(HEPARIN, RAMIPRIL, ("11450-4", "<text>Gout</text>")))
     result, correction = [await town.ingest(oru(("K", *each))) for each in ((6.8, "F"), (4.1, "C"))]
-    catalogue = town.town.south.catalogue
+    catalogue = town.town.south.record_search
     requests = []
     select = catalogue.select
     catalogue.select = lambda request: requests.append(request) or select(request)
@@ -467,7 +471,7 @@ async def test_a_chart_learns_what_is_unconverted_outdated_and_withheld(town):
 
     found = {each.record: (each.unconverted, each.is_outdated) for each in status.originals}
     assert found == {summary: (("Condition",), False)}
-    own = await town.north.catalogue.local_conversions(PIA.key)
+    own = await town.north.record_search.local_conversions(PIA.key)
     assert [each.record for each in own.originals if each.is_outdated] == [result]
     withheld = {*(await catalogue.conversions(PIA.key, requests[0].reader)).withheld}
     assert withheld & {summary, medicine, result, correction} == {summary, result, correction}
@@ -476,7 +480,7 @@ async def test_a_chart_learns_what_is_unconverted_outdated_and_withheld(town):
 @slow
 async def test_no_other_hospital_gets_a_copy_of_a_derived_record(town):
     await town.ingest(ccd(HEPARIN))
-    policy = town.north.clearance.for_request()(await town.record_of(ALLERGY, "Heparin"), None)
+    policy = town.north.release_policies.for_request()(await town.record_of(ALLERGY, "Heparin"), None)
 
     assert policy.for_copy(town.chain.kept.state, "south", town.chain.time_s) == DERIVED
 
@@ -487,7 +491,7 @@ async def test_a_node_signs_no_hold_of_a_record_that_its_custodian_calls_derived
     south = town.town.south
     original = await town.ingest(ccd(HEPARIN))
     derived = await town.record_of(ALLERGY, "Heparin")
-    assert not await south.copies.is_derived_elsewhere(derived), "without a consent, north says nothing"
+    assert not await south.record_copies.is_derived_elsewhere(derived), "without a consent, north says nothing"
     chain.grant(PIA, provision(members=("south",), actions=("share",), purposes=("TREAT",)))
     head = chain.genesis.chain_id, bytes(16), chain.time_s + 60, "south", [south.custodian.service_key]
 
@@ -506,9 +510,12 @@ async def test_forgetting_an_erased_original_removes_the_digests_of_its_facts(to
     allergy = await town.record_of(ALLERGY, "Heparin")
     await town.erase(original)
 
-    RecordConverter(town.north.filing).forget_original(original, PIA.key)
+    RecordConverter(town.north.ingest_components).forget_original(original, PIA.key)
 
-    assert (town.north.known.find(allergy).facts, [*town.north.held.derivations.histories_of(original)]) == (None, [])
+    assert (
+        town.north.fact_store.find(allergy).facts,
+        [*town.north.held_records.derivations.histories_of(original)],
+    ) == (None, [])
     assert await town.search(ALLERGY) == []
 
 
@@ -677,7 +684,7 @@ async def test_a_result_that_only_its_context_shows_to_be_genetic_stays_closed_b
 
 async def withdraw(town, record, *, is_misfiled=False):
     entry = RECORDS.get(town.chain.kept.state, record)
-    made = await withdraw_record(town.north.filing, record, entry, "Carla", is_misfiled=is_misfiled)
+    made = await withdraw_record(town.north.ingest_components, record, entry, "Carla", is_misfiled=is_misfiled)
     await town.settle()
     return made.deposited.record
 
@@ -761,9 +768,9 @@ async def test_a_message_is_superseded_while_another_one_replaces_its_letter(tow
 @slow
 async def test_a_custodian_tells_a_status_only_to_the_hospital_of_a_permitted_reader(town):
     withdrawal = await withdraw(town, await town.ingest(ccd(HEPARIN)))
-    catalogue = town.town.south.catalogue
+    catalogue = town.town.south.record_search
     requests = []
-    answer = town.north.catalogue.on_status_request
+    answer = town.north.record_search.on_status_request
     statuses = catalogue.statuses
     catalogue.statuses = lambda request: requests.append(request) or statuses(request)
     await town.resources("DocumentReference")
@@ -785,15 +792,15 @@ async def test_the_right_patient_learns_who_has_read_the_facts_of_a_misfiled_doc
     wrong = await town.ingest(content)
     assert await town.search(ALLERGY) == ["Heparin"]
     notices = []
-    town.north.notices._add = lambda patient, entries: notices.extend((patient, line.act) for line, _ in entries)
+    town.north.chart_notices._add = lambda patient, entries: notices.extend((patient, line.act) for line, _ in entries)
     if is_withdrawn:
         await withdraw(town, wrong, is_misfiled=way == "import")
 
     if way == "mrn":
         request = MrnMoveRequest(numbers=(f"{SYSTEM}|4711",), only=False, records=(), all=True, dry_run=False)
-        await MrnMover(town.north.filing).move(request, una.key, ChangeAttribution(0, "Carla", "mixed up"))
+        await MrnMover(town.north.ingest_components).move(request, una.key, ChangeAttribution(0, "Carla", "mixed up"))
     else:
-        await IngestService(town.north.filing).move(wrong, una.key, content)
+        await IngestService(town.north.ingest_components).move(wrong, una.key, content)
 
     assert notices == [(una.key, MISFILED_READ)]
 
@@ -804,6 +811,6 @@ async def test_only_its_custodian_withdraws_a_document(town):
     entry = RECORDS.get(town.chain.kept.state, record)
 
     with pytest.raises(IngestError, match="another hospital's"):
-        await withdraw_record(town.town.south.filing, record, entry, "Sam", is_misfiled=True)
+        await withdraw_record(town.town.south.ingest_components, record, entry, "Sam", is_misfiled=True)
 
     assert await town.can_read(record)

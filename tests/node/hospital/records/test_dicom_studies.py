@@ -16,7 +16,7 @@ def image(**more):
 async def test_a_study_is_listed_with_a_link_to_its_images_unless_they_are_excluded(tmp_path):
     study = zipped(dicom(), image(InstanceNumber=1), image(InstanceNumber=2))
     async with converting_town(tmp_path) as town:
-        town.exclude(tags=await town.north.labels.for_record(PIA.key, ("HIV",)))
+        town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("HIV",)))
         await town.ingest(study)
         await town.ingest(image(AdditionalPatientHistory="HIV infection"))
 

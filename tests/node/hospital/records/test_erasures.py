@@ -10,7 +10,6 @@ from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import RequestErasure, RetainRecord
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.store.erasure import RecordErasureWorker, has_member_confirmed_destruction
-from node.hospital.records.store.maintenance import ErasedRecordKeyCleaner
 from node.hospital.vault.errors import DiskMissingError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_holders
@@ -25,7 +24,7 @@ from tests.support.story import DAY_S
 
 
 def erasures(hospitals: Hospitals, node: MemberNode, retain_years: int = 0) -> RecordErasureWorker:
-    return erasures_of(hospitals.chain, node, retain_years)
+    return erasures_of(node, retain_years)
 
 
 async def settled(part: RecordErasureWorker) -> None:
@@ -60,7 +59,7 @@ def hospitals(tmp_path: Path) -> Iterator[Hospitals]:
 
 async def settle_deposits(made: Hospitals) -> None:
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(made.north.deposits.registrations.run)
+        nursery.start_soon(made.north.uploads.registrations.run)
         await all_is_done()
         nursery.cancel_scope.cancel()
 
@@ -142,7 +141,7 @@ async def test_a_missing_ciphertext_that_waits_for_its_erasure_is_damage_only_if
 
     north.vault.remove(north.data_keys.get(hospitals.record).blob)
 
-    assert bool(north.inspection.run(lambda _done, _of: None).damaged) == is_named
+    assert bool(north.vault_verifier.run(lambda _done, _of: None).damaged) == is_named
 
 
 async def test_what_the_operator_said_before_stands_against_the_settings(hospitals: Hospitals) -> None:
@@ -164,7 +163,7 @@ async def test_a_key_that_comes_back_with_an_old_copy_of_the_store_is_destroyed_
     north = hospitals.north
     chain = hospitals.chain
     if copy != "of a backup":
-        await ErasedRecordKeyCleaner(north.context, north.vault, north.data_keys, lambda: None).step()
+        await north.stale_keys.step()
     shutil.copytree(north.folder, tmp_path / "copy")
     ask(hospitals)
     await settled(erasures(hospitals, north))
@@ -174,7 +173,7 @@ async def test_a_key_that_comes_back_with_an_old_copy_of_the_store_is_destroyed_
     restored = MemberNode("north", tmp_path / "copy", chain)
     before = restored.files()
 
-    await ErasedRecordKeyCleaner(restored.context, restored.vault, restored.data_keys, lambda: None).step()
+    await restored.stale_keys.step()
 
     assert (len(before), restored.files()) == (2, [])
 
@@ -185,7 +184,7 @@ async def test_a_usual_start_does_not_list_all_keys(hospitals: Hospitals, monkey
     monkeypatch.setattr(north.data_keys, "records", lambda: listings.append(1) or ())
 
     for _ in range(2):
-        await ErasedRecordKeyCleaner(north.context, north.vault, north.data_keys, lambda: None).step()
+        await north.stale_keys.step()
         hospitals.chain.register(Actor(f"later {len(listings)} {hospitals.chain.kept.head.height}"))
 
     assert listings == [1]
@@ -259,7 +258,7 @@ async def test_an_undated_record_of_this_year_is_retained_only_by_a_law_and_from
     hospitals: Hospitals, retain_years: int, until_s: int | None
 ) -> None:
     about = RecordMetadata(patient=PIA.key, categories=("note",))
-    hospitals.record = (await hospitals.north.deposits.upload(content_of(b"undated"), about)).record
+    hospitals.record = (await hospitals.north.uploads.upload(content_of(b"undated"), about)).record
     await settle_deposits(hospitals)
 
     ask(hospitals)

@@ -42,7 +42,7 @@ async def exclude_imaging(town):
 
 
 async def exclude_hiv(town):
-    town.exclude(tags=await town.north.labels.for_record(PIA.key, ("HIV",)))
+    town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("HIV",)))
 
 
 async def exclude_the_fact(town):
@@ -91,7 +91,7 @@ async def test_an_exclusion_covers_a_version_that_was_replaced_before_its_conver
     await town.ingest(summary(1, fact))
     town.stop()
     replaced = await town.ingest(summary(2, HEPARIN, fact))
-    await RecordConverter(town.north.filing).convert(await town.ingest(summary(3, HEPARIN, replaces=2)))
+    await RecordConverter(town.north.ingest_components).convert(await town.ingest(summary(3, HEPARIN, replaces=2)))
 
     await assert_hidden_by(exclude, town, replaced)
 
@@ -136,7 +136,7 @@ async def test_converting_again_labels_a_stored_repeat_once(town, monkeypatch, i
     assert await town.can_read(repeat)
 
     for _ in range(2):
-        await RecordConverter(town.north.filing).convert(repeat, again=True)
+        await RecordConverter(town.north.ingest_components).convert(repeat, again=True)
 
     assert (await town.can_read(repeat), len(versions_of(town, repeat))) == (False, 2 + is_replaced)
 
@@ -145,7 +145,9 @@ async def test_what_a_person_has_removed_from_a_repeat_does_not_return(town):
     await town.ingest(summary(1, X_RAY, INFECTION))
     repeat = await town.ingest(summary(2, X_RAY, INFECTION))
 
-    await IngestService(town.north.filing).reclassify(versions_of(town, repeat)[-1], ("imaging",), ("HIV",), "Carla")
+    await IngestService(town.north.ingest_components).reclassify(
+        versions_of(town, repeat)[-1], ("imaging",), ("HIV",), "Carla"
+    )
     await town.settle()
     await exclude_imaging(town)
     await exclude_hiv(town)

@@ -60,7 +60,7 @@ async def test_an_excluded_hospital_recognises_no_tag_and_reads_no_such_record_o
     assert [await ward.reads(BEN, record) for record in others] == [True] * 3
     assert [await ward.reads(EVE, record) for record in (*earlier, *later)] == [True] * 5
     with pytest.raises(LabelKeyUnavailableError) as refused:
-        await ward.south.labels.for_rule(PIA.key, "BH")
+        await ward.south.label_tags.for_rule(PIA.key, "BH")
     assert refused.value.code == "labels.not_permitted"
 
 
@@ -123,7 +123,7 @@ async def test_a_denial_that_lacks_a_hospitals_tags_shuts_all_its_labelled_recor
 
     if how == "by an old program":
         ward.exclude(
-            provision("deny", members=("south",), tags=((await ward.north.labels.for_rule(PIA.key, "HIV")).tag,))
+            provision("deny", members=("south",), tags=((await ward.north.label_tags.for_rule(PIA.key, "HIV")).tag,))
         )
     elif how == "too many labels":
         await ward.hide(*(label for label in label_tags(b"") if label not in "ULMN"))
@@ -139,7 +139,9 @@ async def test_under_an_old_rule_the_excluded_hospital_gets_its_own_key_and_othe
     ward: Labelling,
 ) -> None:
     ward.let_read()
-    ward.exclude(provision("deny", members=("south",), tags=((await ward.north.labels.for_rule(PIA.key, "HIV")).tag,)))
+    ward.exclude(
+        provision("deny", members=("south",), tags=((await ward.north.label_tags.for_rule(PIA.key, "HIV")).tag,))
+    )
 
     records = [await ward.add(ward.south, "HIV"), await ward.add(ward.east, "HIV"), await ward.add(ward.east, "PSY")]
 
@@ -222,7 +224,9 @@ async def test_neither_an_emergency_nor_a_list_shows_a_labelled_record_of_the_ex
     for record, holder in zip(records, (ward.south, ward.east, ward.east), strict=True):
         asked = build_read_request(state, BEN.key, ben, record, RECORDS.get(state, record), "ETREAT", ward.chain.time_s)
         consents = applicable_consents(state, PIA.key, asked)
-        in_emergency.append(decide_as_holder(consents, asked, holder.held.known(record), EMERGENCY).is_permitted)
+        in_emergency.append(
+            decide_as_holder(consents, asked, holder.held_records.known(record), EMERGENCY).is_permitted
+        )
     treatment = PractitionerChartRights(state, BEN.key, ben, PIA.key, ward.chain.time_ms)
 
     assert in_emergency == [treatment.covers(record) for record in records] == [False, False, True]
@@ -239,7 +243,7 @@ async def test_a_label_that_a_hospital_cannot_read_is_inherited_as_hidden(ward: 
     ward.let_read()
     await ward.add(ward.east, "PREGNANT")
     report = await ward.add(ward.east, amends=await ward.add(ward.north, "HIV"))
-    topics = IngestRecordLookup(ward.east.known, PIA.key).topics(typed_id("r", report)).all
+    topics = IngestRecordLookup(ward.east.fact_store, PIA.key).topics(typed_id("r", report)).all
     part = await ward.add(ward.east, *topics)
 
     before = await ward.reads(BEN, part)
@@ -253,7 +257,7 @@ async def test_a_result_waits_at_a_hospital_with_a_copy_whose_key_does_not_revea
     waiting = await ward.add(ward.north, "TBOO")
     await ward.copy(waiting, ward.east)
 
-    assert [bool(until) for until in await ward.east.gatekeeper.waiting.until([own, waiting])] == [False, True]
+    assert [bool(until) for until in await ward.east.key_release.waiting.until([own, waiting])] == [False, True]
 
 
 async def test_only_the_patient_and_a_delegate_get_tags_at_another_hospital(ward: Labelling) -> None:
@@ -332,14 +336,14 @@ async def test_before_version_3_the_ledger_alone_enforces_a_denial_and_only_one_
         ward.chain.do("access.request", RequestAccess(each, "TREAT"), [BEN], "south") for each in (hidden, correction)
     ]
     to_old_release = LABEL_ANSWER.decode(
-        await ward.north.labels.on_request("south", encode(LabelKeyRequest(PIA.key, 0)))
+        await ward.north.label_tags.on_request("south", encode(LabelKeyRequest(PIA.key, 0)))
     )
     with pytest.raises(LabelKeyUnavailableError) as refused:
-        await ward.south.labels.for_rule(PIA.key, "BH")
+        await ward.south.label_tags.for_rule(PIA.key, "BH")
 
     assert ([each.code for each in asked], await ward.reads(BEN, other)) == (["consent.denied"] * 2, True)
     assert len(to_old_release.sealed_key) == 80
-    assert (ward.south.labels.known_tags(PIA.key), refused.value.code) == ({}, "labels.not_permitted")
+    assert (ward.south.label_tags.known_tags(PIA.key), refused.value.code) == ({}, "labels.not_permitted")
 
 
 @in_versions(2)
@@ -373,7 +377,7 @@ async def test_a_denial_that_may_mean_a_copys_label_does_not_destroy_the_copy(wa
     await ward.copy(record, ward.east)
     await ward.hide("HIV", members=("south", "east"))
 
-    async with erasing(ward.chain, ward.east):
+    async with erasing(ward.east):
         pass
 
     assert len(record_files(ward.east)) == 2
@@ -392,7 +396,7 @@ async def test_a_chosen_hospital_gets_the_key_from_the_one_before_and_old_exclus
     key = key_at(ward.north)
 
     move(ward, "east")
-    assert await ward.east.labels.take_over(PIA.key) == key == key_at(ward.east)
+    assert await ward.east.label_tags.take_over(PIA.key) == key == key_at(ward.east)
     hiv = await ward.add(ward.east, "HIV")
     psy = await ward.add(ward.east, "PSY")
 

@@ -34,7 +34,7 @@ class File:
 
     def restart(self) -> None:
         node = self.node
-        self.known = DeduplicationFactStore("north", self.chain.kept, node.data_keys, node.held, node.deposits)
+        self.known = DeduplicationFactStore("north", self.chain.kept, node.data_keys, node.held_records, node.uploads)
 
     def name(self, record: bytes, name: str) -> None:
         names = {*self.names.get(record, ()), name}
@@ -47,7 +47,7 @@ class File:
             self.name(record, name)
 
         about = RecordMetadata(patient=PIA.key, categories=("laboratory",))
-        return (await self.node.deposits.upload(as_chunks(b"result"), about, remember=remember)).record
+        return (await self.node.uploads.upload(as_chunks(b"result"), about, remember=remember)).record
 
     def check(self) -> None:
         index = self.known.index_of(PIA.key)

@@ -22,11 +22,11 @@ from tests.support.store_damage import change_blob, damage_row, file_of
 def added(hospitals: Hospitals, content: bytes = b"a second record") -> bytes:
     """One more record of north's, small."""
     about = RecordMetadata(patient=PIA.key, categories=("note",))
-    return trio.run(hospitals.north.deposits.upload, content_of(content), about).record
+    return trio.run(hospitals.north.uploads.upload, content_of(content), about).record
 
 
 def found(hospitals: Hospitals) -> IntegrityReport:
-    return hospitals.north.inspection.run(lambda _done, _of: None)
+    return hospitals.north.vault_verifier.run(lambda _done, _of: None)
 
 
 def flip_a_byte(hospitals: Hospitals, record: bytes) -> None:
@@ -50,17 +50,17 @@ def test_where_nothing_is_wrong_every_record_of_the_member_was_opened(hospitals:
     added(hospitals)
     told: list[tuple[int, int]] = []
 
-    findings = hospitals.north.inspection.run(lambda done, of: told.append((done, of)))
+    findings = hospitals.north.vault_verifier.run(lambda done, of: told.append((done, of)))
 
     assert findings == IntegrityReport(2, ())
     assert (told[0], told[-1]) == ((0, 2), (1, 2))
-    assert hospitals.east.inspection.run(lambda _done, _of: None) == IntegrityReport(0, ())
+    assert hospitals.east.vault_verifier.run(lambda _done, _of: None) == IntegrityReport(0, ())
 
 
 def test_a_lost_record_is_found_although_its_block_is_not_stored(hospitals: Hospitals) -> None:
     """As after a restoration, while the node fetches old blocks; or after it has pruned them."""
     old = added(hospitals)
-    held = hospitals.north.held
+    held = hospitals.north.held_records
     lose_the_blob(hospitals, old)
     for count in (4, 6):
         added(hospitals)  # Its block is pruned too, so the second round must read the state again.
@@ -105,7 +105,7 @@ def test_what_is_damaged_comes_back_from_a_backup_that_has_it_whole(
     shutil.copytree(hospitals.north.folder / "vault", tmp_path / "backup")
     damage(hospitals, record)
 
-    findings = hospitals.north.inspection.run(lambda _done, _of: None, tmp_path / "backup")
+    findings = hospitals.north.vault_verifier.run(lambda _done, _of: None, tmp_path / "backup")
 
     assert findings == IntegrityReport(2, (), (record,))
     assert found(hospitals) == IntegrityReport(2, ())
@@ -121,7 +121,7 @@ def test_a_backup_that_is_damaged_itself_takes_the_place_of_nothing(hospitals: H
     change_record(hospitals.north, record)
     before = path.read_bytes()
 
-    findings = hospitals.north.inspection.run(lambda _done, _of: None, tmp_path / "backup")
+    findings = hospitals.north.vault_verifier.run(lambda _done, _of: None, tmp_path / "backup")
 
     assert [each.record for each in findings.damaged] == [record]
     assert findings.restored == ()
@@ -141,6 +141,6 @@ def test_rows_come_back_from_a_backup_without_its_key(hospitals: Hospitals, tmp_
             north.store.place, record.hex() if loss == "key" else blob_row_name(north.data_keys.get(record).blob)
         )
 
-    findings = north.inspection.run(lambda _done, _of: None, backups.folder / "vault")
+    findings = north.vault_verifier.run(lambda _done, _of: None, backups.folder / "vault")
 
     assert (record in findings.restored, found(hospitals)) == (True, IntegrityReport(2, ()))

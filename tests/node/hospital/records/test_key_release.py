@@ -27,8 +27,8 @@ NOT_YOURS = PeerRefusal("access.not_found", "the ledger has no such permit for a
 async def test_no_key_and_no_content_without_a_permit(hospitals: Hospitals) -> None:
     hospitals.grant()
 
-    key = await hospitals.north.gatekeeper.on_key_request("south", encode(RecordKeyRequest(UNKNOWN, 0)))
-    content = await hospitals.north.gatekeeper.on_content_request("south", encode((UNKNOWN, 0, 0)))
+    key = await hospitals.north.key_release.on_key_request("south", encode(RecordKeyRequest(UNKNOWN, 0)))
+    content = await hospitals.north.key_release.on_content_request("south", encode((UNKNOWN, 0, 0)))
 
     assert (KEY_ANSWER.decode(key), CONTENT_ANSWER.decode(content)) == (NOT_YOURS, NOT_YOURS)
     assert await refusal_of(hospitals.south, UNKNOWN) == "access.not_found"
@@ -41,23 +41,23 @@ async def test_nothing_leaves_a_node_that_does_not_know_yet_which_of_its_keys_we
     north = hospitals.north
     hospitals.chain.grant(PIA, provision(members=("east",), actions=("share",), purposes=("TREAT",)))
     hospitals.chain.do("record.hold", HoldRecord(hospitals.record), [service("east")], "east")
-    north.gatekeeper.checked = trio.Event()
+    north.key_release.checked = trio.Event()
 
     with pytest.raises(RecordCopyError) as no_copy:
-        await hospitals.east.copies.fetch(hospitals.record)
+        await hospitals.east.record_copies.fetch(hospitals.record)
 
     assert no_copy.value.code == "custodian.unreachable"
     assert await refusal_of(hospitals.south, access) == "vault.unreachable"
     assert hospitals.servings(access) == []
-    north.gatekeeper.checked.set()
-    assert (await hospitals.south.reader.fetch_key(access)).served in hospitals.servings(access)
+    north.key_release.checked.set()
+    assert (await hospitals.south.record_fetcher.fetch_key(access)).served in hospitals.servings(access)
 
 
 async def test_another_members_node_gets_nothing_for_an_access_that_is_not_its_own(hospitals: Hospitals) -> None:
     access = hospitals.permit()
 
-    key = await hospitals.north.gatekeeper.on_key_request("east", encode(RecordKeyRequest(access, 0)))
-    content = await hospitals.north.gatekeeper.on_content_request("east", encode((access, 0, 0)))
+    key = await hospitals.north.key_release.on_key_request("east", encode(RecordKeyRequest(access, 0)))
+    content = await hospitals.north.key_release.on_content_request("east", encode((access, 0, 0)))
 
     assert (KEY_ANSWER.decode(key), CONTENT_ANSWER.decode(content)) == (NOT_YOURS, NOT_YOURS)
     assert hospitals.servings(access) == []
@@ -94,10 +94,10 @@ async def test_a_used_permit_gives_its_key_again_only_until_the_custodian_hears_
     chain = hospitals.chain
     consent = hospitals.grant()
     access = chain.request(BEN, hospitals.record)
-    first = await hospitals.south.reader.fetch_key(access)
+    first = await hospitals.south.record_fetcher.fetch_key(access)
     chain.is_holding = True  # Neither node gets another block.
 
-    assert (await hospitals.south.reader.fetch_key(access)).served == first.served
+    assert (await hospitals.south.record_fetcher.fetch_key(access)).served == first.served
 
     await chain.submit([chain.sign("consent.revoke", Revoke(consent), [PIA]).envelope])
     assert await refusal_of(hospitals.south, access) == "consent.denied"
@@ -107,12 +107,12 @@ async def test_a_revocation_in_the_midst_of_the_content_stops_it(hospitals: Hosp
     consent = hospitals.grant()
     access = hospitals.chain.request(BEN, hospitals.record)
 
-    first = await hospitals.south.reader.fetch_chunk(access, 0)
+    first = await hospitals.south.record_fetcher.fetch_chunk(access, 0)
     hospitals.chain.revoke(PIA, consent)
 
     assert len(first.data) == 1 << 20
     with pytest.raises(ReleaseRefusedError):
-        await hospitals.south.reader.fetch_chunk(access, len(first.data))
+        await hospitals.south.record_fetcher.fetch_chunk(access, len(first.data))
 
 
 @pytest.mark.parametrize("is_served_before", [False, True])
@@ -121,7 +121,7 @@ async def test_a_permit_that_ended_by_the_custodians_own_clock_is_withheld_altho
 ) -> None:
     access = hospitals.permit()
     if is_served_before:
-        await hospitals.south.reader.fetch_key(access)
+        await hospitals.south.record_fetcher.fetch_key(access)
     head = hospitals.chain.kept.head
 
     hospitals.chain.wait(hospitals.chain.genesis.parameters.permit_s + 1)
@@ -134,7 +134,7 @@ async def test_only_the_custodian_of_a_record_serves_it(hospitals: Hospitals) ->
     access = hospitals.permit()
 
     answer = KEY_ANSWER.decode(
-        await hospitals.east.gatekeeper.on_key_request("south", encode(RecordKeyRequest(access, 0)))
+        await hospitals.east.key_release.on_key_request("south", encode(RecordKeyRequest(access, 0)))
     )
 
     assert isinstance(answer, PeerRefusal)
@@ -167,10 +167,10 @@ async def test_of_a_record_of_the_right_year_the_custodian_gives_the_key_on_the_
 
     for day in (2019_06_14, 2019_06_15):
         about = RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(day, day))
-        deposited = await hospitals.north.deposits.upload(content_of(b"7.1"), about)
+        deposited = await hospitals.north.uploads.upload(content_of(b"7.1"), about)
         access = hospitals.chain.request(BEN, deposited.record)
         try:
-            released.append((day, await hospitals.south.reader.fetch_key(access)))
+            released.append((day, await hospitals.south.record_fetcher.fetch_key(access)))
         except ReleaseRefusedError as error:
             refused.append((day, error.code, hospitals.servings(access)))
 
@@ -199,7 +199,7 @@ async def test_every_refusal_is_logged_with_its_code_and_nothing_secret(
     hospitals: Hospitals, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.WARNING, logger="caretrace.custody"):
-        await hospitals.north.gatekeeper.on_key_request("east", encode(RecordKeyRequest(UNKNOWN, 0)))
+        await hospitals.north.key_release.on_key_request("east", encode(RecordKeyRequest(UNKNOWN, 0)))
 
     assert caplog.messages == [f"withheld from east, who asked for access {UNKNOWN.hex()}: access.not_found"]
 
@@ -207,8 +207,8 @@ async def test_every_refusal_is_logged_with_its_code_and_nothing_secret(
 @given(payload=st.binary(max_size=80) | st.just(encode(RecordKeyRequest(UNKNOWN, 0)) + b"\x00"))
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=30)
 def test_bytes_that_are_no_request_are_answered_with_a_refusal(hospitals: Hospitals, payload: bytes) -> None:
-    key = trio.run(hospitals.north.gatekeeper.on_key_request, "east", payload)
-    content = trio.run(hospitals.north.gatekeeper.on_content_request, "east", payload)
+    key = trio.run(hospitals.north.key_release.on_key_request, "east", payload)
+    content = trio.run(hospitals.north.key_release.on_content_request, "east", payload)
 
     answers = (KEY_ANSWER.decode(key), CONTENT_ANSWER.decode(content))
     assert all(isinstance(answer, PeerRefusal) and answer.code == "bytes.malformed" for answer in answers)

@@ -30,7 +30,7 @@ def let_write(hospitals: Hospitals, member: str) -> None:
 async def labelled(hospitals: Hospitals, node: MemberNode, *labels: str) -> bytes:
     """Add a note that bears labels."""
     return (
-        await node.deposits.upload(
+        await node.uploads.upload(
             content_of(b"note"), RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=labels)
         )
     ).record
@@ -51,7 +51,7 @@ def exclude(hospitals: Hospitals, tag: bytes) -> bytes:
 async def refused(hospitals: Hospitals, node: MemberNode) -> str:
     """Ask a node for the tag of a label, which it may not have; the code."""
     with pytest.raises(LabelKeyUnavailableError) as error:
-        await node.labels.for_rule(PIA.key, "PSY")
+        await node.label_tags.for_rule(PIA.key, "PSY")
     return error.value.code
 
 
@@ -63,7 +63,7 @@ async def test_one_label_has_one_tag_at_all_hospitals_whoever_was_first(hospital
     here = await labelled(hospitals, hospitals.north, "PSY", "HIV")
 
     assert set(tags_of(hospitals, there)) < set(tags_of(hospitals, here))
-    assert await hospitals.north.labels.for_rule(PIA.key, "PSY") == (*tags_of(hospitals, there), ())
+    assert await hospitals.north.label_tags.for_rule(PIA.key, "PSY") == (*tags_of(hospitals, there), ())
 
 
 async def test_a_hospital_gets_the_key_once_the_patient_lets_it_write_and_no_sooner(hospitals: Hospitals) -> None:
@@ -84,7 +84,7 @@ async def test_a_delegates_hospital_can_state_rules_by_label_and_keeps_nothing_o
     chain.do("identity.delegate", Delegate(DORA.key, ("read",), chain.time_s + 1000), [PIA])
     as_reader = await refused(hospitals, hospitals.east)
     chain.do("identity.delegate", Delegate(DORA.key, ("consent",), chain.time_s + 1000), [PIA])
-    tagged = await hospitals.east.labels.for_rule(PIA.key, "PSY")
+    tagged = await hospitals.east.label_tags.for_rule(PIA.key, "PSY")
     chain.wait(2000)
     in_the_end = await refused(hospitals, hospitals.east)
 
@@ -127,7 +127,7 @@ async def test_a_key_of_a_custodians_own_making_is_not_taken_and_what_it_labelle
     chain = hospitals.chain
     for member in ("south", "east"):
         let_write(hospitals, member)
-    exclude(hospitals, (await hospitals.north.labels.for_rule(PIA.key, "PSY")).tag)
+    exclude(hospitals, (await hospitals.north.label_tags.for_rule(PIA.key, "PSY")).tag)
     own = label_tag(b"k" * 32, "PSY")
     call = RegisterRecord(PIA.key, "note", (own,), 0, bytes(32), b"somewhere")
     assert chain.do("record.register", call, [service("south")], "south").code == "ok"
@@ -135,14 +135,14 @@ async def test_a_key_of_a_custodians_own_making_is_not_taken_and_what_it_labelle
     async def given(peer: str, request: object) -> bytes:
         return b"k" * 32
 
-    monkeypatch.setattr(hospitals.south.labels, "_key_for", given)
+    monkeypatch.setattr(hospitals.south.label_tags, "_key_for", given)
     hospitals.east.peers.nodes = {"south": hospitals.south}
 
     with pytest.raises(LabelKeyUnavailableError) as error:
         await labelled(hospitals, hospitals.east, "PSY")
 
     assert error.value.code == "labels.unreachable"
-    assert (await hospitals.north.labels.for_rule(PIA.key, "PSY")).strange == ("south",)
+    assert (await hospitals.north.label_tags.for_rule(PIA.key, "PSY")).strange == ("south",)
 
 
 @pytest.mark.parametrize("protocol_version", [0])
@@ -161,9 +161,9 @@ async def test_a_key_that_is_lost_is_made_anew_only_where_no_rule_would_be_passe
     kept = hospitals.north.data_keys.find_label_key(PIA.key)
 
     hospitals.north.data_keys.destroy_label_key(PIA.key)
-    anew = await hospitals.north.labels.for_rule(PIA.key, "PSY")
+    anew = await hospitals.north.label_tags.for_rule(PIA.key, "PSY")
     hospitals.north.data_keys.keep_label_key(PIA.key, kept)
-    exclude(hospitals, (await hospitals.north.labels.for_rule(PIA.key, "PSY")).tag)
+    exclude(hospitals, (await hospitals.north.label_tags.for_rule(PIA.key, "PSY")).tag)
     hospitals.north.data_keys.destroy_label_key(PIA.key)
 
     assert (anew.tag not in tags_of(hospitals, old), anew.strange) == (True, ("north",))
@@ -211,7 +211,7 @@ async def test_the_key_stays_while_a_rule_names_a_label_or_something_labelled_ma
     chain = hospitals.chain
     north = hospitals.north
     record = await labelled(hospitals, north, "PSY")
-    tag = (await north.labels.for_rule(PIA.key, "PSY")).tag
+    tag = (await north.label_tags.for_rule(PIA.key, "PSY")).tag
     chain.do("record.request_erasure", RequestErasure(record), [PIA])
     on_its_way = await settled(hospitals, north)
     exclusion = exclude(hospitals, tag)
@@ -231,14 +231,13 @@ async def test_a_hospital_destroys_the_key_by_itself_once_a_block_ends_what_bore
     async with trio.open_nursery() as nursery:
         nursery.start_soon(north.label_keys.run)
         await all_is_done()
-        chain.followers.append(north.label_keys)
         chain.order(erasing)
         await until(lambda: f"datakeys/label-{PIA.key.hex()}" not in north.files())
         nursery.cancel_scope.cancel()
 
 
 async def test_a_key_whose_use_never_landed_goes_in_time(hospitals: Hospitals) -> None:
-    await hospitals.north.labels.for_rule(PIA.key, "PSY")
+    await hospitals.north.label_tags.for_rule(PIA.key, "PSY")
     before = await settled(hospitals, hospitals.north)
     hospitals.chain.wait(601)
 
@@ -246,6 +245,6 @@ async def test_a_key_whose_use_never_landed_goes_in_time(hospitals: Hospitals) -
 
 
 async def test_nobody_is_given_a_key_by_asking_what_cannot_be_read(hospitals: Hospitals) -> None:
-    answer = await hospitals.north.labels.on_request("south", encode((b"short", 1)))
+    answer = await hospitals.north.label_tags.on_request("south", encode((b"short", 1)))
 
     assert b"bytes.malformed" in answer

@@ -32,7 +32,7 @@ RAMIPRIL = cda_medicine("Ramipril")
 async def town(tmp_path):
     """The patient has excluded HIV."""
     async with converting_town(tmp_path) as made:
-        made.exclude(tags=await made.north.labels.for_record(PIA.key, ("HIV",)))
+        made.exclude(tags=await made.north.label_tags.for_record(PIA.key, ("HIV",)))
         yield made
 
 
@@ -108,11 +108,11 @@ async def test_the_hospitals_settings_label_a_local_test_and_categorise_a_sender
     messages = [oru(("LAB473", 1, "F"), ("K", 4, "F")), report]
     stored = [await town.ingest(each) for each in messages if is_stored]
     settings = EhrSettings(sender_categories={"ris": "imaging"}, sensitive_tests={"lab473": "HIV"})
-    town.north.held.conversion_settings = ConversionSettings(settings)
+    town.north.held_records.conversion_settings = ConversionSettings(settings)
     town.exclude(categories=("imaging",))
 
     for each in stored:
-        await RecordConverter(town.north.filing).convert(each, again=True)
+        await RecordConverter(town.north.ingest_components).convert(each, again=True)
     for each in () if is_stored else messages:
         await town.ingest(each)
 
@@ -121,13 +121,13 @@ async def test_the_hospitals_settings_label_a_local_test_and_categorise_a_sender
 
 async def test_a_fact_of_an_earlier_release_stays_as_strict_as_its_original_until_it_is_converted_again(town):
     original = await town.ingest(ccd(("10160-0", RAMIPRIL), PRIVATE))
-    table = town.north.held.derivations
+    table = town.north.held_records.derivations
     row = table.find_original(original)
     row.independent.clear()
     table.store_original(original, row)
     assert await town.search(MEDICINE) == []
 
-    await RecordConverter(town.north.filing).convert(original, again=True)
+    await RecordConverter(town.north.ingest_components).convert(original, again=True)
 
     assert await town.search(MEDICINE) == ["Ramipril"]
 
@@ -147,11 +147,11 @@ async def test_another_hospital_gets_the_unconverted_clinical_segments_of_a_mess
 
 
 async def test_a_label_that_the_node_would_no_longer_guess_does_not_spread_to_an_allergy(town):
-    town.north.held.conversion_settings = ConversionSettings(EhrSettings(sensitive_tests={"LAB473": "HIV"}))
+    town.north.held_records.conversion_settings = ConversionSettings(EhrSettings(sensitive_tests={"LAB473": "HIV"}))
     original = await town.ingest(oru(("LAB473", 1, "F")) + b"AL1|1||^Heparin\r")
-    town.north.held.conversion_settings = ConversionSettings(EhrSettings())
+    town.north.held_records.conversion_settings = ConversionSettings(EhrSettings())
 
-    await RecordConverter(town.north.filing).convert(original, again=True)
+    await RecordConverter(town.north.ingest_components).convert(original, again=True)
 
     assert (await town.search("AllergyIntolerance"), await town.search("Observation")) == (["Heparin"], [])
 
@@ -162,15 +162,17 @@ async def hide(town, record, how):
     elif how == "excluded":
         town.exclude(records=(record,))
     elif how == "amended":
-        content = b"".join(town.north.held.content(record, RECORDS.get(town.chain.kept.state, record)))
+        content = b"".join(town.north.held_records.content(record, RECORDS.get(town.chain.kept.state, record)))
         about = RecordMetadata(patient=PIA.key, categories=(), sensitivities=("HIV",), amends=record)
         entry = IngestEntry(IngestItem(content=b"", resource=None, facts=NO_IDENTITY_KEYS, about=about), IMPORT)
-        await IngestService(town.north.filing).ingest_stream(as_chunks(content), entry, IngestOptions(), once=False)
+        await IngestService(town.north.ingest_components).ingest_stream(
+            as_chunks(content), entry, IngestOptions(), once=False
+        )
         await town.settle()
     else:
-        chart = IngestRecordLookup(town.north.filing.fact_store, PIA.key)
+        chart = IngestRecordLookup(town.north.ingest_components.fact_store, PIA.key)
         about = RecordMetadata(patient=PIA.key, categories=(), sensitivities=("HIV",))
-        await IngestExecutor(town.north.filing).register_again(chart, IdKind.RECORD.id(record), about)
+        await IngestExecutor(town.north.ingest_components).register_again(chart, IdKind.RECORD.id(record), about)
         await town.settle()
 
 
@@ -193,7 +195,7 @@ async def test_a_hidden_fact_without_an_id_stays_hidden_when_a_new_release_maps_
         original = await town.ingest(ccd(("10160-0", narrative("Ramipril", "Dapsone"), *entries), PRIVATE))
     await hide(town, await town.record_of(MEDICINE, "Dapsone"), how)
 
-    converted = await RecordConverter(town.north.filing).convert(original, again=True)
+    converted = await RecordConverter(town.north.ingest_components).convert(original, again=True)
 
     assert any(each.type == MEDICINE for each in converted.gaps) == (how != "labelled")
     assert (await town.search(MEDICINE), "Dapsone" in await readable_texts(town)) == (["Ramipril"], False)
@@ -223,7 +225,7 @@ async def test_a_gap_is_named_once_and_ends_with_its_document(town):
     assert {*re.findall(r"Binary/([\w-]+)", str(gaps))} == {IdKind.RECORD.id(original)}
 
     entry = RECORDS.get(town.chain.kept.state, original)
-    await withdraw_record(town.north.filing, original, entry, "Carla", is_misfiled=False)
+    await withdraw_record(town.north.ingest_components, original, entry, "Carla", is_misfiled=False)
     await town.settle()
     assert await town.search("AllergyIntolerance") == []
 

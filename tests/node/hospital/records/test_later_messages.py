@@ -195,7 +195,7 @@ async def test_a_stop_without_an_rxe_tells_another_hospital_nothing_of_a_hidden_
     elif how == "id":
         town.exclude(records=(record,))
     else:
-        town.exclude(tags=await town.north.labels.for_record(PIA.key, ("HIV",)))
+        town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("HIV",)))
 
     assert not await town.can_read(record)
     assert await readable_texts(town) == ""
@@ -213,7 +213,7 @@ async def test_a_stop_without_an_rxe_tells_another_hospital_nothing_of_a_hidden_
 )
 async def test_the_excerpt_of_another_order_does_not_quote_the_stop_of_a_hidden_medicine(town, kind, stop, is_missed):
     await town.ingest(at(10, "RDE^O11", "ORC|NW|7", "RXE||^A|5||mg"), "HIV")
-    town.exclude(tags=await town.north.labels.for_record(PIA.key, ("HIV",)))
+    town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("HIV",)))
 
     await town.ingest(at(11, kind, stop, "ORC|NW|8", "RXO|^Ramipril"))
 
@@ -227,11 +227,11 @@ async def test_converting_again_closes_an_excerpt_of_release_0_8_2_that_quotes_a
     with monkeypatch.context() as old:
         old.setattr(hl7_unconverted, "_find_omitted_orders", lambda _: (set(), []))
         original = await town.ingest(at(11, "RDE^O11", "ORC|DC|7", "NTE|1||Resistance", "ORC|NW|8", "RXO|^Ramipril"))
-    catalogue = town.town.south.catalogue
+    catalogue = town.town.south.record_search
     monkeypatch.setattr(catalogue, "select", AsyncMock(wraps=catalogue.select))
     assert "Resistance" in await readable_texts(town)
     reader = catalogue.select.call_args.args[0].reader
-    converter = RecordConverter(town.north.filing)
+    converter = RecordConverter(town.north.ingest_components)
     (excerpt,) = converter.derived_versions(original)
 
     await converter.convert(original, again=True)
@@ -254,7 +254,7 @@ async def test_a_ccda_inside_a_letter_is_a_gap_until_that_is_replaced_or_cancell
     summary = encoded(ccd(("48765-2", cda_allergy("Penicillin"))))
     original = await town.ingest(at(10, "MDM^T02", f"{header}D1", f"OBX|1|ED|||^text^xml^Base64^{summary}"))
 
-    (gap,) = (await RecordConverter(town.north.filing).convert(original)).all_gaps()
+    (gap,) = (await RecordConverter(town.north.ingest_components).convert(original)).all_gaps()
     assert "import it as a file" in gap.why
     (letter,), _ = await town.resources("DocumentReference")
     assert letter["id"] in str((await town.resources("AllergyIntolerance"))[1])

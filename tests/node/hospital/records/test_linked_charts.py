@@ -62,17 +62,17 @@ class Town:
         return node
 
     async def fill(self) -> None:
-        await self.north.patient_numbers.link(VERA.key, ["urn:north|1"])
+        await self.north.mrn_index.link(VERA.key, ["urn:north|1"])
         self.north.patient_search.names.store_manually_entered("urn:north|1", PERSON)
         self.second = (await self.south.registrar.register(["urn:south|9"], PERSON)).did
         self.hiv, self.allergy = await self.add("condition", "HIV"), await self.add("allergy", "N")
 
     async def add(self, category: str, *labels: str, patient: bytes = b"", at: str = "south") -> bytes:
         about = RecordMetadata(patient=patient or self.second, categories=(category,), sensitivities=labels)
-        return (await self.nodes[at].deposits.upload(content_of(b"Invented."), about)).record
+        return (await self.nodes[at].uploads.upload(content_of(b"Invented."), about)).record
 
     async def keep_private(self, *, in_emergencies: bool = True) -> bytes:
-        tag = (await self.north.labels.for_rule(VERA.key, "HIV")).tag
+        tag = (await self.north.label_tags.for_rule(VERA.key, "HIV")).tag
         return self.exclude(Provision(effect="deny", tags=(tag,)), in_emergencies=in_emergencies)
 
     def exclude(self, rule: Provision, who: Actor = VERA, at: str = "north", *, in_emergencies: bool = True) -> bytes:
@@ -85,7 +85,7 @@ class Town:
 
     async def search(self, name: str = "Vera Lindqvist") -> None:
         await self.east.patient_search.find(PatientQuery("", name, "5.4.1980"), ELI.key, everywhere=True)
-        await self.south.namesakes.step()
+        await self.south.chart_matcher.step()
 
     def open_emergency(self, patient: bytes) -> bytes:
         return self.do(
@@ -100,7 +100,7 @@ class Town:
         for record in records:
             access = self.do("access.request", RequestAccess(record, "ETREAT", case), ELI, "east")
             try:
-                await self.nodes[at].gatekeeper.key("east", RecordKeyRequest(access, self.chain.kept.head.height))
+                await self.nodes[at].key_release.key("east", RecordKeyRequest(access, self.chain.kept.head.height))
                 codes.append("ok")
             except ReleaseRefusedError as error:
                 codes.append(error.code)
@@ -114,7 +114,7 @@ class Town:
         same = Same(self.chain.genesis.chain_id, VERA.key, self.second)
         sealed = make_link(same, CLAIMED.seed, CLAIMED.key, [self.north.custodian.encryption_key])
         made = self.do("identity.link", LinkIdentity(sealed), VERA, "north")
-        await self.north.link_notices.step()
+        await self.north.link_exchange.step()
         return made
 
     async def ask(self, at: str, method: str, path: str, **request: object) -> dict:
@@ -150,14 +150,14 @@ async def test_a_topic_that_is_private_in_emergencies_stays_closed_in_a_file_wit
 
 async def test_it_stays_closed_in_a_home_that_is_restored_from_before_the_search(town: Town) -> None:
     await town.keep_private()
-    await town.south.forgetting.step()
+    await town.south.patient_erasure.step()
     shutil.copytree(town.folder / "south", town.folder / "backup" / "south")
     await town.search()
-    await town.south.forgetting.step()
+    await town.south.patient_erasure.step()
 
     town.folder /= "backup"
     town.south = town.start("south")
-    for follower in (town.south.tombstones, town.south.forgetting):
+    for follower in (town.south.patient_erasure.exchange, town.south.patient_erasure):
         await follower.step()
 
     assert await town.reads(town.hiv, town.allergy) == [IN_DOUBT, "ok"]
@@ -180,7 +180,7 @@ async def test_the_patient_is_told_once_of_the_hospital_and_of_nothing_in_its_fi
 
     looks = (await town.ask("north", "GET", "/v1/looks", params={"patient": encode_did(VERA.key)}))["looks"]
     assert [(each["action"], each["actor_name"]) for each in looks] == [("other-file", "south")]
-    notices = await town.north.messages.store.of(VERA.key)
+    notices = await town.north.messaging.store.of(VERA.key)
     assert [(each.kind, each.details.about) for each in notices] == [("other-file", "south")]
     assert encode_did(town.second) not in str(looks)
     assert "south" in {
@@ -191,7 +191,7 @@ async def test_the_patient_is_told_once_of_the_hospital_and_of_nothing_in_its_fi
 async def test_an_older_program_gets_the_reads_of_a_matched_chart_beside_its_proof(town: Town) -> None:
     duplicate = (await town.north.registrar.register(["urn:north|2"], PERSON)).did
     await town.reads(await town.add("allergy", patient=duplicate, at="north"), patient=duplicate, at="north")
-    town.north.clearance.relation_store.set_link(
+    town.north.release_policies.relation_store.set_link(
         town.chain.kept.state, VERA.key, ChartLink(chart=duplicate, grade="match")
     )
 
@@ -209,7 +209,7 @@ async def test_a_patients_list_has_the_reads_of_an_unclaimed_chart_only_while_it
     assert await town.reads(record, patient=duplicate, at="north") + await town.reads(town.allergy) == ["ok", "ok"]
 
     async def charts_read_after(link: ChartLink) -> set[str]:
-        town.north.clearance.relation_store.set_link(town.chain.kept.state, VERA.key, link)
+        town.north.release_policies.relation_store.set_link(town.chain.kept.state, VERA.key, link)
         looks = (await town.ask("north", "GET", "/v1/looks", params={"patient": encode_did(VERA.key)}))["looks"]
         return {each["patient"] for each in looks if each["action"] == "read"}
 
@@ -226,9 +226,9 @@ async def test_sensitive_records_stay_closed_until_every_hospital_has_answered_o
     assert await town.reads(town.hiv, town.allergy) == [IN_DOUBT, "ok"]
 
     town.nodes["west"], town.south = west, town.start("south")
-    await town.south.namesakes.step()
+    await town.south.chart_matcher.step()
     assert await town.reads(town.hiv) == ["ok"]
-    assert town.south.clearance.relation_store.relations(town.second).search is None, "the typed name is gone"
+    assert town.south.release_policies.relation_store.relations(town.second).search is None, "the typed name is gone"
     del town.nodes["west"]
     await town.search()
     assert await town.reads(town.hiv) == ["ok"]
@@ -257,7 +257,7 @@ async def test_a_search_names_a_closed_record_without_its_dates_so_that_the_read
     height = town.south.context.ledger.head.height
     about = {"patient": town.second, "reader": ELI.key, "height": height, "category": "", "records": (), "dates": ()}
 
-    found = await town.south.catalogue.select(
+    found = await town.south.record_search.select(
         RecordSearchRequest(**about, kind="Condition", order="-_lastUpdated", after=None, limit=9)
     )
 
@@ -286,20 +286,18 @@ async def test_the_desk_separates_namesakes_and_a_later_search_does_not_join_the
 
 @pytest.mark.parametrize("holders", [[CLAIMED], [CLAIMED, ELI], [CLAIMED, VERA]], ids=["once", "twice", "back"])
 async def test_a_restoration_does_not_undo_the_move_of_a_number(town: Town, holders: list[Actor]) -> None:
-    await town.north.forgetting.step()
+    await town.north.patient_erasure.step()
     shutil.copytree(town.folder / "north", town.folder / "backup" / "north")
     for time_ms, each in enumerate(holders):
-        await town.north.patient_numbers.link(
-            each.key, ["urn:north|1"], ChangeAttribution(time_ms, "Carla", "false claim")
-        )
-    await town.north.forgetting.step()
+        await town.north.mrn_index.link(each.key, ["urn:north|1"], ChangeAttribution(time_ms, "Carla", "false claim"))
+    await town.north.patient_erasure.step()
 
     town.folder /= "backup"
     (town.folder / "north" / "restored").touch()
     north = town.start("north")
     lookup = ("north", "GET", "/v1/patient-numbers?number=urn:north|1")
     assert (await town.ask(*lookup))["status"] == 503
-    for follower in (north.tombstones, north.forgetting):
+    for follower in (north.patient_erasure.exchange, north.patient_erasure):
         await follower.step()
 
     assert (await town.ask(*lookup))["patient"] == encode_did(holders[-1].key)
@@ -307,21 +305,21 @@ async def test_a_restoration_does_not_undo_the_move_of_a_number(town: Town, hold
 
 @pytest.mark.parametrize("kept", [[], ["urn:north|2"]], ids=["its only number", "one of two"])
 async def test_a_hospital_learns_of_the_file_to_which_a_namesake_s_number_has_moved(town: Town, kept: list) -> None:
-    await town.north.patient_numbers.link(VERA.key, kept)
+    await town.north.mrn_index.link(VERA.key, kept)
     await town.search()
-    await town.north.namesakes.step()
+    await town.north.chart_matcher.step()
     town.chain.register(new := Actor("vera's new key"))
     south = town.nodes.pop("south")
     move = {"numbers": ["urn:north|1"], "patient": encode_did(new.key), "reason": "lost key", "by": "Carla"}
     await town.ask("north", "POST", "/v1/patient-numbers/moves", json=move)
     town.exclude(Provision(effect="deny", members=("east",)), new)
-    await town.north.namesakes.step()
+    await town.north.chart_matcher.step()
     town.nodes["south"] = south
     assert await town.reads(town.allergy) == ["ok"]
 
-    await town.north.namesakes.step()
+    await town.north.chart_matcher.step()
 
-    assert (await town.reads(town.allergy), await town.north.namesakes.pending_jobs()) == ([IN_DOUBT], [])
+    assert (await town.reads(town.allergy), await town.north.chart_matcher.pending_jobs()) == ([IN_DOUBT], [])
 
 
 async def test_a_successor_knows_the_other_files(town: Town) -> None:
@@ -341,11 +339,11 @@ async def test_after_a_link_each_exclusion_covers_both_files_until_the_link_ends
     own = await town.add("allergy", patient=VERA.key, at="north")
     town.claim()
     link = await town.link()
-    assert town.south.clearance.relation_store.relations(town.second).links == (), "no exclusion needs it yet"
+    assert town.south.release_policies.relation_store.relations(town.second).links == (), "no exclusion needs it yet"
 
     await town.keep_private()
     town.exclude(Provision(effect="deny", categories=("allergy",)), CLAIMED, "south")
-    await town.north.link_notices.step()
+    await town.north.link_exchange.step()
 
     assert await town.reads(town.hiv) == [IN_DOUBT]
     assert await town.reads(own, patient=VERA.key, at="north") == ["consent.denied"]
@@ -360,12 +358,12 @@ async def test_after_a_link_each_exclusion_covers_both_files_until_the_link_ends
 async def test_closing_one_file_stops_the_copying_into_a_linked_one(town: Town) -> None:
     town.claim()
     await town.link()
-    assert await town.south.source.pulls.why_blocked(town.second) == ""
+    assert await town.south.ehr.pulls.why_blocked(town.second) == ""
 
     town.do("consent.exclude", Exclude(CLOSING, True), VERA, "north")
-    await town.north.link_notices.step()
+    await town.north.link_exchange.step()
 
-    assert await town.south.source.pulls.why_blocked(town.second) == "registration.objected"
+    assert await town.south.ehr.pulls.why_blocked(town.second) == "registration.objected"
 
 
 async def test_a_holder_that_comes_back_without_a_link_is_told_again(town: Town) -> None:
@@ -374,8 +372,8 @@ async def test_a_holder_that_comes_back_without_a_link_is_told_again(town: Town)
     await town.link()
     town.south.data_keys.rows("otherfiles").erase(VERA.key, town.second)
 
-    town.north.link_notices.on_connected("south")
-    await town.north.link_notices.step()
+    town.north.link_exchange.on_connected("south")
+    await town.north.link_exchange.step()
 
     assert await town.reads(town.hiv) == [IN_DOUBT]
 
@@ -387,7 +385,7 @@ async def test_a_link_that_an_earlier_release_has_seen_is_passed_on_at_the_first
     sealed = make_link(same, CLAIMED.seed, CLAIMED.key, [town.north.custodian.encryption_key])
     town.do("identity.link", LinkIdentity(sealed), VERA, "north")
 
-    await town.start("north").link_notices.step()
+    await town.start("north").link_exchange.step()
 
     assert await town.reads(town.hiv) == [IN_DOUBT]
 
@@ -397,13 +395,13 @@ async def test_a_holder_takes_a_link_only_from_the_patients_hospital_and_with_th
 ) -> None:
     town.claim()
     await town.link()
-    (true,) = town.north.clearance.relation_store.relations(VERA.key).links
+    (true,) = town.north.release_policies.relation_store.relations(VERA.key).links
     forged = SignedChartLink(true.patient, true.link, true.said[:64] + bytes(64))
 
     for sender, link in ((town.north, forged), (town.east, true)):
         await LINKS_SERVICE.request(sender.peers, "south", ChartLinkNotice((link,), 0))
 
-    assert town.south.clearance.relation_store.relations(town.second).links == ()
+    assert town.south.release_policies.relation_store.relations(town.second).links == ()
 
 
 async def test_an_exclusion_after_a_claim_binds_the_other_file_that_the_same_search_had_found(empty_town):
@@ -426,7 +424,7 @@ async def test_lists_omit_what_a_linked_chart_excludes_without_a_gap_unless_the_
     town.exclude(Provision(effect="deny", categories=("allergy",)))
     await town.link()
     town.open_emergency(town.second)
-    listing = town.east.unlisted.filter_for(town.second, ELI.key)
+    listing = town.east.record_search.unlisted.filter_for(town.second, ELI.key)
     await listing.ask_custodians()
 
     assert (await listing.select([town.hiv, town.allergy]), listing.gaps) == ([town.hiv], [])

@@ -48,7 +48,7 @@ def lose_all(node: MemberNode, record: bytes) -> None:
 
 
 def inspected(node: MemberNode) -> IntegrityReport:
-    return node.inspection.run(lambda _done, _of: None)
+    return node.vault_verifier.run(lambda _done, _of: None)
 
 
 async def refused(hospitals: Hospitals, node: MemberNode) -> str:
@@ -74,7 +74,7 @@ async def test_what_a_holder_has_lost_comes_back_from_another_and_is_served_agai
     await whole(hospitals, node, anew=True)
     hospitals.south.peers.nodes = {name: node}
 
-    released = await hospitals.south.reader.fetch_key(access)
+    released = await hospitals.south.record_fetcher.fetch_key(access)
     blob = await blob_of(hospitals.south, access)
     assert [each.record for each in before.damaged] == [hospitals.record]
     assert inspected(node) == IntegrityReport(1, ())
@@ -99,14 +99,14 @@ async def test_a_holder_that_gives_something_else_takes_the_place_of_nothing(
     south = hospitals.north.peers.nodes.pop("south")
     change_ciphertext(hospitals.north, hospitals.record)
     before = hospitals.north.files()
-    answer = hospitals.east.copies.on_request
+    answer = hospitals.east.record_copies.on_request
 
     async def changed(peer: str, payload: bytes) -> bytes:
         given = bytearray(await answer(peer, payload))
         given[-1] ^= COPY_REQUEST.decode(payload).offset is not None
         return bytes(given)
 
-    monkeypatch.setattr(hospitals.east.copies, "on_request", changed)
+    monkeypatch.setattr(hospitals.east.record_copies, "on_request", changed)
     alone = await refused(hospitals, hospitals.north)
     after = hospitals.north.files()
     hospitals.north.peers.nodes["south"] = south
@@ -132,10 +132,10 @@ async def test_who_should_have_destroyed_a_record_gets_it_from_nobody(hospitals:
 
     chain.do("record.request_erasure", RequestErasure(record), [PIA])
     while_it_owes = await refused(hospitals, hospitals.north)
-    answers = [COPY_ANSWER.decode(await hospitals.east.copies.on_request("north", asked))]
+    answers = [COPY_ANSWER.decode(await hospitals.east.record_copies.on_request("north", asked))]
     chain.do("record.destroyed", DestroyedRecord(record), [service("north")])
     afterwards = await refused(hospitals, hospitals.north)
-    answers.append(COPY_ANSWER.decode(await hospitals.east.copies.on_request("north", asked)))
+    answers.append(COPY_ANSWER.decode(await hospitals.east.record_copies.on_request("north", asked)))
 
     codes = [answer.code for answer in answers if isinstance(answer, PeerRefusal)]
     assert [while_it_owes, afterwards] == codes == ["record.erased", "record.not_holder"]
@@ -166,12 +166,12 @@ async def test_a_custodian_believes_its_own_pointer_and_not_another_on_the_day_o
     """Attack: by another day of the year the record would be read under a consent that leaves it out."""
     await copied(hospitals, hospitals.east)
     lose_all(hospitals.north, hospitals.record)
-    answer = hospitals.east.copies.on_request
+    answer = hospitals.east.record_copies.on_request
 
     async def changed(peer: str, payload: bytes) -> bytes:
         return (await answer(peer, payload)).replace(b"2026-11-03", b"2026-01-01")
 
-    monkeypatch.setattr(hospitals.east.copies, "on_request", changed)
+    monkeypatch.setattr(hospitals.east.record_copies, "on_request", changed)
     await whole(hospitals, hospitals.north, anew=True)
 
     copy = hospitals.north.data_keys.get(hospitals.record).copy
@@ -187,12 +187,12 @@ async def test_an_old_record_that_was_lost_gets_its_facts_at_the_start_after_its
     await copied(hospitals, hospitals.east)
     backup = shutil.copytree(north.folder / "vault", tmp_path / "backup")
     lose_ciphertext(north, hospitals.record)
-    await north.known.read_old_records(AsyncMock())
+    await north.fact_store.read_old_records(AsyncMock())
 
     if source == "backup":
-        north.inspection.run(lambda _done, _of: None, backup)
+        north.vault_verifier.run(lambda _done, _of: None, backup)
     else:
         await whole(hospitals, north, anew=True)
-    await north.known.read_old_records(AsyncMock())
+    await north.fact_store.read_old_records(AsyncMock())
 
-    assert north.known.find(hospitals.record) is not None
+    assert north.fact_store.find(hospitals.record) is not None

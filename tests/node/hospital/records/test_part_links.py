@@ -27,7 +27,7 @@ async def chain_of(hospitals: Hospitals) -> dict[str, bytes]:
     """A letter about a report with two results, and a record that has nothing to do with them."""
     records = {name: await deposit(hospitals, "note") for name in ("letter", "report", "marker", "sodium", "other")}
     parts = {records["letter"]: [records["report"]], records["report"]: [records["marker"], records["sodium"]]}
-    await hospitals.north.wholes.link(PIA.key, parts)
+    await hospitals.north.part_links.link(PIA.key, parts)
     return records
 
 
@@ -63,7 +63,7 @@ async def test_a_denial_inside_a_grant_shuts_them_too_until_another_grant_permit
 async def test_a_grant_for_a_whole_opens_none_of_its_parts(hospitals: Hospitals) -> None:
     report = await deposit(hospitals, "laboratory")
     genes = await deposit(hospitals, "laboratory", "genetics")
-    await hospitals.north.wholes.link(PIA.key, {report: [genes]})
+    await hospitals.north.part_links.link(PIA.key, {report: [genes]})
     hospitals.grant(categories=("laboratory",))
     hospitals.grant(records=(report,))
 
@@ -91,10 +91,10 @@ async def test_a_copy_is_shut_with_its_whole_while_the_custodian_is_offline(
     hospitals.grant()
     if is_whole_later:
         await copied(hospitals, hospitals.east)
-        await hospitals.east.wholes.step()
+        await hospitals.east.part_links.step()
     report = await deposit(hospitals, "laboratory")
-    await hospitals.north.wholes.link(PIA.key, {report: [hospitals.record]})
-    await (hospitals.east.wholes.step() if is_whole_later else copied(hospitals, hospitals.east))
+    await hospitals.north.part_links.link(PIA.key, {report: [hospitals.record]})
+    await (hospitals.east.part_links.step() if is_whole_later else copied(hospitals, hospitals.east))
     del hospitals.south.peers.nodes["north"]
     before = await is_served(hospitals, hospitals.record)
 
@@ -108,9 +108,9 @@ async def missed_link(hospitals: Hospitals) -> Link:
     """Give east a copy. North then links it to a report, and is offline when east asks."""
     await copied(hospitals, hospitals.east)
     report = await deposit(hospitals, "laboratory")
-    await hospitals.north.wholes.link(PIA.key, {report: [hospitals.record]})
+    await hospitals.north.part_links.link(PIA.key, {report: [hospitals.record]})
     del hospitals.east.peers.nodes["north"]
-    await hospitals.east.wholes.step()
+    await hospitals.east.part_links.step()
     return report, hospitals.record
 
 
@@ -118,10 +118,10 @@ async def test_links_are_fetched_after_a_long_outage_of_the_custodian(hospitals:
     east = hospitals.east
     link = await missed_link(hospitals)
     for _ in range(20):
-        await east.wholes.step()
+        await east.part_links.step()
 
     east.peers.nodes["north"] = hospitals.north
-    await east.wholes.step()
+    await east.part_links.step()
 
     assert load_whole_part_links(east.data_keys, PIA.key).all == {link}
 
@@ -130,7 +130,7 @@ async def test_a_custodian_that_has_left_is_not_asked_again(hospitals: Hospitals
     await missed_link(hospitals)
 
     vote_out(hospitals.chain, "north")
-    await hospitals.east.wholes.step()
+    await hospitals.east.part_links.step()
 
     assert hospitals.east.data_keys.get_value(b"patients with missing links") == encode(())
 
@@ -159,12 +159,12 @@ async def test_a_correction_by_another_member_is_shut_with_the_whole(hospitals: 
     records = await chain_of(hospitals)
     hospitals.chain.grant(PIA, provision(members=("east",), actions=("correct",), purposes=("TREAT",)))
     exclude(hospitals, records=(records["report"],))
-    await hospitals.east.wholes.step()
+    await hospitals.east.part_links.step()
 
-    theirs = await hospitals.east.deposits.upload(
+    theirs = await hospitals.east.uploads.upload(
         content_of(b"new"), RecordMetadata(patient=PIA.key, categories=("note",), amends=records["marker"])
     )
-    await hospitals.east.wholes.step()
+    await hospitals.east.part_links.step()
 
     assert not await is_served(hospitals, theirs.record)
 
@@ -191,11 +191,11 @@ async def test_a_member_without_a_record_of_the_patient_learns_only_the_links_of
 ) -> None:
     records = await chain_of(hospitals)
     request = encode(WholePartLinksRequest(PIA.key, 0))
-    before = WHOLES.decode(await hospitals.north.wholes.on_request("south", request))
+    before = WHOLES.decode(await hospitals.north.part_links.on_request("south", request))
 
     exclude(hospitals, records=(records["marker"],))
 
-    after = WHOLES.decode(await hospitals.north.wholes.on_request("south", request))
+    after = WHOLES.decode(await hospitals.north.part_links.on_request("south", request))
     assert before == ()
     assert set(after) == {(records["letter"], records["report"]), (records["report"], records["marker"])}
 
@@ -203,13 +203,13 @@ async def test_a_member_without_a_record_of_the_patient_learns_only_the_links_of
 async def test_a_member_is_not_believed_about_the_records_of_another(hospitals: Hospitals) -> None:
     hospitals.chain.grant(PIA, provision(members=("east",), actions=("correct",), purposes=("TREAT",)))
     theirs = (
-        await hospitals.east.deposits.upload(
+        await hospitals.east.uploads.upload(
             content_of(b"letter"), RecordMetadata(patient=PIA.key, categories=("note",))
         )
     ).record
-    await hospitals.east.wholes.link(PIA.key, {theirs: [hospitals.record]})
+    await hospitals.east.part_links.link(PIA.key, {theirs: [hospitals.record]})
     exclude(hospitals, records=(theirs,))
 
-    await hospitals.north.wholes.step()
+    await hospitals.north.part_links.step()
 
     assert load_whole_part_links(hospitals.north.data_keys, PIA.key).all == frozenset()

@@ -36,9 +36,9 @@ async def refusal_of(town, record):
 async def test_another_hospital_gets_the_allergy_without_a_gap_and_not_the_message(town, release):
     original = await town.ingest(MESSAGE)
     if release == "0.8.0":
-        row = town.north.held.derivations.find_original(original)
+        row = town.north.held_records.derivations.find_original(original)
         row.is_message = None
-        town.north.held.derivations.store_original(original, row)
+        town.north.held_records.derivations.store_original(original, row)
 
     assert await town.search("AllergyIntolerance") == ["Penicillin"]
     assert await refusal_of(town, original) == (403, "record.raw_message")
@@ -66,7 +66,7 @@ async def test_the_patient_and_the_custodians_staff_get_the_message_and_nobody_a
     chain = town.chain
     chain.enrol(nora := Actor("nora"), "north")
     chain.grant(PIA, provision("permit", purposes=("TREAT",), actions=("read", "share")))
-    policy = town.north.clearance.for_request()(original, None)
+    policy = town.north.release_policies.for_request()(original, None)
 
     for reader in (PIA, nora):
         asked = chain.do("access.request", RequestAccess(original, "TREAT"), [reader], "north")

@@ -23,7 +23,7 @@ async def test_a_permitted_reader_at_another_member_gets_the_record_byte_for_byt
     access = hospitals.permit()
 
     blob = await blob_of(hospitals.south, access)
-    released = await hospitals.south.reader.fetch_key(access)
+    released = await hospitals.south.record_fetcher.fetch_key(access)
 
     assert read(released, blob, hospitals.release(access), BEN) == CONTENT
     assert released.size_bytes == len(blob)
@@ -32,7 +32,7 @@ async def test_a_permitted_reader_at_another_member_gets_the_record_byte_for_byt
 async def test_before_the_key_leaves_the_ledger_says_that_it_was_served(hospitals: Hospitals) -> None:
     access = hospitals.permit()
 
-    released = await hospitals.south.reader.fetch_key(access)
+    released = await hospitals.south.record_fetcher.fetch_key(access)
 
     entry = ACCESSES.get(hospitals.chain.kept.state, access)
     assert entry is not None
@@ -45,10 +45,10 @@ async def test_the_same_access_is_answered_again_also_after_a_restart_without_a_
 ) -> None:
     access = hospitals.permit()
 
-    first = await hospitals.south.reader.fetch_key(access)
-    again = await hospitals.south.reader.fetch_key(access)
+    first = await hospitals.south.record_fetcher.fetch_key(access)
+    again = await hospitals.south.record_fetcher.fetch_key(access)
     hospitals.south.peers.nodes["north"] = MemberNode("north", hospitals.north.folder, hospitals.chain)
-    third = await hospitals.south.reader.fetch_key(access)
+    third = await hospitals.south.record_fetcher.fetch_key(access)
 
     assert hospitals.servings(access) == [first.served]
     assert first.served == again.served == third.served
@@ -63,7 +63,7 @@ async def test_many_askings_at_once_make_one_serving(hospitals: Hospitals) -> No
     answers: list[ReleasedKey] = []
 
     async def ask() -> None:
-        answers.append(await hospitals.south.reader.fetch_key(access))
+        answers.append(await hospitals.south.record_fetcher.fetch_key(access))
 
     async with trio.open_nursery() as nursery:
         for _ in range(5):
@@ -79,7 +79,7 @@ async def test_patients_read_their_own_record_at_the_member_that_keeps_it(hospit
     access = hospitals.chain.request(PIA, hospitals.record, "north")
 
     blob = await blob_of(hospitals.north, access)
-    released = await hospitals.north.reader.fetch_key(access)
+    released = await hospitals.north.record_fetcher.fetch_key(access)
 
     assert read(released, blob, hospitals.release(access, PIA), PIA) == CONTENT
     assert hospitals.servings(access) == [released.served]
@@ -88,7 +88,7 @@ async def test_patients_read_their_own_record_at_the_member_that_keeps_it(hospit
 async def test_the_sealed_key_opens_for_the_reader_alone(hospitals: Hospitals) -> None:
     access = hospitals.permit()
 
-    released = await hospitals.south.reader.fetch_key(access)
+    released = await hospitals.south.record_fetcher.fetch_key(access)
 
     for secret in (sealing_secret(PIA), *hospitals.south.custodian.encryption_secrets):
         with pytest.raises(SealError):
@@ -98,7 +98,7 @@ async def test_the_sealed_key_opens_for_the_reader_alone(hospitals: Hospitals) -
 async def test_after_a_revocation_what_was_served_before_is_not_given_again(hospitals: Hospitals) -> None:
     consent = hospitals.grant()
     access = hospitals.chain.request(BEN, hospitals.record)
-    await hospitals.south.reader.fetch_key(access)
+    await hospitals.south.record_fetcher.fetch_key(access)
 
     hospitals.chain.revoke(PIA, consent)
 
@@ -136,7 +136,7 @@ async def test_a_freeze_that_comes_while_the_serving_is_ordered_withholds_the_ke
 
     async def freeze() -> None:
         await all_is_done()
-        await hospitals.north.closures.freeze(PIA.key, None)
+        await hospitals.north.chart_holds.freeze(PIA.key, None)
         hospitals.chain.order_held()
 
     async with trio.open_nursery() as nursery:
@@ -182,7 +182,7 @@ async def test_a_custodian_that_lags_waits_for_the_block_of_the_permit(hospitals
     answers: list[bytes] = []
 
     async def ask() -> None:
-        answers.append(await hospitals.north.gatekeeper.on_key_request("south", payload))
+        answers.append(await hospitals.north.key_release.on_key_request("south", payload))
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(ask)
@@ -198,7 +198,7 @@ async def test_a_custodian_that_lags_too_far_says_that_it_may_be_asked_again(
     access = hospitals.permit()
     height = hospitals.chain.kept.head.header.height
 
-    answer = await hospitals.north.gatekeeper.on_key_request("south", encode(RecordKeyRequest(access, height + 1)))
+    answer = await hospitals.north.key_release.on_key_request("south", encode(RecordKeyRequest(access, height + 1)))
 
     withheld = KEY_ANSWER.decode(answer)
     assert isinstance(withheld, PeerRefusal)
@@ -220,8 +220,8 @@ async def test_a_byte_that_changed_in_the_vault_leaves_it_for_nobody(hospitals: 
     change_record(hospitals.north, hospitals.record, 1000)
 
     with pytest.raises(ReleaseRefusedError) as withheld:
-        await hospitals.south.reader.fetch_chunk(access, 0)
-    undamaged = await hospitals.south.reader.fetch_chunk(access, PIECE_BYTES)
+        await hospitals.south.record_fetcher.fetch_chunk(access, 0)
+    undamaged = await hospitals.south.record_fetcher.fetch_chunk(access, PIECE_BYTES)
 
     assert withheld.value.code == "record.damaged"
     assert undamaged.data
@@ -234,7 +234,7 @@ async def test_ciphertext_that_an_intruder_changed_with_its_checksum_is_an_error
     change_record(hospitals.north, hospitals.record, 1000, forges=True)
 
     blob = await blob_of(hospitals.south, access)
-    released = await hospitals.south.reader.fetch_key(access)
+    released = await hospitals.south.record_fetcher.fetch_key(access)
 
     with pytest.raises(BlobChangedError):
         read(released, blob, hospitals.release(access), BEN)
@@ -269,7 +269,7 @@ async def test_a_key_that_a_custodian_offers_without_a_trace_is_refused_and_told
     async def favour(_peer: str, _payload: bytes) -> bytes:
         return encode(ReleasedKey(bytes(80), bytes(32), head, 100))
 
-    monkeypatch.setattr(hospitals.north.gatekeeper, "on_key_request", favour)
+    monkeypatch.setattr(hospitals.north.key_release, "on_key_request", favour)
 
     assert await refusal_of(hospitals.south, access) == "custodian.no_trace"
     assert f"north offers the key of access {access.hex()}" in caplog.text
@@ -287,7 +287,7 @@ async def test_a_node_that_lags_accuses_no_custodian(
     async def ahead(_peer: str, _payload: bytes) -> bytes:
         return encode(ReleasedKey(bytes(80), bytes(32), height + 1, 100))
 
-    monkeypatch.setattr(hospitals.north.gatekeeper, "on_key_request", ahead)
+    monkeypatch.setattr(hospitals.north.key_release, "on_key_request", ahead)
 
     assert await refusal_of(hospitals.south, access) == "vault.unreachable"
     assert "the ledger has no such read" not in caplog.text
@@ -303,7 +303,7 @@ async def test_a_vault_that_hangs_takes_no_thread_from_the_rest_of_the_node(
 
     async with trio.open_nursery() as nursery:
         for _ in range(50):
-            nursery.start_soon(hospitals.south.reader.fetch_chunk, access, 0)
+            nursery.start_soon(hospitals.south.record_fetcher.fetch_chunk, access, 0)
         await trio.testing.wait_all_tasks_blocked(0.05)
         with trio.move_on_after(60) as others:
             await trio.to_thread.run_sync(str)

@@ -79,14 +79,14 @@ async def test_a_correction_keeps_the_categories_and_days_of_its_record_unless_a
 ) -> None:
     north = hospitals.north
     about = RecordMetadata(patient=PIA.key, categories=("laboratory", "genetics"), days=(2018_11_01, 2019_02_28))
-    first = (await north.deposits.upload(content_of(b"result"), about)).record
+    first = (await north.uploads.upload(content_of(b"result"), about)).record
     second = (
-        await north.deposits.upload(
+        await north.uploads.upload(
             content_of(b"corrected"), RecordMetadata(patient=PIA.key, categories=(), amends=first)
         )
     ).record
     dated = RecordMetadata(patient=PIA.key, categories=("imaging",), days=(2019_02_01, 2019_02_01), amends=second)
-    third = (await north.deposits.upload(content_of(b"once more"), dated)).record
+    third = (await north.uploads.upload(content_of(b"once more"), dated)).record
     replaced = RecordMetadata(
         patient=PIA.key,
         categories=("imaging",),
@@ -94,7 +94,7 @@ async def test_a_correction_keeps_the_categories_and_days_of_its_record_unless_a
         amends=third,
         overrides=("category", "date"),
     )
-    fourth = (await north.deposits.upload(content_of(b"by a person"), replaced)).record
+    fourth = (await north.uploads.upload(content_of(b"by a person"), replaced)).record
 
     known = []
     for name in (first, second, third, fourth):

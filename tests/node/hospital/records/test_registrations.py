@@ -45,7 +45,7 @@ def records_of_pia(chain: LiveChain, node: MemberNode) -> list[bytes]:
     contents = []
     while record:
         entry = RECORDS.get(chain.kept.state, record)
-        contents.insert(0, b"".join(node.held.content(record, entry)))
+        contents.insert(0, b"".join(node.held_records.content(record, entry)))
         record = entry.previous
     return contents
 
@@ -68,27 +68,27 @@ async def test_after_two_days_without_quorum_records_are_registered_once_in_orde
 
     assert records_of_pia(chain, node) == contents
     assert all(RECORDS.get(chain.kept.state, record) for record in records)
-    assert (node.deposits.undecided(), load_pending_registrations(node.data_keys)) == ((), {})
+    assert (node.uploads.undecided(), load_pending_registrations(node.data_keys)) == ((), {})
 
 
 async def test_a_call_is_not_signed_again_because_of_this_machines_clock(chain: LiveChain, north: MemberNode) -> None:
     record = await accept_without_quorum(chain, north, b"result")
-    transaction = north.deposits.transaction_of(record)
+    transaction = north.uploads.transaction_of(record)
 
     chain.wait(DAY_S)
     await settle(north)
 
-    assert north.deposits.transaction_of(record) == transaction is not None
+    assert north.uploads.transaction_of(record) == transaction is not None
 
 
 async def test_a_correction_is_filed_again_and_its_old_id_leads_to_it(chain: LiveChain, north: MemberNode) -> None:
-    first = (await north.deposits.upload(content_of(b"wrong"), ABOUT)).record
+    first = (await north.uploads.upload(content_of(b"wrong"), ABOUT)).record
     old = await accept_without_quorum(chain, north, b"withdrawn", replace(ABOUT, amends=first, withdraws=True))
     first_block_after(chain, 2 * DAY_S)
 
     await settle(north)
 
-    new = await north.deposits.current_id(old)
+    new = await north.uploads.current_id(old)
     assert load_versions(chain.kept.state, first) == (first, new) != (first, old)
     assert records_of_pia(chain, north) == [b"wrong", b"withdrawn"]
     assert is_entered_in_error_version(north.data_keys, new, first)
@@ -97,18 +97,18 @@ async def test_a_correction_is_filed_again_and_its_old_id_leads_to_it(chain: Liv
 
 @pytest.mark.parametrize("chain", [0, 1], indirect=True)
 async def test_under_early_protocols_the_new_id_gets_the_facts_and_links(chain: LiveChain, north: MemberNode) -> None:
-    report = (await north.deposits.upload(content_of(b"report"), ABOUT)).record
+    report = (await north.uploads.upload(content_of(b"report"), ABOUT)).record
     old = await accept_without_quorum(chain, north, b"result")
-    north.known.keep_content(old, PIA.key, IdKind.RECORD.id(old), DeduplicationKeys(content="result"))
-    await north.wholes.link(PIA.key, {report: [old]})
+    north.fact_store.keep_content(old, PIA.key, IdKind.RECORD.id(old), DeduplicationKeys(content="result"))
+    await north.part_links.link(PIA.key, {report: [old]})
     first_block_after(chain, 2 * DAY_S)
 
     await settle(north)
 
-    new = await north.deposits.current_id(old)
+    new = await north.uploads.current_id(old)
     assert records_of_pia(chain, north) == [b"report", b"result"]
     assert (report, new) in load_whole_part_links(north.data_keys, PIA.key).all
-    assert (north.known.find(new).first, north.known.find(old)) == (IdKind.RECORD.id(new), None)
+    assert (north.fact_store.find(new).first, north.fact_store.find(old)) == (IdKind.RECORD.id(new), None)
 
 
 @pytest.mark.parametrize("chain", [0], indirect=True)
@@ -124,19 +124,19 @@ async def test_a_restored_home_finds_the_id_under_which_its_record_was_registere
     await settle(restored)
 
     assert records_of_pia(chain, restored) == [b"result"]
-    assert await restored.deposits.current_id(old) == await north.deposits.current_id(old)
+    assert await restored.uploads.current_id(old) == await north.uploads.current_id(old)
 
 
 async def test_a_restored_home_destroys_a_record_that_was_filed_again_and_erased_since(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    first = (await north.deposits.upload(content_of(b"wrong"), ABOUT)).record
+    first = (await north.uploads.upload(content_of(b"wrong"), ABOUT)).record
     old = await accept_without_quorum(chain, north, b"right", replace(ABOUT, amends=first))
     shutil.copytree(north.folder, tmp_path / "restored")
     first_block_after(chain, 2 * DAY_S)
     await settle(north)
-    assert chain.do("record.request_erasure", RequestErasure(await north.deposits.current_id(old)), [PIA]).code == "ok"
-    await erasures_of(chain, north).step()
+    assert chain.do("record.request_erasure", RequestErasure(await north.uploads.current_id(old)), [PIA]).code == "ok"
+    await erasures_of(north).step()
 
     restored = MemberNode("north", tmp_path / "restored", chain)
     await settle(restored)
@@ -151,9 +151,9 @@ async def test_a_record_stays_if_the_follower_has_registered_it_before_its_sende
         await chain.submit(envelopes)
         return await chain.submit(envelopes)
 
-    monkeypatch.setattr(north.deposits.registrations, "_context", replace(north.context, submit=second))
+    monkeypatch.setattr(north.uploads.registrations, "_context", replace(north.context, submit=second))
 
-    await north.deposits.upload(content_of(b"result"), ABOUT)
+    await north.uploads.upload(content_of(b"result"), ABOUT)
 
     assert records_of_pia(chain, north) == [b"result"]
 
@@ -171,24 +171,24 @@ async def test_a_late_refusal_is_named_and_keeps_the_content_for_30_days(chain: 
     south = await refused_late(chain, tmp_path)
     first_block_after(chain, (REFUSED_DAYS - 1) * DAY_S)
     await settle(south)
-    codes = [each.refusal for each in south.deposits.registrations.refused()]
+    codes = [each.refusal for each in south.uploads.registrations.refused()]
     kept = list(south.data_keys.records())
 
     first_block_after(chain, 2 * DAY_S)
     await settle(south)
 
     assert (codes, len(kept)) == (["record.not_permitted"], 1)
-    assert (south.deposits.registrations.refused(), south.files()) == ([], [])
+    assert (south.uploads.registrations.refused(), south.files()) == ([], [])
 
 
 async def test_a_refused_record_is_registered_once_the_patient_permits_it(chain: LiveChain, tmp_path: Path) -> None:
     south = await refused_late(chain, tmp_path)
     chain.grant(PIA, provision(members=("south",), actions=("correct",), purposes=("TREAT",)))
 
-    await south.deposits.registrations.retry_refused()
+    await south.uploads.registrations.retry_refused()
     await settle(south)
 
-    assert (records_of_pia(chain, south), south.deposits.registrations.refused()) == ([b"result"], [])
+    assert (records_of_pia(chain, south), south.uploads.registrations.refused()) == ([b"result"], [])
 
 
 @pytest.mark.parametrize("chain", [1, 3], indirect=True)
@@ -198,12 +198,12 @@ async def test_a_restored_home_does_not_discard_a_refused_record_that_was_regist
     south = await refused_late(chain, tmp_path)
     shutil.copytree(south.folder, tmp_path / "restored")
     chain.grant(PIA, provision(members=("south",), actions=("correct",), purposes=("TREAT",)))
-    await south.deposits.registrations.retry_refused()
+    await south.uploads.registrations.retry_refused()
     await settle(south)
     restored = MemberNode("south", tmp_path / "restored", chain)
-    assert len(restored.deposits.registrations.refused()) == 1
+    assert len(restored.uploads.registrations.refused()) == 1
 
-    await restored.deposits.registrations.discard_refused()
+    await restored.uploads.registrations.discard_refused()
 
     assert (records_of_pia(chain, restored), load_pending_registrations(restored.data_keys)) == ([b"result"], {})
 
@@ -211,7 +211,7 @@ async def test_a_restored_home_does_not_discard_a_refused_record_that_was_regist
 async def test_a_pending_key_of_release_0_5_0_is_kept_and_named_if_its_call_has_expired(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    registered = (await north.deposits.upload(content_of(b"result"), ABOUT)).record
+    registered = (await north.uploads.upload(content_of(b"result"), ABOUT)).record
     expired = b"e" * 32
     (folder := tmp_path / "old" / "datakeys").mkdir(parents=True)
     for record in (registered, expired):
@@ -222,7 +222,7 @@ async def test_a_pending_key_of_release_0_5_0_is_kept_and_named_if_its_call_has_
 
     await settle(node)
 
-    assert [(each.records, each.refusal) for each in node.deposits.registrations.refused()] == [
+    assert [(each.records, each.refusal) for each in node.uploads.registrations.refused()] == [
         ((expired,), "tx.expired")
     ]
     assert sorted(node.data_keys.records()) == sorted([registered, expired])

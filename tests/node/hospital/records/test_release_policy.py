@@ -81,7 +81,7 @@ async def test_a_label_in_an_exclusion_includes_the_labels_below_it(hospitals: H
     labelled = {label: await deposit(hospitals, "note", sensitivities=(label,)) for label in ("OPIOIDUD", "HIV", "V")}
 
     for label in ("SPI", "R"):
-        tagged = await hospitals.north.labels.for_rule(PIA.key, label)
+        tagged = await hospitals.north.label_tags.for_rule(PIA.key, label)
         # As programs before this one wrote it: with the tag of this label alone.
         exclude(hospitals, tags=(tagged.tag,))
 
@@ -98,7 +98,7 @@ async def test_a_grant_by_label_has_to_cover_every_sensitivity_and_not_the_confi
 ) -> None:
     restricted = await deposit(hospitals, "note", sensitivities=("PSY", "R"))
     of_two_kinds = await deposit(hospitals, "note", sensitivities=("PSY", "HIV"))
-    hospitals.grant(tags=((await hospitals.north.labels.for_rule(PIA.key, "PSY")).tag,))
+    hospitals.grant(tags=((await hospitals.north.label_tags.for_rule(PIA.key, "PSY")).tag,))
 
     assert await can_read(hospitals, restricted)
     assert not await can_read(hospitals, of_two_kinds)
@@ -172,7 +172,7 @@ async def test_a_node_that_would_not_keep_the_details_of_a_record_gets_no_copy(h
 
     # 0.1.0 asks for the data key at once.
     asked = encode(RecordCopyRequest(hospitals.record, 0, None))
-    answer = COPY_ANSWER.decode(await hospitals.north.copies.on_request("east", asked))
+    answer = COPY_ANSWER.decode(await hospitals.north.record_copies.on_request("east", asked))
 
     assert isinstance(answer, PeerRefusal)
     assert answer.code == "record.not_permitted"
@@ -189,7 +189,7 @@ async def test_an_emergency_for_one_category_opens_no_record_that_has_others_too
         asked = hospitals.chain.do("access.request", RequestAccess(record, "ETREAT", case), [BEN], "south")
         assert asked.code == "ok"
         try:
-            await hospitals.south.reader.fetch_key(derived_id(asked.id))
+            await hospitals.south.record_fetcher.fetch_key(derived_id(asked.id))
             codes.append("ok")
         except ReleaseRefusedError as error:
             codes.append(error.code)
@@ -227,7 +227,7 @@ async def served_for(hospitals: Hospitals, purpose: str, reader: Actor = BEN) ->
     asked = chain.do("access.request", RequestAccess(hospitals.record, purpose), [reader], "south")
     assert asked.code == "ok"
     try:
-        await hospitals.south.reader.fetch_key(derived_id(asked.id))
+        await hospitals.south.record_fetcher.fetch_key(derived_id(asked.id))
     except ReleaseRefusedError as error:
         return checked["code"], error.code
     return checked["code"], "ok"

@@ -46,7 +46,7 @@ class Sharing(Hospitals):
 
     @asynccontextmanager
     async def east_runs(self, retain_years: int = 0) -> AsyncIterator[None]:
-        async with erasing(self.chain, self.east, retain_years):
+        async with erasing(self.east, retain_years):
             yield
 
     def ends(self, how: str) -> None:
@@ -85,7 +85,7 @@ async def test_a_copy_is_destroyed_with_a_line_and_the_record_stays(sharing: Sha
     assert sharing.lines() == ["hold-record", *["take-back"] * (how == "take-back"), "destroy-record"]
     shown = show_record(sharing.chain.kept.state, sharing.record)
     assert (shown["holders"], shown["erasure"]) == (["north"], None)
-    assert await sharing.south.reader.fetch_key(sharing.permit())
+    assert await sharing.south.record_fetcher.fetch_key(sharing.permit())
 
 
 async def test_a_copy_that_arrives_after_a_restart_is_destroyed_when_its_consent_ends(sharing: Sharing) -> None:
@@ -120,12 +120,12 @@ async def test_nothing_stays_of_a_copy_that_is_taken_back_while_it_is_fetched_an
         sharing.ends("revoke")
         sharing.does(DestroyedRecord(sharing.record), service("east"), "east")
         sharing.consent = sharing.share()
-        begun = await sharing.east.copies.fetch(sharing.record)
+        begun = await sharing.east.record_copies.fetch(sharing.record)
         sharing.ends(how)
         await all_is_done()
         left = record_files(sharing.east)
         with pytest.raises(RecordCopyError):
-            await sharing.east.copies.fetch(sharing.record)
+            await sharing.east.record_copies.fetch(sharing.record)
         sharing.share()
         await whole(sharing, sharing.east)
 
@@ -143,7 +143,7 @@ async def test_a_copy_that_a_law_keeps_is_served_to_nobody_and_destroyed_afterwa
         sharing.ends(how)
     kept = record_files(sharing.east)
     with pytest.raises(ReleaseRefusedError) as withheld:
-        await sharing.east.gatekeeper.key("south", RecordKeyRequest(access, 0))
+        await sharing.east.key_release.key("south", RecordKeyRequest(access, 0))
     sharing.chain.wait(12 * 366 * DAY_S)
     sharing.chain.register(Actor("in time"))
     async with sharing.east_runs(retain_years=10):
@@ -184,14 +184,14 @@ async def test_a_copy_stays_shut_until_the_custodian_confirms_that_it_has_the_re
         sharing.ends(how)
     kept = record_files(sharing.east)
     with pytest.raises(ReleaseRefusedError):
-        await sharing.east.gatekeeper.key("south", RecordKeyRequest(access, 0))
+        await sharing.east.key_release.key("south", RecordKeyRequest(access, 0))
     sharing.east.peers.nodes = north.peers.nodes
     await whole(sharing, north, anew=True)
     async with sharing.east_runs():
         pass
 
     assert (len(kept), record_files(sharing.east)) == (2, [])
-    assert await sharing.south.reader.fetch_key(access)
+    assert await sharing.south.record_fetcher.fetch_key(access)
 
 
 async def test_an_erasure_destroys_a_copy_while_the_custodian_is_offline(sharing: Sharing) -> None:

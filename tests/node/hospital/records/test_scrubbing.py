@@ -16,6 +16,7 @@ from node.hospital.records.store.scrubbing import VaultScrubber
 from node.hospital.vault.errors import StoreMismatchError
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.marked_bucket import OwnershipCheckedBucket
+from node.hospital.vault.mounts import MARKER
 from node.hospital.vault.vault import blob_row_name
 from node.settings.home import Home
 from tests.support.hospitals import PIA, Hospitals, change_record, content_of
@@ -33,12 +34,12 @@ def hospitals(tmp_path: Path) -> Iterator[Hospitals]:
 
 async def add(node: MemberNode, count: int) -> list[bytes]:
     about = RecordMetadata(patient=PIA.key, categories=("note",))
-    return [(await node.deposits.upload(content_of(b"note %d" % each), about)).record for each in range(count)]
+    return [(await node.uploads.upload(content_of(b"note %d" % each), about)).record for each in range(count)]
 
 
 def started(node: MemberNode) -> VaultScrubber:
     home = Home(node.folder)
-    return VaultScrubber(node.context, home, restore_marker_file(home), node.held, node.vault, node.data_keys)
+    return VaultScrubber(node.context, home, restore_marker_file(home), node.held_records, node.vault, node.data_keys)
 
 
 async def missing_after_a_round(watch: VaultScrubber) -> set[bytes]:
@@ -103,17 +104,15 @@ async def test_after_a_restoration_all_records_are_checked_although_their_blocks
 
 async def test_a_failed_read_counts_at_once_and_until_the_record_is_back(hospitals: Hospitals, tmp_path: Path) -> None:
     north = hospitals.north
-    watch = started(hospitals.north)
-    north.inspection.on_findings = watch.on_findings
-    north.gatekeeper.opener.on_failed_read = watch.on_failed_read
+    watch = north.scrubber
     shutil.copytree(north.folder / "vault", tmp_path / "backup")
     change_record(north, hospitals.record)
 
     with pytest.raises(ReleaseRefusedError):
-        await hospitals.south.reader.fetch_chunk(hospitals.permit(), 0)
+        await hospitals.south.record_fetcher.fetch_chunk(hospitals.permit(), 0)
     at_once = set(watch.missing)
     later = await missing_after_a_round(watch)
-    north.inspection.run(lambda *_: None, tmp_path / "backup")
+    north.vault_verifier.run(lambda *_: None, tmp_path / "backup")
 
     assert at_once == later == {hospitals.record}
     assert (await missing_after_a_round(watch), (north.folder / "missing-records.txt").exists()) == (set(), False)
@@ -122,13 +121,12 @@ async def test_a_failed_read_counts_at_once_and_until_the_record_is_back(hospita
 def test_vault_verify_updates_the_list_that_backups_read_at_once(hospitals: Hospitals, tmp_path: Path) -> None:
     north = hospitals.north
     listed = hospitals.north.folder / "missing-records.txt"
-    north.inspection.on_findings = started(north).on_findings
     shutil.copytree(north.folder / "vault", tmp_path / "backup")
     change_record(north, hospitals.record)
 
-    north.inspection.run(lambda *_: None)
+    north.vault_verifier.run(lambda *_: None)
     while_damaged = listed.read_text().split()
-    north.inspection.run(lambda *_: None, tmp_path / "backup")
+    north.vault_verifier.run(lambda *_: None, tmp_path / "backup")
 
     assert (while_damaged, listed.exists()) == ([IdKind.RECORD.id(hospitals.record)], False)
 
@@ -157,16 +155,17 @@ def in_bucket(node: MemberNode, folder: Path, member: str = "north") -> Ownershi
 async def test_an_unmarked_bucket_is_marked_only_if_it_has_the_records(hospitals: Hospitals, tmp_path: Path) -> None:
     north = hospitals.north
     north.vault.files.flatten()
+    shutil.copytree(north.folder / "vault", tmp_path / "bucket", ignore=shutil.ignore_patterns(MARKER, "store"))
     wrong = in_bucket(north, tmp_path / "mistyped")
     await missing_after_a_round(started(north))
     with pytest.raises(StoreMismatchError):
         north.vault.check()
 
-    right = in_bucket(north, north.folder / "vault")
+    right = in_bucket(north, tmp_path / "bucket")
     await missing_after_a_round(started(north))
 
     assert (wrong.state, right.state, list((tmp_path / "mistyped").iterdir())) == ("wrong", "marked", [])
-    for folder, member in ((tmp_path / "mistyped", "north"), (north.folder / "vault", "south")):
+    for folder, member in ((tmp_path / "mistyped", "north"), (tmp_path / "bucket", "south")):
         with pytest.raises(StoreMismatchError):
             in_bucket(north, folder, member).check()
         with pytest.raises(StoreMismatchError):

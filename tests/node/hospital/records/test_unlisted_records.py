@@ -23,7 +23,7 @@ async def closed_after_transfer(north, south, obstacle="protection"):
     if obstacle == "protection":
         north.node.protections.set_flags(mrns, {"PD1-12": True})
     else:
-        await north.node.forgetting.record_objection(mrns, "desk", is_withdrawn=False)
+        await north.node.patient_erasure.record_objection(mrns, "desk", is_withdrawn=False)
     return north.chart("101")
 
 
@@ -86,7 +86,7 @@ async def test_a_closed_hospital_fails_no_search_of_the_readable_chart(north, so
 @in_region
 async def test_a_node_that_does_not_ask_still_reports_the_gap_and_no_reason(north, south):
     await closed_after_transfer(north, south)
-    south.node.unlisted.ask = AsyncMock(return_value=None)
+    south.node.record_search.unlisted.ask = AsyncMock(return_value=None)
 
     assert await south.see("901") == ["Latex", NOT_RELEASED]
 
@@ -110,7 +110,9 @@ async def test_only_the_hospital_of_a_permitted_reader_learns_that_a_chart_is_cl
     north.region.chain.enrol(stranger := Actor("ola"), "east")
 
     async def scope(peer, reader):
-        encoded = await north.node.unlisted.on_request(peer, encode(UnlistedRequest(chart, reader.key, 0, ())))
+        encoded = await north.node.record_search.unlisted.on_request(
+            peer, encode(UnlistedRequest(chart, reader.key, 0, ()))
+        )
         response = UNLISTED_SERVICE.response_codec.decode(encoded)
         return response and response.scope
 

@@ -50,7 +50,7 @@ async def test_a_record_that_comes_in_stands_on_the_ledger_and_opens_with_what_t
 ) -> None:
     content = bytes(range(256)) * 1000
 
-    deposited = await north.deposits.upload(stream_of(content[:1000], b"", content[1000:]), ABOUT)
+    deposited = await north.uploads.upload(stream_of(content[:1000], b"", content[1000:]), ABOUT)
 
     record = RECORDS.get(chain.kept.state, deposited.record)
     assert record is not None
@@ -62,19 +62,19 @@ async def test_a_record_that_comes_in_stands_on_the_ledger_and_opens_with_what_t
 
 
 async def test_after_the_commit_nothing_is_owed(chain: LiveChain, north: MemberNode) -> None:
-    deposited = await north.deposits.upload(stream_of(b"content"), ABOUT)
+    deposited = await north.uploads.upload(stream_of(b"content"), ABOUT)
 
-    await settled(north.deposits)
+    await settled(north.uploads)
 
-    assert (north.deposits.undecided(), load_pending_registrations(north.data_keys)) == ((), {})
+    assert (north.uploads.undecided(), load_pending_registrations(north.data_keys)) == ((), {})
     assert f"datakeys/{deposited.record.hex()}" in north.files()
 
 
 async def test_nothing_stays_of_a_record_that_the_ledger_refuses(chain: LiveChain, north: MemberNode) -> None:
     stranger = RecordMetadata(patient=Actor("nobody").key, categories=("laboratory",))
 
-    await north.deposits.upload(stream_of(b"content"), stranger)
-    await settled(north.deposits)
+    await north.uploads.upload(stream_of(b"content"), stranger)
+    await settled(north.uploads)
 
     assert north.files() == []
 
@@ -85,14 +85,14 @@ async def test_a_client_that_goes_away_in_the_midst_leaves_nothing(north: Member
         raise ConnectionResetError
 
     with pytest.raises(ConnectionResetError):
-        await north.deposits.upload(cut_short(), ABOUT)
+        await north.uploads.upload(cut_short(), ABOUT)
 
     assert north.files() == []
 
 
 async def test_an_empty_record_is_refused_and_leaves_nothing(north: MemberNode) -> None:
     with pytest.raises(UploadError) as refused:
-        await north.deposits.upload(stream_of(b""), ABOUT)
+        await north.uploads.upload(stream_of(b""), ABOUT)
 
     assert refused.value.code == "record.empty"
     assert north.files() == []
@@ -101,7 +101,7 @@ async def test_an_empty_record_is_refused_and_leaves_nothing(north: MemberNode) 
 async def test_a_call_that_the_node_does_not_take_leaves_nothing(chain: LiveChain, north: MemberNode) -> None:
     far = RecordMetadata(patient=PIA.key, categories=("laboratory",))
     context = replace(north.context, wall_ms=lambda: chain.time_ms + 2 * 86_400_000)
-    a_day_ahead = UploadService(context, north.vault, north.data_keys, north.labels)
+    a_day_ahead = UploadService(context, north.vault, north.data_keys, north.label_tags)
 
     with pytest.raises(UploadError) as refused:
         await a_day_ahead.upload(stream_of(b"content"), far)
@@ -119,7 +119,7 @@ async def test_equal_labels_of_one_patient_have_equal_tags_and_of_another_patien
 
     tags = []
     for patient, labels in ((PIA, ("HIV", "PSY")), (PIA, ("HIV", "HIV")), (other, ("HIV",))):
-        deposited = await north.deposits.upload(
+        deposited = await north.uploads.upload(
             stream_of(b"x"), RecordMetadata(patient=patient.key, categories=("note",), sensitivities=labels)
         )
         record = RECORDS.get(chain.kept.state, deposited.record)
@@ -129,7 +129,7 @@ async def test_equal_labels_of_one_patient_have_equal_tags_and_of_another_patien
     assert [len(each) for each in tags] == [2, 1, 1]
     assert tags[1] < tags[0]
     assert tags[2].isdisjoint(tags[0])
-    assert tags[1] == {(await north.labels.for_rule(PIA.key, "HIV")).tag}
+    assert tags[1] == {(await north.label_tags.for_rule(PIA.key, "HIV")).tag}
 
 
 async def test_records_of_a_category_that_the_network_lacks_are_filed_under_an_older_one(
@@ -141,10 +141,10 @@ async def test_records_of_a_category_that_the_network_lacks_are_filed_under_an_o
         Category(name="nutrition", display="diets", system=LOINC, code="1-8", since=99, instead="laboratory"),
     )
 
-    with_another = await north.deposits.upload(
+    with_another = await north.uploads.upload(
         stream_of(b"x"), RecordMetadata(patient=PIA.key, categories=("nutrition", "note"))
     )
-    alone = await north.deposits.upload(stream_of(b"y"), RecordMetadata(patient=PIA.key, categories=("nutrition",)))
+    alone = await north.uploads.upload(stream_of(b"y"), RecordMetadata(patient=PIA.key, categories=("nutrition",)))
 
     stored = [RECORDS.get(chain.kept.state, each.record) for each in (with_another, alone)]
     assert [record and record.category for record in stored] == ["note", "laboratory"]
@@ -152,7 +152,7 @@ async def test_records_of_a_category_that_the_network_lacks_are_filed_under_an_o
 
 async def test_an_unknown_sensitivity_is_refused_before_anything_is_stored(north: MemberNode) -> None:
     with pytest.raises(InvalidLabelError):
-        await north.deposits.upload(
+        await north.uploads.upload(
             stream_of(b"x"), RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=("NOSUCH",))
         )
 

@@ -180,7 +180,7 @@ async def test_a_record_that_was_read_is_returned_though_another_permit_ends_and
     )
     ending = hospital.grant(first)
     hospital.grant(second)
-    serve = hospital.north.gatekeeper.on_keys_request
+    serve = hospital.north.key_release.on_keys_request
 
     async def serve_after_a_revocation(peer: str, payload: bytes) -> bytes:
         hospital.chain.revoke(PIA, ending)
@@ -188,7 +188,7 @@ async def test_a_record_that_was_read_is_returned_though_another_permit_ends_and
 
     async with hospital.client() as client:
         await read(client, ito, *records)
-        monkeypatch.setattr(hospital.north.gatekeeper, "on_keys_request", serve_after_a_revocation)
+        monkeypatch.setattr(hospital.north.key_release, "on_keys_request", serve_after_a_revocation)
         found = await read(client, ito, *records)
 
     assert [each.permit.record for each in found.read] == records[1:]
@@ -332,7 +332,7 @@ async def test_a_program_cannot_make_a_record_less_strict(hospital: Hospital) ->
         corrected = (await send(amends=record, category="note", date="2020-01-01")).json()["record"]
 
     assert {told(each) for each in refused} == {(403, "http.operator_only")}
-    known = hospital.south.held.known(parse_typed_id("r", corrected))
+    known = hospital.south.held_records.known(parse_typed_id("r", corrected))
     assert known is not None
     assert (known.categories, known.days) == (("laboratory", "note"), (2019_04_03, 2020_01_01))
 

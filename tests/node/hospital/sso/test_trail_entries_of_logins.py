@@ -44,7 +44,7 @@ def reads(hospital: Hospital) -> list[str]:
 
 
 def repeats(hospital: Hospital) -> int:
-    return len(hospital.north.own_log.page(encode_did(PIA.key)).waiting)
+    return len(hospital.north.access_log.page(encode_did(PIA.key)).waiting)
 
 
 def logins_in_journal(hospital: Hospital) -> int:

@@ -33,18 +33,18 @@ def test_the_successor_receives_it(traders: Traders, was_announced: bool) -> Non
         shipped = await north.shipping.ship(
             packs(["A1"]), [], "south", ShippingAgreement(("PO-1",), "", chain.time_s + DAY_S)
         )
-        await until(lambda: bool(south.trade.stock_store.shipments.terms_of(shipped.holding)) == was_announced)
+        await until(lambda: bool(south.supply_chain.stock_store.shipments.terms_of(shipped.holding)) == was_announced)
         return shipped.holding
 
     shipment = traders.run(ship)
     traders.leave("south")
-    chain.followers = [each for each in chain.followers if each not in south.trade.followers]
+    chain.followers = [each for each in chain.followers if each not in south.supply_chain.followers]
     chain.is_holding = False
     chain.order_held()
     merge(chain, "south", "west")
     traders.houses["west"].close()
     chain.followers = [each for each in chain.followers if each not in traders.houses["west"].followers]
-    west = traders.houses["west"] = traders.nodes["west"].with_key_of(south).trade
+    west = traders.houses["west"] = traders.nodes["west"].with_key_of(south).supply_chain
     west.stock_store.adopt(south.folder / "trade" / "book.db")
 
     assert EventActorResolver(north, chain.kept).is_shipped(

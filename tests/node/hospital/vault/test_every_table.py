@@ -4,7 +4,7 @@ import re
 import shutil
 import subprocess
 import sys
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import replace
 from datetime import date
 
@@ -37,15 +37,13 @@ from node.hospital.vault.rows import row_kind
 from node.hospital.vault.table_rules import BY_MRN, BY_PATIENT, BY_RECORD, ONLY, SINGLE, Drop, Import, Keep, Merge, With
 from node.hospital.vault.tables import DECLARED, MARK, TypedDeclaration, ValueFamily
 from node.ledger.contracts.entries import RECORDS
-from node.runtime.ledger import LedgerAndVoteLog
-from node.runtime.wiring import NodeComponents
 from node.settings.config import Config, EhrSettings
 from tests.support.backup_home import ignored
 from tests.support.hospitals import PIA, content_of
 from tests.support.live_node import MemberNode
 from tests.support.merging_hospitals import Merger
 from tests.support.product_ledger import GTIN
-from tests.support.small_ledger import Actor, of_member
+from tests.support.small_ledger import Actor
 from tests.support.source_tree import ROOT, python_files
 from tests.support.store_damage import damage_row
 
@@ -68,19 +66,19 @@ class FullHospital(Merger):
         chain = self.chain
         chain.register(OTHER)
         about = RecordMetadata(patient=PIA.key, categories=("laboratory",), days=(2026_11_03, 2026_11_03))
-        self.moved = (await north.deposits.upload(content_of(b"moved"), replace(about, patient=OTHER.key))).record
-        await north.deposits.upload(content_of(b"corrected"), replace(about, amends=self.record))
-        await north.wholes.add(PIA.key, {(self.record, each.to_bytes(32)) for each in range(1, 2000)})
+        self.moved = (await north.uploads.upload(content_of(b"moved"), replace(about, patient=OTHER.key))).record
+        await north.uploads.upload(content_of(b"corrected"), replace(about, amends=self.record))
+        await north.part_links.add(PIA.key, {(self.record, each.to_bytes(32)) for each in range(1, 2000)})
         north.data_keys.label_key(PIA.key, ANY_ID)
-        await north.closures.freeze(PIA.key, CAUSE)
-        await north.closures.step()
-        north.trade.unverified.implant(PackLabel(GTIN, "A-17", "0042"), PIA.key)
-        north.trade.local_recalls.enter(PublishedRecall(gtin=GTIN, lots=["A-17"], level=1, reference="17"), b"")
+        await north.chart_holds.freeze(PIA.key, CAUSE)
+        await north.chart_holds.step()
+        north.supply_chain.unverified.implant(PackLabel(GTIN, "A-17", "0042"), PIA.key)
+        north.supply_chain.local_recalls.enter(PublishedRecall(gtin=GTIN, lots=["A-17"], level=1, reference="17"), b"")
         InboxStore(north.data_keys).add(example_of(InboxEntry, mrns=(MRN,)), f"PID|||4711||{PERSON.family}".encode())
         await self._identify_pia()
         await self._give_pia_an_account()
         chain.is_holding = True
-        await north.deposits.upload(content_of(b"unregistered"), about)
+        await north.uploads.upload(content_of(b"unregistered"), about)
         chain.held.clear()
         chain.is_holding = False
         self._write_rare_key_rows()
@@ -88,22 +86,22 @@ class FullHospital(Merger):
     async def _identify_pia(self):
         north = self.north
         for chart in (OTHER, PIA):
-            await north.patient_numbers.link(chart.key, [MRN], CAUSE)
-        await north.forgetting.record_registration(OTHER.key, MRN)
-        await north.patient_numbers.find_patient(mrn=MRN)
+            await north.mrn_index.link(chart.key, [MRN], CAUSE)
+        await north.patient_erasure.record_registration(OTHER.key, MRN)
+        await north.mrn_index.find_patient(mrn=MRN)
         names = north.patient_search.names
         names.import_all([(MRN, PERSON)])
         config = Config(name="north", listen=(), patient_number_system=SYSTEM)
-        index = MpiStore(north.context, config, north.data_keys, north.patient_numbers, names, north.registrar)
+        index = MpiStore(north.context, config, north.data_keys, north.mrn_index, names, north.registrar)
         for person in (PERSON, Demographics("Paul", "Klee", "1975-05-06")):
             index.apply(index.report_of(MRN, person.resource()))
-        relations = north.clearance.relation_store
+        relations = north.release_policies.relation_store
         relations.add_source(PIA.key, OTHER.key)
         relations.set_link(self.chain.kept.state, PIA.key, ChartLink(chart=OTHER.key, grade="possible", is_review=True))
         await north.protections.learn([MRN], {"VIP": True})
-        await north.forgetting.record_objection([MRN], "desk", is_withdrawn=False)
-        await north.forgetting.forget("log", b"", [f"{SYSTEM}|1"])
-        await north.forgetting.step()
+        await north.patient_erasure.record_objection([MRN], "desk", is_withdrawn=False)
+        await north.patient_erasure.forget("log", b"", [f"{SYSTEM}|1"])
+        await north.patient_erasure.step()
 
     async def _give_pia_an_account(self):
         north = self.north
@@ -111,13 +109,13 @@ class FullHospital(Merger):
         box = WrappedKeyBackup(place=ANY_ID, key=PIA.key, kind="sheet", made_s=0, site="", credential=b"", sealed=b"k")
         boxes = encode(WrappedKeyBackupList(self.chain.genesis.chain_id, PIA.key, 1, 0, "south", (box,)))
         signature = sign(PIA.seed, b"CARETRACE/key-boxes/1" + boxes)
-        north.key_boxes._addresses["south"] = "https://south.example"
-        await north.key_boxes.change(PIA.key, encode((boxes, PIA.key, signature)))
-        await north.key_boxes.step()
+        north.key_backups._addresses["south"] = "https://south.example"
+        await north.key_backups.change(PIA.key, encode((boxes, PIA.key, signature)))
+        await north.key_backups.step()
         address = example_of(NotificationAddress, key=PIA.key, asked_ms=now_ms)
         mail = MailStore(self.old.mail_file, north.custodian, north.store)
         mail.keep(PIA.key, Subscriber(address), [], BlockScanProgress(0), now_ms)
-        north.own_log.ingest([Access(MRN, example_of(Line, time_ms=now_ms, act="read", outcome="ok"))], now_ms)
+        north.access_log.ingest([Access(MRN, example_of(Line, time_ms=now_ms, act="read", outcome="ok"))], now_ms)
 
     def _write_rare_key_rows(self):
         keys = self.north.data_keys
@@ -189,7 +187,7 @@ class FullHospital(Merger):
 
     def restore(self, backup):
         peers = self.north.peers.nodes
-        self.north.own_log.close()
+        self.north.access_log.close()
         self.north.store.close()
         shutil.rmtree(self.old.path)
         restore_home(self.backups, backup, [self.identity], self.old, ignored)
@@ -197,27 +195,13 @@ class FullHospital(Merger):
         self.north.peers.nodes = peers
 
     def wire_east(self):
-        """Return east's components as a real node has them, with an EHR that has other MRNs than north's."""
-        self.east.own_log.close()
-        self.east.store.close()
-        newest, *older = self.east.custodian.encryption_secrets
-        keys = {
-            "node": of_member("east", "node").seed,
-            "service": self.east.custodian.service_seed,
-            "encryption": newest,
-        }
-        config = Config(
-            name="east",
-            listen=(),
+        """Start east again, with an EHR that has other MRNs than north's."""
+        self.east.close()
+        return self.east.restarted(
             patient_number_system="urn:east",
             register_without_key=True,
             source=EhrSettings(fhir="http://127.0.0.1:27400/fhir"),
         )
-        opened = LedgerAndVoteLog(self.chain.kept, None)
-        east = NodeComponents(self.home, config, self.chain.genesis, keys, opened, older_encryption=older)
-        for each in (east.trade, east.capture, east.own_log, east.store):
-            self.chain.closing.enter_context(closing(each))
-        return east
 
 
 def example_of(kind, **fields):
@@ -312,7 +296,7 @@ async def test_forgetting_empties_the_tables_that_say_so_and_leaves_her_name_in_
     await town.fill()
     before = town.rows(town.north)
 
-    await town.north.forgetting.forget("names", PIA.key, [MRN])
+    await town.north.patient_erasure.forget("names", PIA.key, [MRN])
 
     after = town.rows(town.north)
     # The gaps of discarded messages go only if the patient has no chart.
@@ -342,7 +326,7 @@ async def test_the_other_members_bring_back_the_tables_that_say_so(town):
     from_peers = {name for name, table in DECLARED.items() if table.after_restore == "peers"}
     assert from_peers.isdisjoint(town.rows(north))
 
-    for worker in (north.tombstones, north.forgetting, north.closures, north.key_boxes):
+    for worker in (north.patient_erasure.exchange, north.patient_erasure, north.chart_holds, north.key_backups):
         await worker.step()
 
     assert from_peers - town.rows(north).keys() == set()

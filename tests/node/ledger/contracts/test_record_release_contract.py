@@ -28,7 +28,7 @@ class Ward:
         about = RecordMetadata(
             patient=PIA.key, categories=("laboratory",), sensitivities=("TBOO",), days=(2026_11_03, 2026_11_03)
         )
-        self.record = trio.run(self.hospitals.north.deposits.upload, content_of(b"positive"), about).record
+        self.record = trio.run(self.hospitals.north.uploads.upload, content_of(b"positive"), about).record
 
     def signed(self, who: Actor, record: bytes) -> bytes:
         return sign(who.seed, release_preimage(self.chain.genesis.chain_id, record))
@@ -44,7 +44,7 @@ def ward(tmp_path: Path) -> Ward:
 
 
 def test_the_patients_trail_names_the_clinician_who_released_a_record(ward: Ward) -> None:
-    waiting = ward.hospitals.north.gatekeeper.waiting
+    waiting = ward.hospitals.north.key_release.waiting
 
     trio.run(waiting.release, ward.record, CARA.key, ward.signed(CARA, ward.record))
 
@@ -58,12 +58,12 @@ def test_a_hospital_with_a_copy_follows_the_release(ward: Ward) -> None:
     east = ward.hospitals.east
     chain.grant(PIA, provision(members=("east",), actions=("share",), purposes=("TREAT",)))
     chain.do("record.hold", HoldRecord(ward.record), [service("east")], "east")
-    before = trio.run(east.gatekeeper.waiting.until, [ward.record])
+    before = trio.run(east.key_release.waiting.until, [ward.record])
 
     ward.note()
 
     assert before != [None]
-    assert trio.run(east.gatekeeper.waiting.until, [ward.record]) == [None]
+    assert trio.run(east.key_release.waiting.until, [ward.record]) == [None]
 
 
 def test_only_a_clinician_of_the_custodian_releases_and_only_once(ward: Ward) -> None:

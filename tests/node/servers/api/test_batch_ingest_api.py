@@ -199,14 +199,14 @@ async def test_what_the_ledger_refuses_leaves_nothing(newest: LiveChain, tmp_pat
     newest.grant(PIA, provision(members=("south",), actions=("correct",), purposes=("TREAT",), categories=("note",)))
 
     async with operating(services_of(south, newest), tmp_path / "node.sock") as client, trio.open_nursery() as nursery:
-        nursery.start_soon(south.deposits.registrations.run)
+        nursery.start_soon(south.uploads.registrations.run)
         await add(client, entry(referring(1), category="note"), entry(referring(2)))
         await all_is_done()
         nursery.cancel_scope.cancel()
 
     assert PEOPLE.get(newest.kept.state, PIA.key).newest_record is None  # type: ignore[union-attr]
     assert not [name for name in names_in(tmp_path / "south") if name.startswith("vault/")]
-    assert (list(south.data_keys.records()), south.deposits.undecided()) == ([], ())
+    assert (list(south.data_keys.records()), south.uploads.undecided()) == ([], ())
 
 
 async def test_many_labels_take_more_than_one_transaction(newest: LiveChain, tmp_path: Path) -> None:

@@ -36,7 +36,7 @@ class Ward(Hospitals):
 
     def add(self, category: str) -> bytes:
         about = RecordMetadata(patient=PIA.key, categories=(category,), days=(2026_11_03, 2026_11_03))
-        return trio.run(self.north.deposits.upload, content_of(category.encode()), about).record
+        return trio.run(self.north.uploads.upload, content_of(category.encode()), about).record
 
     def envelope(self, *records: bytes) -> bytes:
         return self.chain.sign("access.request/2", RequestReads(records, "TREAT"), [BEN], "south").envelope

@@ -47,7 +47,7 @@ async def test_a_program_that_names_nothing_can_write_and_is_counted(version: in
     assert (sent.status_code, added.status_code, of_script.status_code) == (202, 202, 200)
     assert chain.kept.contains(registration.id)
     assert (b"IS IN FORCE, do not repeat it" in of_old_command.content) is (version >= 3)
-    assert services.outdated_clients.count(3, chain.time_ms) == 1
+    assert services.runtime.outdated_clients.count(3, chain.time_ms) == 1
     chain.close()
 
 

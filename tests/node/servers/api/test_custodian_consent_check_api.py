@@ -40,7 +40,7 @@ class Clinic:
 
     async def add(self, *categories: str, day: int = 2020_05_05) -> str:
         about = RecordMetadata(patient=PIA.key, categories=categories, days=(day, day))
-        return typed_id("r", (await self.north.deposits.upload(finding(), about)).record)
+        return typed_id("r", (await self.north.uploads.upload(finding(), about)).record)
 
     def exclude(self, **criteria: Any) -> str:
         outcome = self.chain.do("consent.exclude", Exclude(provision("deny", **criteria), False), [PIA])
@@ -126,7 +126,7 @@ async def test_a_patient_is_told_that_a_record_waits_for_a_clinician(clinic: Cli
     about = RecordMetadata(
         patient=PIA.key, categories=("laboratory",), sensitivities=("TBOO",), days=(2020_05_05, 2020_05_05)
     )
-    record = typed_id("r", (await clinic.north.deposits.upload(finding(), about)).record)
+    record = typed_id("r", (await clinic.north.uploads.upload(finding(), about)).record)
 
     told = await clinic.check(record, requester=encode_did(PIA.key), purpose="PATRQT")
 

@@ -48,7 +48,7 @@ async def test_a_closing_label_hides_a_record_on_every_way_also_if_an_earlier_re
     ordinary = [await family.add(diagnosis()), await family.add(diagnosis("N", "PSY"), "N", "PSY")]
     closed = [await family.add(b"a scan", "NOPAT"), await family.add(diagnosis("NOPAT")), await family.add(letter)]
     closed.append(await family.add(b"a page of the letter"))
-    await family.north.wholes.link(family.child, {closed[2]: [closed[3]]})
+    await family.north.part_links.link(family.child, {closed[2]: [closed[3]]})
     child = encode_did(family.child)
     ids = [*map(IdKind.RECORD.id, closed)]
 

@@ -269,7 +269,7 @@ async def test_boxes_follow_a_patient_after_a_restart_if_the_earlier_hospital_wa
     async def run_east(*reached: str, has_block: bool = False) -> MemberNode:
         east = MemberNode("east", tmp_path / "east", chain)
         east.peers.nodes = {name: hospitals.nodes[name] for name in reached}
-        newcomers = PatientTransferWorker(east.context, east.data_keys, east.labels, east.key_boxes)
+        newcomers = east.patient_transfers
         if has_block:
             newcomers.on_block(CommittedBlock(chain.kept.head.header, [choice], outcomes))
         elif is_disk_late:
@@ -285,6 +285,6 @@ async def test_boxes_follow_a_patient_after_a_restart_if_the_earlier_hospital_wa
     await run_east(has_block=True)
     east = await run_east("north")
 
-    assert await east.key_boxes.find(place("sheet")) == b"sheet"
+    assert await east.key_backups.find(place("sheet")) == b"sheet"
     assert east.data_keys.get_value(PatientTransferWorker.stored_as) == encode(())
     chain.close()

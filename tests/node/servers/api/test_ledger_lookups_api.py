@@ -87,7 +87,7 @@ async def test_what_the_ledger_says_of_one_thing(
 async def test_a_practitioner_has_the_name_that_their_hospital_gives_them(story: Story, north: MemberNode) -> None:
     dora = Actor("dora")
     story.chain.enrol(dora, "north")
-    await north.staff.change(None, None, {dora.key: "Dr Dora Lind"})
+    await north.staff_lists.change(None, None, {dora.key: "Dr Dora Lind"})
 
     answers = [(await story.get(f"/v1/people/{did}")).json() for did in (encode_did(dora.key), BEN_DID)]
 

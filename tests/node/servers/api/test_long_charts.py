@@ -112,7 +112,7 @@ async def test_a_declared_treatment_prepares_the_chart_at_both_hospitals(town):
     declared = DeclareTreatment(PIA.key, now_s, now_s + 3600, "outpatient")
     assert town.chain.do("treatment.declare", declared, [service("south")], "south").code == "ok"
     for node in (town.north, town.town.south):
-        await node.catalogue.index.step()
+        await node.record_search.index.step()
 
     with counting_work() as work:
         assert (await town.overview("counts"))["kinds"]
@@ -157,5 +157,5 @@ async def test_a_message_that_is_corrected_later_no_longer_passes_for_one_like_t
 
     await correct(town)
 
-    status = await town.north.catalogue.local_conversions(PIA.key)
+    status = await town.north.record_search.local_conversions(PIA.key)
     assert [each.record for each in status.originals if each.is_outdated] == [messages[1]]

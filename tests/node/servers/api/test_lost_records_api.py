@@ -62,7 +62,7 @@ def lost_afterwards(play: Play) -> Iterator[None]:
     backup = dict(store.rows())
     yield
     store.change(dict.fromkeys(dict(store.rows())) | backup)
-    play.node.known.drop_indexes()
+    play.node.fact_store.drop_indexes()
 
 
 def exclude(play: Play, record: bytes) -> None:
@@ -76,12 +76,12 @@ def closed(play: Play, excluded: bytes, records: dict[str, bytes]) -> set[str]:
     return {
         name
         for name, record in records.items()
-        if excluded in (*load_versions(state, record), *play.node.held.known(record).together)
+        if excluded in (*load_versions(state, record), *play.node.held_records.known(record).together)
     }
 
 
 def missing(play: Play) -> set[bytes]:
-    return {each.record for each in play.node.inspection.run(lambda _done, _of: None).damaged}
+    return {each.record for each in play.node.vault_verifier.run(lambda _done, _of: None).damaged}
 
 
 @pytest.mark.parametrize("order", [1, -1])
@@ -245,7 +245,7 @@ async def test_a_record_that_only_may_belong_to_a_lost_excluded_one_is_a_gap(pla
     with lost_afterwards(play):
         report = (await load(play, result("k"), REPORT))["r"]
         exclude(play, report)
-    clearance = play.node.clearance.for_request()(other, play.node.held.known(other))
+    clearance = play.node.release_policies.for_request()(other, play.node.held_records.known(other))
 
     def refusal(covers: object) -> str:
         return clearance.for_search(play.chain.kept.state, b"", SimpleNamespace(covers=covers), 0)
@@ -406,6 +406,6 @@ async def test_an_equal_length_is_no_reason_to_discard_a_version_whose_digest_is
     remove_content(play.node, first := parse_typed_id("r", record))
     FACTS.open(play.node.data_keys).erase(first)
 
-    findings = play.node.inspection.run(lambda *_: None, discards=True)
+    findings = play.node.vault_verifier.run(lambda *_: None, discards=True)
 
     assert (findings.discarded, play.node.data_keys.has(first)) == ((), True)

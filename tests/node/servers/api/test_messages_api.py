@@ -101,11 +101,11 @@ class Office(Family):
 
     async def announce(self) -> None:
         for node in [*self.nodes.values()]:
-            await node.messages.announcements.step()
+            await node.messaging.announcements.step()
 
     async def record(self) -> bytes:
         return (
-            await self.north.deposits.upload(
+            await self.north.uploads.upload(
                 content_of(b"made up"), RecordMetadata(patient=PIA.key, categories=("note",))
             )
         ).record
@@ -174,8 +174,8 @@ async def test_only_a_member_with_the_readers_pass_gets_messages(office: Office)
     signature = sign(PIA.seed, f"CARETRACE/message-pass/1 {office.chain_id.hex()} north {until_s}".encode())
     query = exchange.MessageQuery(PIA.key, until_s, signature, (PIA.key,), (), 0)
 
-    assert await office.north.messages.exchange.fetch("south", query)
-    assert await office.south.messages.exchange.fetch("north", query) is None
+    assert await office.north.messaging.exchange.fetch("south", query)
+    assert await office.south.messaging.exchange.fetch("north", query) is None
     assert (await office.page(pass_for="south"))["code"] == "message.invalid"
 
 
@@ -204,7 +204,7 @@ async def test_withdrawn_words_are_erased_and_cannot_be_sent_again(office: Offic
 async def test_a_forgotten_patient_has_no_messages(office: Office) -> None:
     await office.send(office.request())
 
-    await office.south.forgetting.forget("names", PIA.key, [])
+    await office.south.patient_erasure.forget("names", PIA.key, [])
 
     assert await office.messages() == []
     assert (await office.officer("requests"))["total"] == 0
@@ -214,7 +214,7 @@ async def test_a_successor_has_the_requests_of_its_predecessor(office: Office) -
     await office.send(office.request())
 
     for _ in range(2):
-        await office.north.messages.store.adopt(office.south.data_keys)
+        await office.north.messaging.store.adopt(office.south.data_keys)
 
     assert [each["words"] for each in (await office.officer("requests", "north"))["requests"]] == [SAID]
 
@@ -287,8 +287,8 @@ async def test_an_exclusion_in_the_persons_other_chart_hides_a_recall(office: Of
     office.chain.enrol(DORA, "south")
     office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
     await office.record()
-    await office.north.messages.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(reference=LOT), 0))
-    office.north.clearance.relation_store.add_source(PIA.key, other.key)
+    await office.north.messaging.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(reference=LOT), 0))
+    office.north.release_policies.relation_store.add_source(PIA.key, other.key)
     assert (await office.people["south"].get(path, auth=By(DORA))).json()["recalls"]
 
     office.chain.do("consent.exclude", Exclude(provision("deny", categories=("medication",)), False, None), [other])
@@ -303,7 +303,7 @@ async def test_a_recall_reaches_only_a_clinician_who_may_read_all_medicines(offi
 
     office.chain.enrol(DORA, "south")
     await office.record()
-    await office.north.messages.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(reference=LOT), 0))
+    await office.north.messaging.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(reference=LOT), 0))
 
     assert await lots() == "http.not_yours"
     office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",), categories=("note",)))
@@ -328,7 +328,7 @@ async def test_a_clinician_gets_the_reason_of_a_recall_unless_an_older_release_t
     office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
     await office.record()
     details = PrivateMessageDetails(reference=LOT, reasons=("impurity",))
-    await office.north.messages.store.add(PIA.key, build_notice("recall", details, 0))
+    await office.north.messaging.store.add(PIA.key, build_notice("recall", details, 0))
 
     found = (await office.people["south"].get(f"/v1/patient-recalls?patient={HERSELF}", auth=By(DORA))).json()
 
@@ -351,7 +351,7 @@ async def test_a_delegate_sees_notices_and_own_requests_but_not_those_of_the_pat
     assert {each["kind"] for each in await office.messages()} == {"complaint", "erasure", "unjustified"}
     assert await office.send(office.request("withdrawal", DORA, id=hers["id"]), DORA) == "message.not_found"
     office.chain.time_ms += 901_000
-    assert await office.south.messages.store.shown_to(DORA.key, PIA.key) == []
+    assert await office.south.messaging.store.shown_to(DORA.key, PIA.key) == []
 
 
 @pytest.mark.parametrize(("age", "kinds"), [(5, {"complaint", "recall"}), (16, {"complaint"})])
@@ -364,7 +364,7 @@ async def test_a_guardian_at_another_hospital_gets_answers_and_notices_unless_to
     await office.add({"resourceType": "Condition"})
     assert await office.send(body, DAD, "south") == ""
     await office.answer(body)
-    await office.north.messages.store.add(
+    await office.north.messaging.store.add(
         office.child, build_notice("recall", PrivateMessageDetails(about="The pill"), 1)
     )
     await office.announce()
@@ -374,15 +374,14 @@ async def test_a_guardian_at_another_hospital_gets_answers_and_notices_unless_to
 
 
 async def test_a_frozen_file_shows_no_notice(office: Office) -> None:
-    await office.north.closures.freeze(PIA.key, ChangeAttribution(1, "Ruth", "claimed by the wrong person"))
+    await office.north.chart_holds.freeze(PIA.key, ChangeAttribution(1, "Ruth", "claimed by the wrong person"))
 
     assert (await office.officer("notice", "north", patient=HERSELF, look_time="2026-03-01"))["readers"] == 0
     assert await office.messages() == []
 
 
 async def test_a_notice_follows_a_patient_to_her_new_hospital(office: Office) -> None:
-    office.chain.followers.append(office.north.messages.announcements)
-    await office.north.messages.notify_of_possible_match(PIA.key, "east")
+    await office.north.messaging.notify_of_possible_match(PIA.key, "east")
     await office.announce()
 
     assert office.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("south")], "south").code == "ok"
@@ -412,7 +411,7 @@ async def test_a_notice_gives_one_mail_that_says_nothing_of_its_content(tmp_path
     town = MailTown(tmp_path)
     try:
         await town.subscribe()
-        messages = town.node.messages
+        messages = town.node.messaging
         await messages.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(about="Lithium"), town.time_ms))
         for _ in range(2):
             await messages.announcements.step()
@@ -431,9 +430,8 @@ async def test_a_notice_gives_one_mail_that_says_nothing_of_its_content(tmp_path
 
 def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
     world = Traders(tmp_path)
-    north = world.nodes["north"].messages
+    north = world.nodes["north"].messaging
     counter = world.houses["north"].dispensing
-    world.chain.followers.append(north.recall_notices)
 
     async def story() -> list[list[Any]]:
         await world.commission(["1", "2"])
@@ -463,7 +461,7 @@ def test_only_who_got_a_recalled_pack_is_told(tmp_path: Path) -> None:
 
 def test_a_recall_notice_has_the_stated_reason(tmp_path: Path) -> None:
     world = Traders(tmp_path)
-    north = world.nodes["north"].messages
+    north = world.nodes["north"].messaging
     counter = world.houses["north"].dispensing
 
     async def story() -> list[tuple[str, ...]]:

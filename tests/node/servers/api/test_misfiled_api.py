@@ -36,7 +36,7 @@ async def stored(node: MemberNode, resource: dict[str, Any] | bytes, *categories
     return typed_id(
         "r",
         (
-            await node.deposits.upload(
+            await node.uploads.upload(
                 content_of(content), RecordMetadata(patient=PIA.key, categories=categories, **about)
             )
         ).record,
@@ -208,7 +208,7 @@ async def test_records_that_are_right_or_no_resource_are_not_listed(
 async def test_records_entered_in_error_or_of_another_patient_are_named(
     north: MemberNode, client: httpx.AsyncClient
 ) -> None:
-    await north.patient_numbers.link(Actor("max").key, ["urn:kis|77-2"])
+    await north.mrn_index.link(Actor("max").key, ["urn:kis|77-2"])
     days = (2019_04_03,) * 2
     wrong = await stored(north, PCR | {"status": "entered-in-error"}, "laboratory", days=days)
     subject = {"identifier": {"system": "urn:kis", "value": "77-2"}}

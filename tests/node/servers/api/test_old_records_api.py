@@ -44,7 +44,7 @@ async def old(play: Play, resource: Json | bytes, *categories: str, amends: str 
     content = resource if isinstance(resource, bytes) else json.dumps(resource).encode()
     before = parse_typed_id("r", amends) if amends else None
     filed = RecordMetadata(patient=ADA.key, categories=categories or ("laboratory",), days=DAY, amends=before, **about)
-    return typed_id("r", (await play.node.deposits.upload(content_of(content), filed)).record)
+    return typed_id("r", (await play.node.uploads.upload(content_of(content), filed)).record)
 
 
 async def deliver(play: Play, resource: Json | bytes, **query: Any) -> Json:
@@ -62,7 +62,7 @@ def current(play: Play, record: str) -> Json:
     newest = load_versions(play.chain.kept.state, parse_typed_id("r", record))[-1]
     entry = RECORDS.get(play.chain.kept.state, newest)
     assert entry is not None
-    return dict(json.loads(b"".join(play.node.held.content(newest, entry)))) | {"labels": len(entry.tags)}
+    return dict(json.loads(b"".join(play.node.held_records.content(newest, entry)))) | {"labels": len(entry.tags)}
 
 
 async def reviewed(play: Play, *options: str) -> list[tuple[str, str, str | None, bool]]:
@@ -115,7 +115,7 @@ async def test_the_background_pass_runs_again_if_an_earlier_release_may_have_ski
     play.node.data_keys.put_value(b"all records have their facts", b"\x01")
 
     await backfill_deduplication_facts(services_of(play.node, play.chain).ingest_components)
-    monkeypatch.setattr(play.node.held, "after", lambda _: pytest.fail("the pass runs only once"))
+    monkeypatch.setattr(play.node.held_records, "after", lambda _: pytest.fail("the pass runs only once"))
     await backfill_deduplication_facts(services_of(play.node, play.chain).ingest_components)
 
     assert load_whole_part_links(play.node.data_keys, ADA.key).all == {

@@ -313,7 +313,7 @@ async def test_a_search_for_a_consent_request_finds_only_exact_matches_who_are_n
 
     assert await found("otto weiss") == [(did(OTTO), None)]
     assert [(each.member, each.everywhere) for each in hospitals.notes("north")] == [("south", False)]
-    (entry,) = hospitals.nodes["north"].own_log.entries_of([did(OTTO)], limit=9).lines
+    (entry,) = hospitals.nodes["north"].access_log.entries_of([did(OTTO)], limit=9).lines
     assert (entry.line.who, entry.line.what) == (did(BEN), "name, in a search by another hospital")
     assert [await found(name) for name in ("Weiß", "Otto Weisz", "Keyless Weiß")] == [[], [], []]
     hospitals.nodes["north"].registrar.protections.set_flags(["urn:north|4712"], {"ARV": True})
@@ -342,7 +342,7 @@ async def test_a_search_for_a_consent_request_has_a_quota_and_omits_who_has_bloc
 
 def block_in_another_chart(hospitals: Hospitals, name: str, *, in_emergencies: bool) -> None:
     hospitals.chain.register(other := Actor(name))
-    hospitals.nodes["north"].clearance.relation_store.add_source(OTTO.key, other.key)
+    hospitals.nodes["north"].release_policies.relation_store.add_source(OTTO.key, other.key)
     rule = Exclude(provision("deny", practitioners=(BEN.key,)), in_emergencies, None)
     assert hospitals.chain.do("consent.exclude", rule, [other]).code == "ok"
 

@@ -175,7 +175,7 @@ async def test_a_node_that_begins_again_knows_everybody_who_was_named_before(war
     found = [await again.patients_of(who.key) for who in (BEN, DORA, PIA)]
 
     assert found == [sorted((PIA.key, PAT.key, OTTO.key)), [PIA.key], []]
-    assert found[0] == await ward.chain.named.patients_of(BEN.key)
+    assert found[0] == await ward.node.ledger_index.patients_of(BEN.key)
 
 
 async def test_who_acts_for_a_patient_sees_for_whom_in_what_and_until_when(ward: Ward) -> None:

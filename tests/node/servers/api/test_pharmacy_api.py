@@ -39,7 +39,7 @@ class Pharmacy:
         self.traders = traders
         self.is_connected = True
         self.services = services_of(traders.nodes["west"], traders.chain, is_connected=lambda: self.is_connected)
-        self.services.supply_chain.handovers.is_connected = self.services.is_connected
+        self.services.supply_chain.handovers.is_connected = self.services.runtime.is_connected
         self.client: httpx.AsyncClient
 
     async def scan(self, serial: str) -> dict:

@@ -112,7 +112,7 @@ async def test_a_stored_index_knows_an_erased_record_until_its_facts_are_forgott
         async with operating(services_of(node, play.chain), play.node.folder.parent / str(number)) as play.operator:
             assert (await deliver(play, result("k")))["code"] == "record.erased"
     changed = files ^ {*node.files()}
-    node.known.forget(record, ada.key)
+    node.fact_store.forget(record, ada.key)
 
     assert changed == {f"datakeys/index-{ada.key.hex()}{page}" for page in ("", "00000000")}
     assert not changed & {*node.files()}
@@ -144,7 +144,7 @@ async def test_only_the_patient_can_have_an_erased_record_forgotten(play: Play) 
     unsigned = await play.operator.post(f"/v1/records/{added['record']}/forget", content=b"\xc4\x40" + bytes(64))
     (erased,) = (await play.type(*command))["records"]
     await play.type("record", "erase", added["record"], "--as", "pia", "--forget")
-    known = play.node.known.find(parse_typed_id("r", added["record"]))
+    known = play.node.fact_store.find(parse_typed_id("r", added["record"]))
     (back,) = (await play.type(*command))["records"]
 
     assert (unsigned.status_code, erased["answer"], back["answer"]) == (403, "erased", "different")
@@ -189,7 +189,7 @@ async def test_a_correction_that_had_to_be_filed_again_is_found_by_its_old_id_an
     play.chain.time_ms += 2 * 86_400_000
     play.patient({"patient": "bob"})
 
-    await play.node.deposits.registrations.step()
+    await play.node.uploads.registrations.step()
 
     found = (await play.operator.get(f"/v1/records/{accepted['record']}", follow_redirects=True)).json()
     assert (found["amends"], found["record"] == accepted["record"]) == (first["record"], False)

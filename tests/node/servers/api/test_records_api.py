@@ -16,9 +16,9 @@ from node.hospital.records.ingest import service as ingest
 from node.hospital.records.store.held_records import read_record_categories_and_dates
 from node.ledger.contracts.entries import RECORDS
 from storage.database import DatabaseCorruptError
-from tests.support.api_server import RECORD_BYTES_MAX, operating, services_of, until
+from tests.support.api_server import operating, services_of, until
 from tests.support.full_disk import files_no_larger_than
-from tests.support.live_node import LiveChain, MemberNode, sealing_secret
+from tests.support.live_node import RECORD_BYTES_MAX, LiveChain, MemberNode, sealing_secret
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 
@@ -216,14 +216,14 @@ async def test_content_that_ends_in_the_midst_is_no_whole_answer(
         record = parse_typed_id("r", (await add(client, bytes(2_500_000))).json()["record"])
     consent = chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
     access = typed_id("a", chain.request(BEN, record))
-    asked = north.gatekeeper.on_content_request
+    asked = north.key_release.on_content_request
 
     async def revoked_in_between(peer: str, payload: bytes) -> bytes:
         answer = await asked(peer, payload)
         chain.revoke(PIA, consent)
         return answer
 
-    north.gatekeeper.on_content_request = revoked_in_between  # type: ignore[method-assign]
+    north.key_release.on_content_request = revoked_in_between  # type: ignore[method-assign]
     async with operating(services_of(south, chain), tmp_path / "s.sock") as client:
         with pytest.raises(httpx.RemoteProtocolError):
             await client.get(f"/v1/accesses/{access}/content")

@@ -28,7 +28,7 @@ async def test_a_release_that_the_ledger_does_not_commit_in_time_is_504_and_the_
     chain.register(PIA)
     chain.enrol(CARA, "north")
     record = (
-        await north.deposits.upload(
+        await north.uploads.upload(
             content_of(b"positive"),
             RecordMetadata(patient=PIA.key, categories=("laboratory",), sensitivities=("TBOO",)),
         )
@@ -40,7 +40,7 @@ async def test_a_release_that_the_ledger_does_not_commit_in_time_is_504_and_the_
     async with operating(services_of(north, chain), tmp_path / "n.sock") as client:
         chain.is_holding = True
         late = await client.post(path, content=body)
-        (waits_until,) = await north.gatekeeper.waiting.until([record])
+        (waits_until,) = await north.key_release.waiting.until([record])
         chain.is_holding = False
         chain.order_held()
         again = await client.post(path, content=body)

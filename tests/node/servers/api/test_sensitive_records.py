@@ -57,7 +57,7 @@ async def test_an_exclusion_of_everybody_stops_other_hospitals_from_adding_the_t
 
     own = await ward.add(ward.north, "PSY")
     about = RecordMetadata(patient=PIA.key, categories=("note",), sensitivities=("PSY",))
-    refused = (await ward.south.deposits.upload(content_of(b"letter"), about)).record
+    refused = (await ward.south.uploads.upload(content_of(b"letter"), about)).record
 
     assert RECORDS.get(ward.chain.kept.state, refused) is None
     assert [await ward.reads(EVE, each) for each in (own, await ward.add(ward.south, "HIV"))] == [False, True]
@@ -69,7 +69,7 @@ async def test_the_preview_has_genetic_results_and_the_newest_versions_but_no_re
     await ward.add(ward.north, "HIV", "TBOO")
     corrected = await ward.add(ward.north, "HIV", amends=await ward.add(ward.north, "HIV"))
     about = RecordMetadata(patient=PIA.key, categories=("laboratory", "genetics"))
-    genetic = (await ward.north.deposits.upload(content_of(b"BRCA1"), about)).record
+    genetic = (await ward.north.uploads.upload(content_of(b"BRCA1"), about)).record
 
     shown = await preview(ward, ward.north)
 

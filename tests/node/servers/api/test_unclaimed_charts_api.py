@@ -89,7 +89,7 @@ async def test_a_node_that_is_killed_after_it_has_sent_the_call_makes_no_second_
     town.north = town.start("north")
 
     assert (await town.register(), town.calls()) == (did, 1)
-    assert town.north.patient_numbers.owner(NUMBER) == did
+    assert town.north.mrn_index.owner(NUMBER) == did
 
 
 @pytest.mark.parametrize(
@@ -114,7 +114,7 @@ async def test_a_restored_home_finds_an_unclaimed_file_of_the_same_person_that_i
 
     again = await town.register(number, person=person)
 
-    assert (again == did, town.north.patient_numbers.owner(number)) == (is_same, again)
+    assert (again == did, town.north.mrn_index.owner(number)) == (is_same, again)
 
 
 @pytest.mark.parametrize("has_key", [False, True])
@@ -161,7 +161,7 @@ async def test_a_patient_whom_the_desk_has_typed_keeps_their_file_and_a_namesake
     other = await town.register("urn:lab|4712", person=Demographics("Otto", "Weiß", "1960-01-01"))
     town.north.registrar.is_on = False
 
-    assert await town.register() == PIA.key == town.north.patient_numbers.owner(NUMBER)
+    assert await town.register() == PIA.key == town.north.mrn_index.owner(NUMBER)
     assert is_unclaimed_patient(town.chain.kept.state, other)
     assert await town.register(NUMBER, "urn:lab|4712") == "patient.another"
     assert await town.register(NUMBER, "urn:x|9", person=Demographics("Ida", "Roth", "1990")) == "patient.unconfirmed"
@@ -245,9 +245,7 @@ async def test_an_objection_stops_the_registration_until_it_is_withdrawn(town: T
 async def test_an_objection_closes_a_file_that_exists_and_a_claim_does_not_open_it(town: Town) -> None:
     did = await town.register()
     chain = town.chain
-    deposit = await town.north.deposits.upload(
-        content_of(b"Nuts"), RecordMetadata(patient=did, categories=("allergy",))
-    )
+    deposit = await town.north.uploads.upload(content_of(b"Nuts"), RecordMetadata(patient=did, categories=("allergy",)))
     case = derived_id(
         chain.do(
             "access.emergency", OpenEmergency(did, "OVRER", (), (SealedWords(bytes(32), bytes(560)),)), [BEN], "south"
@@ -259,7 +257,7 @@ async def test_an_objection_closes_a_file_that_exists_and_a_claim_does_not_open_
             chain.do("access.request", RequestAccess(deposit.record, "ETREAT", case), [BEN], "south").id
         )
         try:
-            await town.north.gatekeeper.key("south", RecordKeyRequest(access, 0))
+            await town.north.key_release.key("south", RecordKeyRequest(access, 0))
         except ReleaseRefusedError as error:
             return error.code
         return "served"

@@ -91,7 +91,7 @@ async def test_a_page_can_verify_receipts_before_it_has_a_key(
 async def test_hospitals_are_told_by_the_names_that_they_give_themselves(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    await north.staff.change("North Hospital", "privacy@north.example", {})
+    await north.staff_lists.change("North Hospital", "privacy@north.example", {})
 
     (found,) = await answers(chain, north, tmp_path, "/v1/hospitals")
 

@@ -111,13 +111,13 @@ async def test_atna_messages_of_known_clients_are_stored_also_after_an_outage(
     with closing(AtnaSpool(folder / "atna.db")) as spool:
         async with letting_logins_in(services, provider, folder), listening(folder, spool, [emr]) as send:
             await send(framed(b"<13>no audit") + framed(openemr_message("4", EARLIER)), emr)
-            await until(lambda: len(north.own_log.entries_of(mrns).lines) > 1 and len(spool.clients()) == 1)
+            await until(lambda: len(north.access_log.entries_of(mrns).lines) > 1 and len(spool.clients()) == 1)
         waiting = spool.clients()
         spool.add("printer.example", [openemr_message("5", EARLIER)])
         assert [b"AuditMessage" in path.read_bytes() for path in sorted(folder.glob("atna.db*"))] == [False] * 3
 
-    assert sorted(each.patient for each in north.own_log.entries_of(mrns).lines) == [f"{MRN}|3", f"{MRN}|4"]
-    assert (waiting, [(each.name, each.refused) for each in north.own_log.sources()]) == (
+    assert sorted(each.patient for each in north.access_log.entries_of(mrns).lines) == [f"{MRN}|3", f"{MRN}|4"]
+    assert (waiting, [(each.name, each.refused) for each in north.access_log.sources()]) == (
         ["printer.example"],
         [("emr", 1)],
     )
@@ -239,7 +239,7 @@ async def test_the_node_notes_a_gap_once_for_each_sender_and_for_no_other_source
         spool.add_gap("pacs.example", Gap(5, 7, "full"))
 
     async with letting_logins_in(services, provider, north.folder), listening(north.folder, spool, [emr]):
-        await until(lambda: len(north.own_log.sources()) == 2 and not spool.gaps())
+        await until(lambda: len(north.access_log.sources()) == 2 and not spool.gaps())
 
-    noted = {each.name: [(gap.from_ms, gap.cause) for gap in each.gaps] for each in north.own_log.sources()}
+    noted = {each.name: [(gap.from_ms, gap.cause) for gap in each.gaps] for each in north.access_log.sources()}
     assert noted == {"emr": [(1000, "restart")], "pacs": [(1000, "restart"), (5, "full")]}

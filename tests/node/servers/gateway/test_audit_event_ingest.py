@@ -50,7 +50,7 @@ async def test_events_arrive_in_every_form_and_each_is_stored_once(
     statuses = [[entry["response"]["status"][:3] for entry in each["entry"]] for each in (batch, whole)]
     assert statuses == [["400", "200", "201", "200"], ["200", "201"]]
     assert (code_of(flawed), flawed["issue"][0]["expression"]) == ("log.event_refused", ["AuditEvent.agent"])
-    lines = nodes["north"].own_log.entries_of([f"|{n}" for n in range(10)]).lines
+    lines = nodes["north"].access_log.entries_of([f"|{n}" for n in range(10)]).lines
     assert sorted((each.patient, each.line.source) for each in lines) == [(f"|{n}", EHR) for n in (1, 2, 3, 4)]
 
 
@@ -61,8 +61,8 @@ async def test_a_transaction_with_a_flawed_event_stores_nothing(
         answer = await hospital.ask(EHR, "POST", "", 400, json=bundle("transaction", event(1), flawed))
         assert code_of(answer) == "log.event_refused"
 
-    assert nodes["north"].own_log.staff() == []
-    assert [each.refused for each in nodes["north"].own_log.sources()] == [2]
+    assert nodes["north"].access_log.staff() == []
+    assert [each.refused for each in nodes["north"].access_log.sources()] == [2]
 
 
 async def test_a_program_that_stores_records_cannot_report_accesses(hospital: Hospital) -> None:
@@ -80,7 +80,7 @@ async def test_on_a_full_disk_the_sender_is_told_to_send_again_and_nothing_is_lo
     await hospital.ask(EHR, "POST", "/AuditEvent", 201, json=event(1, 2))
 
     assert (full.status_code, "retry-after" in full.headers) == (503, True)
-    assert len(nodes["north"].own_log.entries_of([f"|{n}" for n in range(10)]).lines) == 3
+    assert len(nodes["north"].access_log.entries_of([f"|{n}" for n in range(10)]).lines) == 3
 
 
 async def test_a_program_that_reports_accesses_can_do_nothing_else(
@@ -105,4 +105,4 @@ async def test_a_program_that_reports_accesses_can_do_nothing_else(
     answers.append(await hospital.send(AUDIT, "POST", "", json=bundle("batch", event(1))))
 
     assert [each.status_code for each in answers] == [403] * 11
-    assert [each.name for each in nodes["north"].own_log.sources()] == [EHR]
+    assert [each.name for each in nodes["north"].access_log.sources()] == [EHR]

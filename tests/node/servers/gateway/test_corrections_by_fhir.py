@@ -226,7 +226,7 @@ async def test_a_withdrawal_that_the_ledger_refuses_leaves_no_mark_on_the_record
     letter = RecordMetadata(patient=PIA.key, categories=("laboratory",), amends=parse_typed_id("r", record))
 
     chain.is_holding = True
-    replaced = await nodes["north"].deposits.upload(content_of(b"%PDF-1.7"), letter)
+    replaced = await nodes["north"].uploads.upload(content_of(b"%PDF-1.7"), letter)
     await north.ask(LABORATORY, "POST", "/Observation", 504, json=withdrawal)
     chain.is_holding = False
     chain.order_held()

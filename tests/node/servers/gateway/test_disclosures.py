@@ -91,7 +91,7 @@ async def test_a_damaged_record_is_named_as_a_gap_and_does_not_count_as_read(nam
     chain.grant(PIA, OF_SOUTH)
     get = await login(south)
     node = nodes["north"]
-    node.store.change({blob_row_name(node.held.kept(record_of(names[0])).location.blob): b"other bytes"})
+    node.store.change({blob_row_name(node.held_records.kept(record_of(names[0])).location.blob): b"other bytes"})
 
     page = await get(SEARCH)
 
@@ -106,7 +106,8 @@ async def test_the_trail_shows_a_read_that_the_ledger_or_the_holder_refuses(name
     get = await login(south)
     denied = await get(names[0])
     chain.grant(PIA, OF_SOUTH)
-    nodes["north"].clearance.permit_checks.append(refuse)
+    policies = nodes["north"].release_policies
+    policies.permit_checks = policies.permit_checks._replace(guardian_limit=refuse)
     withheld = await get(names[0])
 
     assert [code_of(each.json()) for each in (denied, withheld)] == ["consent.denied", "registration.objected"]
@@ -120,7 +121,7 @@ async def test_no_key_leaves_after_a_change_during_the_commit(names, south, chai
     north = nodes["north"]
 
     def mark_as_misfiled() -> None:
-        monkeypatch.setattr(north.closures, "is_misfiled", lambda _: True)
+        monkeypatch.setattr(north.chart_holds, "is_misfiled", lambda _: True)
         north.store.change({blob_row_name(bytes(16)): b"any write"})
 
     act = {
@@ -182,7 +183,7 @@ async def test_a_large_record_is_downloaded_under_its_disclosure_until_a_revocat
     assert blocks_after(chain, height) == [["access.disclose"]]
     chain.revoke(PIA, consent)
     with pytest.raises(ReleaseRefusedError, match="no longer valid"):
-        await nodes["south"].reader.fetch_chunk(IdKind.ACCESS.parse(reads_in(chain)[0]["access"]), 0)
+        await nodes["south"].record_fetcher.fetch_chunk(IdKind.ACCESS.parse(reads_in(chain)[0]["access"]), 0)
 
 
 async def test_a_holder_signs_only_a_fresh_disclosure_that_its_reader_has_signed(names, chain, nodes) -> None:
@@ -233,7 +234,7 @@ async def test_a_holder_of_a_copy_discloses_it_while_the_custodian_is_down(names
     chain.grant(PIA, OF_SOUTH)
     get = await login(south)
     assert chain.do("record.hold", HoldRecord(record_of(names[0])), [service("south")], "south").code == "ok"
-    await nodes["south"].copies.fetch(record_of(names[0]))
+    await nodes["south"].record_copies.fetch(record_of(names[0]))
     del nodes["north"]
 
     statuses = [(await get(name)).status_code for name in names[:2]]

@@ -190,7 +190,7 @@ class Clinic:
         events = [event for place in places for event in ledger.outcome(*place).events]
         self._served += sum(isinstance(each, AccessServed | ReadsServed | RecordsDisclosed) for each in events)
         self._counted = ledger.head.header.height
-        sources = [each.line.source for each in self.node.own_log.entries_of([DID], limit=10_000).lines]
+        sources = [each.line.source for each in self.node.access_log.entries_of([DID], limit=10_000).lines]
         reads = self._served + sources.count(OWN_SOURCE)
         notes = search.search_log._folder.glob("*")
         return reads, sources.count(OFFICES_SOURCE), sum(each.stat().st_size for each in notes)
@@ -363,8 +363,8 @@ async def hide_a_topic(clinic: Clinic, *relatives: Actor, category: str = "genet
     chain = clinic.chain
     node = clinic.node
     about = RecordMetadata(patient=PIA.key, categories=(category,), sensitivities=("HIV",))
-    record = (await node.deposits.upload(content_of(b"made up"), about)).record
-    tag = (await node.labels.for_rule(PIA.key, "HIV")).tag
+    record = (await node.uploads.upload(content_of(b"made up"), about)).record
+    tag = (await node.label_tags.for_rule(PIA.key, "HIV")).tag
     chain.enrol(CARA, "north")
     granted = provision(practitioners=(CARA.key,), purposes=("TREAT",), tags=(tag,))
     ids = {"record": typed_id("r", record), "consent": typed_id("c", chain.grant(PIA, granted))}

@@ -68,4 +68,4 @@ async def test_a_transaction_links_an_mrn_only_with_the_scope_to_create_patients
 
     for scope, owner in (("system/Observation.c", None), ("system/*.c", PIA.key)):
         await north.ask(LABORATORY, "POST", "", json=sent, headers=await with_scope(north, scope))
-        assert nodes["north"].patient_numbers.owner("urn:oid:2.999.1|N-2") == owner
+        assert nodes["north"].mrn_index.owner("urn:oid:2.999.1|N-2") == owner

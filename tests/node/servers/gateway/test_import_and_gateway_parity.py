@@ -131,11 +131,11 @@ def records_of(play: Play, who: str) -> dict[str, Json]:
     state = play.chain.kept.state
     found = {}
     names = {}
-    for record in play.node.held.after(None):
+    for record in play.node.held_records.after(None):
         versions = load_versions(state, record)
         entry = RECORDS.get(state, record)
         if entry and entry.patient == play.patients[who].key and record == versions[-1]:
-            content = json.loads(b"".join(play.node.held.content(versions[-1], entry)))
+            content = json.loads(b"".join(play.node.held_records.content(versions[-1], entry)))
             content.pop("subject", None)
             names |= {RECORD_URN + typed_id("r", each): content["id"] for each in versions}
             assert content["id"] not in found

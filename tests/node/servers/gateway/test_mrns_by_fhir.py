@@ -116,7 +116,7 @@ async def test_an_update_with_another_did_moves_the_number_and_the_records_that_
     assert first.headers["x-caretrace-not-moved"] == "1"
     assert await current(north, "4711") == ["by id", "by number", "entry"]
     assert await current(north, "88") == ["by the id of two numbers", "his own"]
-    (move,) = nodes["north"].patient_numbers.moves(f"{SYSTEM}|4711")
+    (move,) = nodes["north"].mrn_index.moves(f"{SYSTEM}|4711")
     assert (move.source, move.target, move.cause.by, move.cause.reason) == (BOB.key, PIA.key, LABORATORY, "wrong card")
 
 

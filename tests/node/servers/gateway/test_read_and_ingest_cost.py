@@ -146,7 +146,7 @@ async def test_a_serving_that_comes_before_its_request_is_sent_again(
     order = chain.order
     repeats = []
     monkeypatch.setattr(chain, "order", lambda *transactions: order(*reversed(transactions)))
-    monkeypatch.setattr(nodes["north"].gatekeeper.servings, "_note_repeats", lambda *lines: repeats.append(lines))
+    monkeypatch.setattr(nodes["north"].key_release.servings, "_note_repeats", lambda *lines: repeats.append(lines))
     height = chain.kept.head.height
 
     read = await get(record)
@@ -166,14 +166,14 @@ async def test_a_record_that_its_custodian_would_withhold_is_not_served_early(
     get = await login(south)
     node = nodes["north"]
     if why == "damaged":
-        node.store.change({blob_row_name(node.held.kept(part).location.blob): b"other bytes"})
+        node.store.change({blob_row_name(node.held_records.kept(part).location.blob): b"other bytes"})
     else:
-        await node.wholes.link(PIA.key, {whole: [part]})
+        await node.part_links.link(PIA.key, {whole: [part]})
         assert (
             chain.do("consent.exclude", Exclude(provision("deny", records=(whole,)), emergency=False), [PIA]).code
             == "ok"
         )
-        nodes["south"].wholes._others = lambda _: []  # South does not learn of the link.
+        nodes["south"].part_links._others = lambda _: []  # South does not learn of the link.
     height = chain.kept.head.height
 
     refused = await get(names[1])
@@ -192,7 +192,8 @@ async def test_a_file_whose_patient_has_objected_is_not_served_early(owed, north
     async def refuse(*_: object) -> None:
         raise ReleaseRefusedError("registration.objected", "the patient has objected")
 
-    nodes["north"].clearance.permit_checks.append(refuse)
+    policies = nodes["north"].release_policies
+    policies.permit_checks = policies.permit_checks._replace(guardian_limit=refuse)
     refused = await get(record)
 
     assert code_of(refused.json()) == "registration.objected"
@@ -212,7 +213,7 @@ async def test_a_read_that_fails_after_its_early_serving_is_confirmed_when_it_is
         raise fetcher.CustodianUnreachableError("north", 0, "the line is down")
 
     with monkeypatch.context() as patch:
-        patch.setattr(nodes["south"].reader, "fetch_keys", unreachable)
+        patch.setattr(nodes["south"].record_fetcher, "fetch_keys", unreachable)
         failed = await get(record)
     read = await get(record)
     for each in owed:
@@ -226,7 +227,7 @@ async def test_a_read_that_fails_after_its_early_serving_is_confirmed_when_it_is
 async def test_a_custodian_submits_nothing_for_a_wrong_announcement(north, chain, nodes, fault) -> None:
     (name,) = await file(north, await north.create_patient("N-1"), range(1))
     ben = Actor("ben")
-    gatekeeper = nodes["north"].gatekeeper
+    gatekeeper = nodes["north"].key_release
     chain.enrol(ben)
     chain.grant(PIA, OF_SOUTH)
     call = RequestReads((IdKind.RECORD.parse(name.rpartition("/")[2]),), "TREAT")
@@ -256,7 +257,7 @@ async def test_many_readers_share_requests_and_blocks(
     (name,) = await file(north, await north.create_patient("N-1"), range(1))
     chain.grant(PIA, OF_SOUTH)
     readers = [Actor(f"reader {n}") for n in range(12)]
-    reader = nodes["south"].reader
+    reader = nodes["south"].record_fetcher
     found = {}
     for each in readers:
         chain.enrol(each)
@@ -420,7 +421,7 @@ async def test_a_group_is_served_without_its_damaged_record(owed, north, south, 
     get = await login(south)
     node = nodes["north"]
     damaged = IdKind.RECORD.parse(names[2].rpartition("/")[2])
-    node.store.change({blob_row_name(node.held.kept(damaged).location.blob): b"other bytes"})
+    node.store.change({blob_row_name(node.held_records.kept(damaged).location.blob): b"other bytes"})
     height = chain.kept.head.height
 
     page = (await get(SEARCH)).json()
@@ -436,7 +437,7 @@ async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_revoc
 ) -> None:
     await file(north, await north.create_patient("N-1"), range(3))
     consent = chain.grant(PIA, OF_SOUTH)
-    reader = nodes["south"].reader
+    reader = nodes["south"].record_fetcher
     get = await login(south)
     fetch = reader.fetch_keys
 
@@ -456,13 +457,13 @@ async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_freez
     await file(north, await north.create_patient("N-1"), range(3))
     chain.grant(PIA, OF_SOUTH)
     get = await login(south)
-    fetch = nodes["south"].reader.fetch_keys
+    fetch = nodes["south"].record_fetcher.fetch_keys
 
     async def after_freeze(*arguments: Any, **options: Any) -> Any:
-        await nodes["north"].closures.freeze(PIA.key, None)
+        await nodes["north"].chart_holds.freeze(PIA.key, None)
         return await fetch(*arguments, **options)
 
-    monkeypatch.setattr(nodes["south"].reader, "fetch_keys", after_freeze)
+    monkeypatch.setattr(nodes["south"].record_fetcher, "fetch_keys", after_freeze)
 
     answer = (await get(SEARCH)).text
     assert "file.frozen" in answer
@@ -476,13 +477,13 @@ async def test_a_freeze_while_the_serving_is_agreed_keeps_a_group_shut(
     await file(north, await north.create_patient("N-1"), range(3))
     chain.grant(PIA, OF_SOUTH)
     get = await login(south)
-    serve = nodes["north"].gatekeeper.servings.serve_all
+    serve = nodes["north"].key_release.servings.serve_all
 
     async def with_freeze(accesses: Any) -> Any:
-        await nodes["north"].closures.freeze(PIA.key, None)
+        await nodes["north"].chart_holds.freeze(PIA.key, None)
         return await serve(accesses)
 
-    monkeypatch.setattr(nodes["north"].gatekeeper.servings, "serve_all", with_freeze)
+    monkeypatch.setattr(nodes["north"].key_release.servings, "serve_all", with_freeze)
 
     assert code_of((await get(SEARCH)).json()) == "file.frozen"
 
@@ -511,7 +512,7 @@ async def test_a_group_is_opened_while_its_request_waits_and_served_before_its_k
 ) -> None:
     monkeypatch.setattr(custody, "REQUEST_WAIT_S", PATIENCE_S)
     request = await request_of_ben(north, chain, 3)
-    gatekeeper = nodes["north"].gatekeeper
+    gatekeeper = nodes["north"].key_release
     height = chain.kept.head.height
 
     async with trio.open_nursery() as nursery:
@@ -523,7 +524,9 @@ async def test_a_group_is_opened_while_its_request_waits_and_served_before_its_k
     announced = blocks_after(chain, height)
     nodes["north"].store.change({"other-00": b"a write that closes nothing"})
     counts.clear()
-    (keys,) = await nodes["south"].reader.fetch_keys([derived_id(request.id, n) for n in range(3)], with_contents=True)
+    (keys,) = await nodes["south"].record_fetcher.fetch_keys(
+        [derived_id(request.id, n) for n in range(3)], with_contents=True
+    )
 
     assert announced == blocks_after(chain, height) == [["access.request/2"], ["access.served/2"]]
     assert (len(keys.reads), counts["seals"]) == (3, 0)
@@ -537,7 +540,7 @@ async def test_a_group_is_served_once_and_only_for_its_member_after_its_request_
     height = chain.kept.head.height
 
     async def blocks_if_announced_by(member: str) -> int:
-        await nodes["north"].gatekeeper.serve_with_request(
+        await nodes["north"].key_release.serve_with_request(
             member, read_messages.ForwardedReadRequest(request.envelope, height)
         )
         return chain.kept.head.height - height
@@ -559,7 +562,7 @@ async def test_keys_that_were_sealed_during_a_block_stay_here_if_it_has_a_revoca
         chain.revoke(PIA, ACCESSES.get(chain.kept.state, accesses[0]).consent)
 
     (keys,), _ = await run_both(
-        partial(nodes["south"].reader.fetch_keys, accesses, with_contents=True), serve_and_revoke
+        partial(nodes["south"].record_fetcher.fetch_keys, accesses, with_contents=True), serve_and_revoke
     )
 
     assert (keys.reads, len(keys.withheld)) == ((), count)
@@ -584,7 +587,7 @@ async def test_records_that_wait_together_share_a_transaction_of_the_store_witho
     north, chain, nodes, commits
 ) -> None:
     await north.create_patient("N-1")
-    deposits = nodes["north"].deposits
+    deposits = nodes["north"].uploads
     waiting = []
     ready = trio.Event()
 
@@ -604,7 +607,9 @@ async def test_records_that_wait_together_share_a_transaction_of_the_store_witho
             made = await deposits.upload(ingest_request.as_chunks(b"a letter"), about, keep=keep, gather=gather)
         except DataKeyDamagedError as error:
             return str(error)
-        return b"".join(nodes["north"].held.content(made.record, RECORDS.get(chain.kept.state, made.record))).decode()
+        return b"".join(
+            nodes["north"].held_records.content(made.record, RECORDS.get(chain.kept.state, made.record))
+        ).decode()
 
     results = await run_concurrently([partial(take, each) for each in (False, True, False)])
 
@@ -624,7 +629,7 @@ async def test_a_result_is_classified_once_and_filed_as_if_the_gateway_had_done_
         scans.clear()
         sent = result(patient, number) | {"code": {"text": code}, "effectiveDateTime": f"2020-01-01T0{number}:00:00Z"}
         made = await north.ask(LABORATORY, "POST", "/Observation", 201, json=sent)
-        return len(scans), nodes["north"].held.kept(IdKind.RECORD.parse(made["id"])).facts
+        return len(scans), nodes["north"].held_records.kept(IdKind.RECORD.parse(made["id"])).facts
 
     count, known = await post(1)
     monkeypatch.setattr(gateway_record, "_node_classifies", lambda *_: False)
@@ -669,7 +674,7 @@ async def test_a_post_takes_one_request_to_the_node_once_its_patient_was_looked_
 
 async def test_a_post_follows_a_number_that_was_moved_since_the_last_one(north, chain, nodes) -> None:
     await north.create_patient("N-1")
-    numbers = nodes["north"].patient_numbers
+    numbers = nodes["north"].mrn_index
     other = Actor("other patient")
     chain.register(other)
     number = next(each for each in numbers.mrns_of(PIA.key) if each.endswith("N-1"))

@@ -90,7 +90,7 @@ async def test_each_login_that_gets_a_content_is_a_line_and_the_custodian_logs_i
         assert statuses == [200, 200]
 
     assert (await trail(south)).count("R0") == 3
-    assert len(nodes["north"].own_log.page(patient_did()).waiting) == 3
+    assert len(nodes["north"].access_log.page(patient_did()).waiting) == 3
 
 
 @pytest.mark.slow

@@ -168,7 +168,7 @@ async def test_an_attached_letter_is_labelled_and_checked_like_a_file(north, sou
         body = letter(cda(level, number).encode()) | {"subject": PATIENT}
         return await north.ask(LABORATORY, "POST", "/DocumentReference", status, json=body)
 
-    exclude(chain, tags=((await nodes["north"].labels.for_rule(PIA.key, "V")).tag,))
+    exclude(chain, tags=((await nodes["north"].label_tags.for_rule(PIA.key, "V")).tag,))
     normal = await send("N", "880031", 201)
     secret = await send("V", "880031", 201)
     await send("N", "880032", 422)
@@ -198,7 +198,7 @@ async def test_a_sender_is_told_that_the_patient_of_a_document_was_not_compared(
 
 async def test_a_search_names_a_withheld_letter_that_may_hold_the_wanted_type(south, nodes, deposit):
     await deposit(cda(body="<section><title>Medikation</title></section>").encode(), "document")
-    await nodes["north"].closures.freeze(PIA.key, None)
+    await nodes["north"].chart_holds.freeze(PIA.key, None)
 
     answer = await south.ask("ito", "GET", f"/MedicationStatement?patient={DID['value']}", status=403)
 

@@ -58,7 +58,7 @@ def restart(nodes, chain):
     old = nodes["north"]
     nodes["north"] = MemberNode("north", old.folder, chain)
     nodes["north"].peers.nodes = nodes
-    return nodes["north"].catalogue.index
+    return nodes["north"].record_search.index
 
 
 def stored_pages(node):
@@ -72,7 +72,7 @@ async def values(south, query="_sort=date&_count=5"):
 async def test_after_filing_and_a_restart_a_search_neither_walks_the_list_nor_opens_a_record_to_sort_it(
     records, south, nodes, chain, counts
 ):
-    await nodes["north"].catalogue.index.step()
+    await nodes["north"].record_search.index.step()
     opened_for_index = counts["opened"]
     restart(nodes, chain)
     counts.clear()
@@ -101,14 +101,14 @@ async def test_a_home_without_an_index_gets_it_in_the_background_once(records, n
 async def test_an_index_that_does_not_fit_hides_no_record(records, north, south, nodes, chain, monkeypatch, fault):
     node = nodes["north"]
     expected = [*range(RESULTS)]
-    await node.catalogue.index.step()
+    await node.record_search.index.step()
     if fault == "damaged page":
         node.store.change({f"{INDEX}-{sorted(stored_pages(node))[1].hex()}": b"other bytes"})
     elif fault == "other release":
         monkeypatch.setattr(search_index, "_RELEASE", "next")
     elif fault == "newer than the ledger":
         name, row = sorted(stored_pages(node).items())[1]
-        unknown = row.replace(node.catalogue.index.entries_of(PIA.key)[19].record, bytes(32))
+        unknown = row.replace(node.record_search.index.entries_of(PIA.key)[19].record, bytes(32))
         node.data_keys.rows(INDEX).put(name, unknown)
     else:
         await store(north, result(RESULTS, "2021-01-01"))
@@ -120,14 +120,14 @@ async def test_an_index_that_does_not_fit_hides_no_record(records, north, south,
 
 async def test_an_erasure_destroys_the_type_and_the_dates_in_the_index(records, south, nodes, chain):
     node = nodes["north"]
-    await node.catalogue.index.step()
+    await node.record_search.index.step()
     before = b"".join(stored_pages(node).values())
     assert chain.do("record.request_erasure", RequestErasure(records[4]), [PIA]).code == "ok"
 
-    await erasures_of(chain, node).step()
+    await erasures_of(node).step()
     after_erasure = stored_pages(node)
-    node.catalogue.index._chart_index_of(PIA.key).tried = 0
-    await node.catalogue.index.work([PIA.key])
+    node.record_search.index._chart_index_of(PIA.key).tried = 0
+    await node.record_search.index.work([PIA.key])
 
     again = b"".join(stored_pages(node).values())
     assert after_erasure == {}
@@ -162,7 +162,7 @@ async def test_a_later_page_obeys_a_new_exclusion_and_has_no_new_record(records,
 
 
 async def test_the_next_page_has_the_records_that_another_custodian_has_pushed_off_a_page(records, nodes, chain, south):
-    catalogue = nodes["north"].catalogue
+    catalogue = nodes["north"].record_search
     asked = []
     own = RecordSearchService._own
     catalogue._own = lambda *given: (asked.append(given), own(catalogue, *given))[1]

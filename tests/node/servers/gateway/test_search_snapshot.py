@@ -47,12 +47,12 @@ async def page(south, path):
 
 def intercept_searches(nodes, monkeypatch, change):
     """Let ``change`` see each request before north answers it."""
-    answer = nodes["north"].catalogue.on_request
+    answer = nodes["north"].record_search.on_request
 
     async def on_request(peer, payload):
         return await answer(peer, encode(await change(SEARCH_SERVICE.request_codec.decode(payload))))
 
-    monkeypatch.setattr(nodes["north"].catalogue, "on_request", on_request)
+    monkeypatch.setattr(nodes["north"].record_search, "on_request", on_request)
 
 
 async def test_corrections_that_move_results_between_pages_neither_drop_nor_repeat_one(north, south, ids):
@@ -130,7 +130,7 @@ async def test_records_with_copies_are_paged_with_a_gap_while_their_custodian_so
     chain.grant(PIA, provision(members=("south",), actions=("share",), purposes=("TREAT",)))
     for record in map(IdKind.RECORD.parse, ids[:3]):
         assert chain.do("record.hold", HoldRecord(record), [service("south")], "south").code == "ok"
-        await nodes["south"].copies.fetch(record)
+        await nodes["south"].record_copies.fetch(record)
     intercept_searches(nodes, monkeypatch, AsyncMock(side_effect=PeerUnreachableError("the link is down")))
 
     first, following = await page(south, f"{RESULTS}&_count=2")

@@ -20,7 +20,7 @@ async def test_only_an_empty_search_warns_until_a_hospital_is_asked_or_sharing_i
     assert await south.see("901", DIAGNOSIS) == ["search.not_asked"]
     assert await south.see("901") == ["Latex"]
 
-    await south.node.source.discovery.ask_hospital(south.chart("901"), north.name, "the desk")
+    await south.node.ehr.discovery.ask_hospital(south.chart("901"), north.name, "the desk")
     assert await south.see("901", DIAGNOSIS) == []
 
 
@@ -44,4 +44,4 @@ async def test_the_summary_and_the_page_say_so_without_a_warning(north, south):
         assert ("No other hospital was asked" in str(summary)) == is_said
         assert overview.get("asked_nobody", False) == is_said
         assert "search.not_asked" not in str(summary)
-        await south.node.source.discovery.ask_hospital(south.chart("901"), north.name, "the desk")
+        await south.node.ehr.discovery.ask_hospital(south.chart("901"), north.name, "the desk")

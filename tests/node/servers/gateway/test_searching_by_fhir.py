@@ -41,7 +41,7 @@ def as_older_release(north: MemberNode, monkeypatch: pytest.MonkeyPatch) -> None
     async def not_known(*_: Any) -> bytes:
         raise PeerUnreachableError("no such service")
 
-    monkeypatch.setattr(north.catalogue, "on_request", not_known)
+    monkeypatch.setattr(north.record_search, "on_request", not_known)
 
 
 @pytest.mark.slow
@@ -295,7 +295,7 @@ async def test_a_custodian_tells_dates_only_to_the_readers_hospital_once_the_tra
     monkeypatch.setattr(record_search, "REQUEST_TIMEOUT_S", 0.01)
 
     async def told(peer: str, payload: bytes = request) -> int | None:
-        answer = SEARCH_ANSWER.decode(await nodes["north"].catalogue.on_request(peer, payload))
+        answer = SEARCH_ANSWER.decode(await nodes["north"].record_search.on_request(peer, payload))
         return None if answer is None else len(answer)
 
     unnoted = await told("south")
@@ -321,7 +321,7 @@ async def test_a_custodian_names_paperwork_only_to_the_readers_hospital_once_the
 
     async def told(peer: str) -> Any:
         return RELEVANCE_SERVICE.response_codec.decode(
-            await nodes["north"].catalogue.on_relevance_request(peer, request)
+            await nodes["north"].record_search.on_relevance_request(peer, request)
         )
 
     unnoted = await told("south")

@@ -27,7 +27,7 @@ SHARED = {
 
 def name_systems(node: MemberNode, settings: Json) -> None:
     """Give a running node these settings, as a restart would."""
-    vars(node.patient_numbers).update(vars(MrnIndex(node.data_keys, **settings)))
+    vars(node.mrn_index).update(vars(MrnIndex(node.data_keys, **settings)))
 
 
 def patient(number: str, *more: Json) -> Json:
@@ -54,9 +54,7 @@ async def imported(play: Play, who: str, person: Json, exit_code: int = 0) -> Js
 async def test_two_patients_are_imported_with_one_number(play: Play, shared: Json, settings: Json) -> None:
     # An earlier release has linked every number.
     play.patient({})
-    await play.node.patient_numbers.link(
-        play.patients["ada"].key, [f"{shared['system']}|{shared['value']}", f"{OWN}|N-106"]
-    )
+    await play.node.mrn_index.link(play.patients["ada"].key, [f"{shared['system']}|{shared['value']}", f"{OWN}|N-106"])
     name_systems(play.node, settings)
 
     first = await imported(play, "ada", patient("N-106", shared))
@@ -98,7 +96,7 @@ async def test_the_gateway_does_not_file_a_child_under_its_mother(
     north: Hospital, nodes: dict[str, MemberNode], shared: Json, settings: Json
 ) -> None:
     await north.create_patient("N-106")
-    numbers = nodes["north"].patient_numbers
+    numbers = nodes["north"].mrn_index
     await numbers.link(numbers.owner(f"{OWN}|N-106"), [f"{shared['system']}|{shared['value']}"])
     name_systems(nodes["north"], settings)
 

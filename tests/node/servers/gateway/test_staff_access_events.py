@@ -134,7 +134,7 @@ async def test_without_the_line_there_is_no_answer_and_the_next_try_writes_it(wa
     async with ward.running():
         desk = await ward.pc("eva")
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(ward.node.own_log, "ingest", fail)
+            patch.setattr(ward.node.access_log, "ingest", fail)
             refused = await by_number(desk)
         await by_number(desk)
 

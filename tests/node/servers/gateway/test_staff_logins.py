@@ -51,7 +51,7 @@ async def test_each_person_gets_their_name_and_offices_and_patients_get_the_clin
     ]
     assert [each["may_open_emergency"] for each in people] == [True, True, False, False, False]
     assert len({each["draft_key"] for each in people}) == 5
-    assert ward.node.staff.name_of(parse_did(people[0]["did"]), "south") == "Dr Kenji Ito"
+    assert ward.node.staff_lists.name_of(parse_did(people[0]["did"]), "south") == "Dr Kenji Ito"
     assert (without_role, nobody.who) == ("/?failed=token.role", None)
     assert "script-src 'self'" in page.headers["content-security-policy"]
     assert [each.status_code for each in (script, *others)] == [200, 404, 404, 200]

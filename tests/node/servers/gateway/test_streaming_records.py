@@ -70,7 +70,7 @@ def store(nodes, chain):
     chain.grant(PIA, provision(members=("south",), purposes=("TREAT",)))
 
     async def add(content: bytes, category: str = "document") -> str:
-        made = await nodes["north"].deposits.upload(
+        made = await nodes["north"].uploads.upload(
             as_chunks(content), RecordMetadata(patient=PIA.key, categories=(category,))
         )
         return IdKind.RECORD.id(made.record)

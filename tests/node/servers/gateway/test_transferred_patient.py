@@ -5,7 +5,6 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Exclude, Provision
 from node.formats.fhir.elements import URI_SYSTEM
-from node.hospital.records.conversion.converter import ConversionWorker
 from node.settings.config import CONVERTED_MESSAGES, EhrSettings
 from tests.support.clinical_files import ccd, cda_allergy, hl7_message, letter
 from tests.support.ehr_network import FOR_SOUTH
@@ -110,10 +109,10 @@ async def test_the_whole_chart_has_both_hospitals_converted_facts_under_her_excl
     south.start(source=EhrSettings(mllp="127.0.0.1:2575", mllp_store=(*CONVERTED_MESSAGES,)))
     node = south.node
     chain = south.region.chain
-    chain.followers.append(conversions := ConversionWorker(node.context, node.filing, node.vault))
+    conversions = node.conversions
     ada, gateway, _ = await link_and_admit(north, south)
     message = hl7_message("ADT^A08", "AL1|1|DA|^Latex", person=south.pid("901").removeprefix("PID|1||"))
-    assert b"MSA|AA" in await node.source.admissions.handle_message(message)
+    assert b"MSA|AA" in await node.ehr.admissions.handle_message(message)
     document = ccd(("48765-2", cda_allergy("Abacavir"))).replace(b'1" extension="4711', b'2" extension="901')
     sent = letter(document) | {"subject": {"identifier": MRN}, "meta": HIV}
     await gateway.ask(LABORATORY, "POST", "/DocumentReference", 201, json=sent)

@@ -180,7 +180,9 @@ class _Story:
         await end.everybody_asks(math.inf)
         for at in town.ehrs:
             await replace(end, at=at).is_healthy()
-        self.report.fingerprint = sha256(repr(town.sites["west"].node.chain.head.header).encode()).hexdigest()[:16]
+        self.report.fingerprint = sha256(repr(town.sites["west"].node.replica.chain.head.header).encode()).hexdigest()[
+            :16
+        ]
         self._note_breaches()
 
     async def _begin(self, town: Town) -> None:

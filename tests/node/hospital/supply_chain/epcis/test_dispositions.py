@@ -585,7 +585,7 @@ def test_a_successor_answers_the_recalls_that_its_predecessor_has_missed(partner
     old = partners.nodes["west"]
     partners.leave("west")
     node = partners.nodes["west"] = old.with_key_of(south)
-    west, capture = partners.houses["west"], partners.captures["west"] = node.trade, node.capture
+    west, capture = partners.houses["west"], partners.captures["west"] = node.supply_chain, node.capture
 
     async def adopt() -> None:
         await has_answered(partners, chain.kept.head.header.time_ms, "west")
@@ -598,7 +598,7 @@ def test_a_successor_answers_the_recalls_that_its_predecessor_has_missed(partner
     partners.run(adopt)
     partners.leave("west")
     node = partners.nodes["west"] = old.with_key_of(south)
-    west = partners.houses["west"] = node.trade
+    west = partners.houses["west"] = node.supply_chain
     partners.captures["west"] = node.capture
     partners.run(lambda: until(lambda: len(as_json(west.quarantines.waiting())) == 1))
 
