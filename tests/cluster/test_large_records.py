@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.measuring.measure_large_records import add, get, write_random
+from benchmarks.cluster.measure_large_records import add, get, write_random
 from tests.support.patience import pause
 from tests.support.running_network import RunningNetwork, running_network, until
 

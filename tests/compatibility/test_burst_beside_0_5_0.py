@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.cluster.measuring.measure_overload import Scene
+from benchmarks.cluster.measure_overload import Scene
 from tests.support.past_release import VERSION_3, past_release
 from tests.support.patience import until
 from tests.support.running_network import installed_program, running_network

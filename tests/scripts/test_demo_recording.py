@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.source_tree import ROOT
 
-RECORDER = runpy.run_path(str(ROOT / "scripts" / "record_demo.py"))
+RECORDER = runpy.run_path(str(ROOT / "scripts" / "generators" / "record_demo.py"))
 
 
 def test_a_recording_keeps_colours_and_escapes_markup() -> None:

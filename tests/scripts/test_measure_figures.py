@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from scripts import measure_figures
-from scripts.measure_figures import BEGIN, END, Program, format_figures, measure_programs, write_pages
+from benchmarks import measure_figures
+from benchmarks.measure_figures import BEGIN, END, Program, format_figures, measure_programs, write_pages
 from testnet.pilot_bench.cases import PILOT_CASES
 from tests.support.source_tree import ROOT
 

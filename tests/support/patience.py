@@ -25,7 +25,7 @@ def pause(seconds: float) -> None:
 
 @contextmanager
 def taking_at_least(seconds: float) -> Iterator[None]:
-    """Fail if a block ends sooner. There is no upper bound: the ``measure_*`` scripts say how fast things are."""
+    """Fail if a block ends sooner. There is no upper bound: the benchmarks say how fast things are."""
     began_s = time.monotonic()
     yield
     assert time.monotonic() - began_s >= seconds

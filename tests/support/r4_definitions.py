@@ -2,8 +2,8 @@
 
     python -m tests.support.r4_definitions FOLDER
 
-writes ``r4_definitions.json`` from the published files in FOLDER, which ``scripts/make_fhir_types.py`` names. It reads
-the patient compartment, the meaning of dates and the value sets, and shares no code with that script.
+writes ``r4_definitions.json`` from the published files in FOLDER, which ``scripts/generators/make_fhir_types.py``
+names. It reads the patient compartment, the meaning of dates and the value sets, and shares no code with that script.
 """
 
 import json

@@ -60,7 +60,7 @@ def collect_text_and_codes(
 # first word of a phrase it needs four letters. Letter case and accents do not count, except for the words in
 # ``CAPITALS``.
 #
-# The lists were written for CareTrace, and tuned with the public lists that ``scripts/measure_topics.py`` names.
+# The lists were written for CareTrace, and tuned with the public lists that ``benchmarks/measure_topics.py`` names.
 
 
 class TopicRule(NamedTuple):

@@ -41,7 +41,7 @@ class PatientAndDateElements(msgspec.Struct, frozen=True, forbid_unknown_fields=
 
 
 class _R4Types(msgspec.Struct):
-    """The file that ``scripts/make_fhir_types.py`` writes."""
+    """The file that ``scripts/generators/make_fhir_types.py`` writes."""
 
     types: dict[str, PatientAndDateElements]
 
@@ -480,7 +480,7 @@ _CODES_NAMED_MAX = 12
 class _Definitions(msgspec.Struct):
     """Elements by type and name, as ``1..* code observation-status``, and sets of codes by name.
 
-    ``scripts/make_fhir_elements.py`` writes the file.
+    ``scripts/generators/make_fhir_elements.py`` writes the file.
     """
 
     types: dict[str, dict[str, str]]

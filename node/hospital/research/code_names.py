@@ -1,4 +1,4 @@
-"""The names of usual codes, from published tables. ``scripts/make_code_names.py`` writes the file that has them."""
+"""The names of usual codes, from published tables. ``scripts/generators/make_code_names.py`` writes their file."""
 
 from collections.abc import Collection
 from functools import cache

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.cluster.measure_slow_links import GRANT, add_image, leave_behind, reading
 from caretrace.keys.private_file import write_private
 from node.ledger.replication.transaction_relay import PENDING_ALWAYS_ALLOWED
 from node.settings.config import format_multiaddr, parse_multiaddr
 from testnet.bench import _populate, generate_signed_workload
-from tests.cluster.measuring.measure_slow_links import GRANT, add_image, leave_behind, reading
 from tests.support.libp2p_members import free_port
 from tests.support.past_release import VERSION_3, past_release
 from tests.support.patience import until

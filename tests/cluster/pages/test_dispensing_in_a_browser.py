@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from benchmarks.cluster.measure_dispensing import code_of, open_counter, scan_all
 from caretrace.keys.did import encode_did
 from caretrace.protocol.barcodes import _LAYOUTS, _US
-from tests.cluster.measuring.measure_dispensing import code_of, open_counter, scan_all
 from tests.support.browser import Browser, browsing
 from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, PHONE, check
 from tests.support.fixtures.staff_logins_in_a_browser_fixtures import log_in

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts import make_fhir_types, make_loinc_types
+from scripts.generators import make_fhir_types, make_loinc_types
 
 
 def publish(path: Path, *resources: object) -> None:
