@@ -56,7 +56,7 @@ def north(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hospital]:
     with (
         real_ehr(folder, free_port()) as ehr,
         mock_ehr() as login,
-        running_network(folder / "net", "--gateway", "--protocol", "4", is_one_story=True) as network,
+        running_network(folder / "net", "--gateway", is_one_story=True) as network,
     ):
         login.upstream = ehr.base
         login.keys = json.loads(network.run("source", "key", "--node", "north").stdout)["keys"]

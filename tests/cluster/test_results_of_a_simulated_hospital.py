@@ -19,7 +19,7 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.skipif(not SIMULATED.exists(), reason="the messages of Simulated Hospital are absent"),
 ]
-TWO_NODES = ("--nodes", "2", "--allow-fewer-than-four", "--protocol", "6", "--gateway")
+TWO_NODES = ("--nodes", "2", "--allow-fewer-than-four", "--gateway")
 
 
 def mrn_of(message):

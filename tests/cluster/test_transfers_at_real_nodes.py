@@ -23,7 +23,7 @@ NORTH = ("--node", "north")
 
 @pytest.fixture(scope="module")
 def town(tmp_path_factory):
-    with running_network(tmp_path_factory.mktemp("t") / "net", "--protocol", "5") as network:
+    with running_network(tmp_path_factory.mktemp("t") / "net") as network:
         network.enrol()
         yield network
 

@@ -1,4 +1,4 @@
-"""One patient's week, on a network of protocol version 3: her page, its printout, the commands and the officer agree.
+"""One patient's week: her page, its printout, the commands and the officer agree.
 
 Pia is a patient of north. A nurse there opens her file in the EHR, south reads with her consent, east opens an
 emergency, she excludes south, and west reads in a treatment. Then somebody removes the nurse from north's log.
@@ -59,7 +59,7 @@ SEALED = re.compile(r"match its seals: [3-6] of \d")
 @pytest.fixture
 def network(tmp_path: Path) -> Iterator[RunningNetwork]:
     environment = build_clock(tmp_path) | {"TZ": ZONE}
-    with running_network(tmp_path / "net", "--protocol", "3", environment=environment, is_one_story=True) as running:
+    with running_network(tmp_path / "net", environment=environment, is_one_story=True) as running:
         running.ask("testnet", "down")
         for name in running.names:
             give_clock(running, name)

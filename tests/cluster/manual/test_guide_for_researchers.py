@@ -1,4 +1,4 @@
-"""The guide for researchers, typed in its order. It needs protocol version 4, so it has a network of its own."""
+"""The guide for researchers, typed in its order."""
 
 import pytest
 
@@ -15,7 +15,7 @@ PARTS = commands_of(FOLDER / "researcher.md")
 @pytest.fixture(scope="module")
 def reader(tmp_path_factory):
     # A short name for the folder: the path of a Unix socket has 107 bytes.
-    with running_network(tmp_path_factory.mktemp("g") / "caretrace-testnet", "--protocol", "4") as network:
+    with running_network(tmp_path_factory.mktemp("g") / "caretrace-testnet") as network:
         reader = reader_of(network, "researcher.md")
         read(reader, commands_of(FOLDER / "README.md")["The cast"])
         yield reader

@@ -20,7 +20,7 @@ SETTINGS = {"CARETRACE_REGISTER_WITHOUT_KEY": "true"}
 
 @pytest.fixture(scope="module")
 def town(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("c") / "net", "--protocol", "4", environment=SETTINGS) as network:
+    with running_network(tmp_path_factory.mktemp("c") / "net", environment=SETTINGS) as network:
         network.enrol()
         yield network
 

@@ -44,7 +44,7 @@ def test_id_checks_at_two_hospitals_and_seven_days_bring_her_account_back(
     tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
     with (
-        clocked_network(tmp_path_factory.mktemp("d"), "--protocol", "6") as network,
+        clocked_network(tmp_path_factory.mktemp("d")) as network,
         browsing() as old,
         browsing() as new,
     ):

@@ -52,7 +52,7 @@ PAUSE = "setTimeout(arguments[0], 1100)"
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("n") / "net", "--gateway", "--relay", "--protocol", "3") as running:
+    with running_network(tmp_path_factory.mktemp("n") / "net", "--gateway", "--relay") as running:
         yield running
 
 

@@ -33,7 +33,7 @@ Doors = dict[str, str]
 
 def test_each_errand_reaches_the_next_person(tmp_path_factory: pytest.TempPathFactory, tmp_path: Path) -> None:
     with (
-        running_network(tmp_path_factory.mktemp("e") / "net", "--protocol", "6", has_people=True) as network,
+        running_network(tmp_path_factory.mktemp("e") / "net", has_people=True) as network,
         browsing() as pc,
         browsing() as phone,
     ):

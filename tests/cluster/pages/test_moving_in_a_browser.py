@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def test_a_patient_follows_her_physician_and_moves_with_the_new_hospitals_desk(tmp_path: Path) -> None:
-    with running_network(tmp_path / "net", "--protocol", "3", is_one_story=True) as network, browsing() as phone:
+    with running_network(tmp_path / "net", is_one_story=True) as network, browsing() as phone:
         pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
         network.enrol()
         network.ask("consent", "grant", "--patient", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north")

@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):
     folder = tmp_path_factory.mktemp("r") / "net"
-    with running_network(folder, "--protocol", "4", is_one_story=True) as running:
+    with running_network(folder, is_one_story=True) as running:
         register(running, "hedda", "north")
         running.ask("record", "import", str(NAMED_RECORD), "--patient", "hedda", "--node", "north")
         crowd(running, "north", 5, rule())

@@ -1,4 +1,4 @@
-"""A patient's page proves who saw her data, on a network of protocol version 3."""
+"""A patient's page proves who saw her data."""
 
 import json
 from datetime import UTC, datetime
@@ -25,7 +25,7 @@ HIDE = """
 
 
 def test_a_patient_proves_her_trail_notices_a_hidden_line_and_takes_a_copy_back(tmp_path: Path) -> None:
-    with running_network(tmp_path / "net", "--protocol", "3") as network, browsing() as phone:
+    with running_network(tmp_path / "net") as network, browsing() as phone:
         record = read_and_copy(network)
         pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
 
