@@ -37,9 +37,7 @@ UNMAPPED = {
 }
 # A letter may be much older than the entry that refers to it.
 UNMAPPED_WRITTEN = {"DocumentReference": ("content.attachment.creation",)}
-SOURCE = (
-    "Generated from HL7's FHIR 4.0.1 definitions (CC0) by scripts/generators/make_fhir_types.py; change that."
-)
+SOURCE = "Generated from HL7's FHIR 4.0.1 definitions (CC0) by scripts/generators/make_fhir_types.py; change that."
 
 
 def main(folder: Path) -> None:

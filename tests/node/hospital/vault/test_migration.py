@@ -14,7 +14,7 @@ from node.hospital.vault.folder import BlobFolder, PrivateFolder
 from node.hospital.vault.migration import FileToRowMigration, unpack_store_to_files
 from node.hospital.vault.mounts import MARKER, MARKER_TEXT
 from node.hospital.vault.rows import shared_lock
-from node.hospital.vault.vault import SMALL_BYTES_MAX, Vault
+from node.hospital.vault.vault import SMALL_BYTES_MAX, Vault, blob_row_name
 from tests.support.crash_points import killed_at_step
 from tests.support.store_damage import damage_row, files_with, store_in
 
@@ -70,6 +70,22 @@ def test_small_files_become_rows_and_their_bytes_are_overwritten(tmp_path: Path)
 
     assert sorted(files_of(home)) == ["datakeys/caretrace.keys", f"vault/6c/{'6c' * 16}", "vault/store/store.db"]
     assert files_with(tmp_path, b"key one") == []
+
+
+def copy_into_a_row(vault: Vault) -> None:
+    """Leave what a migration leaves if it is killed before it removes the file."""
+    vault.store.add({blob_row_name(SMALL): BLOBS[SMALL]})
+
+
+@pytest.mark.parametrize("prepare", [lambda _: None, migrate, copy_into_a_row], ids=["a file", "a row", "both"])
+def test_a_removed_ciphertext_is_gone_wherever_it_was(tmp_path: Path, prepare: Callable[[Vault], None]) -> None:
+    with opened(old_home(tmp_path)) as vault:
+        prepare(vault)
+
+        vault.remove(SMALL)
+
+        assert (KEYS | BLOBS).keys() - contents(vault).keys() == {SMALL}
+    assert files_with(tmp_path, BLOBS[SMALL]) == []
 
 
 def test_unpacking_gives_the_same_files_and_the_marker_of_the_older_release(tmp_path: Path) -> None:

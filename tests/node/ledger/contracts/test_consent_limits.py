@@ -1,9 +1,12 @@
 """What a grant allows each practitioner: uses, different records, and a study that reads by it."""
 
 import pytest
+from msgspec.structs import replace
 
 from caretrace.protocol.consent import Grant, Revoke
 from caretrace.protocol.transaction import derived_id
+from node.ledger.contracts.policy import UNDATED, RecordFacts, decide_as_holder, evaluate_consents
+from tests.support import policy_queries
 from tests.support.provisions import provision
 from tests.support.record_lifecycle import RecordStory
 from tests.support.research_ledger import Cohorts, rule
@@ -109,3 +112,30 @@ def test_limited_grants_are_spent_one_after_the_other() -> None:
 
     assert used == [first, first, second, second]
     assert story.request().code == "consent.denied"
+
+
+@pytest.mark.parametrize(("uses", "records_max"), [(1, None), (None, 1), (1, 1)])
+def test_a_limited_grant_is_not_spent_while_an_unlimited_one_permits(uses: int | None, records_max: int | None) -> None:
+    story = Story()
+    limited = derived_id(story.do("consent.grant", Grant(provision(**TREAT), uses, None, records_max), [story.pia]).id)
+    unlimited = story.grant(provision(**TREAT))
+
+    assert story.request().events[0].consent == unlimited
+    story.do("consent.revoke", Revoke(unlimited), [story.pia])
+    assert story.request(story.add_record("note")).events[0].consent == limited
+    assert story.request().code == "consent.denied"
+
+
+@pytest.mark.parametrize(("limit", "is_permitted"), [({}, True), ({"uses": 1}, False), ({"records_max": 1}, False)])
+def test_a_holder_falls_back_on_another_grant_only_if_that_has_no_limit(limit: dict, is_permitted: bool) -> None:
+    """The ledger counts the read under the grant that it chose, so the other's limit would never be reached."""
+    narrow = policy_queries.consent(provision(categories=("laboratory",), **TREAT))
+    wide = replace(policy_queries.consent(provision(**TREAT)), **limit)
+    consents = [(b"narrow", narrow), (b"wide", wide)]
+    request = policy_queries.ask(category="laboratory")
+    facts = RecordFacts(categories=("laboratory", "note"), labels=(), days=UNDATED)
+
+    on_the_ledger = evaluate_consents(consents, request)
+
+    assert on_the_ledger.consent == b"narrow"
+    assert decide_as_holder(consents, request, facts, on_the_ledger).is_permitted is is_permitted
