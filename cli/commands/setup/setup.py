@@ -51,12 +51,13 @@ _QUORUM_CHECKS = 30
 _QUORUM_CHECK_EVERY_S = 2.0
 _USUAL = ("address", "login", "ehr")
 _MRN_SYSTEM = ("--number-system", "SYSTEM", "The FHIR identifier system of your MRNs.")
-_REGISTRATION = (
+_SHARING = (
     ("--without-key", "yes|no", "Whether the node registers patients who have no key."),
     ("--partners", "NAMES", "The hospitals to ask for the chart of each admitted patient."),
     ("--national-system", "URI", "The system of the national patient identifier."),
+    ("--follow-up-days", "N", "For how many days after a visit all your clinicians may still read.  [as stored, or 0]"),
 )
-_OF_PATIENTS = {name for name, _, _ in (_MRN_SYSTEM, *_REGISTRATION)}
+_OF_PATIENTS = {name for name, _, _ in (_MRN_SYSTEM, *_SHARING)}
 _OPTIONS = {
     "address": (
         ("--url", "URL", "The address at which staff reach the gateway."),
@@ -85,7 +86,7 @@ _OPTIONS = {
         ("--ehr-ca", "FILE", "The EHR's private CA certificate, or none."),
         _MRN_SYSTEM,
         ("--ehr-client-id", "ID", "The node's client at the EHR, or none."),
-        *_REGISTRATION,
+        *_SHARING,
         ("--test-patient", "MRN", "The patient for the test searches."),
     ),
     "hl7": (
@@ -98,7 +99,7 @@ _OPTIONS = {
         ("--sender-categories", "PAIRS", "The category of each application's results, such as RIS=imaging, or none."),
         ("--sensitive-tests", "PAIRS", "The labels of local test codes, such as LAB473=HIV, with commas, or none."),
         _MRN_SYSTEM,
-        *_REGISTRATION,
+        *_SHARING,
     ),
     "audit": (
         ("--sender", "NAME", "The name in the certificate of a system that sends ATNA messages."),

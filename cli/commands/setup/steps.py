@@ -383,7 +383,7 @@ def _ask_for_pairs(setup: SetupWizard, question: str, option: str, old: Mapping[
 
 
 def configure_patient_identity(setup: SetupWizard) -> str:
-    """Save the options about patients that were given without an EHR or a feed. It asks nothing else."""
+    """Save the options about patients that no other step has used. It asks nothing else."""
     changes: Changes = {}
     if setup.is_given("--number-system"):
         changes["patient_number_system",] = _ask_for_mrn_system(setup)
@@ -393,8 +393,17 @@ def configure_patient_identity(setup: SetupWizard) -> str:
         changes |= _ask_for_partners(setup)
     if setup.is_given("--national-system"):
         changes |= _ask_for_national_system(setup)
+    if setup.is_given("--follow-up-days"):
+        changes |= _ask_for_follow_up(setup)
     setup.save(changes)
-    return f"Saved: {', '.join(path[0] for path in changes)}."
+    return f"Saved: {', '.join(map('.'.join, changes))}."
+
+
+def _ask_for_follow_up(setup: SetupWizard) -> Changes:
+    days = setup.ask("Days of follow-up after a visit", "--follow-up-days").strip() or "0"
+    if not days.isdecimal():
+        raise usage_error(f"--follow-up-days: {days!r} is not a number of days")
+    return _in("source", follow_up_days=int(days))
 
 
 def _ask_for_mrn_system(setup: SetupWizard) -> str:

@@ -223,6 +223,18 @@ def test_partners_and_the_national_identifier_are_saved_without_an_ehr(folder: P
     assert (found["discovery_partners"], found["national_identifier_system"]) == (["south"], "urn:oid:2.999.9")
 
 
+def test_the_days_of_follow_up_change_only_by_a_valid_option(folder: Path) -> None:
+    runs = [
+        (f"hl7 --mllp 127.0.0.1:2575 --number-system {SYSTEM} --follow-up-days 30", True, 30),
+        ("hl7 --unattended", True, 30),
+        ("--unattended --follow-up-days 90", False, 30),
+        ("--unattended --follow-up-days 0", True, 0),
+    ]
+    for typed, is_accepted, days in runs:
+        done = setup(folder, typed)
+        assert (done.returncode == 0, saved(folder)["source"]["follow_up_days"]) == (is_accepted, days), done.stderr
+
+
 def test_an_option_without_a_use_is_named(folder: Path) -> None:
     assert "no use for it: --vendor" in setup(folder, "ehr --ehr none --vendor epic").stderr
 
