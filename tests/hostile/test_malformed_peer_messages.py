@@ -187,7 +187,7 @@ def test_what_a_member_begins_to_say_and_never_ends_fills_no_memory(
         until(lambda: rss_bytes(bad.network, "west") > before + 8 * MIB)
         grown = rss_bytes(bad.network, "west") - before
 
-    # One on each of three channels and of eight streams of requests, of the 18 that were begun.
+    # One on each of three channels and at most eight requests, of the 18 that were begun.
     assert grown < 11 * 8 * MIB * 9 // 8 + 16 * MIB
     order(bad.network, "west")
 

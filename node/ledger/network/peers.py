@@ -172,8 +172,10 @@ class NetworkLimits:
     messages_per_s: int = 20_000
     """Messages read from one peer; if it sends more, this node stops reading and the peer has to wait."""
 
-    request_streams_max: int = 4
-    """Our simultaneous requests to one peer. A peer may have twice as many with us."""
+    request_streams_max: int = 32
+    """Our simultaneous requests to one peer; one chart takes about 20. A peer may have twice as many with us."""
+    request_bytes_max: int = 64 * MIB
+    """One peer's unanswered requests and unread responses together. The stream that exceeds this is reset."""
     requests_per_s: int = 1000
     """Requests answered for one peer; a burst may be twice as large, and further ones are refused."""
     request_handling_s_max: float = 30.0

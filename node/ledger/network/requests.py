@@ -1,6 +1,6 @@
 """The request-response protocol between two peers.
 
-Requests to one peer share a few long-lived streams.
+Requests to one peer share some long-lived streams.
 
 A request is a frame of one byte (length of the service's name), the name and the payload. Its response is a frame of
 one byte (0: answered, 1: refused) and the payload or the reason. A stream carries one request after the other. If the
@@ -10,6 +10,7 @@ asking node gives up, it resets the stream, so a late response can never be take
 from collections.abc import Awaitable, Callable, Mapping
 
 import trio
+from libp2p.stream_muxer.exceptions import MuxedStreamReset
 
 from node.ledger.network.frames import FrameDecoder, encode_frame
 from node.ledger.network.peers import (
@@ -26,6 +27,10 @@ from node.ledger.network.transport import STREAM_ENDS, ProtocolRefusedError
 from node.ledger.network.yamux import MuxerStream
 
 REQUEST_PROTOCOL = "/caretrace/request/1"
+STREAMS_SERVICE = b"streams"
+"""Tells, in one byte, how many requests a node takes at once. Releases up to 0.9.0 lack it."""
+_INITIAL_STREAMS = 4
+"""Every release takes so many."""
 
 
 _ANSWERED = b"\x00"
@@ -56,7 +61,8 @@ class PeerRequester:
         self._limits = limits
         self._frame_bytes_max = limits.message_size_bytes_max + 1
         self._open_stream = open_stream
-        self._turns = trio.Semaphore(limits.request_streams_max)
+        self._turns = trio.CapacityLimiter(_INITIAL_STREAMS)
+        self._has_negotiated = False
         self._idle: list[MuxerStream] = []
         self._deadlines: set[_Deadline] = set()
         self._arriving: set[MuxerStream] = set()
@@ -72,8 +78,10 @@ class PeerRequester:
         return bool(self._arriving)
 
     def forget_streams(self) -> None:
-        """Forget the streams, because the connection ended."""
+        """Forget the streams, because the connection ended. The peer may come back with another release."""
         self._idle.clear()
+        self._turns.total_tokens = _INITIAL_STREAMS
+        self._has_negotiated = False
 
     async def ask(self, service: str, payload: bytes, timeout_s: float) -> bytes:
         """Send one request and wait for its response. Transfer time does not count towards the timeout.
@@ -82,9 +90,7 @@ class PeerRequester:
             PeerUnreachableError, RequestRefusedError, RequestTimeoutError: the peer did not answer it.
             PeerFaultError: the response is malformed.
         """
-        name = service.encode()
-        assert len(name) <= _SERVICE_BYTES_MAX, f"too long a name for a service: {service}"
-        request = encode_frame(bytes([len(name)]) + name + payload)
+        request = _encode_request(service.encode(), payload)
         assert len(payload) < self._frame_bytes_max, f"a request of {len(payload)} bytes is too large to send"
         began_s = trio.current_time()
         deadline = _Deadline(timeout_s, len(payload) / self._limits.bytes_per_s_min, self._limits.timeouts_max)
@@ -92,6 +98,8 @@ class PeerRequester:
         try:
             with deadline.scope:
                 async with self._turns:
+                    if not self._turns.available_tokens and not self._has_negotiated:
+                        await self._negotiate_streams()
                     response = await self._exchange(request)
         except STREAM_ENDS as error:
             raise PeerUnreachableError("the connection ended before the response") from error
@@ -105,6 +113,21 @@ class PeerRequester:
         if waited_s > timeout_s + 1:
             raise RequestTimeoutError(f"no complete response within {waited_s:.0f} s: the connection may be too slow")
         raise RequestTimeoutError(f"no answer within {timeout_s:g} s")
+
+    async def _negotiate_streams(self) -> None:
+        """Ask the peer for more streams, once for each connection."""
+        self._has_negotiated = True
+        try:
+            offer = _content_of(await self._exchange(_encode_request(STREAMS_SERVICE, b"")))
+        except PeerRequestRefusedError as refusal:
+            self._has_negotiated = str(refusal) == NO_SUCH_SERVICE
+            return
+        except BaseException:
+            self._has_negotiated = False
+            raise
+        if len(offer) != 1 or offer[0] < _INITIAL_STREAMS:
+            raise PeerFaultError("sent a malformed response")
+        self._turns.total_tokens = min(offer[0], self._limits.request_streams_max)
 
     async def _exchange(self, request: bytes) -> bytes:
         while self._idle and self._idle[-1].is_over:
@@ -136,6 +159,11 @@ class PeerRequester:
                 return messages[0]
 
 
+def _encode_request(service: bytes, payload: bytes) -> bytes:
+    assert len(service) <= _SERVICE_BYTES_MAX, f"too long a name for a service: {service!r}"
+    return encode_frame(bytes([len(service)]) + service + payload)
+
+
 def _content_of(response: bytes) -> bytes:
     if response[:1] == _REFUSED:
         message = response[1 : _REASON_BYTES_MAX + 1].decode("utf-8", "replace")
@@ -146,7 +174,7 @@ def _content_of(response: bytes) -> bytes:
 
 
 class PeerResponder:
-    """Answers the requests of one peer, with limits on how many at a time and in a second."""
+    """Answers the requests of one peer, with limits on their number, their rate and their memory."""
 
     def __init__(self, peer_name: str, limits: NetworkLimits, services: Mapping[str, RequestHandler]) -> None:
         """Answer with these ``services``; more may be added later."""
@@ -154,21 +182,35 @@ class PeerResponder:
         self._limits = limits
         self._services = services
         self._allowance = TokenBucket(limits.requests_per_s, 2 * limits.requests_per_s)
-        self._streams = 0
+        self._held_bytes: dict[MuxerStream, int] = {}
 
     async def serve(self, stream: MuxerStream) -> None:
         """Answer every request of a stream until the stream ends (it raises then)."""
         # Twice as many as the peer may use: it may have reset one and opened the next before we noticed.
-        if self._streams >= 2 * self._limits.request_streams_max:
+        if len(self._held_bytes) >= 2 * self._limits.request_streams_max:
             return
-        self._streams += 1
+        decoder = FrameDecoder(self._limits.message_size_bytes_max + 1 + _SERVICE_BYTES_MAX)
         try:
-            decoder = FrameDecoder(self._limits.message_size_bytes_max + 1 + _SERVICE_BYTES_MAX)
             while True:
-                for request in decoder.feed(await stream.read()):
-                    await stream.write(encode_frame(await self._answer(request)))
+                self._held_bytes[stream] = decoder.pending_bytes
+                await self._read_and_answer(stream, decoder)
         finally:
-            self._streams -= 1
+            del self._held_bytes[stream]
+
+    async def _read_and_answer(self, stream: MuxerStream, decoder: FrameDecoder) -> None:
+        data = await stream.read()
+        received_bytes = decoder.pending_bytes + len(data)
+        self._hold(stream, received_bytes)
+        for request in decoder.feed(data):
+            response = encode_frame(await self._answer(request))
+            self._hold(stream, received_bytes + len(response))
+            await stream.write(response)
+
+    def _hold(self, stream: MuxerStream, size_bytes: int) -> None:
+        """Count a stream's memory. Attack: a peer never finishes its requests, or never reads the responses."""
+        self._held_bytes[stream] = size_bytes
+        if sum(self._held_bytes.values()) > self._limits.request_bytes_max:
+            raise MuxedStreamReset("the peer's requests take too much memory")
 
     async def _answer(self, request: bytes) -> bytes:
         if not self._allowance.take():
@@ -176,7 +218,10 @@ class PeerResponder:
         name_end = 1 + request[0] if request else 0
         if not 1 < name_end <= len(request):
             raise PeerFaultError("sent a request without a service")
-        handler = self._services.get(request[1:name_end].decode("ascii", "replace"))
+        service = request[1:name_end]
+        if service == STREAMS_SERVICE:
+            return _ANSWERED + bytes([self._limits.request_streams_max])
+        handler = self._services.get(service.decode("ascii", "replace"))
         if handler is None:
             return _REFUSED + NO_SUCH_SERVICE.encode()
         try:

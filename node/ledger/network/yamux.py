@@ -258,7 +258,6 @@ _OUTGOING_SMALL_BYTES_MAX = 192 * 1024
 # Answers to pings, acknowledgements and window updates are never delayed. A peer that causes them without
 # reading them is disconnected at this many bytes.
 _UNREAD_ANSWERS_BYTES_MAX = 1024 * 1024
-_STREAMS_WAITING_MAX = 16
 # A peer that does not read delays the end of its connection by this much.
 _GO_AWAY_S_MAX = 0.2
 _PEER_ERRORS = {PROTOCOL_ERROR: " after a protocol error", INTERNAL_ERROR: " after an internal error"}
@@ -267,7 +266,7 @@ _PEER_ERRORS = {PROTOCOL_ERROR: " after a protocol error", INTERNAL_ERROR: " aft
 class Muxer(IMuxedConn):
     """One connection to one peer, with its streams."""
 
-    def __init__(self, conn: ISecureConn, peer_id: ID, streams_max: int = 32, *, tcp: TcpStream | None = None) -> None:
+    def __init__(self, conn: ISecureConn, peer_id: ID, streams_max: int = 96, *, tcp: TcpStream | None = None) -> None:
         """Multiplex ``conn``, which encrypts ``tcp``; ``streams_max`` bounds what the peer may open."""
         self.peer_id = peer_id
         self.event_started = trio.Event()
@@ -286,7 +285,7 @@ class Muxer(IMuxedConn):
         self._tcp = tcp
         self._streams_max = streams_max
         self._next_stream_id = 1 if conn.is_initiator else 2
-        self._accepted, self._to_accept = trio.open_memory_channel[MuxerStream](_STREAMS_WAITING_MAX)
+        self._accepted, self._to_accept = trio.open_memory_channel[MuxerStream](streams_max)
         self._outgoing = bytearray()
         self._outgoing_changed = trio.Event()
         self._room = trio.Event()

@@ -16,7 +16,7 @@ from node.hospital.vault.errors import VaultError
 
 REREADS_AT_ONCE = 8
 WAIT_S = 0.25
-"""How long one request of a reader waits. It then asks again, because members share four streams for all requests."""
+"""How long one request of a reader waits. It then asks again, because an open request occupies a stream."""
 
 log = logging.getLogger("caretrace.source")
 

@@ -56,6 +56,8 @@ log = logging.getLogger("caretrace.custody")
 R = TypeVar("R")
 
 GROUPS_AT_ONCE = 2
+DISCLOSURE_GROUPS_AT_ONCE = 12
+"""Each search of a chart has its own disclosure, and must not wait for the block of another."""
 GROUP_WAIT_S = 0.5
 """A group waits this long for earlier ones, which may be held up by a slow object store."""
 
@@ -106,7 +108,7 @@ class RecordFetcher:
         self._silent_since_ms: dict[str, int] = {}
         self._groups = RequestBatcher[RecordKeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
         self._disclosure_groups = RequestBatcher[DisclosureRequest, DisclosureResponse | PeerRefusal](
-            GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S
+            DISCLOSURE_GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S
         )
 
     async def disclose(

@@ -106,8 +106,8 @@ KEYS_SERVICE = PeerRpcMethod(
     "custody.keys", KEYS_REQUEST, KEYS_ANSWER, KEY_TIMEOUT_S, to_peer_refusal, priority=Priority.READER
 )
 
-# A member may have four requests open at another one, and a request for keys stays open until a block is committed.
-# So the requests of many readers travel in groups. Otherwise only four reads could share a block.
+# A member's open requests at another one are limited, and a request for keys stays open until a block is committed.
+# So the requests of many readers travel in groups. Otherwise only a few reads could share a block.
 GROUP_MAX = 32
 GROUPED_READS_MAX = 8
 """A request for more records travels alone."""

@@ -1,3 +1,5 @@
+from contextlib import suppress
+
 import pytest
 import trio
 
@@ -10,6 +12,8 @@ from node.ledger.network.peers import (
     RequestTimeoutError,
 )
 from node.ledger.network.requests import REQUEST_PROTOCOL
+from node.ledger.network.transport import STREAM_ENDS
+from node.ledger.network.yamux import MuxerStream
 from tests.support.libp2p_members import SERVICE, Node, Puppet, make_node, members, running, until
 
 pytestmark = pytest.mark.network
@@ -31,17 +35,46 @@ async def test_a_request_is_answered_whatever_its_size(size_bytes: int) -> None:
         assert answer == payload
 
 
-async def test_many_requests_at_once_are_all_answered_over_four_streams() -> None:
+@pytest.mark.parametrize(
+    ("offer", "expected"),
+    [(b"\x00\x08", 8), (b"\x00\xff", 32), (b"\x01no such service", 4)],
+    ids=["fewer", "more", "release 0.9.0"],
+)
+async def test_a_peer_gets_no_more_requests_at_once_than_it_takes(offer: bytes, expected: int) -> None:
+    everyone = members("ada", "puppet")
+    ada = make_node(everyone[0], everyone)
+    puppet = Puppet(everyone[1])
+    busy = set()
+    may_answer = trio.Event()
+
+    async def serve(_peer: object, stream: MuxerStream) -> None:
+        while True:
+            if await stream.read() == encode_frame(b"\x07streams"):
+                await stream.write(encode_frame(offer))
+            else:
+                busy.add(stream)
+                await may_answer.wait()
+                await stream.write(encode_frame(b"\x00"))
+
+    puppet.transport.serve(REQUEST_PROTOCOL, serve)
+    async with running(ada, meshed=False), puppet.connected_to(everyone[0]), trio.open_nursery() as nursery:
+        await until(lambda: ada.hears("puppet"))
+        for _ in range(40):
+            nursery.start_soon(ada.network.request, "puppet", SERVICE, b"", 5)
+        await until(lambda: len(busy) >= expected)
+        may_answer.set()
+
+    assert len(busy) == expected
+
+
+async def test_a_request_passes_thirty_that_wait_and_each_gets_its_own_answer() -> None:
     ada, ben = two_nodes()
-    most = 0
-    now = 0
+    waiting = []
+    may_answer = trio.Event()
 
     async def slow(_peer: str, payload: bytes) -> bytes:
-        nonlocal most, now
-        now += 1
-        most = max(most, now)
-        await trio.sleep(0.01)
-        now -= 1
+        waiting.append(payload)
+        await may_answer.wait()
         return payload
 
     ben.network.on_request("slow", slow)
@@ -51,11 +84,38 @@ async def test_many_requests_at_once_are_all_answered_over_four_streams() -> Non
         answers[number] = await ada.network.request("ben", "slow", b"%d" % number, timeout_s=5)
 
     async with running(ada, ben), trio.open_nursery() as nursery:
-        for number in range(40):
+        for number in range(30):
             nursery.start_soon(ask, number)
+        await until(lambda: len(waiting) == 30)
+        assert await ada.network.request("ben", SERVICE, b"quick", timeout_s=5) == b"quick"
+        may_answer.set()
 
-    assert answers == {number: b"%d" % number for number in range(40)}
-    assert most == 4
+    assert answers == {number: b"%d" % number for number in range(30)}
+
+
+@pytest.mark.parametrize("is_finished", [False, True], ids=["unfinished requests", "unread responses"])
+async def test_the_stream_that_exceeds_the_memory_for_a_peer_is_reset(is_finished: bool) -> None:
+    everyone = members("ada", "puppet")
+    ada = make_node(everyone[0], everyone, NetworkLimits(request_bytes_max=1_000_000))
+    puppet = Puppet(everyone[1])
+    sent = encode_frame(b"\x05large") if is_finished else encode_frame(bytes(400_000))[:-1]
+
+    async def large(_peer: str, _payload: bytes) -> bytes:
+        return bytes(400_000)
+
+    ada.network.on_request("large", large)
+    async with running(ada, meshed=False), puppet.connected_to(everyone[0]) as muxer:
+        await until(lambda: ada.hears("puppet"))
+        streams = []
+        for _ in range(3):
+            streams.append(await puppet.transport.open(muxer, REQUEST_PROTOCOL))
+            with suppress(*STREAM_ENDS):
+                await streams[-1].write(sent)
+
+        await until(lambda: any(each.is_over for each in streams))
+
+        assert [each.is_over for each in streams] == [False, False, True]
+        assert ada.hears("puppet")
 
 
 async def test_a_peer_without_a_connection_is_unreachable_and_the_error_says_why() -> None:

@@ -120,7 +120,7 @@ async def test_a_stream_is_forgotten_when_it_is_broken_off() -> None:
 async def test_more_streams_than_allowed_are_refused_and_the_connection_stays() -> None:
     async with running_muxers() as (dialler, listener):
         opened = []
-        for _ in range(40):
+        for _ in range(100):
             opened.append(await dialler.open_stream())
             with trio.move_on_after(0.05):
                 await listener.accept_stream()
@@ -129,7 +129,7 @@ async def test_more_streams_than_allowed_are_refused_and_the_connection_stays() 
         ours, theirs = await stream_between(listener, dialler)
         await ours.write(b"still here")
 
-        assert len(refused) == 40 - 32
+        assert len(refused) == 100 - 96
         assert await theirs.read() == b"still here"
 
 
