@@ -53,6 +53,10 @@ class SyncCoverageQuery(Value, frozen=True, kw_only=True):
     is_own: bool = False
     is_export: bool = False
 
+    def reads(self, kind: str) -> bool:
+        """Tell whether the reader reads a type. A reader of the whole chart names all ``FRESH_KINDS``."""
+        return kind in self.fresh or {*FRESH_KINDS} <= {*self.fresh}
+
 
 class ChartSyncCoverage(Value, frozen=True, kw_only=True):
     """A chart's gaps (``lacks``), and when each type was last read. ``is_rereading``: a refresh is running."""

@@ -106,7 +106,7 @@ class SyncGapReporter:
         deadline = trio.current_time() + WAIT_S
         while trio.current_time() < deadline and (
             self._awaits_refresh(patient, wanted, progress, query)
-            or await self._is_retrying(patient, wanted.keys() & query.fresh, progress)
+            or await self._is_retrying(patient, {*filter(query.reads, wanted)}, progress)
         ):
             await trio.sleep(STALE_POLL_S)
             progress = await self._progress.of(patient)
@@ -195,8 +195,7 @@ class SyncGapReporter:
         if self._ehr.outage or self._is_interrupted(patient):
             return False
         stale = {*self._due(wanted, progress)} - {*outdated_types(self._synchroniser.kinds, wanted, progress, 0)}
-        is_whole_chart = {*FRESH_KINDS} <= {*query.fresh}
-        return bool(stale if is_whole_chart else stale & {*query.fresh})
+        return any(map(query.reads, stale))
 
     async def of_exports(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage | None:
         """Return the coverage at a hospital that only imports exports; None before its first import."""
