@@ -3,7 +3,7 @@
 The rows are encrypted, and are in backups (docs/spec/store.md). A lost row only costs a full comparison of the chart.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager
 from copy import deepcopy
 
@@ -182,6 +182,13 @@ class SyncedResource(msgspec.Struct, frozen=True, array_like=True):
     parts: str = ""
 
 
+class ErasureCandidates(msgspec.Struct, frozen=True):
+    """The only ``resources`` of a whole search that may be some lost erased ``records``."""
+
+    records: frozenset[str]
+    resources: frozenset[str]
+
+
 class SyncedResourceIndex(msgspec.Struct, kw_only=True):
     """A chart's ingested resources by ``Type/id``, and its MRNs (``numbers``) at that time.
 
@@ -195,6 +202,7 @@ class SyncedResourceIndex(msgspec.Struct, kw_only=True):
     ``exported`` has the time of the newest Bulk Data export that had the patient, by type.
 
     ``ruled_out`` has, by type, the lost erased records that are known to match no resource of that type.
+    ``erasure_candidates`` has, by type, the resources about which staff must still decide that.
 
     ``moved_servers`` has, for the EHR's address, its earlier addresses under which the ids were the same.
     """
@@ -210,6 +218,26 @@ class SyncedResourceIndex(msgspec.Struct, kw_only=True):
     exported: dict[str, int] = {}
     ruled_out: dict[str, list[str]] = {}
     moved_servers: dict[str, list[str]] = {}
+    erasure_candidates: dict[str, ErasureCandidates] = {}
+
+    def record_comparison(self, kinds: Iterable[str], erased: list[str], unclear: Collection[str]) -> None:
+        """Record that of all resources of some types, only the ``unclear`` ones may be lost ``erased`` records."""
+        for kind in kinds:
+            if names := frozenset(name for name in unclear if name.startswith(f"{kind}/")):
+                candidates = ErasureCandidates(frozenset(erased), names)
+                self.erasure_candidates = self.erasure_candidates | {kind: candidates}
+            else:
+                self.ruled_out = self.ruled_out | {kind: erased}
+
+    def erasures_ruled_out(self, name: str, found: Collection[str]) -> set[str]:
+        """Return the lost erased records that a resource cannot be. It was ``found`` together with some others."""
+        kind = name.partition("/")[0]
+        records = {*self.ruled_out.get(kind, ())}
+        candidates = self.erasure_candidates.get(kind)
+        # If a candidate is missing, this resource may be that one under a new id.
+        if candidates and name not in candidates.resources and all(each in found for each in candidates.resources):
+            records |= candidates.records
+        return records
 
 
 class SyncStateStore:

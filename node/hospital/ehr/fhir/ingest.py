@@ -57,6 +57,7 @@ NO_FILE = b""
 """Stands for another person who has no chart here."""
 PARCEL_BYTES_MAX = 8 << 20
 _TRANSIENT = (IngestErrorKind.BUSY, IngestErrorKind.TIMED_OUT)
+UNCLEAR = "record.unclear"
 _DENIED = "the patient is registered at another hospital, and their consent does not let this one add it"
 _GO_ON = IngestOptions(continues_on_error=True)
 
@@ -351,7 +352,11 @@ class EhrIngester:
         unknown = {*erased} - {each.record for each in target.copies.entries.values()} if erased else set()
         options = _GO_ON._replace(patient_mrns=target.copies.numbers)
         try:
-            made = await self._ingest_service.ingest([_entry(target, each, erased, unknown) for each in batch], options)
+            entries = [
+                _entry(target, each, erased, unknown - target.copies.erasures_ruled_out(each.name, resources))
+                for each in batch
+            ]
+            made = await self._ingest_service.ingest(entries, options)
         except (IngestError, FhirError, IngestEntryError, UploadError, InvalidLabelError) as error:
             if isinstance(error, IngestError) and error.kind in _TRANSIENT:
                 raise
@@ -377,7 +382,7 @@ class EhrIngester:
         self, target: ChartSyncTarget, resource: _Resource, result: IngestResult, digest: str, sync_result: SyncResult
     ) -> None:
         if result.answer == "ask":
-            sync_result.problems.append(self.problem(resource.name, "record.unclear", result.why, result.candidates))
+            sync_result.problems.append(self.problem(resource.name, UNCLEAR, result.why, result.candidates))
             return
         if resource.missing_part and result.answer != "erased":
             digest = ""
@@ -431,8 +436,8 @@ def _batches(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
         yield batch
 
 
-def _entry(target: ChartSyncTarget, resource: _Resource, erased: Collection[str], unknown: set[str]) -> IngestEntry:
-    """``erased`` are the chart's lost erasures. The ``unknown`` ones are missing from its copy index too."""
+def _entry(target: ChartSyncTarget, resource: _Resource, erased: Collection[str], may_be: set[str]) -> IngestEntry:
+    """``erased`` are the chart's lost erasures. The resource ``may_be`` some of them."""
     filed = resource.classification
     answer = target.answers.get(resource.name, "")
     first, last = (int(day.replace("-", "") or 0) for day in (filed.first_day, filed.last_day))
@@ -451,7 +456,7 @@ def _entry(target: ChartSyncTarget, resource: _Resource, erased: Collection[str]
         record=record if answer in ("", NEW) else answer,
         is_new=answer == NEW,
         is_checked=target.is_live,
-        may_be=frozenset(unknown.difference(target.copies.ruled_out.get(resource.type, ()))),
+        may_be=frozenset(may_be),
     )
     delivery = IngestItem(content=resource.content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
     return IngestEntry(delivery, EHR_SYSTEM, resource.source, converts=True)

@@ -35,6 +35,7 @@ from node.hospital.ehr.fhir.increments import increment_condition, may_search_in
 from node.hospital.ehr.fhir.ingest import (
     NO_FILE,
     NOT_PERMITTED,
+    UNCLEAR,
     ChartSyncTarget,
     EhrIngester,
     SyncResult,
@@ -325,8 +326,9 @@ class ChartSynchroniser:
             full = {kind: each for kind, each in readings.items() if kind not in increments}
             unchanged = await self._apply_search(target, reader, {*full}, found, sync_result)
             await self._refresh_parts(target, reader, full, unchanged, sync_result)
-            if not sync_result.problems and (erased := await self._ingester.lost_erasures(patient)):
-                target.copies.ruled_out = target.copies.ruled_out | dict.fromkeys(full, erased)
+            is_compared = all(each.code == UNCLEAR for each in sync_result.problems)
+            if is_compared and (erased := await self._ingester.lost_erasures(patient)):
+                target.copies.record_comparison(full, erased, [each.entry for each in sync_result.problems])
             sync_result.problems.extend(await self._ingester.lost_originals(patient, readings))
             last = (await self._progress.of(patient)).readings
             kept = {kind: replace(last[kind], notices=readings[kind].notices) for kind in readings if kind in last}

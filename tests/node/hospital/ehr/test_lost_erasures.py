@@ -54,3 +54,21 @@ async def test_what_the_ehr_gets_after_a_whole_comparison_is_no_question(town, e
 
     assert await compared(town) == (["Penicillin", "Wasps"], False)
     assert IdKind.RECORD.id(await town.record_of(LOOKALIKE)) != erased
+
+
+async def test_an_open_question_holds_back_no_later_resource(town, erased):
+    assert await compared(town) == (["Penicillin"], True)
+
+    town.ehr.put(LOOKALIKE)
+
+    assert await compared(town) == (["Penicillin", "Wasps"], True)
+    assert await town.problems() == [(f"{ALLERGY}/a1", "record.unclear")]
+
+
+async def test_the_resource_in_question_does_not_return_under_a_new_id(town, erased):
+    assert await compared(town) == (["Penicillin"], True)
+
+    town.ehr.delete(f"{ALLERGY}/a1")
+    town.ehr.put(entry(ALLERGY, "a9", "Latex"))
+
+    assert await compared(town) == (["Penicillin"], True)
