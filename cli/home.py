@@ -277,7 +277,7 @@ def save_settings(home: Home, values: Mapping[str, object]) -> None:
     Raises:
         ConfigError: the node would not start with them.
     """
-    before = home.config_file.read_text("utf-8")
+    before = home.config_text()
     after = with_settings(before, {(name,): value for name, value in values.items()})
     parse_config(after.encode(), os.environ)
     if tomllib.loads(after) != tomllib.loads(before):

@@ -165,7 +165,7 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Diagno
         config = config or stored
         yield DiagnosticFinding("settings", "good", f"{config.name}, in {home.path}")
     yield from _variables(home)
-    yield _retention(config, running.text if running else home.config_file.read_text("utf-8"))
+    yield _retention(config, running.text if running else home.config_text())
     yield from _owners(home, config)
     yield _keys(home, config)
     yield from _disk(home, config)

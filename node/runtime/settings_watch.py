@@ -30,7 +30,7 @@ class ActiveSettings:
         self._home = home
         self._environment = environment
         self.running = load_config(home, environment)
-        self._text = home.config_file.read_text("utf-8")
+        self._text = home.config_text()
 
     @contextmanager
     def published(self) -> Iterator[None]:

@@ -196,7 +196,9 @@ def _credentials(home: Home, settings: BucketSettings, environment: Mapping[str,
     path = home.resolve(settings.credentials)
     try:
         # The parser's message could contain a secret, so nobody gets to see it.
-        return msgspec.convert(tomllib.loads(read_private(path, _CREDENTIALS_BYTES_MAX).decode()), _Credentials)
+        return msgspec.convert(
+            tomllib.loads(read_private(path, _CREDENTIALS_BYTES_MAX).decode("utf-8-sig")), _Credentials
+        )
     except PrivateFileError as error:
         raise _wrong(f"{error}; it must be of mode 0600") from None
     except OSError as error:

@@ -373,7 +373,7 @@ def parse_toml(data: bytes, file_name: str) -> dict[str, Any]:
         ConfigError: it is not TOML.
     """
     try:
-        return tomllib.loads(data.decode())
+        return tomllib.loads(data.decode("utf-8-sig"))
     except (tomllib.TOMLDecodeError, UnicodeDecodeError, RecursionError) as error:
         raise ConfigError("config.damaged", f"{file_name} is not valid TOML: {error}") from None
 

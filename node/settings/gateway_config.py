@@ -3,7 +3,6 @@
 They have their own file, because the gateway must not read the node's home. It gets ``[gateway]`` from the node.
 """
 
-from codecs import BOM_UTF8
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Literal
@@ -65,7 +64,7 @@ def parse_gateway_config(
     Raises:
         ConfigError: it is not TOML, or a setting is unknown or has the wrong type.
     """
-    content = parse_toml(data.removeprefix(BOM_UTF8), str(file))
+    content = parse_toml(data, str(file))
     for name in _PATHS:
         if content.get(name) and isinstance(content[name], str):
             content[name] = str(file.parent / content[name])

@@ -29,6 +29,10 @@ class Home:
         """The settings."""
         return self.path / "config.toml"
 
+    def config_text(self) -> str:
+        """Read ``config.toml``, without the byte order mark that some editors write."""
+        return self.config_file.read_text("utf-8-sig")
+
     @property
     def card_file(self) -> Path:
         """The public data that the other founders need: names, addresses, keys."""

@@ -165,7 +165,7 @@ def announce_new_address(session: Session, host: str | None, port: int | None, f
     new = (host or old[0], port or old[1])
     advertise = (format_multiaddr(*new),)
     listen = _listen_after(config, old, new)
-    text = home.config_file.read_text()
+    text = home.config_text()
     settings = with_settings(
         text, {("advertise",): advertise} | ({("listen",): listen} if listen != config.listen else {})
     )

@@ -133,8 +133,7 @@ class SetupWizard:
 
     def _text(self, changes: Changes) -> bytes:
         new = {path: value for path, value in changes.items() if not self._is_saved(path, value)}
-        file = self.home.config_file
-        return with_settings(file.read_text("utf-8"), new).encode() if new else file.read_bytes()
+        return with_settings(self.home.config_text(), new).encode() if new else self.home.config_file.read_bytes()
 
 
 def _value_at(config: Config, path: SettingPath) -> object:

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from cli.home import save_settings
 from cli.settings_file import with_settings
 from node.settings.home import Home, load_config
 from tests.support.program import answer_of, caretrace
@@ -88,3 +89,13 @@ def test_an_environment_variable_that_would_win_is_named(tmp_path: Path) -> None
     assert done.returncode == 2
     assert "CARETRACE_ADVERTISE" in done.stderr
     assert (tmp_path / "north/config.toml").read_text() == before
+
+
+def test_settings_with_a_byte_order_mark_are_read_and_changed(tmp_path: Path) -> None:
+    home = Home(tmp_path)
+    home.config_file.write_text('name = "north"\r\nlisten = ["/ip4/127.0.0.1/tcp/4101"]\r\n', "utf-8-sig")
+    assert load_config(home, {}).name == "north"
+
+    save_settings(home, {"retain_years": 10})
+
+    assert load_config(home, {}).retain_years == 10
