@@ -20,6 +20,7 @@ from xml.parsers import expat
 import msgspec
 
 from node.formats.fhir.patient_matching import Demographics, parse_birth_dates
+from node.formats.pack_tables import column_meaning
 from node.hospital.access_log.anomaly_rules import Employee, Encounter, ListedPatient, split_name
 from node.hospital.access_log.audit_events import read_audit_event, read_audit_message
 from node.hospital.access_log.ingest import (
@@ -669,7 +670,16 @@ class TableFormat(NamedTuple):
     without: Mapping[str, str]
 
 
+def _is_total(values: Cells) -> bool:
+    """Tell whether a row only sums up its table, as in "Total: 212"."""
+    texts = [text for cell in values.values() if (text := "".join(filter(str.isalpha, cell)))]
+    # Sum, Soma and Suma are names too.
+    return len(texts) == 1 and len(texts[0]) > 4 and column_meaning(texts[0]) == "total"
+
+
 def _employee(values: Cells, source: LogSourceSettings, today: date) -> Employee:
+    if _is_total(values):
+        raise InvalidAuditEventError("id", "the row is a total, not a person; remove it")
     patient = _number(values, "patient", source) if values.get("patient") else ""
     departments = tuple(filter(None, map(sanitise_text, re.split(r"[;|]", values.get("department", "")))))
     return Employee(sanitise_text(_filled(values, "id")), _person(values, source, today), departments, patient)

@@ -384,3 +384,13 @@ def test_one_command_proposes_a_source_and_writes_it_only_if_it_reads_the_file(t
         assert take(network, file)["lines"] == 2
         assert lines(network, f"{MRN}|7") == [("jm", "", "print", ""), ("jm", "", "read", "")]
         assert network.ask("audit", "source", "pacs", str(CASES / "swiss-trail.json"), "--node", "north")["lines"] == 1
+
+
+@pytest.mark.parametrize("last", ["Total;2", "Total: 2;", "2;SUMME", "Grand total;"])
+def test_the_total_below_a_staff_list_is_no_person(north: Operated, last: str) -> None:
+    (file := north.folder / "staff.csv").write_text(f"User;Name\ntotal;Tal, Tom\n17;Soma\n{last}\n")
+
+    found = north.ask("officer", "import", "staff", str(file), "--dry-run", "--node", "north", exit_code=1)
+
+    assert (found["rows"], found["refused"]) == (2, 1)
+    assert "total" in found["refusals"][0]["reason"]
