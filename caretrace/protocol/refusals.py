@@ -305,6 +305,9 @@ PRODUCTS_AT_THE_NODE: dict[str, Refusal] = {
     "product.no_recall": Refusal(
         "no recall with this id was entered here", "caretrace product lot shows the id", "not_found"
     ),
+    "lots.ambiguous": Refusal(
+        "this may be one lot or several", "write a lot without blanks or dates, and put commas between lots"
+    ),
     "lots.count": Refusal("the recall has no lots of this product, or too many", "check the GTIN and the list"),
     "lots.damaged": Refusal(
         "a spreadsheet has changed a number, or it is mistyped", "format the column as text, and enter it again"
@@ -315,6 +318,9 @@ PRODUCTS_AT_THE_NODE: dict[str, Refusal] = {
     ),
     "lots.on_ledger": Refusal(
         "a member has made this lot", "ask that member or a regulator to recall it, so that every hospital learns of it"
+    ),
+    "lots.other_sheet": Refusal(
+        "a sheet of the workbook is no list of lots", "check that it names no further lot, and remove it"
     ),
     "lots.unreadable": Refusal("the file of lots cannot be read", "save it as CSV, or as xlsx without hidden sheets"),
     "product.not_usable": Refusal("this pack may not be dispensed", "scan it again to see why"),

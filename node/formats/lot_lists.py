@@ -4,7 +4,7 @@ import csv
 import re
 from collections.abc import Iterator
 from io import BytesIO, StringIO
-from itertools import islice
+from itertools import islice, pairwise
 from typing import NamedTuple
 
 from caretrace.protocol import gs1
@@ -22,12 +22,18 @@ from node.formats.pack_tables import (
 from node.formats.xlsx import WorkbookError, is_workbook, visible_sheets
 
 TEXT_CHARS_MAX = 1 << 20
+SHEET_ROWS_MAX = 20_000
+"""More than a recall has lots, because rows may repeat a lot, or belong to other products."""
 _SEPARATORS = re.compile(r"[,;|\r\n]")
 _DASHES = dict.fromkeys(map(ord, "\u2010\u2011\u2012\u2013\u2212"), "-")
 _EXPIRY = re.compile(r"[0-9]{1,2}[./-]20[0-9]{2}")
 _SPREADSHEET_ERROR = re.compile(r"#\S+[!?]|#N/?[AV]|#{2,}|Err:[0-9]+")
 _RANGE = re.compile(r"([A-Za-z]+|[0-9A-Za-z]{3})[0-9A-Za-z]*[0-9][A-Za-z]?(?:[-/]|\.{2,3})\1[0-9A-Za-z]+")
 """Two lots that begin alike, such as ``A17-A19`` or ``230415/230416``."""
+_PREFIXED = re.compile(r"([A-Za-z]+)[1-9][0-9]*-\1[0][0-9]+")
+"""``B23-B001`` is no range: if its end has leading zeros, its beginning would have them too."""
+_SUFFIX = re.compile(r"[0-9]{1,3}|[0-9]{1,2}[./-][0-9]{2}|\(.*\)")
+"""What follows a lot as its second part, a count or a date."""
 _FORMATTED = re.compile(r"[0-9]+[.,]00?|[0-9]{1,3}(?:[.,'\s][0-9]{3})+")
 
 
@@ -55,26 +61,46 @@ def read_pasted_lots(text: str, gtin: str) -> LotList:
 
 def read_lot_file(content: bytes, gtin: str) -> LotList:
     """Read a text file, or all sheets of a workbook with their hidden rows."""
+    sheets = _texts_by_sheet(content)
+    found = LotList([], [])
+    for title, text in sheets.items():
+        try:
+            lots, other_products = _read_text(text, gtin, is_saved=True)
+        except LotListError as error:
+            # A sheet of notes is not skipped, because a note can name a further lot.
+            if len(sheets) > 1 and error.code == "lots.not_a_lot" and _table(text) is None:
+                raise LotListError("lots.other_sheet", title) from None
+            raise
+        found.lots.extend(lots)
+        found.other_products.extend(other_products)
+    return found
 
+
+def _texts_by_sheet(content: bytes) -> dict[str, str]:
     def refuse_hidden_sheet(warning: str) -> None:
         raise LotListError("lots.unreadable", warning)
 
     file = BytesIO(content)
-    texts = list[str]()
+    texts = dict[str, str]()
     try:
         if is_workbook(file):
             for sheet in visible_sheets(file, refuse_hidden_sheet):
-                texts.append(sheet.text(TEXT_CHARS_MAX - sum(map(len, texts))))
+                limited = sheet._replace(lines=_limit_rows(sheet.lines))
+                texts[sheet.title] = limited.text(TEXT_CHARS_MAX - sum(map(len, texts.values())))
         else:
-            texts.append(as_utf8(content)[0].decode())
+            texts[""] = as_utf8(content)[0].decode()
     except (WorkbookError, ValueError) as error:
         raise LotListError("lots.unreadable", str(error)) from None
-    if any("\0" in text or text.startswith("%PDF") for text in texts):
+    if any("\0" in text or text.startswith("%PDF") for text in texts.values()):
         raise LotListError("lots.unreadable")
-    lists = [_read_text(text, gtin, is_saved=True) for text in texts]
-    return LotList(
-        [lot for each in lists for lot in each.lots], [other for each in lists for other in each.other_products]
-    )
+    return texts
+
+
+def _limit_rows(lines: Iterator[str]) -> Iterator[str]:
+    for count, line in enumerate(filter(str.strip, lines), 1):
+        if count > SHEET_ROWS_MAX:
+            raise LotListError("lots.count", f"a sheet has more than {SHEET_ROWS_MAX:,} rows")
+        yield line
 
 
 def _read_text(text: str, gtin: str, *, is_saved: bool) -> LotList:
@@ -89,7 +115,15 @@ def _read_text(text: str, gtin: str, *, is_saved: bool) -> LotList:
     columns = DELIMITERS if is_saved else "\t"
     if len(lines) > 1 and any(all(each in line.strip(each) for line in lines) for each in columns):
         raise LotListError("lots.no_column", lines[0])
+    if lines and _is_unknown_header(lines[0]):
+        raise LotListError("lots.no_column", lines[0])
     return LotList([lot for line in lines for lot in _lots_in(line, is_cell=is_saved)], [])
+
+
+def _is_unknown_header(line: str) -> bool:
+    """Tell whether a line is a title such as "Recalled Lot". It is not skipped: it may say "All lots except"."""
+    words = line.split()
+    return all(word.isalpha() and not word.isupper() for word in words) and "lot" in map(column_meaning, words)
 
 
 def _table(text: str) -> list[list[str]] | None:
@@ -155,6 +189,14 @@ def _lots_in(text: str, *, is_cell: bool) -> Iterator[str]:
                 lot = gs1.lot(word)
             except gs1.Gs1Error:
                 raise LotListError("lots.not_a_lot", word) from None
-            if _RANGE.fullmatch(lot):
+            if _RANGE.fullmatch(lot) and not _PREFIXED.fullmatch(lot):
                 raise LotListError("lots.not_a_lot", lot)
             yield lot
+        if any(_may_belong_together(*pair) for pair in pairwise(words)):
+            raise LotListError("lots.ambiguous", part.strip())
+
+
+def _may_belong_together(first: str, second: str) -> bool:
+    """Tell whether two words may be one lot, as ``2304 15`` and ``A17 (03/28)``, unlike ``101 102``."""
+    is_series = first.isdigit() and second.isdigit() and len(first) == len(second)
+    return any(map(str.isdigit, first)) and bool(_SUFFIX.fullmatch(second)) and not is_series

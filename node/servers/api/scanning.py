@@ -32,7 +32,16 @@ from storage.ledger import Ledger
 T = TypeVar("T")
 READ_AGAIN = "read the number again, digit by digit"
 _STATUSES = {
-    400: {"request.invalid", "lots.count", "lots.damaged", "lots.no_column", "lots.not_a_lot", "lots.unreadable"},
+    400: {
+        "request.invalid",
+        "lots.count",
+        "lots.damaged",
+        "lots.ambiguous",
+        "lots.other_sheet",
+        "lots.no_column",
+        "lots.not_a_lot",
+        "lots.unreadable",
+    },
     403: {"product.no_consent"},
     404: {"member.unknown", "product.no_lot", "product.no_recall", "product.no_series", "product.not_receiver"},
     503: {"product.lists_missing", "receiver.unreachable"},

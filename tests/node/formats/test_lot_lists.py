@@ -69,9 +69,39 @@ def test_the_rows_of_other_products_are_named_and_left_out():
         ("Lot\n12,345", "damaged"),
         ("Lot\n01-Mar", "damaged"),
         ("A1;20\nA2;30", "no_column"),
+        ("Recalled Lot\nA1", "no_column"),
+        ("Lot Code\nA1", "no_column"),
+        ("A9-A12", "not_a_lot"),
+        ("B001-B023", "not_a_lot"),
+        ("A17 (03/28)", "ambiguous"),
+        ("A17 03/28", "ambiguous"),
+        ("Lot\n2304 15", "ambiguous"),
         ("%PDF-1.7", "unreadable"),
     ],
 )
 def test_what_may_not_be_a_lot_is_refused(text, code):
     with pytest.raises(LotListError, match=code):
         read_lot_file(text.encode(), GTIN)
+
+
+def test_lots_that_only_resemble_a_range_or_a_split_lot_are_read():
+    assert read_pasted_lots("B23-B001\nLot 15\n101 102", GTIN).lots == ["B23-B001", "15", "101", "102"]
+
+
+@pytest.mark.parametrize(
+    ("rows", "code", "value"),
+    [(["Call us about A18 too"], "lots.other_sheet", "More"), (["A1"] * 4, "lots.count", "more than 3 rows")],
+)
+def test_the_refusal_of_a_workbook_names_its_cause(rows, code, value, monkeypatch):
+    monkeypatch.setattr("node.formats.lot_lists.SHEET_ROWS_MAX", 3)
+    book = Workbook()
+    book.active.append(["A17"])
+    sheet = book.create_sheet("More")
+    for row in rows:
+        sheet.append([row])
+    book.save(file := BytesIO())
+
+    with pytest.raises(LotListError, match=code) as refusal:
+        read_lot_file(file.getvalue(), GTIN)
+
+    assert value in refusal.value.value
