@@ -53,7 +53,7 @@ from node.hospital.vault.store_files import (
     translate_store_errors,
     write_store_metadata,
 )
-from node.hospital.vault.store_repair import check_index_entries_beside_tag, find_slot, rebuild_database
+from node.hospital.vault.store_repair import check_index_entries_beside_tag, find_row, find_slot, rebuild_database
 from storage.sqlite import checkpoint_wal, find_corruption
 
 T = TypeVar("T")
@@ -260,7 +260,8 @@ class CustodyStore:
         with self._for_reading() as files:
             if not files:
                 return []
-            self._check_absence(files, after)
+            self._require_repaired()
+            check_index_entries_beside_tag(files.reader, after)
             some = files.reader.execute(query, (after, end, ROWS_AT_ONCE)).fetchall()
             if not all(isinstance(tag, bytes) and after < tag == own for tag, _, _, own in some):
                 raise DatabaseDamagedError("the index of the store differs from its rows")
@@ -315,8 +316,7 @@ class CustodyStore:
     def check(self) -> None:
         """Check that the store can be read."""
         self.get_metadata("")
-        if self._unrepaired:
-            raise DatabaseDamagedError(self._unrepaired)
+        self._require_repaired()
 
     def _row(self, name: str) -> bytes | None:
         row = self._repairing(self._tagged, name)
@@ -333,8 +333,8 @@ class CustodyStore:
     def _tagged_in(self, files: StoreFiles, wanted: str | bytes) -> tuple[str, bytes] | None:
         tag = row_lookup_tag(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted
         failed = None
-        while found := files.reader.execute("SELECT slot, sealed FROM items WHERE tag = ?", (tag,)).fetchall():
-            slot, encrypted = found[0]
+        while found := find_row(files.reader, tag):
+            slot, encrypted = found
             try:
                 row = decrypt_row(files.keys.key(slot), encrypted)
             except RowDamagedError:
@@ -347,13 +347,13 @@ class CustodyStore:
             if isinstance(wanted, str) and row[0] != wanted:
                 raise DatabaseDamagedError("the index of the store points to the wrong row")
             return row
-        self._check_absence(files, tag)
+        self._require_repaired()
         return None
 
-    def _check_absence(self, files: StoreFiles, tag: bytes) -> None:
+    def _require_repaired(self) -> None:
+        """A damaged database proves no row absent."""
         if self._unrepaired:
             raise DatabaseDamagedError(self._unrepaired)
-        check_index_entries_beside_tag(files.reader, tag)
 
     # --- Writing ------------------------------------------------------------------------------------------------------
 
@@ -682,8 +682,8 @@ def _commit(
         database.executemany("INSERT INTO items VALUES (?, ?, ?)", rows)
         if may_change_schema_version(changes):
             update_schema_version(database, keys)
-        commits = read_store_metadata(database, "commits") + 1
         if sync:
+            commits = read_store_metadata(database, "commits") + 1
             write_store_metadata(database, "commits", commits)
             # For backups. With the commit's number, because an earlier release would leave this value as it is.
             write_store_metadata(database, "last slot", f"{commits} {keys.last_taken}")

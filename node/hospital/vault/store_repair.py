@@ -36,6 +36,10 @@ SELECT NULL FROM (
     UNION ALL SELECT * FROM (SELECT tag, slot FROM items WHERE tag > ?1 ORDER BY tag LIMIT 1)
 ) AS entry WHERE entry.tag IS NOT (SELECT tag FROM items WHERE slot = entry.slot)
 """
+# The limit ends the query at the row, so only an absent one costs the check.
+_ROW_OR_DAMAGE = f"""
+SELECT slot, sealed FROM items WHERE tag = ?1 UNION ALL SELECT NULL, NULL FROM ({_NEIGHBOURS_DIFFER}) LIMIT 1
+"""  # noqa: S608
 _SLOT_OR_DAMAGE = f"{_NEIGHBOURS_DIFFER} UNION ALL SELECT slot FROM items WHERE tag = ?1"  # noqa: S608
 
 
@@ -50,6 +54,19 @@ def check_index_entries_beside_tag(database: sqlite3.Connection, tag: bytes) -> 
     """
     if database.execute(_NEIGHBOURS_DIFFER, (tag,)).fetchall():
         raise DatabaseDamagedError("the index of the store differs from its rows")
+
+
+def find_row(database: sqlite3.Connection, tag: bytes) -> tuple[int, bytes] | None:
+    """Return the slot and the ciphertext of a tag; None if the entries beside it prove that it is absent.
+
+    Raises:
+        DatabaseDamagedError: an entry differs from its row.
+    """
+    for slot, encrypted in database.execute(_ROW_OR_DAMAGE, (tag,)).fetchall():
+        if slot is None:
+            raise DatabaseDamagedError("the index of the store differs from its rows")
+        return slot, encrypted
+    return None
 
 
 def find_slot(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
