@@ -146,7 +146,7 @@ class MrnIndex:
         Returns ``first`` if no MRN of the patient is known yet, and ``unfamiliar`` if only other MRNs are known.
         With ``is_confirmed``, somebody has confirmed whose MRNs these are. Then only confirmed MRNs count.
         """
-        return await in_thread(self._compare, patient, mrns, is_confirmed)
+        return await in_thread(self.match_of, patient, mrns, is_confirmed)
 
     async def differences(self, patient: bytes, mrns: Sequence[str], traits: IdentityTraits) -> list[str]:
         """Return which traits in a file contradict those that came with the patient's MRNs before."""
@@ -352,7 +352,8 @@ class MrnIndex:
                     found.append(other)
         return [each for each in dict.fromkeys(found) if each not in mrns]
 
-    def _compare(self, patient: bytes, mrns: Sequence[str], is_confirmed: bool) -> MrnMatch:
+    def match_of(self, patient: bytes, mrns: Sequence[str], is_confirmed: bool = False) -> MrnMatch:
+        """Do what ``compare`` does, in this thread."""
         owners = set(self._owners(mrns, is_confirmed).values())
         if owners - {patient}:
             return "another"

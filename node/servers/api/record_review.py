@@ -172,7 +172,9 @@ class ClassificationReviewRoutes:
         """Return what is wrong with a record; empty if nothing is."""
         # The review of mixups, which comes next, passes a stay's labels on.
         await in_thread(self._services.fact_store.add_missing_names, record, reviewed.resource)
-        is_anothers = await is_about_other_patient(self._services.mrn_index, reviewed.entry.patient, reviewed.resource)
+        is_anothers = await in_thread(
+            is_about_other_patient, self._services.mrn_index, reviewed.entry.patient, reviewed.resource, reads_only=True
+        )
         if not (reviewed.wrong or reviewed.is_withdrawn or is_anothers):
             return []
         versions = load_versions(self._services.ledger.state, record)

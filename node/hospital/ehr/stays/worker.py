@@ -212,8 +212,7 @@ class TreatmentWorker(PersistentPatientWorker):
 
     async def _review_person(self, chart: bytes) -> bool:
         """Return False if the ledger, or the protections and opt-outs, may still be outdated after a start."""
-        person = await in_thread(self.situations.person_of, chart)
-        row = await in_thread(self._rows.get, chart)
+        person, row = await in_thread(lambda: (self.situations.person_of(chart), self._rows.get(chart)))
         if not self._context.is_current() or await self.situations.index.registrar.lacks_tombstones():
             if row is None:
                 await in_thread(self._store_if_missing, chart)

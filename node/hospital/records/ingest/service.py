@@ -221,20 +221,41 @@ class IngestService:
         """Refuse a resource that cannot be read, or that is about another patient. Return the warnings about it."""
         if resource is None:
             return ()
-        return await _require_documents(
-            self._components, patient, [resource, *await in_thread(embedded_documents_in, resource)]
-        )
 
-    async def _deliver(self, entries: Sequence[IngestEntry], options: IngestOptions) -> list[IngestResult]:
+        def check() -> tuple[str, ...]:
+            documents = [resource, *embedded_documents_in(resource)]
+            with self._components.fact_store.data_keys.store.cached_reads():
+                return _require_documents(self._components, patient, documents)
+
+        return await in_thread(check)
+
+    async def _read_entries(self, entries: Sequence[IngestEntry]) -> list[IngestItem]:
+        """Parse entries, and refuse those that are about another patient."""
+        content = entries[0].delivery.content
+        # For a single result, the change of thread would cost more than the work.
+        if len(entries) == 1 and len(content) <= QUICK_BYTES_MAX and content.startswith(b"{"):
+            delivery = _parsed(entries[0])
+            if delivery.resource and has_no_embedded_content(delivery.resource):
+                return await in_thread(self._check_patient, [delivery]) if _needs_check(delivery) else [delivery]
+        settings = self._components.held.conversion_settings
+        return await in_thread(lambda: self._check_patient([_parsed(each, settings) for each in entries]))
+
+    def _check_patient(self, parsed: Sequence[IngestItem]) -> list[IngestItem]:
+        """Return deliveries with the warnings about their patient, whose rows are read once. This blocks."""
         deliveries = list[IngestItem]()
         checked = set[str]()
-        for each, documents in await _with_documents(entries, self._components.held.conversion_settings):
-            # An import has checked its whole file. Two systems may use one id for different patients.
-            if each.resource is not None and "id" not in each.resource and _naming(each.resource) not in checked:
-                checked.add(_naming(each.resource))
-                await _require_patient(self._components, each.about.patient, each.resource)
-            warnings = await _require_documents(self._components, each.about.patient, documents)
-            deliveries.append(changed(each, warnings=warnings))
+        with self._components.fact_store.data_keys.store.cached_reads():
+            for each in parsed:
+                if each.resource and _needs_check(each) and _naming(each.resource) not in checked:
+                    checked.add(_naming(each.resource))
+                    _require_patient(self._components, each.about.patient, each.resource)
+                documents = embedded_documents_in(each.resource) if each.resource else []
+                warnings = _require_documents(self._components, each.about.patient, documents)
+                deliveries.append(changed(each, warnings=warnings))
+        return deliveries
+
+    async def _deliver(self, entries: Sequence[IngestEntry], options: IngestOptions) -> list[IngestResult]:
+        deliveries = await self._read_entries(entries)
         if any(each.facts.medicine for each in deliveries):
             deliveries = await in_thread(self._with_medicines, entries, deliveries)
         plan = await self._plan(deliveries, options)
@@ -567,20 +588,19 @@ def _priority_of(entries: Sequence[IngestEntry]) -> Priority:
     return Priority.BACKFILL if is_backfill else Priority.FEED
 
 
-async def _with_documents(
-    entries: Sequence[IngestEntry], settings: ConversionSettings
-) -> list[tuple[IngestItem, list[dict[str, Any]]]]:
-    """Parse entries, and return each with the documents in it."""
-    content = entries[0].delivery.content
-    # For a single result, the change of thread would cost more than the work.
-    if len(entries) == 1 and len(content) <= QUICK_BYTES_MAX and content.startswith(b"{"):
-        delivery = _parsed(entries[0])
-        if delivery.resource and has_no_embedded_content(delivery.resource):
-            return [(delivery, [])]
-    parsed = (_parsed(each, settings) for each in entries)
-    return await in_thread(
-        lambda: [(each, embedded_documents_in(each.resource) if each.resource else []) for each in parsed]
-    )
+def _needs_check(delivery: IngestItem) -> bool:
+    """Tell whether a resource names its patient in a way that only the store can confirm."""
+    resource = delivery.resource
+    # An import has checked its whole file. Two systems may use one id for different patients.
+    if resource is None or "id" in resource:
+        return False
+    return bool(_stated_mrns(delivery.about.patient, resource)) or any(patients_in(resource))
+
+
+def _stated_mrns(patient: bytes, resource: dict[str, Any]) -> Sequence[str]:
+    """Return the identifiers by which a resource names its patient; none if it only has this patient's DID."""
+    identifiers = patient_identifiers_in(resource)
+    return () if identifiers == (f"{URI_SYSTEM}|{encode_did(patient)}",) else identifiers
 
 
 def _parsed(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) -> IngestItem:
@@ -673,41 +693,38 @@ def _naming(resource: dict[str, Any]) -> str:
     return repr((patient_identifiers_in(resource), *patients_in(resource)))
 
 
-async def _require_patient(parts: IngestComponents, patient: bytes, resource: dict[str, Any]) -> None:
-    """Refuse a resource that is about somebody other than this patient.
+def _require_patient(parts: IngestComponents, patient: bytes, resource: dict[str, Any]) -> None:
+    """Refuse a resource that is about somebody other than this patient. This blocks.
 
     Raises:
         IngestError: this member knows another patient by an MRN in the resource, or another name or birth date.
     """
-    numbers = patient_identifiers_in(resource)
-    is_by_did = numbers == (f"{URI_SYSTEM}|{encode_did(patient)}",)
-    if numbers and not is_by_did and await parts.mrn_index.compare(patient, numbers) == "another":
+    mrns = _stated_mrns(patient, resource)
+    if mrns and parts.mrn_index.match_of(patient, mrns) == "another":
         detail = "the MRN in the resource belongs to another patient at this member"
         hint = "check that the file is about this patient; nothing was added"
         raise IngestError(IngestErrorKind.INVALID, "patient.another", detail, field="patient", hint=hint)
     for each in patients_in(resource):
         own = [f"{system}|{value}" for system, value in identifier_pairs_of(each)]
-        if differences := await in_thread(parts.mrn_index.check_document, patient, own, each):
+        if differences := parts.mrn_index.check_document(patient, own, each):
             raise demographics_mismatch_error(differences)
 
 
-async def _require_documents(
-    parts: IngestComponents, patient: bytes, documents: Sequence[dict[str, Any]]
-) -> tuple[str, ...]:
+def _require_documents(parts: IngestComponents, patient: bytes, documents: Sequence[dict[str, Any]]) -> tuple[str, ...]:
     """Refuse a record that embeds a document about another patient. Return a warning if that cannot be checked.
 
     Raises:
         IngestError: names the mismatch.
     """
     for each in {_naming(each): each for each in documents}.values():
-        await _require_patient(parts, patient, each)
-    if why := await find_patient_mismatch(parts.mrn_index, patient, documents):
+        _require_patient(parts, patient, each)
+    if why := find_patient_mismatch(parts.mrn_index, patient, documents):
         hint = (
             "check that the file is about this patient; if they also have the name in it, store that name: "
             "caretrace patient name NUMBER --given NAME --confirm"
         )
         raise IngestError(IngestErrorKind.INVALID, "patient.another", why, field="patient", hint=hint)
-    return (NOT_COMPARED,) if await has_unverifiable_patient(parts.mrn_index, patient, documents) else ()
+    return (NOT_COMPARED,) if has_unverifiable_patient(parts.mrn_index, patient, documents) else ()
 
 
 def demographics_mismatch_error(differences: Sequence[str]) -> IngestError:
