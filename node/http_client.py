@@ -4,7 +4,6 @@ All threads share pools of open connections. Each failure is an ``OSError`` whos
 """
 
 import logging
-import socket
 import ssl
 import time
 from collections.abc import Iterator, Mapping
@@ -20,15 +19,10 @@ from typing_extensions import override
 from urllib3 import BaseHTTPResponse, PoolManager, ProxyManager, Retry, exceptions, make_headers
 from urllib3.util import parse_url
 
+from node.tcp_options import TCP_OPTIONS
+
 IDLE_CONNECTIONS_MAX = 16
 """For each server. More may be in use at once."""
-KEEP_ALIVE_S = 30
-"""Firewalls drop a silent connection without notice, and the next request would wait for its timeout."""
-_SOCKET_OPTIONS = [
-    (socket.IPPROTO_TCP, socket.TCP_NODELAY, 1),
-    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    *([(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEP_ALIVE_S)] if hasattr(socket, "TCP_KEEPIDLE") else ()),
-]
 
 # Its warnings quote URLs, which name patients.
 logging.getLogger("urllib3").setLevel(logging.CRITICAL)
@@ -120,7 +114,7 @@ def _proxy_for(url: str) -> str:
 
 @lru_cache(maxsize=8)
 def _pools(tls: ssl.SSLContext | None, proxy: str) -> PoolManager:
-    options: dict[str, Any] = {"maxsize": IDLE_CONNECTIONS_MAX, "ssl_context": tls, "socket_options": _SOCKET_OPTIONS}
+    options: dict[str, Any] = {"maxsize": IDLE_CONNECTIONS_MAX, "ssl_context": tls, "socket_options": TCP_OPTIONS}
     if not proxy:
         return PoolManager(**options)
     # Like Python's own client, this asks for the tunnel in plain HTTP, whatever scheme the variable has.

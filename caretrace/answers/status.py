@@ -1,5 +1,7 @@
 """Responses about a node itself: its status, its health, and the hospitals that it knows."""
 
+from typing import Literal, Self
+
 import msgspec
 from msgspec import UNSET, Struct
 
@@ -42,6 +44,31 @@ class ProtocolVersions(Struct, kw_only=True):
     version: int
     newest: int
     upgrade: Omittable[Upgrade] = UNSET
+
+
+class NodeCondition(Struct, frozen=True):
+    """Something that is wrong with a node now. A fault stops this hospital's staff, reads or feed.
+
+    ``code`` is stable, and ``subject`` is a component or another member. With the ``remedy``, they identify a
+    condition: its ``text`` may change while it lasts. ``since`` is when the running node first noticed it.
+    """
+
+    severity: Literal["fault", "warning"]
+    code: str
+    subject: str
+    text: str
+    remedy: str
+    since: Omittable[Time] = UNSET
+
+    @classmethod
+    def fault(cls, code: str, subject: str, text: str, remedy: str) -> Self:
+        """Report what stops this hospital's staff, reads or feed now."""
+        return cls("fault", code, subject, text, remedy)
+
+    @classmethod
+    def warning(cls, code: str, subject: str, text: str, remedy: str) -> Self:
+        """Report another member's trouble, or what may become a fault."""
+        return cls("warning", code, subject, text, remedy)
 
 
 class Duty(Struct, frozen=True):

@@ -1,8 +1,10 @@
 """Wires the components that read a hospital's EHR, and reports their status."""
 
+from collections.abc import Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
+from caretrace.answers.status import NodeCondition
 from node.hospital.ehr.discovery_responder import DiscoveryResponder
 from node.hospital.ehr.fhir.chart_locks import ChartLocks
 from node.hospital.ehr.fhir.client import EhrClient, sleep_blocking
@@ -63,6 +65,7 @@ from node.settings.home import Home
 
 LATE_S = 900.0
 INBOX_NEARLY_FULL = 0.8
+FEED_SILENT_HOURS = 2
 
 
 class EhrSyncMetrics(NamedTuple):
@@ -150,7 +153,7 @@ class EhrConnector:
         self.workers += [parked, inbox] if self.system else []
         self.unprocessed = UnprocessedMessageEffects(context, settings, inbox, parked, self.messages, index, self.pulls)
         self.admissions = receiver = Hl7Receiver(context, settings, describer, inbox, progress)
-        self.listener = MllpListener(settings.mllp_senders, receiver.handle_message, receiver.report_disconnect)
+        self.listener = MllpListener(settings.mllp_senders, receiver.handle_message, context.wall_ms)
 
     def _connect_index(
         self, context: MemberContext, config: Config, search: PatientSearch, gaps: ChartGapExchange
@@ -220,6 +223,8 @@ class EhrConnector:
         for entry, failure in failed[-PROBLEMS_MAX:]:
             problem = make_sync_problem(f"Message/{entry.control_id}", failure.code, failure.detail, entry.received_ms)
             found.append((await self.index.chart_of(*entry.mrns), problem))
+        for sender, why, time_ms in self.listener.disconnects():
+            found.append((None, make_sync_problem(f"Sender/{sender}", "source.sender", why, time_ms)))
         return sorted(found, key=lambda each: -each[1].time_ms)
 
     def metrics(self) -> EhrSyncMetrics:
@@ -229,26 +234,37 @@ class EhrConnector:
             followed=self.progress.idle_count + sum(bool(each.readings) for each in files),
             waiting=len({patient for each in self._copying for patient in each.pending}),
             delay_s=max((each.delay_s() for each in self._copying), default=0.0),
-            problems=sum(len(each.problems) for each in files) + self.inbox.metrics().parked,
+            problems=self._count_not_ingested() + len(self.listener.disconnects()),
         )
 
-    def warning(self) -> str:
-        """Say what an operator must look at; empty if all is well."""
-        figures = self.metrics()
+    def conditions(self) -> Iterator[NodeCondition]:
+        """Report what is wrong with the EHR connection and the HL7 v2 feed."""
         if self.client.outage:
-            return f"the EHR cannot be read: {self.client.outage}"
+            text = f"the EHR cannot be read: {self.client.outage}"
+            yield NodeCondition.fault("ehr_down", "ehr", text, "ask the EHR's administrator; the node keeps trying")
+        elif (delay_s := self.metrics().delay_s) > LATE_S:
+            text = f"charts have waited {delay_s / 60:.0f} minutes for the EHR"
+            yield NodeCondition.warning("ehr_late", "ehr", text, "caretrace source status")
+        if count := self._count_not_ingested():
+            text = f"some EHR data could not be ingested ({count})"
+            yield NodeCondition.warning("not_ingested", "ingest", text, "caretrace source problems")
+        yield from self._feed_conditions()
+
+    def _feed_conditions(self) -> Iterator[NodeCondition]:
+        yield from self.listener.conditions()
         inbox = self.inbox.metrics()
         if inbox.used > INBOX_NEARLY_FULL:
-            return f"the HL7 v2 inbox is {inbox.used:.0%} full: caretrace source inbox"
+            report = NodeCondition.fault if inbox.used >= 1 else NodeCondition.warning
+            yield report("inbox_full", "feed", f"the HL7 v2 inbox is {inbox.used:.0%} full", "caretrace source inbox")
         if inbox.delay_s > LATE_S:
-            return f"HL7 v2 messages have waited {inbox.delay_s / 60:.0f} minutes: caretrace source inbox"
-        if figures.delay_s > LATE_S:
-            return f"charts have waited {figures.delay_s / 60:.0f} minutes for the EHR: caretrace source status"
-        return (
-            f"some EHR data could not be ingested ({figures.problems}): caretrace source problems"
-            if figures.problems
-            else ""
-        )
+            text = f"HL7 v2 messages have waited {inbox.delay_s / 60:.0f} minutes"
+            yield NodeCondition.fault("inbox_late", "feed", text, "caretrace source inbox")
+        if (hours := self.admissions.silence_s() // 3600) >= FEED_SILENT_HOURS:
+            remedy = f"check that the integration engine sends to {self.settings.mllp}"
+            yield NodeCondition.warning("feed_silent", "feed", f"no HL7 message has come for {hours:.0f} hours", remedy)
+
+    def _count_not_ingested(self) -> int:
+        return sum(len(each.problems) for each in self.progress.files.values()) + self.inbox.metrics().parked
 
     def _want(self, patient: bytes) -> None:
         if self._copying:

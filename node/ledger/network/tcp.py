@@ -19,6 +19,8 @@ from libp2p.io.exceptions import ConnectionClosedError
 from multiaddr import Multiaddr
 from typing_extensions import override
 
+from node.tcp_options import set_tcp_options
+
 _READ_BYTES = 64 * 1024
 # Only Noise messages and lines of the handshake are read by length: 2 bytes + 65,535 at most.
 _EXACT_READ_BYTES_MAX = 65_537
@@ -208,6 +210,7 @@ async def connect(where: SocketAddress, connect_s_max: float) -> TcpStream:
     """
     try:
         with trio.fail_after(connect_s_max), _closed_on_error(trio.socket.socket(where.family)) as connecting:
+            set_tcp_options(connecting)
             await connecting.connect(where.place)
             return TcpStream(trio.SocketStream(connecting), is_initiator=True)
     except trio.TooSlowError as error:
@@ -273,6 +276,8 @@ async def listeners(addresses: Sequence[str]) -> AsyncIterator[list[trio.SocketL
                 if error.errno == errno.EAFNOSUPPORT and len(addresses) > 1:
                     continue
                 raise ListenError(address, error.strerror or str(error)) from error
+        for listener in opened:
+            set_tcp_options(listener.socket)
         yield opened
     finally:
         for listener in opened:

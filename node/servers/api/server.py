@@ -30,6 +30,7 @@ from typing_extensions import override
 
 from caretrace.keys.server_certificate import ServerCertificate
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError, hint_for_code, message_for_code
+from node.tcp_options import set_tcp_options
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
@@ -107,6 +108,7 @@ def listen_tcp(host: str, port: int) -> socket.socket:
             raise PortInUseError(f"cannot listen on {host}:{port}: the port is in use") from None
         reason = error.strerror or "no such address"
         raise ListenError(f"cannot listen on {host}:{port}: {reason}") from None
+    set_tcp_options(listener)
     return listener
 
 

@@ -6,11 +6,13 @@ MLLP has no authentication or encryption, and an admission lets clinicians read.
 import ipaddress
 import math
 import socket
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from typing import NamedTuple
 
 import trio
+
+from caretrace.answers.status import NodeCondition
 
 START = b"\x0b"
 END = b"\x1c\r"
@@ -19,6 +21,9 @@ HEAD_BYTES = 64 << 10
 CONNECTIONS_MAX = 16
 MESSAGE_S = 60.0
 """How long the rest of a message may take. Between two messages, a sender may be silent for any time."""
+DISCONNECT_KEPT_MS = 300_000
+"""Engines retry within this time. If one does not, it has been repaired or switched off."""
+DISCONNECTS_MAX = 16
 
 
 class DisconnectError(Exception):
@@ -32,6 +37,14 @@ class MllpFrame(NamedTuple):
     fault: str = ""
 
 
+class Disconnect(NamedTuple):
+    """Why a sender's last connection was ended."""
+
+    sender: str
+    why: str
+    time_ms: int
+
+
 class MllpListener:
     """Accepts MLLP connections from one hospital's HL7 senders."""
 
@@ -39,17 +52,31 @@ class MllpListener:
         self,
         senders: Sequence[str],
         handle_message: Callable[[bytes, str], Awaitable[bytes]],
-        report: Callable[[str, str], Awaitable[None]],
+        wall_ms: Callable[[], int],
     ) -> None:
         """``senders`` are addresses or networks; without any, only this machine may send.
 
-        ``handle_message`` returns the acknowledgement of a frame, or nothing. ``report`` gets a sender and why it was
-        disconnected.
+        ``handle_message`` returns the acknowledgement of a frame, or nothing.
         """
         self._senders = [ipaddress.ip_network(each, strict=False) for each in senders or ("127.0.0.0/8", "::1")]
         self._handle_message = handle_message
-        self._report = report
-        self._connections = 0
+        self._wall_ms = wall_ms
+        # When each connection began to wait for a message; infinite while the node works on one.
+        self._idle_since_s: dict[trio.CancelScope, float] = {}
+        self._disconnects: dict[str, Disconnect] = {}
+
+    def disconnects(self) -> list[Disconnect]:
+        """Return the senders that were disconnected lately, and have delivered no message since."""
+        return [each for each in self._disconnects.values() if self._wall_ms() - each.time_ms < DISCONNECT_KEPT_MS]
+
+    def conditions(self) -> Iterator[NodeCondition]:
+        """Report the disconnected senders. One that is not listed may be a port scanner, so it is no fault."""
+        for sender, why, _ in self.disconnects():
+            text = f"the HL7 v2 sender {sender} was disconnected: {why}"
+            if self._is_listed(sender):
+                yield NodeCondition.fault("sender_disconnected", "feed", text, "correct that, and let it send again")
+            else:
+                yield NodeCondition.warning("sender_unknown", "feed", text, "if it is your engine: caretrace setup hl7")
 
     async def run(self, listener: socket.socket, sustain: Callable[..., Awaitable[None]]) -> None:
         """Accept connections until cancelled. ``sustain`` starts that again after an internal error."""
@@ -65,23 +92,49 @@ class MllpListener:
             try:
                 await self._converse(stream, sender)
             except DisconnectError as error:
-                await self._report(sender, str(error))
+                self._record_disconnect(sender, str(error))
 
     async def _converse(self, stream: trio.SocketStream, sender: str) -> None:
-        if not any(ipaddress.ip_address(sender.partition("%")[0]) in each for each in self._senders):
+        if not self._is_listed(sender):
             raise DisconnectError("the sender is not in source.mllp_senders")
-        if self._connections == CONNECTIONS_MAX:
-            raise DisconnectError(f"{CONNECTIONS_MAX} connections are open already")
-        # Otherwise the connections of a sender that was switched off would stay open for good.
-        stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        self._connections += 1
-        try:
-            async with aclosing(read_mllp_frames(stream)) as messages:
-                async for message in messages:
-                    if answer := await self._handle_message(*message):
-                        await stream.send_all(START + answer + END)
-        finally:
-            self._connections -= 1
+        if len(self._idle_since_s) == CONNECTIONS_MAX:
+            self._close_longest_idle()
+        with trio.CancelScope() as connection:
+            self._idle_since_s[connection] = trio.current_time()
+            try:
+                await self._acknowledge_messages(stream, sender, connection)
+            finally:
+                self._idle_since_s.pop(connection, None)
+
+    async def _acknowledge_messages(self, stream: trio.abc.Stream, sender: str, connection: trio.CancelScope) -> None:
+        async with aclosing(read_mllp_frames(stream)) as messages:
+            async for message in messages:
+                # It may have had to give way just as the message arrived.
+                await trio.lowlevel.checkpoint_if_cancelled()
+                self._idle_since_s[connection] = math.inf
+                acknowledgement = await self._handle_message(*message)
+                self._idle_since_s[connection] = trio.current_time()
+                self._disconnects.pop(sender, None)
+                if acknowledgement:
+                    await stream.send_all(START + acknowledgement + END)
+
+    def _is_listed(self, sender: str) -> bool:
+        return any(ipaddress.ip_address(sender.partition("%")[0]) in each for each in self._senders)
+
+    def _close_longest_idle(self) -> None:
+        """Make room for a connection. A firewall may have forgotten the old ones, so that their sender is back."""
+        connection = min(self._idle_since_s, key=self._idle_since_s.__getitem__)
+        if self._idle_since_s[connection] == math.inf:
+            raise DisconnectError(f"{CONNECTIONS_MAX} connections are busy already")
+        del self._idle_since_s[connection]
+        connection.cancel()
+
+    def _record_disconnect(self, sender: str, why: str) -> None:
+        self._disconnects = {each.sender: each for each in self.disconnects()}
+        self._disconnects[sender] = Disconnect(sender, why, self._wall_ms())
+        if len(self._disconnects) > DISCONNECTS_MAX:
+            # Strangers go first, so that they cannot hide the engine's trouble.
+            del self._disconnects[min(self._disconnects, key=self._is_listed)]
 
 
 async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[MllpFrame, None]:

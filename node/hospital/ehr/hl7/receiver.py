@@ -68,11 +68,6 @@ class Hl7Receiver:
             await report_feed_problem(self._progress, make_sync_problem(name, error.code, why, self._wall_ms()))
         return build_ack(message, rejection, self._wall_ms())
 
-    async def report_disconnect(self, sender: str, why: str) -> None:
-        """Report that a sender was disconnected."""
-        problem = make_sync_problem(f"Sender/{sender}", "source.sender", why, self._wall_ms())
-        await report_feed_problem(self._progress, problem)
-
     async def _add_to_inbox(self, message: bytes, fault: str) -> InboxEntry:
         if fault:
             raise Hl7MessageError(INVALID, fault)

@@ -363,3 +363,33 @@ async def test_a_sender_that_is_not_listed_or_breaks_the_framing_is_disconnected
 
     ((_, problem),) = await town.source.problems()
     assert (problem.entry, words in problem.detail, owner(town, "5007")) == ("Sender/127.0.0.1", True, None)
+    (condition,) = town.source.conditions()
+    assert (condition.severity, words in condition.text) == ("warning" if senders else "fault", True)
+    town.chain.wait(300)
+    assert ([*town.source.conditions()], await town.source.problems()) == ([], [])
+
+
+async def is_acknowledged(stream):
+    await stream.send_all(b"\x0b" + message("ADT^A01", UNA).encode() + b"\x1c\r")
+    return b"MSA|AA" in await stream.receive_some()
+
+
+async def test_a_message_ends_the_fault_of_its_disconnected_sender(town):
+    async with connected(town) as broken, await trio.open_tcp_stream(*broken.socket.getpeername()) as repaired:
+        await broken.send_all(b"MSH|")
+        await until(lambda: any(town.source.conditions()))
+
+        assert await is_acknowledged(repaired)
+        assert [*town.source.conditions()] == []
+
+
+async def test_the_longest_idle_connection_gives_way_to_a_new_one(town, monkeypatch):
+    monkeypatch.setattr(mllp, "CONNECTIONS_MAX", 2)
+    async with connected(town) as used, await trio.open_tcp_stream(*used.socket.getpeername()) as forgotten:
+        assert await is_acknowledged(forgotten)
+        assert await is_acknowledged(used)
+        async with await trio.open_tcp_stream(*used.socket.getpeername()) as new:
+            assert await is_acknowledged(new)
+
+        assert await forgotten.receive_some() == b""
+        assert await is_acknowledged(used)

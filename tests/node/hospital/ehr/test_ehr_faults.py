@@ -131,12 +131,12 @@ async def test_a_request_is_repeated_after_a_bad_gateway(town):
 async def test_what_arrived_before_an_outage_is_not_downloaded_again(town):
     town.ehr.intercept = lambda _: outcome(502, "bad") if "Binary/b2" in town.ehr.requests else None
     await copy(town, *(each for number in range(4) for each in letter(f"b{number}")))
-    assert (len(await copied(town)), "502" in town.source.warning()) == (2, True)
+    assert (len(await copied(town)), "502" in str([*town.source.conditions()])) == (2, True)
 
     town.ehr.intercept = lambda _: None
     await pass_time(town, 11)
 
-    assert (len(await copied(town)), town.ehr.requests.count("Binary/b0"), town.source.warning()) == (4, 1, "")
+    assert (len(await copied(town)), town.ehr.requests.count("Binary/b0"), [*town.source.conditions()]) == (4, 1, [])
 
 
 async def test_timeouts_hold_up_a_sync_only_for_a_minute(town):

@@ -265,11 +265,11 @@ async def test_a_refused_resource_holds_up_no_other_and_is_shown_until_the_ehr_c
     found, codes = await town.search(ALLERGY)
     assert ([each["code"]["text"] for each in found], codes) == (["Penicillin"], ["source.refused"])
     assert (await town.problems(), await town.texts("Condition")) == ([(f"{ALLERGY}/a2", "fhir.other_patient")], [])
-    assert "caretrace source problems" in town.source.warning()
+    assert "caretrace source problems" in str([*town.source.conditions()])
 
     town.ehr.intercept = lambda _: None
     await town.refresh()
-    assert (await town.texts(ALLERGY), town.source.warning()) == (["Penicillin"], "")
+    assert (await town.texts(ALLERGY), [*town.source.conditions()]) == (["Penicillin"], [])
 
 
 async def test_a_resource_that_the_ehr_has_moved_to_another_patient_is_a_question_that_a_person_answers(town):
@@ -330,16 +330,20 @@ async def test_an_outage_shows_in_searches_and_in_the_status_and_ends_by_itself(
     town.ehr.intercept = lambda _: outcome(502, "bad gateway")
     await copy(town, PENICILLIN)
     assert await town.search(ALLERGY) == ([], ["source.unreachable"])
-    assert ("status 502" in town.source.warning(), town.source.metrics().waiting) == (True, 1)
+    assert ("status 502" in str([*town.source.conditions()]), town.source.metrics().waiting) == (True, 1)
 
     town.ehr.intercept = lambda _: None
     await town.settle()
-    assert (await town.texts(ALLERGY), town.source.warning(), town.source.metrics().waiting) == (["Penicillin"], "", 0)
+    assert (await town.texts(ALLERGY), [*town.source.conditions()], town.source.metrics().waiting) == (
+        ["Penicillin"],
+        [],
+        0,
+    )
 
     town.ehr.intercept = lambda _: outcome(502, "bad gateway")
     town.source.client.answered_ms = 0
     await town.source.refreshes.pending_jobs()
-    assert "status 502" in town.source.warning()
+    assert "status 502" in str([*town.source.conditions()])
 
 
 async def test_a_type_that_fails_or_is_refused_holds_up_no_other(town):
