@@ -106,7 +106,7 @@ class RecordOverview(Struct, kw_only=True):
 
     ``newest`` is the record that was added or corrected last. ``scope`` names the categories that a practitioner's
     consents cover, unless they cover all. ``asked_nobody``: this hospital treats the patient, and has asked no other
-    one for its chart.
+    one for its chart. ``not_asked`` are the hospitals that one with partners does not ask for this patient's charts.
     """
 
     kinds: list[CategoryCount]
@@ -119,6 +119,7 @@ class RecordOverview(Struct, kw_only=True):
     incomplete: Omittable[list[RecordGap]] = UNSET
     ehr_copies: Omittable[list[EhrCopy]] = UNSET
     asked_nobody: Omittable[bool] = UNSET
+    not_asked: Omittable[list[str]] = UNSET
 
 
 class RecordRelease(Struct, kw_only=True):

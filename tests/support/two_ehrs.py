@@ -176,7 +176,8 @@ class Site:
         if not response.is_success and code_of(response.json()) != "record.in_doubt":
             return response.status_code
         found = [response.json(), *(each["resource"] for each in response.json().get("entry", ()))]
-        gaps = {issue["details"]["coding"][0]["code"] for each in found for issue in each.get("issue", ())}
+        issues = (issue for each in found for issue in each.get("issue", ()))
+        gaps = {each["details"]["coding"][0]["code"] for each in issues if each["severity"] != "information"}
         return [*sorted(each["code"]["text"] for each in found if "code" in each), *sorted(gaps)]
 
 

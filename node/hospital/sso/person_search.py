@@ -82,4 +82,5 @@ def _merge_pages(pages: Sequence[Candidates], limit: int) -> Candidates:
         ehr_copies=tuple(each for page in pages for each in page.ehr_copies),
         height=max(page.height for page in pages),
         unanswered=tuple(each for page in pages for each in page.unanswered),
+        not_asked=tuple(each for each in pages[0].not_asked if all(each in page.not_asked for page in pages)),
     )

@@ -396,7 +396,7 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
     ``gaps`` say what the hospitals have not copied from their EHRs, and ``ehr_copies`` when they last asked them.
     ``unanswered`` are custodians who have not sorted their records, and have more than a page. They are gaps too.
     The chart is listed as it was after the block ``height``. ``asked_nobody``: this hospital has no partners to ask for
-    the patient's other charts.
+    the patient's other charts. ``not_asked``: it has some, but does not ask these hospitals.
     """
 
     sorted: tuple[Candidate, ...]
@@ -407,6 +407,7 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
     height: int = 0
     unanswered: tuple[str, ...] = ()
     asked_nobody: bool = False
+    not_asked: tuple[str, ...] = ()
 
 
 class DemographicsRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -104,6 +104,7 @@ async def list_search_candidates(services: NodeServices, user: LoggedInPerson, a
         height=hits.height,
         unanswered=tuple(hits.unanswered),
         asked_nobody=await services.ehr.discovery.has_asked_nobody(patient),
+        not_asked=tuple(services.ehr.discovery.hospitals_not_asked(patient)),
     )
     await add_custodian_fields(services, [each.entry for each in (*response.sorted, *response.unsorted) if each.entry])
     return response

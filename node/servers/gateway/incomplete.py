@@ -1,6 +1,6 @@
 """Collects the gaps in a search, and writes them into the Bundle (docs/spec/gateway.md, Incomplete results)."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from msgspec.structs import replace
@@ -14,6 +14,7 @@ from node.servers.gateway.requests import Json, Resource
 
 GAP_EXTENSION = "urn:caretrace:gap"
 COPY_EXTENSION = "urn:caretrace:ehr-copy"
+NOT_ASKED_SYSTEM = "urn:caretrace:not-asked"
 RAW_MESSAGE = "record.raw_message"
 
 _ERASED = "record.erased"
@@ -57,6 +58,7 @@ class SearchGaps:
         as_of: when each hospital has last asked its EHR.
         is_counted: the matches can be counted, although something is missing.
         asked_nobody: no other hospital was asked for its chart of the patient.
+        not_asked: only these were not.
     """
 
     def __init__(self, kind: str) -> None:
@@ -66,6 +68,8 @@ class SearchGaps:
         self._refusal: ProblemError | None = None
         self.is_counted = True
         self.asked_nobody = False
+        self.not_asked: tuple[str, ...] = ()
+        self._notes: dict[str, str] = {}
 
     @property
     def refusal(self) -> ProblemError | None:
@@ -120,11 +124,23 @@ class SearchGaps:
         self._issues["search.old_link", member] = _Issue(gap, detail)
 
     def explain_empty_result(self, member: str) -> None:
-        """Say if no other hospital was asked. That holds for most charts of ``member``, so only empty results warn."""
-        if self.asked_nobody:
+        """Say who was not asked. That holds for most charts of ``member``, so other results have only a tag."""
+        if self.not_asked:
+            self.add_note("search.not_asked", self.describe_not_asked())
+        elif self.asked_nobody and self.is_counted:
             gap = RecordGap(member=member, cause="unknown", types=[])
             detail = f"{member} has asked no other hospital for its chart of this patient; ask the registration desk"
             self._issues["search.not_asked", member] = _Issue(gap, detail)
+
+    def describe_not_asked(self) -> str:
+        """Return the sentence about the hospitals that were not asked; empty if all were."""
+        if self.not_asked:
+            return f"Not asked for their own charts of this patient: {', '.join(self.not_asked)}."
+        return "No other hospital was asked for its chart of this patient." if self.asked_nobody else ""
+
+    def add_note(self, code: str, text: str) -> None:
+        """Say what the search has never covered. Unlike a gap, a note changes neither the status nor the total."""
+        self._notes[code] = text
 
     def members_with(self, cause: str) -> list[str]:
         """Return the hospitals whose EHR has a gap with a cause."""
@@ -169,16 +185,22 @@ class SearchGaps:
 
     def write_into(self, bundle: Resource) -> None:
         """Add an OperationOutcome to a Bundle, unless it is complete. Its ``meta`` says when each EHR was asked."""
-        bundle |= ehr_freshness_bundle_meta([self])
-        if issues := self.issues():
+        bundle |= coverage_bundle_meta([self])
+        if issues := [*self.issues(), *(_note(*each) for each in self._notes.items())]:
             outcome = {"resourceType": "OperationOutcome", "issue": issues}
             bundle.setdefault("entry", []).append({"resource": outcome, "search": {"mode": "outcome"}})
 
 
-def ehr_freshness_bundle_meta(searches: Iterable[SearchGaps]) -> Json:
-    """Return the ``meta`` of a Bundle, with the oldest time at which each hospital has asked its EHR; or nothing."""
+def coverage_bundle_meta(searches: Sequence[SearchGaps]) -> Json:
+    """Return a Bundle's ``meta``, if any: the oldest time at which each EHR was asked, and who was not asked."""
     oldest = dict(sorted((pair for each in searches for pair in each.as_of.items()), reverse=True))
-    return {"meta": {"extension": [_copy_extension(*each) for each in sorted(oldest.items())]}} if oldest else {}
+    not_asked = sorted({member for each in searches for member in each.not_asked})
+    meta = {
+        "extension": [_copy_extension(*each) for each in sorted(oldest.items())],
+        "tag": [{"system": NOT_ASKED_SYSTEM, "code": each} for each in not_asked],
+    }
+    meta = {name: each for name, each in meta.items() if each}
+    return {"meta": meta} if meta else {}
 
 
 def _join_gaps(first: RecordGap, second: RecordGap) -> RecordGap:
@@ -192,6 +214,11 @@ def _shown(code: str, issue: _Issue) -> Json:
     detail = f"{issue.detail}: {', '.join(issue.names)}" if issue.names else issue.detail
     found: Json = operation_outcome(503, code, "The result is incomplete", detail)["issue"][0]
     return {"extension": [_gap_extension(issue.gap)], **found, "severity": "warning", "code": "incomplete"}
+
+
+def _note(code: str, text: str) -> Json:
+    found: Json = operation_outcome(200, code, "Note", text)["issue"][0]
+    return found | {"severity": "information", "code": "informational"}
 
 
 def _copy_extension(member: str, as_of: str) -> Json:

@@ -167,7 +167,7 @@ class RecordSearchHandlers:
         reports = [(each, page.origins[each["id"]]) for each in page.matches if has_results]
         results = await read_report_results(self._reading, request, reports, page.gaps)
         add_included_resources(request, bundle, page.custodians, results)
-        if page.total == 0:
+        if not (page.matches or page.next_page or page.total):
             page.gaps.explain_empty_result(request.configuration.member)
         page.gaps.write_into(bundle)
         return fhir_response(bundle)
@@ -244,6 +244,7 @@ class ChartSearchScan:
             result.gaps.add_ehr_gaps(gaps, found.ehr_copies)
             result.gaps.add_unanswered(found.unanswered)
             result.gaps.asked_nobody |= found.asked_nobody and not self._named
+            result.gaps.not_asked = () if self._named else found.not_asked
             # A custodian that answers in only some rounds has its records in both lists.
             new = [each for each in (*found.sorted, *found.unsorted) if each.record not in opened]
             opened.update(each.record for each in new)

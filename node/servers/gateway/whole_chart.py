@@ -26,7 +26,7 @@ from node.ledger.views.rendering import format_time_ms
 from node.servers.api.responses import ProblemError
 from node.servers.gateway.access import FhirRecordReader, LedgerRecordEntry
 from node.servers.gateway.capabilities import RECORD_TYPES, patient_element_of
-from node.servers.gateway.incomplete import ehr_freshness_bundle_meta
+from node.servers.gateway.incomplete import coverage_bundle_meta
 from node.servers.gateway.people import LocalPatient, build_patient_resource, resolve_operation_patient
 from node.servers.gateway.requests import FhirRequest, FhirSearch, Json, Resource, build_searchset, fhir_response
 from node.servers.gateway.searches import (
@@ -47,7 +47,6 @@ _STAY = "Encounter"
 _CUT_TYPES = ("Observation", "DiagnosticReport", _STAY)
 _IPS_PROFILES = [f"http://hl7.org/fhir/uv/ips/StructureDefinition/{each}-uv-ips" for each in ("Composition", "Bundle")]
 _ALERT_NAMES = {"Flag": "alerts", "Consent": "advance directives", "ServiceRequest": "orders that limit treatment"}
-_NOBODY_ASKED = "No other hospital was asked for its chart of this patient."
 _COMMENT_SECTION = "48767-8"
 _DOCUMENT_TYPES = (DOCUMENT, "Composition")
 
@@ -289,7 +288,7 @@ def _build_summary(
     return {
         "resourceType": "Bundle",
         "identifier": {"system": URI_SYSTEM, "value": f"urn:uuid:{request.derive_uuid('document')}"},
-        **ehr_freshness_bundle_meta(page.gaps for _, page in pages),
+        **coverage_bundle_meta([page.gaps for _, page in pages]),
         "type": "document",
         "timestamp": now,
         "entry": [first, patient, author, *entries],
@@ -306,10 +305,10 @@ def _format_notices(pages: list[tuple[str, SearchPage]], uncopied: Mapping[str, 
     for kind, name in _ALERT_NAMES.items():
         if members := uncopied.get(kind):
             notices[kind] = f"The {name} in the EHR of {', '.join(members)} are not included."
-    # Most summaries of a hospital without partners say this, so it is no gap.
+    # Most summaries of such a hospital say this, so it is no gap.
     for kind, page in pages:
-        if page.gaps.asked_nobody and kind in _SAFETY_TYPES and kind not in _ALERT_NAMES:
-            notices[kind] = f"{notices.get(kind, '')} {_NOBODY_ASKED}".strip()
+        if (not_asked := page.gaps.describe_not_asked()) and kind in _SAFETY_TYPES and kind not in _ALERT_NAMES:
+            notices[kind] = f"{notices.get(kind, '')} {not_asked}".strip()
     for kind in {kind for kind, page in pages if page.gaps.issues()}:
         notices[kind] = f"This section may be incomplete: see Missing information. {notices.get(kind, '')}".strip()
     if _STAY not in dict(pages):

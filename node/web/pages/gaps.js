@@ -27,7 +27,8 @@ const KINDS = new Map(Object.entries({
 
 /** @typedef {import('../js/bundle.js').Gap & { holders?: string[] }} Gap `holders` are the hospitals of a possible match. */
 /** @typedef {{ member: string, as_of: Record<string, string> }} EhrCopy */
-/** @typedef {{ kinds: { category: string, count: number }[], newest?: string, incomplete?: Gap[], ehr_copies?: EhrCopy[], asked_nobody?: boolean }} Overview */
+/** @typedef {{ kinds: { category: string, count: number }[], newest?: string, incomplete?: Gap[], ehr_copies?: EhrCopy[], asked_nobody?: boolean,
+ *   not_asked?: string[] }} Overview */
 /** @typedef {{ me: object, names: { hospital: (member: string) => string } }} Here */
 
 /**
@@ -131,6 +132,8 @@ export function gapWarning(here, patient, first, onRecords) {
     ages.replaceChildren(...ageLines(here, overview.ehr_copies ?? []));
     // Most charts of a hospital without partners have this line, so it is no warning.
     if (overview.asked_nobody) ages.append(h('p', { class: 'soft' }, words('gap.askedNobody')));
+    const notAsked = (overview.not_asked ?? []).map((member) => here.names.hospital(member));
+    if (notAsked.length) ages.append(h('p', { class: 'soft' }, words('gap.notAsked', { hospitals: listed(notAsked) })));
     ages.hidden = !ages.childElementCount;
     const waitMs = Math.min(...gaps.map(({ cause }) => AGAIN_MS.get(cause) ?? Infinity));
     if (waitMs < Infinity) setTimeout(() => again(overview), waitMs);

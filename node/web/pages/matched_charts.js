@@ -6,7 +6,7 @@ import { splitByConsent } from '../js/records.js';
 /** @typedef {import('./gaps.js').Gap} Gap */
 /** @typedef {{ category: string, count: number, paperwork?: number, waiting?: number }} Kind */
 /** @typedef {{ kinds: Kind[], newest?: string, in_summary?: number, charts?: string[], records?: object[], incomplete?: Gap[], ehr_copies?: any[],
- *   custodians?: string[], has_copies?: boolean }} Overview */
+ *   custodians?: string[], has_copies?: boolean, not_asked?: string[] }} Overview */
 /** @typedef {{ linked: { patient: string, member: string }[], unanswered: string[], possible_at?: string[] }} Matches */
 
 /** @type {(overview: Overview) => boolean} */
@@ -82,6 +82,7 @@ function joinOverviews(overviews) {
     kinds.set(kind.category, { ...kind, count: count + kind.count, paperwork: paperwork + (kind.paperwork ?? 0), waiting: waiting + (kind.waiting ?? 0) });
   }
   const [gaps, copies] = [overviews.flatMap((each) => each.incomplete ?? []), overviews.flatMap((each) => each.ehr_copies ?? [])];
+  const notAsked = overviews.filter((each) => each.charts).map((each) => each.not_asked ?? []);
   return {
     ...Object.assign({}, ...overviews),
     kinds: [...kinds.values()],
@@ -94,6 +95,7 @@ function joinOverviews(overviews) {
     records: overviews.flatMap(({ records = [] }) => [...records.entries()]).sort(([a], [b]) => a - b).map(([, each]) => each),
     incomplete: gaps.length ? gaps : undefined,
     ehr_copies: copies.length ? copies : undefined,
+    not_asked: notAsked[0]?.filter((member) => notAsked.every((each) => each.includes(member))),
   };
 }
 

@@ -121,3 +121,10 @@ test('a file says in a plain line that no other hospital was asked', () => {
   assert.match(note.wording, /^No other hospital was asked/);
   assert.equal(note.parentElement.hidden, false);
 });
+
+test('a chart names the hospitals that were not asked, without an alert', () => {
+  const page = drawn(arrivingRecords(here, PIA, { ...EMPTY, not_asked: ['east', 'west'] }, () => []));
+
+  assert.equal(page.all('[role=alert]')[0].hidden, true);
+  assert.match(page.all('p.soft')[0].wording, /^Not asked for their own charts of this patient: East.* and West/);
+});

@@ -238,6 +238,20 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         is_asked = relations.discovered_at or relations.to_ask
         return not is_asked and has_other_treating_member(state, member)
 
+    def hospitals_not_asked(self, chart: bytes) -> list[str]:
+        """Return the hospitals that this one does not ask for a patient's other charts, although it has partners.
+
+        This uses no result of a discovery, which would reveal a protection.
+        """
+        if not self._config.discovery_partners:
+            return []
+        state = self._context.state
+        member = self._context.member
+        asked = {sponsor_of_chart(state, chart)}
+        if self._treatments.current(chart) and is_hospital_of_chart(state, member, chart):
+            asked |= self.partners()
+        return sorted({*other_treating_members(state, member)} - asked)
+
     def partners(self) -> set[str]:
         """Return the other hospitals that this one asks for each admitted patient."""
         state = self._context.state
@@ -283,7 +297,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         return self._config.private_from_age <= age < ADULT_AGE and bool(DELEGATES.get(self._context.state, chart))
 
     def warning(self) -> str:
-        """Name the configured partners that cannot be asked; empty if there is none."""
+        """Name the hospitals that admissions cannot or do not ask; empty if there is none."""
         state = self._context.state
         member = self._context.member
         hospitals = {member, *other_treating_members(state, member)}
@@ -292,8 +306,16 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         ]
         if unknown:
             return f"discovery_partners names no member that treats patients: {', '.join(unknown)}"
-        outdated = ", ".join(sorted(self.partners() & self._outdated))
-        return outdated and f"admissions find no charts at these partners until they upgrade: {outdated}"
+        partners = self.partners()
+        if outdated := ", ".join(sorted(partners & self._outdated)):
+            return f"admissions find no charts at these partners until they upgrade: {outdated}"
+        if partners and self._config.expect_sharing and (others := sorted(hospitals - partners - {member})):
+            return (
+                f"admissions find no charts at {', '.join(others)}. To ask there too, which tells them whom you admit: "
+                f"caretrace members share-for-treatment --key {member}-organisation.key. "
+                "If you do not want that, set expect_sharing = false"
+            )
+        return ""
 
     def on_connected(self, _member: str) -> None:
         """Ask a hospital at once when it is back."""
