@@ -7,12 +7,14 @@ import time
 import traceback
 from contextlib import nullcontext
 
+from testnet.cluster import interrupting_on_termination
 from tests.simulation.bug_search import search
 from tests.simulation.orderings import MUTANTS, ORDERINGS
 from tests.simulation.setting import Setting
 from tests.simulation.tally import live_through_all
 
 
+@interrupting_on_termination()
 def main() -> int:
     """Replay what the command line asks for; 0 if nothing was violated, else 1."""
     options = _parsed()

@@ -94,17 +94,21 @@ def live_through_all(
     began_s = time.monotonic()
     told_s = time.monotonic()
     chunks = (seeds[index : index + AT_ONCE] for index in range(0, len(seeds), AT_ONCE))
-    for tally in _in_turn(partial(live_through, setting=setting), chunks, jobs):
-        total.merge(tally)
-        for seed, failure in tally.failed.items():
-            say(f"seed {seed}: {failure}\n")
-        now_s = time.monotonic()
-        if now_s - told_s >= PROGRESS_S:
-            told_s = now_s
-            rate = total.schedules / (now_s - began_s)
-            say(f"{total.schedules} schedules, {rate:.1f} a second, {len(total.failed)} failed\n")
-        if until_s is not None and now_s >= until_s:
-            break
+    try:
+        for tally in _in_turn(partial(live_through, setting=setting), chunks, jobs):
+            total.merge(tally)
+            for seed, failure in tally.failed.items():
+                say(f"seed {seed}: {failure}\n")
+            now_s = time.monotonic()
+            if now_s - told_s >= PROGRESS_S:
+                told_s = now_s
+                rate = total.schedules / (now_s - began_s)
+                say(f"{total.schedules} schedules, {rate:.1f} a second, {len(total.failed)} failed\n")
+            if until_s is not None and now_s >= until_s:
+                break
+    except KeyboardInterrupt:
+        say(f"stopped after {total.schedules} schedules from seed {seeds.start} on; failed: {sorted(total.failed)}\n")
+        raise
     return total
 
 

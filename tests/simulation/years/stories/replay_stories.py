@@ -4,6 +4,7 @@ import argparse
 import gc
 import math
 import os
+import signal
 import sys
 import time
 from functools import partial
@@ -11,12 +12,15 @@ from itertools import takewhile
 from multiprocessing import get_context
 from pathlib import Path
 
+from testnet.cluster import interrupting_on_termination
 from tests.simulation.years.stories.coverage import Coverage, Journal, Summary
 from tests.simulation.years.stories.planted import BUGS, planted
 from tests.simulation.years.stories.telling import EVENTS, LENGTH, Step, live, shrink
 
 STORIES_PER_PROCESS = 25
 """The caches of FastAPI keep the nodes of past stories in memory."""
+STORIES_FOR_ALL_LAWS = 12
+"""In fewer stories, a law may have nothing to decide by chance."""
 
 
 def _step(text: str) -> Step:
@@ -70,6 +74,12 @@ def _tell(options: argparse.Namespace, deadline_s: float, seed: int) -> Summary 
     return Summary.of(report)
 
 
+def _leave_signals_to_the_parent() -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+
+@interrupting_on_termination()
 def main() -> int:
     """Return 0 if all laws have held, and each of them had something to decide in a search; else 1."""
     options = _options()
@@ -80,16 +90,23 @@ def main() -> int:
     passed = {seed for seed, story in stories.items() if not story.breaches}
     seeds = takewhile(lambda _: time.monotonic() < deadline_s, (each for each in wanted if each not in passed))
     gc.freeze()
-    with get_context("fork").Pool(min(options.jobs, options.count), maxtasksperchild=STORIES_PER_PROCESS) as pool:
-        for story in filter(None, pool.imap_unordered(partial(_tell, options, deadline_s), seeds)):
-            journal.append(story)
-            stories[story.seed] = story
     coverage = Coverage([each for each in EVENTS if each not in options.without])
-    for story in stories.values():
-        coverage.add(story)
-    if options.count > 1:
-        _say(coverage)
-    return 1 if coverage.failed or (options.count > 1 and coverage.idle_laws) else 0
+    with get_context("fork").Pool(
+        min(options.jobs, options.count), _leave_signals_to_the_parent, maxtasksperchild=STORIES_PER_PROCESS
+    ) as pool:
+        try:
+            for story in filter(None, pool.imap_unordered(partial(_tell, options, deadline_s), seeds)):
+                journal.append(story)
+                stories[story.seed] = story
+        finally:
+            for story in stories.values():
+                coverage.add(story)
+            if options.count > 1:
+                _say(f"From seed {options.seed} on:\n{coverage}")
+    if coverage.stories >= STORIES_FOR_ALL_LAWS and coverage.idle_laws:
+        _say(f"These laws had nothing to decide, so the search does not check them: {coverage.idle_laws}")
+        return 1
+    return 1 if coverage.failed or not coverage.stories else 0
 
 
 if __name__ == "__main__":
