@@ -1,4 +1,4 @@
-"""Measures the figures of docs/performance.md, and writes their medians there. Those of the pilot also go to README.md.
+"""Measures the figures of docs/performance.md, and writes their medians there. The main ones also go to README.md.
 
 Each program runs its own networks. This tree makes the load at the gateways, so that it is the same for both.
 """
@@ -82,18 +82,18 @@ FIGURES = (
     Figure("Reading one record", "read", "p50_ms", "ms"),
     Figure("Records ingested in bulk", "bulk", "per_second", "a second"),
     Figure("Processor time for each of them", "bulk", "cpu_ms", "ms"),
-    Figure("Transactions at full load", "transactions", "committed_per_second", "a second"),
+    Figure("Transactions at full load", "transactions", "committed_per_second", "a second", is_in_readme=True),
     Figure("Processor time for each of them", "transactions", "cpu_ms_per_tx", "ms"),
-    Figure("From a transaction to its verified receipt", "receipt", "p50", "ms"),
+    Figure("From a transaction to its verified receipt", "receipt", "p50", "ms", is_in_readme=True),
 )
 PILOT_FIGURES = (
     Figure("A distant chart in the peak hour", "peak", "chart_p50_s", "s", is_in_readme=True),
     Figure("A distant chart in the peak hour, p95", "peak", "chart_p95_s", "s", is_in_readme=True),
-    Figure("The slowest break-glass read in the peak hour", "peak", "emergency_longest_s", "s", is_in_readme=True),
+    Figure("The slowest break-glass read in the peak hour", "peak", "emergency_longest_s", "s"),
     Figure("The custodian's processor time at the peak", "peak", "custodian_cores", "cores"),
     Figure("Searches that got 503 or no response", "peak", "searches_unavailable", "searches"),
     Figure("Violated checks of the history", "peak", "violations", "checks"),
-    Figure("Wait for the ACK of an HL7 v2 ORU", "feed", "ack_ms", "ms", is_in_readme=True),
+    Figure("Wait for the ACK of an HL7 v2 ORU", "feed", "ack_ms", "ms"),
     Figure("ORUs of ten results, stored and converted", "feed", "per_second", "a second", is_in_readme=True),
     Figure("Ten results become final, against new ones", "feed", "final_ratio", "times"),
     Figure("An ORU at 20,000 results, against 500", "growth", "oru_ratio", "times"),
@@ -292,13 +292,11 @@ def replace_figures(page: Path, text: str, begin: str = BEGIN) -> None:
 def write_pages(own: Program, hardware: str, root: Path) -> None:
     about = f"CareTrace {version('caretrace')} with protocol version {own.protocol}, on {hardware}"
     page = root / "docs" / "performance.md"
-    if own.cases != PILOT_CASES:
-        replace_figures(page, f"{format_figures(own)}\n\n{about}")
-        return
-    replace_figures(page, f"{format_figures(own, figures=PILOT_FIGURES)}\n\n{about}", PILOT_BEGIN)
-    headlines = [each for each in PILOT_FIGURES if each.is_in_readme]
+    figures, begin = (PILOT_FIGURES, PILOT_BEGIN) if own.cases == PILOT_CASES else (FIGURES, BEGIN)
+    replace_figures(page, f"{format_figures(own, figures=figures)}\n\n{about}", begin)
+    headlines = [each for each in figures if each.is_in_readme]
     rows = [(each.title, format_median(own.list_values(each.case, each.metric), each.unit)) for each in headlines]
-    replace_figures(root / "README.md", format_table(("figure", "median"), rows))
+    replace_figures(root / "README.md", format_table(("figure", "median"), rows), begin)
 
 
 @interrupting_on_termination()

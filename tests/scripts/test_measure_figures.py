@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from benchmarks import measure_figures
-from benchmarks.measure_figures import BEGIN, END, Program, format_figures, measure_programs, write_pages
+from benchmarks.measure_figures import BEGIN, END, PILOT_BEGIN, Program, format_figures, measure_programs, write_pages
 from testnet.pilot_bench.cases import PILOT_CASES
 from tests.support.source_tree import ROOT
 
@@ -22,20 +22,20 @@ def test_a_page_gets_the_medians_and_keeps_its_text(tmp_path: Path) -> None:
 
     assert "| `screen` | 2 s | 9; 1; 2 |" in page.read_text()
     assert "| `bulk` | not measured |" in page.read_text()
-    assert "older figures" in readme.read_text()
+    assert "| Transactions at full load | not measured |" in readme.read_text()
 
 
 def test_the_readme_gets_its_figures_from_the_pilot(tmp_path):
     (tmp_path / "docs").mkdir()
     (tmp_path / "docs/performance.md").touch()
     readme = tmp_path / "README.md"
-    readme.write_text(f"Before\n{BEGIN}\nolder figures\n{END}\nAfter\n")
+    readme.write_text(f"Before\n{PILOT_BEGIN}\nolder figures\n{END}\nAfter\n")
     feeds = [{"ack_ms": each, "per_second": 5, "final_ratio": 1} for each in (9, 1, 2)]
 
     write_pages(Program(ROOT, PILOT_CASES, runs={"feed": feeds}), "2 cores", tmp_path)
 
-    assert readme.read_text().startswith(f"Before\n{BEGIN}\n\n| figure")
-    assert "ORU | 2 ms |" in readme.read_text()
+    assert readme.read_text().startswith(f"Before\n{PILOT_BEGIN}\n\n| figure")
+    assert "ACK" not in readme.read_text()
     assert readme.read_text().endswith(f" | 5 a second |\n\n{END}\nAfter\n")
 
 
