@@ -123,7 +123,7 @@ class ForgottenName(Struct, kw_only=True):
     """A patient's name is removed, and with ``mail`` an e-mail address too.
 
     ``kept_by`` are the other members that keep the request. Unless ``searches_done``, the node is still erasing the
-    patient from the search log.
+    patient from the search log. ``also_ask`` are the hospitals that may have the name, from a search or a match.
     """
 
     patient: Did | None
@@ -131,6 +131,7 @@ class ForgottenName(Struct, kw_only=True):
     mail: bool
     kept_by: list[str] = []
     searches_done: bool = True
+    also_ask: list[str] = []
 
 
 class PatientSearchNote(ActorNames, kw_only=True):

@@ -31,6 +31,7 @@ from node.hospital.messages.wiring import MessagingComponents
 from node.hospital.people.emergency_links import LinkedChartFinder
 from node.hospital.people.key_backups import KeyBackupService
 from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.patient_details import PatientDetails
 from node.hospital.people.patient_erasure import PatientErasureService
 from node.hospital.people.patient_search import PatientSearch
 from node.hospital.people.staff import StaffListService
@@ -224,6 +225,7 @@ class NodeServices:
     fact_store: DeduplicationFactStore
     mrn_index: MrnIndex
     patient_search: PatientSearch
+    patient_details: PatientDetails
     registrar: PatientRegistrar
     patient_erasure: PatientErasureService
     held_records: HeldRecords

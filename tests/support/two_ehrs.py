@@ -12,7 +12,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.members import ProposeAnyChange, SetTreatmentGround, VoteOn
 from caretrace.protocol.transaction import derived_id
-from node.hospital.people.patient_search import PatientQuery
+from node.hospital.people.name_requests import PatientQuery
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.settings.config import EhrSettings
 from testnet.openid_provider import OpenIdProvider

@@ -168,6 +168,9 @@ def erase_demographics(session: Session, number: str, who: str | None, access_lo
     The search log loses the name too. Records and MRNs stay. The next import with the patient's name stores it
     again. The other members keep an encrypted tombstone, so that no restoration or merger undoes this.
 
+    Each hospital forgets for itself. To clear the search log of somebody who has no MRN here, first store their name
+    under an unused one: patient name MRN --patient DID.
+
     With --access-log, their entries in that log belong to nobody afterwards: neither the patient nor the privacy
     officer can list or prove them. Check first that the law lets you do this.
     """
@@ -179,7 +182,17 @@ def erase_demographics(session: Session, number: str, who: str | None, access_lo
     removed = [f"name, birth date and address under {numbers}"] if numbers else []
     removed += ["the e-mail address"] if done.mail else []
     what = ", and ".join(removed)
-    return CommandResult(fields, f"removed {what}", _tombstone_note(done, fields)).with_sentence(f"Removed {what}.")
+    note = _tombstone_note(done, fields) + _other_hospitals_note(done)
+    return CommandResult(fields, f"removed {what}", note).with_sentence(f"Removed {what}.")
+
+
+def _other_hospitals_note(done: ForgottenName) -> str:
+    if not done.also_ask:
+        return ""
+    return (
+        f"\nask {printable(', '.join(done.also_ask))} to forget the patient too: a chart there keeps the name, "
+        "and so do the logs of all hospitals that a search has asked"
+    )
 
 
 def _tombstone_note(done: ForgottenName | ForgottenIds, fields: Json) -> str:
@@ -211,7 +224,8 @@ def _forget_with_log(session: Session, request: NameToForget, *, is_confirmed: b
     text = f"removed any name, birth date and address, and {log.forgotten} of these from the access log: "
     fields |= {"forgotten_in_log": log.forgotten}
     fields |= {name: of_log[name] for name in ("kept_by", "searches_done") if name in of_log}
-    return CommandResult(fields, text + ", ".join(log.ids), _tombstone_note(log, of_log)).with_sentence(
+    note = _tombstone_note(log, of_log) + _other_hospitals_note(done)
+    return CommandResult(fields, text + ", ".join(log.ids), note).with_sentence(
         f"Removed any name, birth date and address. The access log has forgotten {format_count(log.forgotten, 'id')}.",
         *map(format_mrn, log.ids),
     )

@@ -93,7 +93,7 @@ def export_records(
             listed.gaps.extend(map(not_permitted_gap, sorted({each.custodian for each in records})))
         else:
             results.update(add_file_extensions(out, read.items()))
-    return _export_result(results, listed, out, is_whole_chart=not named)
+    return _export_result(results, listed, out)
 
 
 def _unlisted_refusal(listed: RecordListing) -> str:
@@ -102,7 +102,7 @@ def _unlisted_refusal(listed: RecordListing) -> str:
 
 
 def _is_raw_message(result: Result) -> bool:
-    """Such a refusal is no failure: the export has the records that were converted from the message."""
+    """Release 0.9.0 lists such messages. That is no failure: the export has the records converted from them."""
     return isinstance(result, CareTraceError) and result.code == "record.raw_message"
 
 
@@ -145,7 +145,7 @@ def _fetch_records(reads: BatchRecordReader, wanted: list[RecordToRead]) -> dict
 
 
 def _export_result(
-    results: dict[str, RecordFile | FailedRecordFetch], listed: RecordListing, out: Path, *, is_whole_chart: bool
+    results: dict[str, RecordFile | FailedRecordFetch], listed: RecordListing, out: Path
 ) -> CommandResult:
     notes = printable("\n".join(listed.notes()))
     came = [{"record": record} | read._asdict() for record, read in results.items()]
@@ -162,7 +162,7 @@ def _export_result(
     is_later = any(each.try_again for each in missing.values()) or has_transient_gap(listed.gaps)
     if is_later:
         exit_code = Exit.UNREACHABLE
-    elif missing or (is_whole_chart and _unlisted_refusal(listed)):
+    elif missing or _unlisted_refusal(listed):
         exit_code = Exit.REFUSED
     else:
         exit_code = Exit.OK

@@ -5,7 +5,7 @@ connection. It learns which ones have one by asking all of them once.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable
 from typing import Annotated, Literal, NamedTuple
 
 import msgspec
@@ -123,13 +123,6 @@ class ChartCompleteness(NamedTuple):
 
     gaps: list[RecordGap]
     ehr_copies: list[EhrCopy]
-
-    def without_news_of(self, members: Container[str]) -> "ChartCompleteness":
-        """Drop what would show a new visit at some hospitals. Readers still need ``linked`` to find other charts."""
-        return ChartCompleteness(
-            [each for each in self.gaps if each.member not in members or each.cause == "linked"],
-            [each for each in self.ehr_copies if each.member not in members],
-        )
 
 
 class ChartGapExchange:

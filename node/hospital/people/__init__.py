@@ -6,7 +6,9 @@
 | ``mpi`` | the master patient index as a state machine, with ``identity_rules``. ``mpi_store`` stores its entries |
 | ``record_provenance`` | stores under which MRNs each record arrived |
 | ``lost_mrns`` | lists the patients whose MRNs a restore may have lost |
-| ``patient_search``, ``search_log`` | search for patients, and log each search |
+| ``reader_rights`` | decides what a practitioner may learn about a chart |
+| ``patient_search``, ``search_log``, ``search_quotas`` | search for patients, and log and limit the searches |
+| ``patient_details`` | tells who a chart's patient is. Both ask other hospitals by ``name_requests`` |
 | ``unclaimed`` | registers patients who have no key, and stores their objections |
 | ``protections`` | stores which patients the EHR protects, and whose data was erased |
 | ``linked_charts`` | stores a person's other charts, which ``possible_matches`` and ``links`` find |

@@ -16,7 +16,8 @@ from node.hospital.member.custodian import Custodian
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
-from node.hospital.people.patient_search import REQUEST_TIMEOUT_S
+from node.hospital.people.name_requests import REQUEST_TIMEOUT_S
+from node.hospital.people.reader_rights import visible_matches
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
 from node.ledger.contracts.entries import PEOPLE, is_member_or_successor, latest_successor_or_self
 from node.ledger.contracts.people import LINKS, IdentityLinkEntry
@@ -67,7 +68,7 @@ class LinkedChartFinder:
 
     async def find(self, emergency_id: bytes, entry: EmergencyEntry) -> tuple[list[bytes], list[str]]:
         """Return the DIDs of the patient's other charts, and the name of the member that did not answer, if any."""
-        found = await self._known(entry.patient)
+        found = await self._known(entry)
         patient = PEOPLE.get(self._context.state, entry.patient)
         assert patient is not None, "an emergency is about a patient"
         member = self._context.member
@@ -92,9 +93,11 @@ class LinkedChartFinder:
             or not emergency_permits_reads(entry, self._context.wall_ms())
         ):
             return None
-        return tuple(await self._known(entry.patient))
+        return tuple(await self._known(entry))
 
-    async def _known(self, patient: bytes) -> list[bytes]:
+    async def _known(self, entry: EmergencyEntry) -> list[bytes]:
+        patient = entry.patient
         links = decrypt_chart_links(self._context.custodian, self._context.state, patient)
         linked = [link.other for link in links if link.other is not None]
-        return [*dict.fromkeys((*linked, *await in_thread(self.matches, patient, reads_only=True)))]
+        charts = [*dict.fromkeys((*linked, *await in_thread(self.matches, patient, reads_only=True)))]
+        return visible_matches(self._context, entry.practitioner, patient, charts)

@@ -16,7 +16,7 @@ from caretrace.protocol.codec import Bytes32, Value
 from caretrace.protocol.declaring import StateReader
 from node.hospital.people.identity_rules import LinkGrade, Trait
 from node.hospital.people.mrn_index import ChangeAttribution, MrnIndex
-from node.hospital.people.patient_search import PatientQuery
+from node.hospital.people.name_requests import PatientQuery
 from node.hospital.vault.change_feed import ChangeFeed
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError

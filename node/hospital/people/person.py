@@ -152,9 +152,3 @@ def _restricting_charts(
     if own.to_ask and is_unclaimed_patient(state, chart):
         unanswered |= own.to_ask - own.discovered_at
     return RelatedCharts(linked, tuple(sorted(possible - {chart, *linked})), unanswered, own.moved)
-
-
-def restricting_charts(store: ChartRelationStore, state: StateReader, chart: bytes) -> tuple[bytes, ...]:
-    """Return the DIDs of all other charts whose exclusions apply to a chart. This blocks."""
-    restricting = person_of(store, state, chart).restricting
-    return (*restricting.linked, *restricting.possible)

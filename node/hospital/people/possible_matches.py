@@ -20,14 +20,8 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.people.linked_charts import ChartRelationStore, PendingEmergencyMatchSearch, StoredChartRelations
-from node.hospital.people.patient_search import (
-    FOUND_MAX,
-    REQUEST_TIMEOUT_S,
-    MatchedPatient,
-    PatientQuery,
-    PatientSearch,
-    is_clinician,
-)
+from node.hospital.people.name_requests import REQUEST_TIMEOUT_S, MatchedPatient, PatientQuery, is_clinician
+from node.hospital.people.patient_search import FOUND_MAX, PatientSearch
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, Patient, is_member_or_successor
 from node.ledger.contracts.signers import active_member_or_successor, is_unclaimed_patient

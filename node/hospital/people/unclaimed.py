@@ -46,8 +46,8 @@ from node.hospital.people.identity_rules import compare
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.lost_mrns import ChartsMissingMrnStore
 from node.hospital.people.mrn_index import ChangeAttribution, MrnIndex
-from node.hospital.people.patient_search import MatchedPatient
-from node.hospital.people.protections import PROTECTED, PatientProtections, remaining_rights
+from node.hospital.people.name_requests import MatchedPatient
+from node.hospital.people.protections import PROTECTED, PatientProtections
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultUnreachableError
 from node.hospital.vault.table_rules import (
@@ -72,7 +72,6 @@ from node.ledger.contracts.entries import PEOPLE, AccessEntry, RecordEntry
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import is_unclaimed_patient
-from node.ledger.views.access import PractitionerChartRights
 
 log = logging.getLogger("caretrace.custody")
 
@@ -446,16 +445,6 @@ class PatientRegistrar:
         """Tell whether a patient has not objected, and the EHR does not protect them."""
         policy = await in_thread(lambda: self.protections.policy_for(self._mrn_index.mrns_of(did)))
         return policy == "open" and not await self.has_objected(did)
-
-    def is_closed_to(self, did: bytes, rights: PractitionerChartRights) -> bool:
-        """Tell whether a protection or an opt-out leaves a practitioner no right to a chart. This blocks."""
-        state = self._context.state
-        mrns = self._mrn_index.mrns_of(did)
-        protection = self.protections.policy_for_chart(mrns, is_keyless=is_unclaimed_patient(state, did))
-        objection = self.objections.for_chart(state, did, mrns)
-        if protection == "open" and objection is None:
-            return False
-        return not remaining_rights(rights, protection, objection.cause.time_ms if objection else None).is_under_way
 
     def _is_hidden(self, did: bytes) -> bool:
         is_keyless = is_unclaimed_patient(self._context.state, did)

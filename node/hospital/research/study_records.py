@@ -183,7 +183,7 @@ class StudyRecordReader:
         if not _is_current(state, record, entry):
             return DENIED
         known = kept.facts if kept else self._held.known(record)
-        release_policy = self._release_policy.for_request()(record, known)
+        release_policy = self._release_policy.for_request().of_record(record, known)
         return release_policy.for_study(state, self._request(state, study_id, record, entry))
 
     def original_of(self, record: bytes, entry: RecordEntry) -> bytes:
@@ -222,7 +222,7 @@ class StudyRecordReader:
             {each.type for each in row.all_gaps()} if row and row.is_done and row.version == record else {ANY_TYPE}
         )
         types = {*TYPES} if ANY_TYPE in lacking else lacking & {*TYPES}
-        policy = self._release_policy.for_request()(record, self._held.known(record))
+        policy = self._release_policy.for_request().of_record(record, self._held.known(record))
         for category in categories:
             # Results have many categories, so only the original's own tell which.
             has_results = bool(types & _RESULTS) and category in policy.known.categories
@@ -241,7 +241,7 @@ class StudyRecordReader:
         if not has_unclassifiable_code(source):
             return False
         asked = self._request(state, study_id, record, entry)
-        release_policy = self._release_policy.for_request()(record, None)
+        release_policy = self._release_policy.for_request().of_record(record, None)
         if any(release_policy.other_files) and release_policy.as_sensitive().for_study(state, asked) not in (
             "",
             DERIVED,

@@ -9,21 +9,21 @@ from node.hospital.sso.users import LoggedInPerson
 async def find_demographics(services: NodeServices, user: LoggedInPerson, did: str) -> PatientDemographics:
     """Return what a chart's banner shows, and log that as a listing. It comes only from readable charts."""
     asked = parse_did_field(did, "patient")
-    search = services.patient_search
+    details = services.patient_details
     finder = services.ehr.matches
     matches = await in_thread(finder.known_matches, asked, reads_only=True)
     # Attack: somebody tries one MRN after the other, and so lists all patients.
     if not (readable := [each for each in (asked, *matches) if finder.may_read(user.did, each)]):
         return PatientDemographics()
     patient = readable[0]
-    named, unanswered = await search.names_of([patient], user.did)
+    named, unanswered = await details.names_of([patient], user.did)
     if not named:
         return PatientDemographics(is_incomplete=bool(unanswered))
-    match, *_ = await search.with_details(named, user.did)
-    deaths = await search.deaths(readable, user.did)
+    match, *_ = await details.with_details(named, user.did)
+    deaths = await details.deaths(readable, user.did)
     for chart in sorted({patient, *(each for each, _, _ in deaths)}):
         await services.listing_logger.log_listing(chart, user.did)
-    own = await in_thread(search.names.by_did, patient)
+    own = await in_thread(services.patient_search.names.by_did, patient)
     return PatientDemographics(
         name=match.name,
         given=own.person.given if own else "",

@@ -149,7 +149,7 @@ async def _select_with_gaps(
     if not is_continued and has_records_above(ledger.state, patient, request.height):
         selection = await select(replace(request, height=ledger.head.height))
     selection = await search.without_unlisted(request, selection, listing)
-    gaps, ehr_copies = completeness.without_news_of(listing.closed_custodians)
+    gaps, ehr_copies = await listing.select_news(completeness.gaps, completeness.ehr_copies)
     return ChartCompleteness([*gaps, *listing.gaps], ehr_copies), selection
 
 

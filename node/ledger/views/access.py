@@ -17,7 +17,7 @@ from caretrace.answers.consent import ReadCheck
 from caretrace.answers.fields import Omittable
 from caretrace.answers.trail import TrailLine
 from caretrace.protocol.codes import EMERGENCY_PURPOSE, PURPOSES, marks_in
-from caretrace.protocol.consent import Provision
+from caretrace.protocol.consent import ALWAYS, Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import LEAVE_OUT_OF_STUDY, REFUSALS
@@ -76,7 +76,7 @@ from node.ledger.contracts.record_state import (
 )
 from node.ledger.contracts.rule import StateOverlay
 from node.ledger.contracts.signers import enrolment_refusal_code, may_read_as_patient_or_delegate
-from node.ledger.contracts.standing_denials import find_standing_denials
+from node.ledger.contracts.standing_denials import decide_by_standing_denials, find_standing_denials
 from node.ledger.views.activations import exclusions_of_account, outdated_copies
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.rendering import format_id, format_time_ms, show_permit_basis
@@ -480,17 +480,21 @@ class PractitionerChartRights:
 
     def by_consent(self, *, with_emergencies: bool, since_ms: int = 0) -> "PractitionerChartRights":
         """Return what is left without a declared treatment and older grants, and perhaps without emergencies."""
+        rest = self._with_grants(lambda name, grant: name != BY_TREATMENT and since_ms <= grant.time_ms)
+        rest._emergencies = self._emergencies if with_emergencies else []
+        return rest
+
+    def without_grants_of(self, delegate: bytes) -> "PractitionerChartRights":
+        """Return what is left without the grants that a delegate has signed."""
+        return self._with_grants(lambda _, grant: grant.delegate != delegate)
+
+    def _with_grants(self, is_kept: Callable[[bytes, ConsentEntry], bool]) -> "PractitionerChartRights":
         rest = copy(self)
-        rest._consents = [
-            (name, each)
-            for name, each in self._consents
-            if name != BY_TREATMENT and (each.is_exclusion or since_ms <= each.time_ms)
-        ]
+        rest._consents = [(name, each) for name, each in self._consents if each.is_exclusion or is_kept(name, each)]
         kept = {each.provision for _, each in rest._consents}
         rest._grants = [each for each in self._grants if each in kept]
         rest._purposes = {purpose for grant in rest._grants for purpose in grant.purposes}
         vars(rest).pop("purposes", None)  # It is cached.
-        rest._emergencies = self._emergencies if with_emergencies else []
         return rest
 
     def _asked_under(self, entry: ConsentEntry) -> PolicyRequest:
@@ -542,16 +546,28 @@ class PractitionerChartRights:
         return has_denials or any(entry.is_exclusion for _, entry in self._consents)
 
     @property
-    def is_blocked(self) -> bool:
-        """Whether an exclusion forbids the practitioner every read for a treatment."""
-        return self._is_shut_out("TREAT")
+    def has_treatment(self) -> bool:
+        """Whether a declared treatment covers the practitioner. It ignores exclusions."""
+        return any(name == BY_TREATMENT and entry.provision in self._grants for name, entry in self._consents)
 
-    def is_treating(self, *other_charts: "PractitionerChartRights") -> bool:
-        """Tell whether the practitioner may now read for a treatment or an emergency, and no chart forbids that."""
-        return ("TREAT" in self.purposes and not any(each.is_blocked for each in other_charts)) or (
-            self.is_emergency
-            and not any(each._is_shut_out(EMERGENCY_PURPOSE, is_emergency=True) for each in (self, *other_charts))
+    @cached_property
+    def forbids_treatment(self) -> bool:
+        """Whether an exclusion or a standing denial forbids the practitioner every read under a declared treatment."""
+        if self.forbids("TREAT"):
+            return True
+        request = replace(self._asked, purpose="TREAT")
+        refusal = decide_by_standing_denials(self._state, self._patient, request, None)
+        # A denial with exceptions of its own may leave some records.
+        return refusal is not None and not any(
+            each.provision.provisions
+            for each in find_standing_denials(self._state, self._patient)
+            if (each.consent, each.path) == (refusal.consent, refusal.path)
         )
+
+    @property
+    def forbids_emergencies(self) -> bool:
+        """Whether an exclusion forbids the practitioner every read in an emergency."""
+        return self.forbids(EMERGENCY_PURPOSE, is_emergency=True)
 
     @property
     def is_by_name(self) -> bool:
@@ -566,12 +582,23 @@ class PractitionerChartRights:
     @cached_property
     def purposes(self) -> list[str]:
         """The purposes for which consents let the practitioner read something."""
-        return sorted(purpose for purpose in self._purposes if not self._is_shut_out(purpose))
+        return sorted(purpose for purpose in self._purposes if not (self.forbids(purpose) or self._excepts(purpose)))
 
-    def _is_shut_out(self, purpose: str, *, is_emergency: bool = False) -> bool:
+    @cached_property
+    def _widened(self) -> dict[bytes, ConsentEntry]:
+        return {name: replace(each, provision=_for_any_record(each.provision)) for name, each in self._consents}
+
+    def _excepts(self, purpose: str) -> bool:
+        """Tell whether the grants leave the practitioner out altogether, as in "south, except Ben"."""
+        grants = [(name, self._widened[name]) for name, each in self._consents if not each.is_exclusion]
+        return evaluate_consents(grants, replace(self._asked, purpose=purpose)).reason == "narrowed"
+
+    def forbids(self, purpose: str, *, is_emergency: bool = False) -> bool:
         """Tell whether an exclusion forbids the practitioner everything, not only some records."""
         exclusions = [
-            each for each in self._consents if each[1].is_exclusion and (each[1].emergency or not is_emergency)
+            (name, self._widened[name])
+            for name, each in self._consents
+            if each.is_exclusion and (each.emergency or not is_emergency)
         ]
         request = replace(self._asked, purpose=purpose)
         return any(
@@ -616,6 +643,14 @@ class PractitionerChartRights:
         return decide_with_delegate_exclusions(
             self._state, self._consents, request, facts, ledger_decision
         ).is_permitted
+
+
+def _for_any_record(provision: Provision, *, is_partial: bool = False) -> Provision:
+    """Turn each part that concerns only some records into a permit for all. What is still denied, is denied for all."""
+    whole = replace(provision, categories=(), tags=(), records=(), days=ALWAYS)
+    is_partial = is_partial or whole != provision
+    nested = tuple(_for_any_record(each, is_partial=is_partial) for each in provision.provisions)
+    return replace(whole, effect="permit" if is_partial else provision.effect, provisions=nested)
 
 
 def has_care_relationship(

@@ -269,7 +269,7 @@ class ConsentRoutes:
         reader = PEOPLE.get(state, requester)
         if known is None or known.is_partial or not isinstance(reader, Practitioner):
             return ""
-        policy = self._services.release_policies.for_request()(record, known)
+        policy = self._services.release_policies.for_request().of_record(record, known)
         if may_read_as_patient_or_delegate(state, policy.entry.patient, requester, self._time_s):
             return policy.closed
         rights = PractitionerChartRights(state, requester, reader, policy.entry.patient, self._time_s * 1000)
@@ -439,11 +439,11 @@ class SensitivityTagRoutes:
             await services.listing_logger.log_listing(did, None)
         records = current_records(state, did)
         shown = list[SensitiveRecord]()
-        clear = services.release_policies.for_request()
+        policies = services.release_policies.for_request()
 
         def is_open(record: tuple[bytes, object]) -> bool:
             """The topics of a frozen chart, or of a misfiled record, may be another person's."""
-            return not clear(record[0], None).closed
+            return not policies.of_record(record[0], None).closed
 
         # In batches, so that a large chart does not delay consensus.
         while some := await in_thread(lambda: dict(islice(records, PREVIEWED_PER_TURN)), reads_only=True):

@@ -45,12 +45,12 @@ from node.hospital.access_log.days import hospital_time_zone_name, local_date, t
 from node.hospital.ehr.sync_triggers import may_add_records
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.threads import in_thread
-from node.hospital.people import patient_search
 from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.identity_rules import compare
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.people.patient_search import PATIENTS_MAX, MatchedPatient, PatientSearchError, is_clinician
+from node.hospital.people.name_requests import PATIENTS_MAX, MatchedPatient, PatientQuery, is_clinician
 from node.hospital.people.search_log import SearchLogEntry, SearchLogError
+from node.hospital.people.search_quotas import PatientSearchError
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.corrections.misfiled import MrnMover, MrnMoveRequest
 from node.hospital.records.ingest.service import demographics_mismatch_error
@@ -244,7 +244,7 @@ class MrnRoutes:
             # Care must not stop for this log: the ledger has each read.
             log.error("a look-up by %s, who may read that chart, is not logged: %s", encode_did(did), error)
         except PatientSearchError as error:
-            wait_s = services.patient_search.seconds_until_new_quotas()
+            wait_s = services.patient_search.quotas.seconds_until_renewal()
             raise ProblemError(429, error.code, str(error), field="number", retry_after_s=wait_s) from None
 
     async def _owner_of_foreign_id(self, identifier: str) -> bytes | None:
@@ -430,6 +430,7 @@ class PatientNameRoutes:
     def __init__(self, services: NodeServices) -> None:
         self._services = services
         self._search = services.patient_search
+        self._details = services.patient_details
         self._forgetting = services.patient_erasure
         self._mrn_index = services.mrn_index
         self._stating = trio.Lock()
@@ -591,7 +592,7 @@ class PatientNameRoutes:
             ):
                 detail = "only somebody who may open an emergency can ask other hospitals"
                 raise ProblemError(403, code, detail, field="everywhere", hint=hint_for_code(code))
-        query = patient_search.PatientQuery(*map(sanitise_text, (search.number, search.name, search.birth_date)))
+        query = PatientQuery(*map(sanitise_text, (search.number, search.name, search.birth_date)))
         try:
             if search.for_consent and isinstance(who, bytes) and not search.everywhere:
                 found, silent = await self._search.find_for_consent(query, who)
@@ -636,15 +637,17 @@ class PatientNameRoutes:
         dids = [parse_did_param(each, "patients") for each in wanted.patients]
         context: AuthorizationContext | None = request.scope.get("asked")
         own = [each for each in dids if context is None or context.is_trusted_by(each)]
-        found, silent = await self._search.names_of(own, None)
+        found, silent = await self._details.names_of(own, None)
         deaths = []
         contacts = []
         if context and self._is_own_clinician(context):
-            others, silent = await self._search.names_of([each for each in dids if each not in own], context.caller.did)
-            found += await self._search.with_details(others, context.caller.did) if wanted.details else others
+            others, silent = await self._details.names_of(
+                [each for each in dids if each not in own], context.caller.did
+            )
+            found += await self._details.with_details(others, context.caller.did) if wanted.details else others
             deaths = await self._deaths(dids, context.caller.did) if wanted.details else []
             if wanted.details and len(dids) == 1:
-                contacts = [PatientContact(*each) for each in await self._search.contacts(dids[0], context.caller.did)]
+                contacts = [PatientContact(*each) for each in await self._details.contacts(dids[0], context.caller.did)]
             if contacts:
                 await self._services.listing_logger.log_listing(dids[0], context.caller.did)
         shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
@@ -656,12 +659,12 @@ class PatientNameRoutes:
     async def _deaths(self, charts: list[bytes], clinician: bytes) -> list[tuple[bytes, str, str]]:
         """Return the deaths in some charts. A banner asks for one chart, and also gets those of its matches."""
         if len(charts) != 1:
-            return await self._search.deaths(charts, clinician)
+            return await self._details.deaths(charts, clinician)
         (chart,) = charts
         finder = self._services.ehr.matches
         matches = await in_thread(finder.known_matches, chart, reads_only=True)
         readable = [each for each in matches if finder.may_read(clinician, each)]
-        deaths = await self._search.deaths([chart, *readable], clinician)
+        deaths = await self._details.deaths([chart, *readable], clinician)
         for match in sorted({did for did, _, _ in deaths} - {chart}):
             await self._services.listing_logger.log_listing(match, clinician)
         return sorted({(chart, member, day) for _, member, day in deaths})
@@ -671,7 +674,7 @@ class PatientNameRoutes:
         named: list[PatientMatch] = []
         for chart in sorted(charts):
             if own := await in_thread(self._services.ehr.matches.own_match, chart, reads_only=True):
-                found, _ = await self._search.names_of([own], None)
+                found, _ = await self._details.names_of([own], None)
                 named += [replace(_show_match(each), patient=encode_did(chart), address=None) for each in found]
         return named
 
@@ -714,6 +717,7 @@ class PatientNameRoutes:
             mail=bool(done.found),
             kept_by=done.kept_by,
             searches_done=done.is_search_log_redacted,
+            also_ask=self._search.hospitals(),
         )
 
     def _find_to_forget(self, mrn: str) -> PatientWithDemographics | None:

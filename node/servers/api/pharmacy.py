@@ -412,9 +412,9 @@ class PharmacyNoticeRoutes:
     def _add_contacts(self, recalls: list[RecallNotice], pharmacist: bytes) -> None:
         """A task has a patient's telephone numbers only until it is done, and if that is logged."""
         tasks = [task for recall in recalls for task in recall.tasks if task.kind == "patient" and not task.done]
-        search = self._services.patient_search
+        details = self._services.patient_details
         try:
-            known = {task.who: search.own_contacts([parse_did(task.who)]) for task in tasks if task.who}
+            known = {task.who: details.own_contacts([parse_did(task.who)]) for task in tasks if task.who}
             self._access_log.log_recall_lookups(pharmacist, filter(known.get, known))
             for task in tasks:
                 if task.who:

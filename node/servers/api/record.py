@@ -15,7 +15,9 @@ from fastapi import Query, Request
 from msgspec import UNSET
 from starlette.responses import Response
 
+from caretrace.answers.gaps import RecordGap
 from caretrace.answers.record import Record, RecordOverview, RecordPage, RecordRelease
+from caretrace.keys.did import DidError, parse_did
 from caretrace.operations import record as operations
 from caretrace.protocol.codec import Bytes32, Bytes64
 from caretrace.protocol.ids import IdKind
@@ -31,6 +33,7 @@ from node.hospital.services import NodeServices, add_custodian_fields, find_crea
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.people import LINKS_MAX
 from node.ledger.contracts.record_state import require_record
+from node.ledger.contracts.signers import may_read_as_patient_or_delegate
 from node.ledger.views.record import show_record
 from node.ledger.views.rendering import LIST_LENGTH_MAX, walk_linked_list
 from node.servers.api import authorization
@@ -68,6 +71,10 @@ RECORDS_PER_TURN = 128
 """A list pauses after so many records, because consensus runs in the same loop."""
 RecordsBefore = Annotated[str, Query(max_length=64 * (LINKS_MAX + 1), description="`next` from the previous page")]
 Pass = Annotated[str, Query(alias="pass", max_length=512, description="shows that the patient or a delegate asks")]
+ForReader = Annotated[
+    str,
+    Query(max_length=128, description="on the node's socket: the DID of the practitioner who will read the records"),
+]
 _decode_release = msgspec.msgpack.Decoder(tuple[Bytes32, Bytes64]).decode
 
 
@@ -97,6 +104,7 @@ class RecordRoutes:
         overview: Annotated[str, Query(max_length=64, description="counts, summary, early, or a category")] = "",
         signed_pass: Pass = "",
         export: bool = False,
+        for_reader: ForReader = "",
     ) -> RecordPage | RecordOverview:
         """A patient's records, the newest first, a page at a time.
 
@@ -120,17 +128,19 @@ class RecordRoutes:
         with_gaps = () if before and not overview else patients
         listing = self._services.record_search.unlisted.filter_for(did, reader)
         charts, conversions = await self._ask_hospitals(with_gaps, query, did, reader, overview, listing)
-        charts = [each.without_news_of(listing.closed_custodians) for each in charts]
-        gaps = [gap for each in charts for gap in each.gaps]
+        gaps, ehr_copies = await listing.select_news(
+            [gap for each in charts for gap in each.gaps], [copy for each in charts for copy in each.ehr_copies]
+        )
         select = _seen_by(request, self._services, did, listing)
         for each in with_gaps:
             gaps += await gaps_of_departed_members(self._ledger.state, each, partial(_is_selected, select))
-        ehr_copies = [copy for each in charts for copy in each.ehr_copies]
         if not overview:
             found = await _page_of_records(self._services, patients, select, before, limit)
             if with_gaps and found.next and listing.decides_each:
                 # Clients take the gaps from the first page, so it needs those of the later ones.
                 await find_visible_groups(self._services, did, patients, select, decides_each=True)
+            if not (is_for_patient or linked):
+                await self._omit_raw_messages(found, did, reader or _stated_reader(for_reader, signed_pass), gaps)
             found.incomplete = [*gaps, *listing.gaps] or UNSET
             found.ehr_copies = ehr_copies or UNSET
             await add_custodian_fields(self._services, found.records)
@@ -186,6 +196,18 @@ class RecordRoutes:
         is_unchanged = PEOPLE.get(self._ledger.state, patient) == before
         return gaps, conversions if is_unchanged else await ask_custodians(reader)
 
+    async def _omit_raw_messages(
+        self, page: RecordPage, patient: bytes, reader: bytes | None, gaps: Sequence[RecordGap]
+    ) -> None:
+        """Programs read all that a list has, and take each refusal for a failure."""
+        state = self._ledger.state
+        if reader is None or may_read_as_patient_or_delegate(state, patient, reader, self._services.context.now_s()):
+            return
+        listed = {IdKind.RECORD.parse(each.record): each for each in page.records}
+        silent = {each.member for each in gaps if each.cause == "unreachable" and not each.types}
+        messages = await self._services.record_search.unlisted.raw_messages(patient, reader, [*listed], silent)
+        page.records = [shown for record, shown in listed.items() if record not in messages]
+
     def _has_pass(self, request: Request, patient: bytes, signed_pass: str) -> bool:
         """Tell whether the patient or a delegate asks on the node's socket, where requests have no signature."""
         logs = self._services.patient_logs
@@ -230,6 +252,17 @@ class RecordRoutes:
             status = {"release.not_waiting": 404, "tx.not_committed": 504}.get(error.code, 403)
             raise ProblemError(status, error.code, str(error), hint=hint_for_code(error.code)) from None
         return RecordRelease(record=record, released=True)
+
+
+def _stated_reader(for_reader: str, signed_pass: str) -> bytes | None:
+    """Return for whom the operator lists. ``record export`` says so by a pass. It opens nothing, so needs no proof."""
+    if for_reader:
+        return parse_did_param(for_reader, "for_reader")
+    try:
+        _, signer, *_ = signed_pass.split(".")
+        return parse_did(signer)
+    except (ValueError, DidError):
+        return None
 
 
 def _seen_by(request: Request, services: NodeServices, patient: bytes, listing: ListingFilter) -> RecordFilter:

@@ -14,8 +14,8 @@ from node.hospital.ehr.identity.discovery import PatientDiscoveryError, is_hospi
 from node.hospital.ehr.identity.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
-from node.hospital.people.patient_search import PatientSearchError
 from node.hospital.people.person import Person
+from node.hospital.people.search_quotas import PatientSearchError
 from node.hospital.services import NodeServices
 from node.servers.api import authorization
 from node.servers.api.own_charts import find_activated_charts
@@ -83,7 +83,7 @@ class IdentityWorklistRoutes:
                 await services.patient_search.log_question(by, chart)
                 await services.ehr.discovery.ask_hospital(chart, member, by)
         except PatientSearchError as error:
-            wait_s = services.patient_search.seconds_until_new_quotas()
+            wait_s = services.patient_search.quotas.seconds_until_renewal()
             raise ProblemError(429, error.code, str(error), field=error.field, retry_after_s=wait_s) from None
         except PatientDiscoveryError as error:
             raise ProblemError(409, "patient.not_discoverable", str(error)) from None

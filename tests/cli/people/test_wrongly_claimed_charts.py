@@ -10,7 +10,7 @@ import trio
 from caretrace.answers.gaps import RecordGap
 from caretrace.client.record_lists import list_records
 from caretrace.keys.did import parse_did
-from node.hospital.people.patient_search import PatientQuery
+from node.hospital.people.name_requests import PatientQuery
 from tests.support.operated_nodes import Operated, operated
 
 pytestmark = pytest.mark.slow
@@ -173,4 +173,4 @@ def test_an_export_that_lacks_unlisted_records_ends_as_refused(desk: Desk, cause
     desk(f"record add {tmp_path / 'result.txt'} --patient {patient} --category laboratory")
 
     assert len(desk(export, exit_code=4)["records"]) == 1
-    assert desk(f"{export} --category laboratory")["incomplete"]
+    assert desk(f"{export} --category laboratory", exit_code=4)["incomplete"]

@@ -24,7 +24,7 @@ from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.member.context import MemberContext
 from node.hospital.people.identity_rules import grade_match
 from node.hospital.people.mpi import IndexEffect
-from node.hospital.people.patient_search import PatientQuery
+from node.hospital.people.name_requests import PatientQuery
 from node.hospital.people.protections import protection_flags_from_ehr
 from node.hospital.people.unclaimed import PatientRegistrationError
 

@@ -24,9 +24,9 @@ from node.hospital.member.batching import run_both
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import StoredChartRelations
-from node.hospital.people.patient_search import is_clinician
-from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
-from node.ledger.views.access import PractitionerChartRights
+from node.hospital.people.name_requests import is_clinician
+from node.hospital.people.reader_rights import ReaderRights, visible_matches
+from node.ledger.contracts.entries import PEOPLE, is_member_or_successor
 from node.ledger.views.activations import is_activated_by
 
 LINKED = "linked"
@@ -62,23 +62,10 @@ class MatchedChartFinder:
 
     def may_read(self, reader: bytes, chart: bytes) -> bool:
         """Tell whether somebody is a clinician who may read a chart now."""
-        rights = self._rights(reader, chart)
-        return rights is not None and (bool(rights.purposes) or rights.is_treating())
-
-    def is_hidden_from(self, reader: bytes, chart: bytes, match: bytes) -> bool:
-        """Tell whether the patient has shut a clinician out of a match, so that they must not learn of it."""
-        own = self._rights(reader, chart)
-        other = self._rights(reader, match)
-        if own is None or other is None:
-            return False
-        return other.is_blocked and not self.may_read(reader, match) and not own.is_treating(other)
-
-    def _rights(self, reader: bytes, chart: bytes) -> PractitionerChartRights | None:
-        state = self._context.state
-        person = PEOPLE.get(state, reader)
-        if not isinstance(person, Practitioner) or not is_clinician(person):
-            return None
-        return PractitionerChartRights(state, reader, person, chart, self._context.wall_ms())
+        return (
+            is_clinician(PEOPLE.get(self._context.state, reader))
+            and ReaderRights(self._context, reader, chart).may_read
+        )
 
     async def find(self, chart: bytes, reader: bytes, gaps: Iterable[RecordGap]) -> dict[str, list[bytes]]:
         """Return a chart's matches by hospital: this one, and each that has reported the gap ``linked`` and answers."""
@@ -92,8 +79,8 @@ class MatchedChartFinder:
                 named = await MATCHES_SERVICE.try_request(context.peers, member, request)
                 if named and all(sponsor_of_chart(context.state, each) for each in named):
                     found[member] = [each for each in named if each != chart]
-        is_hidden = partial(self.is_hidden_from, reader, chart)
-        return {member: [each for each in some if not is_hidden(each)] for member, some in found.items()}
+        visible = visible_matches(context, reader, chart, [each for some in found.values() for each in some])
+        return {member: [each for each in some if each in visible] for member, some in found.items()}
 
     async def of_activated_chart(self, chart: bytes, account: bytes) -> list[bytes] | None:
         """Return the matches that an activated chart's hospital knows; None if it does not tell."""
@@ -122,7 +109,10 @@ class MatchedChartFinder:
             )
         ):
             return None
-        return tuple(await in_thread(self.known_matches, request.chart, reads_only=True))
+        matches = await in_thread(self.known_matches, request.chart, reads_only=True)
+        if not is_activated_by(state, request.chart, request.reader):
+            matches = visible_matches(self._context, request.reader, request.chart, matches)
+        return tuple(matches)
 
     async def add_identity_gaps(
         self, coverage: Coverage, chart: bytes, query: SyncCoverageQuery

@@ -243,7 +243,7 @@ class RecordCopyService:
             # A custodian that has lost its record also gets it from a copy that was taken back.
             is_rescue = is_member_or_successor(peer, held.entry.custodian, self._context.state)
             self._held(request.record, self._context.member, must_be_permitted=not is_rescue)
-            location, policy = await self._key_releases.opener.find(request.record)
+            location, policy, _ = await self._key_releases.opener.find(request.record)
             if request.offset == DETAILS_OFFSET:
                 self._asked_for_details.add((peer, request.record))
                 return CiphertextChunk(sealed_size_bytes(location.size_bytes), encode(location.details))

@@ -105,7 +105,6 @@ class KeyReleaseService:
         stores entries with the given time in the access log. It blocks, and raises ``VaultError`` if it cannot.
         """
         self._context = context
-        self._store = data_keys.store
         self.release_policies = release_policies
         self._pending_state = pending_state
         self.checked = checked
@@ -231,14 +230,13 @@ class KeyReleaseService:
         await self.wait_until_ready(request.height)
         access = request.access
         async with self.servings.turn(access):
-            writes = self._store.writes
             place = await self._asked_for(peer, access)
             held = self._permits.require_permitted(peer, access, self._pending_state(), place, is_view=is_view)
             prepared = await in_thread(prepare, held, reads_only=True)
             if self.servings.begin([access]):
                 await self.servings.commit(ServeAccess(access))
             # Check again: meanwhile a revocation or a freeze may have arrived, or the permit may have expired.
-            if writes != self._store.writes:
+            if not self.opener.is_current(place):
                 place = await self.opener.find(held.access.record)
             held = self._permits.require_permitted(peer, access, self._pending_state(), place, is_view=is_view)
         if await self.servings.log_repeats([access]):
@@ -260,7 +258,6 @@ class KeyReleaseService:
                 "access.not_alike", "these permits belong to several readers; send one request per reader"
             )
         async with self.servings.turn(request.accesses[0]):
-            writes = self._store.writes
             with self._gathering.preparing():
                 opened, withheld = await self.opener.open_requested(
                     peer, request.accesses, room_bytes if request.with_contents else 0
@@ -277,13 +274,8 @@ class KeyReleaseService:
                 unserved = await serve()
                 seals = {}
             withheld |= unserved
-            # Any write during that wait may be a freeze or an objection.
-            if writes != self._store.writes:
-                records = {access: each.held.access.record for access, each in opened.items()}
-                opened, closed = split_by_outcome(
-                    await self.opener.open_all(peer, records, self._pending_state(), opened), room_bytes
-                )
-                withheld |= closed
+            opened, closed = split_by_outcome(await self.opener.refresh(peer, opened, self._pending_state), room_bytes)
+            withheld |= closed
             released = self._release_all(peer, opened, withheld, seals)
             if unlogged := await self.servings.log_repeats([read.access for read in released.reads]):
                 others = {read.access: opened[read.access] for read in released.reads if read.access not in unlogged}

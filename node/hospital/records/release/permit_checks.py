@@ -39,10 +39,11 @@ _DENIED_BY_MORE = "the patient's consents do not permit this read (the custodian
 
 
 class RecordLocationAndPolicy(NamedTuple):
-    """A record's location in the vault, and its release policy."""
+    """A record's location in the vault, its release policy, and the store's count of writes before both were read."""
 
     location: Location
     policy: RecordReleasePolicy
+    writes: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -68,19 +68,17 @@ class OpenedRecord:
 
 
 class _OpenedEarly(NamedTuple):
-    """The records of an announcement by permit, until when they may be used, and the store's writes before them."""
+    """The records of an announcement by permit, and until when they may be used."""
 
     records: dict[bytes, OpenedRecord]
     until_s: float
-    writes: int
 
 
 class PreparedKeyReleases(NamedTuple):
-    """By permit: what this member would release, and why not the rest. ``writes`` is the store's count before."""
+    """By permit: what this member would release, and why not the rest."""
 
     ready: dict[bytes, OpenedRecord]
     withheld: dict[bytes, ReleaseRefusedError]
-    writes: int
 
 
 class RecordOpener:
@@ -120,7 +118,7 @@ class RecordOpener:
     def _finder(self) -> _Finder:
         """Return what ``find`` does as a function that blocks, for the records of one request."""
         knowledge = OffLedgerRecordFactsReader(self._context.state, self._data_keys)
-        clear = self._release_policies.for_request()
+        policies = self._release_policies.for_request()
 
         def find(record: bytes) -> RecordLocationAndPolicy:
             try:
@@ -128,50 +126,43 @@ class RecordOpener:
             except SealError:
                 self.on_failed_read(record)
                 raise _not_held() from None
-            return RecordLocationAndPolicy(kept.location, clear(record, kept.facts))
+            return RecordLocationAndPolicy(kept.location, policies.of_record(record, kept.facts), policies.writes)
 
         return find
 
     async def open_early(self, peer: str, expected: ExpectedPermits) -> dict[bytes, OpenedRecord]:
         """Open the records that this member would release, and keep them for the request for their keys."""
-        writes = self._data_keys.store.writes
         records, _ = await self._permits.wanted_records(peer, expected.permits, expected.state_after)
         opened, _ = split_by_outcome(await self.open_all(peer, records, expected.state_after, {}), CONTENTS_BYTES_MAX)
-        self._opened_early.append(_OpenedEarly(dict(opened), trio.current_time() + OPENED_EARLY_S, writes))
+        self._opened_early.append(_OpenedEarly(dict(opened), trio.current_time() + OPENED_EARLY_S))
         return opened
 
-    def _take_opened_early(self, accesses: Collection[bytes]) -> tuple[dict[bytes, OpenedRecord], bool]:
-        """Return the records that announcements have opened, and whether the store is unchanged since."""
+    def _take_opened_early(self, accesses: Collection[bytes]) -> dict[bytes, OpenedRecord]:
+        """Return the records that announcements have opened."""
         while self._opened_early and self._opened_early[0].until_s <= trio.current_time():
             self._opened_early.popleft()
         taken = dict[bytes, OpenedRecord]()
-        is_current = True
         for each in self._opened_early:
             for access in each.records.keys() & accesses:
                 taken[access] = each.records.pop(access)
-                is_current &= each.writes == self._data_keys.store.writes
-        return taken, is_current
+        return taken
 
     async def open_requested(
         self, peer: str, accesses: Sequence[bytes], room_bytes: int
     ) -> tuple[dict[bytes, OpenedRecord], dict[bytes, ReleaseRefusedError]]:
         """Open records and check their content, so that damaged records are not recorded as read."""
         records, withheld = await self._permits.wanted_records(peer, accesses, self._context.state)
-        early, is_current = self._take_opened_early(accesses)
-        # Any write since the announcement may be a freeze or an objection.
-        uncleared = {access: record for access, record in records.items() if not is_current or access not in early}
-        found = {**early, **await self.open_all(peer, uncleared, self._pending_state(), early)}
-        opened, failed = split_by_outcome({access: found[access] for access in records}, room_bytes)
+        found = await self.open_all(peer, records, self._pending_state(), self._take_opened_early(accesses))
+        opened, failed = split_by_outcome(found, room_bytes)
         return opened, withheld | failed
 
     async def open_records(
         self, peer: str, accesses: Iterable[bytes], draft: StateReader, room_bytes: int
     ) -> PreparedKeyReleases:
         """Check and open the records of the permits that a disclosure would give, which ``draft`` has."""
-        writes = self._data_keys.store.writes
         records, withheld = await self._permits.wanted_records(peer, accesses, draft)
         ready, failed = split_by_outcome(await self.open_all(peer, records, draft, {}, with_titles=False), room_bytes)
-        return PreparedKeyReleases(ready, withheld | failed, writes)
+        return PreparedKeyReleases(ready, withheld | failed)
 
     async def check_again(self, peer: str, opened: PreparedKeyReleases, permits: Writes) -> PreparedKeyReleases:
         """Return what may still be released under the committed ``permits``. Release it without another wait."""
@@ -181,12 +172,8 @@ class RecordOpener:
             state.apply(permits)
             return state
 
-        found: dict[bytes, OpenedRecord | ReleaseRefusedError] = {**opened.ready}
-        # Any write since they were opened may be a freeze or an objection.
-        if (writes := self._data_keys.store.writes) != opened.writes:
-            records = {access: each.held.access.record for access, each in opened.ready.items()}
-            found = await self.open_all(peer, records, foreseen(), opened.ready)
-        checked = PreparedKeyReleases({}, {}, writes)
+        found = await self.refresh(peer, opened.ready, foreseen)
+        checked = PreparedKeyReleases({}, {})
         state = foreseen()
         classes = decision_cache_for(found)
         for access, each in found.items():
@@ -200,6 +187,19 @@ class RecordOpener:
                 checked.withheld[access] = error
         return checked
 
+    def is_current(self, place: RecordLocationAndPolicy) -> bool:
+        """Tell whether a policy still holds. Any write since it was loaded may be a freeze or an opt-out."""
+        return place.writes == self._data_keys.store.writes
+
+    async def refresh(
+        self, peer: str, opened: Mapping[bytes, OpenedRecord], state: Callable[[], StateReader]
+    ) -> dict[bytes, OpenedRecord | ReleaseRefusedError]:
+        """After a wait, load and apply the policies of opened records again, unless they still hold."""
+        if all(self.is_current(each.place) for each in opened.values()):
+            return {**opened}
+        records = {access: each.held.access.record for access, each in opened.items()}
+        return await self.open_all(peer, records, state(), opened)
+
     async def open_all(
         self,
         peer: str,
@@ -209,9 +209,9 @@ class RecordOpener:
         *,
         with_titles: bool = True,
     ) -> dict[bytes, OpenedRecord | ReleaseRefusedError]:
-        """Open the records of some permits, in their order. Those in ``early`` only need a new policy check."""
-        if not records:
-            return {}
+        """Open the records of some permits, in their order. Those in ``early`` need at most a new policy check."""
+        if all(access in early and self.is_current(early[access].place) for access in records):
+            return {access: early[access] for access in records}
         found = dict[bytes, OpenedRecord | ReleaseRefusedError]()
         waiting = iter(records.items())
         done = trio.Event()

@@ -9,14 +9,14 @@ this order:
 4. Is it a raw HL7 v2 message, and the reader from another hospital (``raw_messages``)?
 
 A record that was derived from C-CDA or HL7 v2 may also be bound by its originals' labels, categories and days
-(``derived_release``).
+(``derived_release``). What a reader learns beside content follows from the same facts (``people.reader_rights``).
 """
 
 import dataclasses
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import cache, partial
-from typing import Literal, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -32,7 +32,8 @@ from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.lost_mrns import ChartsMissingMrnStore
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.person import RelatedCharts, person_of
-from node.hospital.people.protections import PROTECTED, PatientProtections, remaining_rights
+from node.hospital.people.protections import PROTECTED, PatientProtections
+from node.hospital.people.reader_rights import UNRESTRICTED, ChartRestrictions, Ground, ReaderRights
 from node.hospital.people.record_provenance import RecordProvenance
 from node.hospital.people.unclaimed import OBJECTED, ChartOptOutStore
 from node.hospital.records.labels.tags import decode_label_tags, unreadable_tags
@@ -90,9 +91,6 @@ _NOT_FOR_STUDIES = "study.no_view"
 _COPYING = ("share", "read")
 _DAMAGE = (RowDamagedError, DataKeyDamagedError)
 
-ListingScope = Literal["all", "some", "none"]
-"""How many of the records that the ledger permits a custodian lets a reader list."""
-_Ground = Literal["consent", "treatment", "emergency"]
 _IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
 """Tells whether an exclusion would apply to a record with these facts, in the chart that its entry names."""
 
@@ -244,8 +242,8 @@ class RecordReleasePolicy:
         if self.closed or not any(self.other_files):
             return self.closed
         has_consent = treatment.by_consent(with_emergencies=False).covers(self.record, self.known)
-        usual: _Ground = "consent" if has_consent else "treatment"
-        ways: list[tuple[str, _Ground]] = [(each, usual) for each in treatment.purposes]
+        usual: Ground = "consent" if has_consent else "treatment"
+        ways: list[tuple[str, Ground]] = [(each, usual) for each in treatment.purposes]
         if treatment.is_emergency:
             ways.append((EMERGENCY_PURPOSE, "emergency"))
         codes = {
@@ -367,7 +365,7 @@ class RecordReleasePolicy:
         purpose: str,
         time_s: int,
         study: bytes | None,
-        ground: _Ground,
+        ground: Ground,
         entry: RecordEntry,
         facts: RecordFacts,
     ) -> bool:
@@ -385,7 +383,7 @@ class RecordReleasePolicy:
         return not decision.is_permitted
 
 
-def _ground_of(permit: AccessEntry) -> _Ground:
+def _ground_of(permit: AccessEntry) -> Ground:
     if permit.case is not None:
         return "emergency"
     return "treatment" if permit.consent == BY_TREATMENT else "consent"
@@ -399,19 +397,6 @@ def _is_excluded(
     return any(evaluate_consents(exclusions, each).reason == "excluded" for each in request.at_holder(facts))
 
 
-class _ChartFacts(NamedTuple):
-    """Whether any member has frozen a chart, when its patient has objected, and the person's other charts."""
-
-    has_freeze: bool
-    objected_ms: int | None
-    protection: ProtectionPolicy
-    related_charts: RelatedCharts
-    frozen_account: bytes | None = None
-
-
-_OPEN_CHART = _ChartFacts(False, None, "open", RelatedCharts())
-
-
 PermitCheck = Callable[[AccessEntry, RecordEntry], Awaitable[None]]
 
 
@@ -422,6 +407,57 @@ class PermitChecks(NamedTuple):
     guardian_limit: PermitCheck
     ehr_changes: PermitCheck
     unprocessed_messages: PermitCheck
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class RequestPolicies:
+    """The decisions of one request, which loads each chart's restrictions once. All of it blocks on the disk.
+
+    Attributes:
+        writes: the store's count of writes before anything was loaded. Any later one may be a freeze or an opt-out.
+        of_record: takes a record with its off-ledger facts.
+    """
+
+    _context: MemberContext
+    writes: int
+    _of_chart: Callable[[bytes], ChartRestrictions]
+    of_record: Callable[[bytes, RecordFacts | None], RecordReleasePolicy]
+
+    def rights_of(self, reader: bytes, chart: bytes) -> ReaderRights:
+        """Return what is left of a practitioner's rights to a chart. Raises ``VaultError``."""
+        return ReaderRights(self._context, reader, chart, self._of_chart(chart))
+
+    def is_damaged(self, chart: bytes) -> bool:
+        """Tell whether a chart's restrictions are lost. All its records are then refused."""
+        try:
+            self._of_chart(chart)
+        except _DAMAGE:
+            return True
+        return False
+
+    def is_restricted(self, chart: bytes) -> bool:
+        """Tell whether a chart's records may be refused for a reason that a response must mention."""
+        if self.is_damaged(chart):
+            return True
+        restrictions = self._of_chart(chart)
+        related = restrictions.related_charts
+        return (
+            restrictions._replace(related_charts=RelatedCharts()) != UNRESTRICTED
+            or bool(related.unanswered)
+            or any(each.effect == "deny" for each in self._provisions_in(related.possible))
+            # Other denials of the person's own charts are certain, and so are silent.
+            or any(each.tags for each in self._provisions_in(related.linked))
+        )
+
+    def decides_by_groups(self, chart: bytes) -> bool:
+        """Tell whether the rules of all the person's charts treat the records of a group alike."""
+        if self.is_restricted(chart):
+            return False
+        charts = (chart, *self._of_chart(chart).related_charts.linked)
+        return not any(has_rules_within_groups(self._context.state, each) for each in charts)
+
+    def _provisions_in(self, charts: Iterable[bytes]) -> Iterable[Provision]:
+        return (each for chart in charts for each in all_provisions_of(self._context.state, chart))
 
 
 class ReleasePolicyFactory:
@@ -453,65 +489,22 @@ class ReleasePolicyFactory:
         self.relation_store = relation_store
         self.protections = protections
 
-    def for_request(self) -> Callable[[bytes, RecordFacts | None], RecordReleasePolicy]:
-        """Return a function that blocks on the disk, and takes a record with its off-ledger facts.
-
-        It reads each chart's facts once, so use it for one request only.
-        """
+    def for_request(self) -> RequestPolicies:
+        """Return the policies for one request. This does not block."""
         limits = DerivedRestrictionReader(self._context.state, self._context.member, self._data_keys, self._is_misfiled)
-        return partial(self._of_record, cache(self._of_chart), limits)
-
-    def is_restricted(self, patient: bytes) -> bool:
-        """Tell whether a chart's records may be refused for a reason that a response must mention. This blocks."""
-        try:
-            facts = self._of_chart(patient)
-        except _DAMAGE:
-            return True
-        related = facts.related_charts
-        return (
-            facts._replace(related_charts=RelatedCharts()) != _OPEN_CHART
-            or bool(related.unanswered)
-            or any(each.effect == "deny" for each in self._provisions_in(related.possible))
-            # Other denials of the person's own charts are certain, and so are silent.
-            or any(each.tags for each in self._provisions_in(related.linked))
+        of_chart = cache(self._of_chart)
+        return RequestPolicies(
+            self._context, self._data_keys.store.writes, of_chart, partial(self._of_record, of_chart, limits)
         )
 
-    def listing_scope(self, patient: bytes, reader: bytes, person: Practitioner) -> ListingScope:
-        """Return how much of this member's part of a chart a practitioner may list. This blocks."""
-        context = self._context
-        try:
-            facts = self._of_chart(patient)
-        except _DAMAGE:
-            return "all"  # Each read then reports the damage.
-        rights_to = partial(PractitionerChartRights, context.state, reader, person, time_ms=context.wall_ms())
-        is_confidential = facts.objected_ms is not None or facts.protection != "open"
-        is_hidden = is_confidential and not is_member_or_successor(context.member, person.member, context.state)
-        related = (*facts.related_charts.linked, *facts.related_charts.possible)
-        if not (
-            is_hidden or facts.related_charts.unanswered or any(rights_to(each).has_exclusions for each in related)
-        ):
-            return "all"
-        rights = rights_to(patient)
-        if not (rights.purposes or rights.is_treating()):
-            return "all"  # The ledger lists nothing for them, and any other scope would tell them something.
-        if is_hidden and not remaining_rights(rights, facts.protection, facts.objected_ms).is_under_way:
-            return "none"
-        return "some"
-
-    def _provisions_in(self, charts: Iterable[bytes]) -> Iterable[Provision]:
-        return (each for chart in charts for each in all_provisions_of(self._context.state, chart))
-
-    def decides_by_groups(self, patient: bytes) -> bool:
-        """Tell whether the rules of all the person's charts treat the records of a group alike. This blocks."""
-        if self.is_restricted(patient):
-            return False
-        charts = (patient, *self._of_chart(patient).related_charts.linked)
-        return not any(has_rules_within_groups(self._context.state, each) for each in charts)
+    def rights_of(self, reader: bytes, chart: bytes) -> ReaderRights:
+        """Return what is left of a practitioner's rights to a chart. This blocks, and raises ``VaultError``."""
+        return self.for_request().rights_of(reader, chart)
 
     def chart_block_reason(self, patient: bytes) -> str:
         """Return the code of a freeze or of damage that blocks this member's part of a chart. Reads the disk."""
         try:
-            return FROZEN if self._of_chart(patient).has_freeze and self.holds.is_frozen(patient) else ""
+            return FROZEN if self._of_chart(patient).is_frozen else ""
         except _DAMAGE:
             return DAMAGED
 
@@ -525,7 +518,11 @@ class ReleasePolicyFactory:
         account = activating_account(self._context.state, chart)
         return account if account and self.holds.is_frozen(account) else None
 
-    def _of_chart(self, patient: bytes) -> _ChartFacts:
+    def _of_chart(self, patient: bytes) -> ChartRestrictions:
+        with self._data_keys.store.cached_reads():
+            return self._read_restrictions(patient)
+
+    def _read_restrictions(self, patient: bytes) -> ChartRestrictions:
         state = self._context.state
         relations = self.relation_store.relations(patient)
         is_keyless = is_unclaimed_patient(state, patient)
@@ -536,8 +533,11 @@ class ReleasePolicyFactory:
         files = person.restricting
         if relations.follows_restore and is_keyless and self._lost_mrns.hides_exclusions(state):
             files = files._replace(unanswered=files.unanswered | {self._context.member})
-        return _ChartFacts(
-            has_freeze=bool(self.holds.freezes(patient)),
+        has_freeze = bool(self.holds.freezes(patient))
+        return ChartRestrictions(
+            has_freeze=has_freeze,
+            is_frozen=has_freeze and self.holds.is_frozen(patient),
+            opens_in_emergency=has_freeze and self.holds.permits_emergencies(patient),
             objected_ms=objection.cause.time_ms if objection else None,
             protection=protection,
             related_charts=files,
@@ -546,7 +546,7 @@ class ReleasePolicyFactory:
 
     def _of_record(
         self,
-        facts_of_chart: Callable[[bytes], _ChartFacts],
+        restrictions_of: Callable[[bytes], ChartRestrictions],
         derivations: DerivedRestrictionReader,
         record: bytes,
         facts: RecordFacts | None,
@@ -558,17 +558,17 @@ class ReleasePolicyFactory:
         is_held = is_custodian or (facts is not None and not facts.is_partial)
         facts = facts or replace(load_record_facts(state, record, entry), marks=marks_in(entry.tags))
         try:
-            chart_facts = facts_of_chart(entry.patient)
+            restrictions = restrictions_of(entry.patient)
             limits = derivations.limits_of(record, entry, facts)
-            closed = limits.refusal_code or self._why_closed(record, entry, chart_facts)
-            is_only_frozen = closed == FROZEN and chart_facts.objected_ms is None
-            opens_in_emergency = is_only_frozen and self.holds.permits_emergencies(entry.patient)
+            closed = limits.refusal_code or self._why_closed(record, entry, restrictions)
+            is_only_frozen = closed == FROZEN and restrictions.objected_ms is None
+            opens_in_emergency = is_only_frozen and restrictions.opens_in_emergency
             closed_to_others = self._messages.refusal_for_others(state, record, entry, facts) if is_held else None
             if limits.withdrawn_from:
                 closed_to_others = self._messages.refusal_of_withdrawn_excerpt(state, limits.withdrawn_from) or None
         except _DAMAGE as error:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
-            chart_facts = _OPEN_CHART
+            restrictions = UNRESTRICTED
             closed = closed_to_others = DAMAGED
             opens_in_emergency = False
             limits = NO_LIMITS
@@ -579,25 +579,25 @@ class ReleasePolicyFactory:
             closed=closed,
             closed_to_others=closed_to_others or "",
             opens_in_emergency=opens_in_emergency,
-            frozen_account=chart_facts.frozen_account,
+            frozen_account=restrictions.frozen_account,
             is_original=closed_to_others is not None,
             is_for_patient_only=limits.is_for_patient_only,
             through_originals=limits.through_originals,
             is_text=limits.is_text,
-            objected_ms=chart_facts.objected_ms,
-            protection=chart_facts.protection,
-            other_files=chart_facts.related_charts,
-            is_sensitive=any(chart_facts.related_charts) and self._is_sensitive(entry.patient, record, facts.together),
+            objected_ms=restrictions.objected_ms,
+            protection=restrictions.protection,
+            other_files=restrictions.related_charts,
+            is_sensitive=any(restrictions.related_charts) and self._is_sensitive(entry.patient, record, facts.together),
         )
 
-    def _why_closed(self, record: bytes, entry: RecordEntry, chart_facts: _ChartFacts) -> str:
+    def _why_closed(self, record: bytes, entry: RecordEntry, restrictions: ChartRestrictions) -> str:
         if self._is_misfiled(record):
             return MISFILED
-        if chart_facts.has_freeze and self.holds.is_frozen(entry.patient, entry.custodian):
+        if restrictions.has_freeze and self.holds.is_frozen(entry.patient, entry.custodian):
             return FROZEN
         return (
             OBJECTED
-            if chart_facts.objected_ms is not None and is_unclaimed_patient(self._context.state, entry.patient)
+            if restrictions.objected_ms is not None and is_unclaimed_patient(self._context.state, entry.patient)
             else ""
         )
 

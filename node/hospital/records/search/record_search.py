@@ -38,11 +38,10 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
-from node.hospital.people.protections import remaining_rights
 from node.hospital.records.ingest.uploads import is_entered_in_error_version
 from node.hospital.records.release.raw_messages import RAW_MESSAGE
 from node.hospital.records.release.release_classes import cached_release_refusal_code
-from node.hospital.records.release.release_policy import DENIED, MISFILED, SILENT, ReleasePolicyFactory
+from node.hospital.records.release.release_policy import DENIED, MISFILED, SILENT, ReleasePolicyFactory, RequestPolicies
 from node.hospital.records.search.chart_originals import ChartOriginals
 from node.hospital.records.search.conversion_status import (
     CONVERSION_SERVICE,
@@ -359,9 +358,10 @@ class RecordSearchService:
 
     def _own_statuses(self, request: RecordRelevanceRequest) -> _Statuses:
         state = self._context.state
-        conversions = self._conversions(request)
+        policies = self._release_policies.for_request()
+        conversions = self._conversions(request, policies)
         found = dict[bytes, DocumentStatus]()
-        refusal = self._refusals(request)
+        refusal = self._refusals(request, policies)
         known = self._held.knowledge().known
         for record in request.records:
             if (entry := RECORDS.get(state, record)) is None or entry.patient != request.patient:
@@ -409,27 +409,19 @@ class RecordSearchService:
 
     def _offers_all(self, request: RecordRelevanceRequest, categories: set[str]) -> bool:
         state = self._context.state
-        now_ms = self._context.wall_ms()
         reader = PEOPLE.get(state, request.reader)
         names = member_and_predecessors(self._context.member, state)
         if not isinstance(reader, Practitioner):
             return False
-        refusal = self._refusals(request)
+        policies = self._release_policies.for_request()
+        refusal = self._refusals(request, policies)
         known = self._held.knowledge().known
         groups = self.index.groups_of(request.patient)
         own = [key for key in groups if key.custodian in names]
         wanted = (each for key in own if categories.issuperset(key.kinds.categories) for each in groups[key])
-        if not own:
-            return False
-        # Only the release policy knows of holds, objections, protections and the person's other charts.
-        chart = self._release_policies.for_request()(next(iter(groups[own[0]])), None)
-        access_to = partial(PractitionerChartRights, state, request.reader, reader, time_ms=now_ms)
-        access = remaining_rights(access_to(request.patient), chart.protection, chart.objected_ms)
-        others = chart.other_files
         return (
-            access.covers_all_of(categories)
-            and not others.unanswered
-            and not any(access_to(each).has_exclusions for each in (*others.linked, *others.possible))
+            not policies.is_damaged(request.patient)
+            and policies.rights_of(request.reader, request.patient).covers_all_of(categories)
             and not all(refusal(each, known) for key in reversed(own) if key.is_current for each in groups[key])
             and all(
                 refusal(each, known) in ("", RAW_MESSAGE) for each in wanted if load_versions(state, each)[-1] == each
@@ -456,7 +448,8 @@ class RecordSearchService:
     async def local_conversions(self, patient: bytes) -> ConversionStatus:
         """Return the status of this member's originals, for the patient's own chart."""
         reader = ConversionStatusReader(self._context, self._held.derivations, lambda _: "")
-        return await in_thread(self._conversion_status, patient, reader, reads_only=True)
+        policies = self._release_policies.for_request()
+        return await in_thread(self._conversion_status, patient, reader, policies, reads_only=True)
 
     @CONVERSION_SERVICE.handler
     async def on_conversion_request(self, peer: str, request: ConversionStatusRequest) -> ConversionStatus | None:
@@ -467,17 +460,19 @@ class RecordSearchService:
         return found if found == ConversionStatus() or await self._is_noted(request) else None
 
     async def _own_conversions(self, request: ConversionStatusRequest) -> ConversionStatus:
-        return await in_thread(self._conversion_status, request.patient, self._conversions(request), reads_only=True)
+        policies = self._release_policies.for_request()
+        reader = self._conversions(request, policies)
+        return await in_thread(self._conversion_status, request.patient, reader, policies, reads_only=True)
 
-    def _conversion_status(self, patient: bytes, reader: ConversionStatusReader) -> ConversionStatus:
+    def _conversion_status(
+        self, patient: bytes, reader: ConversionStatusReader, policies: RequestPolicies
+    ) -> ConversionStatus:
         groups = self.index.groups_of(patient)
         with self._held.data_keys.store.cached_reads():
-            return self._originals.status_of(
-                groups, reader, by_groups=self._release_policies.decides_by_groups(patient)
-            )
+            return self._originals.status_of(groups, reader, by_groups=policies.decides_by_groups(patient))
 
-    def _conversions(self, request: _ReadersRequest) -> ConversionStatusReader:
-        refusals = cache(partial(self._refusals, request))
+    def _conversions(self, request: _ReadersRequest, policies: RequestPolicies) -> ConversionStatusReader:
+        refusals = cache(partial(self._refusals, request, policies))
         known = self._held.knowledge().known
         return ConversionStatusReader(
             self._context, self._held.derivations, lambda record: refusals()(record, known), _snapshot_height(request)
@@ -501,27 +496,29 @@ class RecordSearchService:
 
     def _own(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit] | None:
         """Return this member's first records; None if it cannot read them now. This blocks on the vault."""
+        policies = self._release_policies.for_request()
         try:
             with self._held.data_keys.store.cached_reads():
-                found = self._in_order(request, timing)
+                found = self._in_order(request, timing, policies)
                 last = found[-1].position if len(found) == request.limit else None
-                distinct = {each.record: each for each in joined(found, self._withheld(request, timing, last))}
+                withheld = self._withheld(request, timing, policies, last)
+                distinct = {each.record: each for each in joined(found, withheld)}
             return heapq.nsmallest(request.limit, distinct.values(), _rank)
         except (SealError, VaultUnreachableError) as error:
             log.error("records cannot be sorted for a search: %s", error)
             return None
 
     def _withheld(
-        self, request: RecordSearchRequest, timing: DateFilterAndSort, last: int | None
+        self, request: RecordSearchRequest, timing: DateFilterAndSort, policies: RequestPolicies, last: int | None
     ) -> Iterator[RecordSearchHit]:
         """Yield the records up to the position ``last`` that may match, and whose refusal the reader must learn of.
 
         It tells only their years, and that a letter may hold the wanted type.
         """
         knowledge = self._held.knowledge()
-        if not (self._release_policies.is_restricted(request.patient) or knowledge.lost_exclusions(request.patient)):
+        if not (policies.is_restricted(request.patient) or knowledge.lost_exclusions(request.patient)):
             return
-        refusal = self._refusals(request)
+        refusal = self._refusals(request, policies)
         names = member_and_predecessors(self._context.member, self._context.state)
         after = _after(request)
         for index_entry in self._entries_for(request):
@@ -547,7 +544,9 @@ class RecordSearchService:
             return self.index.entries_named(request.patient, request.records)
         return self.index.entries_of(request.patient)
 
-    def _in_order(self, request: RecordSearchRequest, timing: DateFilterAndSort) -> list[RecordSearchHit]:
+    def _in_order(
+        self, request: RecordSearchRequest, timing: DateFilterAndSort, policies: RequestPolicies
+    ) -> list[RecordSearchHit]:
         """Return this member's first records in order. The same search next begins with the positions found."""
         member = self._context.member
         names = member_and_predecessors(member, self._context.state)
@@ -557,19 +556,23 @@ class RecordSearchService:
         waiting = queue.waiting.copy()
         for each in self._unopened(member, index_entries[queue.listed :], request, timing, with_letters=True):
             heapq.heappush(waiting, each)
-        found = self._first_of(waiting, request, timing)
+        found = self._first_of(waiting, request, timing, policies)
         if not request.records:
             self._queues.put(search, _Queue(len(index_entries), waiting), weight=len(waiting) + 1)
         return found
 
     def _first_of(
-        self, waiting: list[_Candidate], request: RecordSearchRequest, timing: DateFilterAndSort
+        self,
+        waiting: list[_Candidate],
+        request: RecordSearchRequest,
+        timing: DateFilterAndSort,
+        policies: RequestPolicies,
     ) -> list[RecordSearchHit]:
         """Return a heap's first records. Look at each only when its years and days let it be next.
 
         The heap keeps what was learned about positions, and nothing that depends on the reader or can change.
         """
-        refusal = self._refusals(request)
+        refusal = self._refusals(request, policies)
         known = self._held.knowledge().known
         conversions = ConversionStatusReader(
             self._context, self._held.derivations, lambda record: refusal(record, known), request.height
@@ -613,7 +616,7 @@ class RecordSearchService:
 
     def _by_ledger(self, member: str, request: RecordSearchRequest, timing: DateFilterAndSort) -> RecordSearchHits:
         """Return at most a page of those records of a member that may match, by what the ledger knows."""
-        refusal = self._refusals(request)
+        refusal = self._refusals(request, self._release_policies.for_request())
         known = self._held.knowledge().known
         unopened = self._unopened(member, self._entries_for(request), request, timing)
         hits = [RecordSearchHit(each.position, each.index_entry.record, None) for each in unopened]
@@ -672,10 +675,10 @@ class RecordSearchService:
 
     def _offer(self, request: _ReadersRequest) -> Callable[[bytes, _Knowledge], bool]:
         """Return a function that tells whether a record is current, and the reader may read it by what is known."""
-        refusal = self._refusals(request)
+        refusal = self._refusals(request, self._release_policies.for_request())
         return lambda record, known: not refusal(record, known)
 
-    def _refusals(self, request: _ReadersRequest) -> Callable[[bytes, _Knowledge], str]:
+    def _refusals(self, request: _ReadersRequest, policies: RequestPolicies) -> Callable[[bytes, _Knowledge], str]:
         """Return a function that gives the code of the reason why a record is not offered; empty if it is."""
         state = self._context.state
         now_ms = self._context.wall_ms()
@@ -684,7 +687,6 @@ class RecordSearchService:
             return lambda _record, _known: DENIED
         classes = AccessDecisionCache[str](state, request.reader, request.patient, now_ms // 1000, is_holder=True)
         treatment = PractitionerChartRights(state, request.reader, reader, request.patient, now_ms)
-        clear = self._release_policies.for_request()
         has_all_versions = isinstance(request, RecordSearchRequest) and request.kind == DOCUMENT
         # A search by id has chosen its versions before it got its height.
         takes_any_version = has_all_versions or (isinstance(request, RecordSearchRequest) and bool(request.records))
@@ -699,7 +701,7 @@ class RecordSearchService:
                 is_current = version_at(state, record, height) == record
             if not is_current or holders.requested_ms is not None or not serving_members(state, holders):
                 return DENIED
-            policy = clear(record, known(record))
+            policy = policies.of_record(record, known(record))
             decide_alone = partial(policy.for_search, state, request.reader, treatment, now_ms // 1000)
             code = cached_release_refusal_code(classes, policy, decide_alone)
             if code == RAW_MESSAGE and isinstance(request, RecordSearchRequest) and request.kind != DOCUMENT:

@@ -5,28 +5,32 @@ the reader's node asks each custodian. A gap without types or ids replaces the r
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Annotated, Literal
 
 import msgspec
 
-from caretrace.answers.gaps import RecordGap
+from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
+from caretrace.protocol.declaring import StateReader
 from node.hospital.member.batching import run_concurrently
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
+from node.hospital.people.reader_rights import ReaderRights, UnlistedCause
+from node.hospital.records.release.raw_messages import RAW_MESSAGE
 from node.hospital.records.release.release_classes import cached_release_refusal_code
 from node.hospital.records.release.release_policy import (
     DENIED,
     IN_DOUBT,
     NOT_RELEASED,
-    ListingScope,
     ReleasePolicyFactory,
+    RequestPolicies,
     refusal_for_reader,
 )
+from node.hospital.records.store.derivation_table import read_row_unless_damaged
 from node.hospital.records.store.held_records import HeldRecords
 from node.ledger.contracts.entries import (
     CUSTODIANS,
@@ -37,14 +41,16 @@ from node.ledger.contracts.entries import (
     latest_successor_or_self,
 )
 from node.ledger.contracts.record_classes import AccessDecisionCache
-from node.ledger.contracts.record_state import require_record
-from node.ledger.views.access import PractitionerChartRights
+from node.ledger.contracts.record_state import load_versions, require_record
 
 RECORDS_MAX = 1024
 TIMEOUT_S = 3.0
 
-_Cause = Literal["excluded", "in_doubt", "not_released"]
-_CAUSES: dict[str, _Cause] = {DENIED: "excluded", IN_DOUBT: "in_doubt", NOT_RELEASED: "not_released"}
+ListingScope = Literal["all", "some", "none"]
+"""How many of the records that the ledger permits a custodian lets a reader list."""
+_NO_NEWS = ("linked", "matching", "unreachable")
+"""The gaps that do not show a new visit."""
+_CAUSES: dict[str, UnlistedCause] = {DENIED: "excluded", IN_DOUBT: "in_doubt", NOT_RELEASED: "not_released"}
 
 
 class UnlistedRequest(Value, frozen=True):
@@ -57,10 +63,10 @@ class UnlistedRequest(Value, frozen=True):
 
 
 class UnlistedResponse(Value, frozen=True):
-    """Names ``unlisted`` records only with the scope ``some``."""
+    """``unlisted`` names records with the scope ``some``, and the chart with ``none``, except in release 0.9.0."""
 
     scope: ListingScope
-    unlisted: tuple[tuple[Bytes32, _Cause], ...] = ()
+    unlisted: tuple[tuple[Bytes32, UnlistedCause], ...] = ()
 
 
 UNLISTED_SERVICE: PeerRpcMethod[UnlistedRequest, UnlistedResponse | None] = PeerRpcMethod(
@@ -69,6 +75,14 @@ UNLISTED_SERVICE: PeerRpcMethod[UnlistedRequest, UnlistedResponse | None] = Peer
     Form(UnlistedResponse | None, RECORDS_MAX * 64),
     TIMEOUT_S,
     lambda _: None,
+    priority=Priority.READER,
+)
+RAW_MESSAGES_SERVICE: PeerRpcMethod[UnlistedRequest, tuple[bytes, ...]] = PeerRpcMethod(
+    "custody.raw_messages",
+    Form(UnlistedRequest, RECORDS_MAX * 64),
+    Form(tuple[Bytes32, ...], RECORDS_MAX * 64),
+    TIMEOUT_S,
+    lambda _: (),
     priority=Priority.READER,
 )
 
@@ -94,38 +108,79 @@ class UnlistedRecords:
     @UNLISTED_SERVICE.handler
     async def on_request(self, peer: str, request: UnlistedRequest) -> UnlistedResponse | None:
         """Answer only the reader's member, which would learn the same from refused reads."""
-        if not await self._context.catch_up(request.height):
-            return None
-        reader = PEOPLE.get(self._context.state, request.reader)
-        if reader is None or not is_member_or_successor(peer, reader.member, self._context.state):
+        if not await self._is_readers_member(peer, request):
             return None
         return await in_thread(self._decide, request, reads_only=True)
 
-    def _decide(self, request: UnlistedRequest) -> UnlistedResponse | None:
-        reader = PEOPLE.get(self._context.state, request.reader)
-        if not isinstance(reader, Practitioner):
-            return None
-        with self._held.data_keys.store.cached_reads():
-            scope = self._release_policies.listing_scope(request.patient, request.reader, reader)
-            return UnlistedResponse(scope, self._find_unlisted(request, reader) if scope == "some" else ())
+    async def raw_messages(
+        self, patient: bytes, reader: bytes, records: Sequence[bytes], skipped: Container[str]
+    ) -> set[bytes]:
+        """Return the other hospitals' HL7 v2 messages in one page of a list. The reader gets only their facts."""
+        context = self._context
 
-    def _find_unlisted(self, request: UnlistedRequest, reader: Practitioner) -> tuple[tuple[bytes, _Cause], ...]:
+        async def ask(member: str, its: list[bytes]) -> set[bytes]:
+            request = UnlistedRequest(patient, reader, context.ledger.head.height, tuple(its))
+            return {*its}.intersection(await RAW_MESSAGES_SERVICE.try_request(context.peers, member, request) or ())
+
+        custodians = await in_thread(_by_custodian, context.state, records, reads_only=True)
+        asked = [each for each in custodians if each != context.member and each not in skipped]
+        return set[bytes]().union(*await run_concurrently([partial(ask, each, custodians[each]) for each in asked]))
+
+    @RAW_MESSAGES_SERVICE.handler
+    async def on_raw_messages_request(self, peer: str, request: UnlistedRequest) -> tuple[bytes, ...]:
+        """Name the records that the reader is refused only because they are messages."""
+        if not await self._is_readers_member(peer, request):
+            return ()
+        return await in_thread(self._own_raw_messages, request, reads_only=True)
+
+    async def _is_readers_member(self, peer: str, request: UnlistedRequest) -> bool:
+        if not await self._context.catch_up(request.height):
+            return False
+        reader = PEOPLE.get(self._context.state, request.reader)
+        return isinstance(reader, Practitioner) and is_member_or_successor(peer, reader.member, self._context.state)
+
+    def _decide(self, request: UnlistedRequest) -> UnlistedResponse:
+        policies = self._release_policies.for_request()
+        with self._held.data_keys.store.cached_reads():
+            if policies.is_damaged(request.patient):
+                return UnlistedResponse("all")  # Each read then reports the damage.
+            rights = policies.rights_of(request.reader, request.patient)
+            if cause := rights.why_unlisted:
+                return UnlistedResponse("none", ((request.patient, cause),))
+            if rights.lists_by_ledger:
+                return UnlistedResponse("all")
+            refusals = self._refusals(policies, request, self._records_in_chart(request))
+            return UnlistedResponse("some", tuple((each, _CAUSES[code]) for each, code in refusals if code in _CAUSES))
+
+    def _own_raw_messages(self, request: UnlistedRequest) -> tuple[bytes, ...]:
+        def may_be_message(record: bytes) -> bool:
+            """A withdrawn excerpt counts as its message, and has several versions."""
+            is_corrected = len(load_versions(self._context.state, record)) > 1
+            return is_corrected or bool(read_row_unless_damaged(self._held.derivations.find_original, record))
+
+        policies = self._release_policies.for_request()
+        with self._held.data_keys.store.cached_reads():
+            refusals = self._refusals(policies, request, filter(may_be_message, self._records_in_chart(request)))
+            return tuple(record for record, code in refusals if code == RAW_MESSAGE)
+
+    def _records_in_chart(self, request: UnlistedRequest) -> list[bytes]:
+        entries = ((record, RECORDS.get(self._context.state, record)) for record in request.records)
+        return [record for record, entry in entries if entry and entry.patient == request.patient]
+
+    def _refusals(
+        self, policies: RequestPolicies, request: UnlistedRequest, records: Iterable[bytes]
+    ) -> Iterator[tuple[bytes, str]]:
+        """Yield each record with the code that the reader would get; an empty one if they may read it."""
         state = self._context.state
-        now_ms = self._context.wall_ms()
-        rights = PractitionerChartRights(state, request.reader, reader, request.patient, now_ms)
-        classes = AccessDecisionCache[str](state, request.reader, request.patient, now_ms // 1000, is_holder=True)
-        policy_of = self._release_policies.for_request()
+        now_s = self._context.wall_ms() // 1000
+        rights = ReaderRights(self._context, request.reader, request.patient).on_ledger
+        classes = AccessDecisionCache[str](state, request.reader, request.patient, now_s, is_holder=True)
         known = self._held.knowledge().known
-        unlisted = list[tuple[bytes, _Cause]]()
-        for record in request.records:
-            if (entry := RECORDS.get(state, record)) is None or entry.patient != request.patient:
-                continue
-            policy = policy_of(record, known(record))
-            decide_alone = partial(policy.for_search, state, request.reader, rights, now_ms // 1000)
+        for record in records:
+            policy = policies.of_record(record, known(record))
+            decide_alone = partial(policy.for_search, state, request.reader, rights, now_s)
             code = cached_release_refusal_code(classes, policy, decide_alone)
-            if cause := _CAUSES.get(refusal_for_reader(self._context, request.reader, code)):
-                unlisted.append((record, cause))
-        return tuple(unlisted)
+            yield record, refusal_for_reader(self._context, request.reader, code)
 
 
 class ListingFilter:
@@ -138,7 +193,11 @@ class ListingFilter:
         self._custodians = custodians
         self._patient = patient
         self._reader = reader
+        # Even the name of a hospital would be news for a reader whom the chart itself blocks.
+        self._is_blocked = reader is not None and ReaderRights(context, reader, patient).why_unlisted is not None
+        self._asked = set[str]()
         self._scopes = dict[str, ListingScope]()
+        self._why_closed = dict[str, UnlistedCause]()
         self._gaps = set[tuple[str, str]]()
 
     @property
@@ -154,8 +213,10 @@ class ListingFilter:
     @property
     def gaps(self) -> list[RecordGap]:
         """The gaps so far. That of a closed custodian does not depend on which records it has."""
-        gaps = self._gaps | {(member, "not_released") for member in self.closed_custodians}
-        return [RecordGap(member=member, cause=cause, types=[]) for member, cause in sorted(gaps)]
+        gaps = self._gaps | {(member, self._why_closed[member]) for member in self.closed_custodians}
+        return [
+            RecordGap(member=member, cause=cause, types=[]) for member, cause in sorted(gaps) if cause != "excluded"
+        ]
 
     async def ask_custodians(self) -> None:
         """Ask how much each one lists. Repeat this after a sync, which may have found a protection in the EHR."""
@@ -163,22 +224,31 @@ class ListingFilter:
         members = {latest_successor_or_self(name, state) for name in CUSTODIANS.get(state, self._patient)}
         await run_concurrently([partial(self._ask, member, ()) for member in sorted(members)])
 
+    async def select_news(
+        self, gaps: Sequence[RecordGap], copies: Sequence[EhrCopy]
+    ) -> tuple[list[RecordGap], list[EhrCopy]]:
+        """Return the gaps and the ages of copies, without those of hospitals that list nothing for the reader."""
+        if self._is_blocked:
+            return [], []
+        # A hospital whose first message still waits is no custodian yet.
+        with_news = {each.member for each in gaps if each.cause not in _NO_NEWS} | {each.member for each in copies}
+        await run_concurrently([partial(self._ask, member, ()) for member in sorted(with_news - self._asked)])
+        closed = self.closed_custodians
+        # Readers still need ``linked`` to find the charts that are open to them.
+        return (
+            [each for each in gaps if each.member not in closed or each.cause == "linked"],
+            [each for each in copies if each.member not in closed],
+        )
+
     async def select(self, records: Sequence[bytes]) -> Sequence[bytes]:
         """Return those of the chart's records that may be listed."""
         if {*self._scopes.values()} <= {"all"}:
             return records
         unlisted = set[bytes]()
-        for member, its in (await in_thread(self._by_custodian, records, reads_only=True)).items():
+        for member, its in (await in_thread(_by_custodian, self._context.state, records, reads_only=True)).items():
             for first in range(0, len(its), RECORDS_MAX):
                 unlisted |= await self._find_unlisted(member, its[first : first + RECORDS_MAX])
         return [each for each in records if each not in unlisted]
-
-    def _by_custodian(self, records: Sequence[bytes]) -> dict[str, list[bytes]]:
-        state = self._context.state
-        found = defaultdict[str, list[bytes]](list)
-        for record in records:
-            found[latest_successor_or_self(require_record(state, record).custodian, state)].append(record)
-        return found
 
     async def _find_unlisted(self, member: str, records: Sequence[bytes]) -> set[bytes]:
         if self._scopes.get(member) == "some":
@@ -187,7 +257,7 @@ class ListingFilter:
                 self._gaps.add((member, "unreachable"))
                 return {*records}
             if response.scope == "some":
-                self._gaps.update((member, cause) for _, cause in response.unlisted if cause != "excluded")
+                self._gaps.update((member, cause) for _, cause in response.unlisted)
                 # Attack: a custodian keeps the records of another hospital out of the chart.
                 return {record for record, _ in response.unlisted}.intersection(records)
         return {*records} if member in self.closed_custodians else set()
@@ -195,7 +265,16 @@ class ListingFilter:
     async def _ask(self, member: str, records: Sequence[bytes]) -> UnlistedResponse | None:
         if self._reader is None:
             return None
+        self._asked.add(member)
         request = UnlistedRequest(self._patient, self._reader, self._context.ledger.head.height, tuple(records))
         if response := await self._custodians.ask(member, request):
             self._scopes[member] = response.scope
+            self._why_closed[member] = dict(response.unlisted).get(self._patient, "not_released")
         return response
+
+
+def _by_custodian(state: StateReader, records: Sequence[bytes]) -> dict[str, list[bytes]]:
+    found = defaultdict[str, list[bytes]](list)
+    for record in records:
+        found[latest_successor_or_self(require_record(state, record).custodian, state)].append(record)
+    return found

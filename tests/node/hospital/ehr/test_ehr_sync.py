@@ -11,7 +11,8 @@ from node.formats.fhir.mrn import DESK_SYSTEM
 from node.formats.fhir.patient_matching import traits_of
 from node.hospital.ehr.fhir.workers import CHARTS_AT_ONCE
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.people.patient_search import PatientQuery, PatientSearchError
+from node.hospital.people.name_requests import PatientQuery
+from node.hospital.people.search_quotas import PatientSearchError
 from node.hospital.people.unclaimed import RegistrationOptOut
 from tests.support.api_server import until
 from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway

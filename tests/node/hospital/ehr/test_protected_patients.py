@@ -10,7 +10,7 @@ from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.treatment import DeclareTreatment
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.patient_matching import demographics_of
-from node.hospital.people.patient_search import MatchedPatient, PatientQuery
+from node.hospital.people.name_requests import MatchedPatient, PatientQuery
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM, entry, patient
@@ -185,19 +185,19 @@ async def test_death_and_mrn_are_told_in_an_emergency_that_opens_the_records_but
 
     async def told_mrn():
         named = MatchedPatient(did=did, member="north", name="Una Müller", birth_date="1951-02-09", is_exact=True)
-        (match,) = await town.south.patient_search.with_details([named], BEN.key)
+        (match,) = await town.south.patient_details.with_details([named], BEN.key)
         return match.number
 
     treat_at_south(town, did)
-    assert await town.south.patient_search.deaths([did], BEN.key) == []
+    assert await town.south.patient_details.deaths([did], BEN.key) == []
     assert await told_mrn() == ""
 
     emergency = OpenEmergency(did, "OVRER", (), (SealedWords(bytes(32), bytes(560)),))
     for who, member in ((BEN, "south"), (own_physician, "north")):
         assert town.chain.do("access.emergency", emergency, [who], member).code == "ok"
-    assert await town.south.patient_search.deaths([did], BEN.key) == (death if is_told else [])
+    assert await town.south.patient_details.deaths([did], BEN.key) == (death if is_told else [])
     assert await told_mrn() == (NUMBER if is_told else "")
-    assert await town.north.patient_search.deaths([did], own_physician.key) == death
+    assert await town.north.patient_details.deaths([did], own_physician.key) == death
 
 
 async def test_no_search_or_export_brings_a_forgotten_patient_back_but_her_next_admission_does(town):

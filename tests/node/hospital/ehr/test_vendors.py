@@ -9,7 +9,7 @@ from node.hospital.ehr.fhir.client import EhrClient
 from node.hospital.ehr.fhir.demographic_search import search_ehr_by_birth_date
 from node.hospital.ehr.fhir.patients import find_person_by_mrns
 from node.hospital.ehr.fhir.smart import create_missing_client_keys, load_keys, public_jwks
-from node.hospital.people.patient_search import PatientQuery
+from node.hospital.people.name_requests import PatientQuery
 from node.settings.config import EhrSettings
 from node.settings.home import Home
 from tests.support.ehr_network import ehr_town, with_gateway

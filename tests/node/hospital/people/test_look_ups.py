@@ -5,7 +5,7 @@ from datetime import date
 import pytest
 
 from caretrace.keys.did import encode_did
-from node.hospital.people import patient_search
+from node.hospital.people import search_quotas
 from node.hospital.people.search_log import PatientSearchLog, SearchLogError
 from node.servers.gateway.token_socket import QUEUE_S
 from tests.support.two_ehrs import in_region
@@ -19,8 +19,8 @@ def logged(site):
 
 @in_region
 async def test_identifiers_are_logged_once_and_limited_except_for_a_clinicians_patients(north, monkeypatch):
-    monkeypatch.setattr(patient_search, "NUMBERS_PER_HOUR", 2)
-    monkeypatch.setattr(patient_search, "_HOUR_MS", 1 << 60)  # The counts would begin again at a full hour.
+    monkeypatch.setattr(search_quotas, "NUMBERS_PER_HOUR", 2)
+    monkeypatch.setattr(search_quotas, "_HOUR_MS", 1 << 60)  # The counts would begin again at a full hour.
     await north.register_with_key("101", "Ada Berg")
     await north.admit("104", "Bruno Klee")
     gateway = await north.gateway()

@@ -144,7 +144,7 @@ async def test_reads_searches_and_copies_of_a_claimed_file_need_a_consent_from_a
 
     async def ways_out() -> list[str]:
         state = chain.kept.state
-        _, clearance = await town.north.key_release.opener.find(town.record)
+        clearance = (await town.north.key_release.opener.find(town.record)).policy
         treatment = PractitionerChartRights(state, BEN.key, PEOPLE.get(state, BEN.key), town.did, chain.time_ms)
         codes = [
             clearance.for_search(state, BEN.key, treatment, chain.time_s),

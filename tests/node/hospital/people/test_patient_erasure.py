@@ -22,8 +22,8 @@ from node.hospital.people import demographics_store, patient_erasure, tombstone_
 from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.mrn_index import ChangeAttribution
+from node.hospital.people.name_requests import PatientQuery
 from node.hospital.people.patient_erasure import PatientErasureResult
-from node.hospital.people.patient_search import PatientQuery
 from node.hospital.vault import tombstones
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from node.hospital.vault.rows import row_kind

@@ -480,7 +480,7 @@ async def test_a_chart_learns_what_is_unconverted_outdated_and_withheld(town):
 @slow
 async def test_no_other_hospital_gets_a_copy_of_a_derived_record(town):
     await town.ingest(ccd(HEPARIN))
-    policy = town.north.release_policies.for_request()(await town.record_of(ALLERGY, "Heparin"), None)
+    policy = town.north.release_policies.for_request().of_record(await town.record_of(ALLERGY, "Heparin"), None)
 
     assert policy.for_copy(town.chain.kept.state, "south", town.chain.time_s) == DERIVED
 

@@ -24,8 +24,8 @@ from node.hospital.people.linked_charts import (
 )
 from node.hospital.people.links import LINKS_SERVICE, ChartLinkNotice
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.people.patient_search import PatientQuery
-from node.hospital.people.person import restricting_charts
+from node.hospital.people.name_requests import PatientQuery
+from node.hospital.people.person import person_of
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.hospital.records.search.record_search import RecordSearchRequest
@@ -327,9 +327,8 @@ async def test_a_successor_knows_the_other_files(town: Town) -> None:
 
     copy_predecessor_relations(town.south.data_keys, town.east.data_keys)
 
-    assert restricting_charts(ChartRelationStore(town.east.data_keys), town.chain.kept.state, town.second) == (
-        VERA.key,
-    )
+    person = person_of(ChartRelationStore(town.east.data_keys), town.chain.kept.state, town.second)
+    assert (*person.restricting.linked, *person.restricting.possible) == (VERA.key,)
 
 
 # --- Linked files -----------------------------------------------------------------------------------------------------

@@ -4,6 +4,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
+from caretrace.keys.did import encode_did
 from caretrace.operations.consent import CHECK_READ
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.ids import IdKind
@@ -16,6 +17,7 @@ from tests.support.clinical_files import hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA, code_of
 from tests.support.provisions import provision
+from tests.support.signing_clients import letting_people_in, signature
 from tests.support.small_ledger import Actor
 
 MESSAGE = hl7_message("ADT^A08", "NK1|1|Oak^Mary|MTH|7 Refuge Lane", "AL1|1|DA|^Penicillin")
@@ -46,6 +48,29 @@ async def test_another_hospital_gets_the_allergy_without_a_gap_and_not_the_messa
     assert (IdKind.RECORD.id(original) in {each["id"] for each in documents}, gaps) == (False, [])
 
 
+async def test_a_list_has_no_message_that_its_reader_cannot_open(town, tmp_path):
+    original = IdKind.RECORD.id(await town.ingest(MESSAGE))
+    town.chain.enrol(sam := Actor("sam"), "south")
+    town.chain.grant(PIA, provision("permit", purposes=("TREAT",)))
+    services = services_of(town.north.peers.nodes["south"], town.chain)
+    patient, reader = encode_did(PIA.key), encode_did(sam.key)
+
+    async def listed(client, signer=None, **query):
+        request = client.build_request("GET", "/v1/records", params={"patient": patient, **query})
+        if signer:
+            request.headers.update(signature(signer, request, created=services.wall_ms() // 1000))
+        records = (await client.send(request)).json()["records"]
+        return ["message" if each["record"] == original else each["category"] for each in records]
+
+    async with letting_people_in(services, tmp_path / "people.sock") as client:
+        assert await listed(client, sam) == ["allergy"]
+        assert await listed(client, PIA) == ["allergy", "message"]
+    async with operating(services, tmp_path / "node.sock") as client:
+        assert await listed(client, for_reader=reader) == ["allergy"]
+        assert await listed(client, **{"pass": f"{patient}.{reader}.0.00"}) == ["allergy"]
+        assert await listed(client) == await listed(client, for_reader=patient) == ["allergy", "message"]
+
+
 async def test_a_message_is_a_gap_if_its_custodian_does_not_say_that_the_search_has_all_its_facts(town, monkeypatch):
     await town.ingest(MESSAGE)
     monkeypatch.setattr(RecordSearchService, "_of_peer", AsyncMock(return_value=None))
@@ -66,7 +91,7 @@ async def test_the_patient_and_the_custodians_staff_get_the_message_and_nobody_a
     chain = town.chain
     chain.enrol(nora := Actor("nora"), "north")
     chain.grant(PIA, provision("permit", purposes=("TREAT",), actions=("read", "share")))
-    policy = town.north.release_policies.for_request()(original, None)
+    policy = town.north.release_policies.for_request().of_record(original, None)
 
     for reader in (PIA, nora):
         asked = chain.do("access.request", RequestAccess(original, "TREAT"), [reader], "north")

@@ -245,7 +245,7 @@ async def test_a_record_that_only_may_belong_to_a_lost_excluded_one_is_a_gap(pla
     with lost_afterwards(play):
         report = (await load(play, result("k"), REPORT))["r"]
         exclude(play, report)
-    clearance = play.node.release_policies.for_request()(other, play.node.held_records.known(other))
+    clearance = play.node.release_policies.for_request().of_record(other, play.node.held_records.known(other))
 
     def refusal(covers: object) -> str:
         return clearance.for_search(play.chain.kept.state, b"", SimpleNamespace(covers=covers), 0)

@@ -20,7 +20,8 @@ from caretrace.protocol.record import RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from caretrace.protocol.versions import RELEASED
 from node.formats.fhir.patient_matching import Demographics, demographics_of, name_edit_distance, parse_birth_dates
-from node.hospital.people.patient_search import DISCOVERIES_PER_HOUR, NUMBERS_PER_HOUR, PatientQuery, PatientSearchError
+from node.hospital.people.name_requests import PatientQuery
+from node.hospital.people.search_quotas import DISCOVERIES_PER_HOUR, NUMBERS_PER_HOUR, PatientSearchError
 from node.ledger.contracts.access import is_listing_logged
 from node.servers.api.record_overview import SUMMARY_COUNTS
 from tests.support.api_server import operating, services_of
@@ -332,7 +333,7 @@ async def test_a_search_for_a_consent_request_has_a_quota_and_omits_who_has_bloc
     answers = [await search.find_for_consent(query, BEN.key) for _ in range(DISCOVERIES_PER_HOUR)]
     with pytest.raises(PatientSearchError, match="searches an hour"):
         await search.find_for_consent(query, BEN.key)
-    search._discoveries.clear()  # North does not rely on south's count.
+    search.quotas._discoveries.clear()  # North does not rely on south's count.
     answers.append(await search.find_for_consent(query, BEN.key))
     hospitals.chain.time_ms += 3_600_000
     answers.append(await search.find_for_consent(query, BEN.key))
@@ -357,7 +358,9 @@ async def test_a_block_in_another_chart_hides_a_patient_and_their_telephone_numb
     hospitals.chain.grant(OTTO, provision("permit", practitioners=(BEN.key,), actions=("read",), purposes=("TREAT",)))
 
     async def counts() -> tuple[int, int]:
-        return len((await search.find_for_consent(query, BEN.key))[0]), len(await search.contacts(OTTO.key, BEN.key))
+        return len((await search.find_for_consent(query, BEN.key))[0]), len(
+            await hospitals.nodes["south"].patient_details.contacts(OTTO.key, BEN.key)
+        )
 
     assert await counts() == (1, 1)
     block_in_another_chart(hospitals, "other", in_emergencies=False)
@@ -387,12 +390,12 @@ async def test_an_emergency_gives_telephone_numbers_with_a_trace_and_only_while_
             chain.time_ms += 5 * 3_600_000
         elif end == "exclusion in another chart":
             block_in_another_chart(hospitals, "first", in_emergencies=False)
-            assert await hospitals.nodes["south"].patient_search.contacts(OTTO.key, BEN.key)
+            assert await hospitals.nodes["south"].patient_details.contacts(OTTO.key, BEN.key)
             block_in_another_chart(hospitals, "second", in_emergencies=True)
         else:
             chain.do("consent.exclude", Exclude(provision("deny", practitioners=(BEN.key,)), True, None), [OTTO])
 
-        assert await hospitals.nodes["south"].patient_search.contacts(OTTO.key, BEN.key) == []
+        assert await hospitals.nodes["south"].patient_details.contacts(OTTO.key, BEN.key) == []
 
 
 async def test_a_death_is_told_only_to_who_treats_the_patient_until_a_file_takes_it_back(hospitals: Hospitals) -> None:
