@@ -64,6 +64,7 @@ class Hl7Event:
         fingerprint: the same if the message is sent again, also with a new time of sending.
         event_s, recorded_s: when the event happened, and when it was entered, by EVN; 0 if the message does not say.
         sent_s: MSH-7, or 0.
+        sender: the application in MSH-3.
         patient_class: PV1-2, such as I for an inpatient.
         visit, former_visit: the numbers in PV1-19 and MRG-5; empty if there is none.
         admitted, discharged, expected: PV1-44, PV1-45 and PV2-8. They have no zone if MSH-7 has none either.
@@ -77,6 +78,7 @@ class Hl7Event:
     event_s: int
     recorded_s: int = 0
     sent_s: int = 0
+    sender: str = ""
     patient_class: str
     visit: str
     former_visit: str
@@ -122,6 +124,7 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
             event_s=_seconds(whole.first("EVN", 6) or whole.first("EVN", 2)),
             recorded_s=_seconds(whole.first("EVN", 2)),
             sent_s=_seconds(whole.first("MSH", 7)),
+            sender=next((part for parts in whole.all("MSH", 3) for part in parts if part), ""),
             patient_class=whole.first("PV1", 2).upper(),
             visit=whole.first("PV1", 19).strip('"'),
             former_visit=whole.first("MRG", 5).strip('"'),

@@ -44,9 +44,10 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import Custodian
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
+from node.hospital.people.death_register import DeathRegister
 from node.hospital.people.staff import StaffListService
 from node.hospital.records.release.guardian_limits import GuardianRecordFilter
-from node.hospital.vault.errors import VaultError
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError, VaultError
 from node.hospital.vault.small_files import sqlite_transaction, vacuum_database
 from node.hospital.vault.store import ROWS_AT_ONCE, CustodyStore
 from node.hospital.vault.table_rules import BY_PATIENT, With
@@ -737,6 +738,7 @@ class Mailer:
         staff: StaffListService,
         metrics: Metrics,
         limits: GuardianRecordFilter,
+        deaths: DeathRegister,
     ) -> None:
         """Connect the components; nothing is read or sent before the workers in ``followers`` run."""
         self._context = context
@@ -749,6 +751,7 @@ class Mailer:
         self._store = store
         self._server = server
         self._staff = staff
+        self._deaths = deaths
         self._metrics = metrics
         self._oldest_ms: int | None = None
         self._failing_since_ms: int | None = None
@@ -834,7 +837,7 @@ class Mailer:
                 ended.append((notification, is_refused))
 
     async def _message(self, batch: NotificationBatch) -> OutgoingMail | None:
-        """Write the message for a mailbox; None if its code or its delegations have ended meanwhile."""
+        """Write the message for a mailbox; None if its code or its delegations have ended, or its owner has died."""
         state = self._context.state
         now_s = self._context.wall_ms() // 1000
         notifications = [
@@ -848,6 +851,8 @@ class Mailer:
             if entry.pending is None or entry.pending.id != to.id:
                 return None
             text = format_code_or_test_mail(to.language, "code", code=f"{to.code[:4]} {to.code[4:]}")
+        elif await self._has_died(notifications[-1].person):
+            return None
         else:
             now = entry.confirmed if entry.confirmed and entry.confirmed.id == to.id else to
             lines = [self._line(each, names=each.to.names and now.names) for each in notifications]
@@ -855,6 +860,14 @@ class Mailer:
         # A restored backup uses the row ids of notifications again, so the time is part of the id.
         name = sha256(f"{batch.mailbox} {batch.last} {notifications[-1].time_ms}".encode()).hexdigest()[:32]
         return OutgoingMail(name, to.address, to.language, *text)
+
+    async def _has_died(self, person: bytes) -> bool:
+        try:
+            return await in_thread(self._deaths.death_of, person, reads_only=True) is not None
+        except (RowDamagedError, DataKeyDamagedError) as error:
+            # One damaged row must not stop everybody's mail.
+            log.error("a patient gets mail although the node cannot tell whether they have died: %s", error)
+            return False
 
     def _line(self, notification: QueuedNotification, *, names: bool) -> NotificationItem:
         actor = PEOPLE.get(self._context.state, notification.actor) if names and notification.actor else None

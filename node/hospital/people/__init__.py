@@ -4,6 +4,7 @@
 |---|---|
 | ``mrn_index``, ``demographics_store`` | store patients' MRNs, and their names, birth dates and addresses |
 | ``mpi`` | the master patient index as a state machine, with ``identity_rules``. ``mpi_store`` stores its entries |
+| ``deaths``, ``death_register`` | derive a person's death from what each source has stated under each MRN |
 | ``record_provenance`` | stores under which MRNs each record arrived |
 | ``lost_mrns`` | lists the patients whose MRNs a restore may have lost |
 | ``reader_rights`` | decides what a practitioner may learn about a chart |

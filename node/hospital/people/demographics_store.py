@@ -213,12 +213,13 @@ class DemographicsStore:
             revision = self._newest(known.mrns if known else ()).revision + 1
             self._keep(mrn, _Entry(person, 0 if person == Demographics() else revision))
 
-    def record_death(self, did: bytes, death: str) -> None:
-        """Store what the EHR says now of a patient's death. Nothing is stored of one whose name is forgotten."""
+    def copy_death(self, mrn: str, day: str | None) -> None:
+        """Write a day of death, or that there is no death, where releases up to 0.9.0 look for it."""
         with self._changing:
-            known = self.by_did(did)
-            if known and known.person.name and death != known.person.death and (death or known.person.has_died):
-                self.learn(did, known.mrns, replace(known.person, death=death or "no"))
+            entry = self._entry(mrn)
+            if entry and entry.person != Demographics() and entry.person.day_of_death != day:
+                death = "no" if day is None else day or "yes"
+                self._keep(mrn, replace(entry, person=replace(entry.person, death=death)))
 
     def store_manually_entered(self, mrn: str, person: Demographics, *, is_new_link: bool = False) -> None:
         """Store what somebody has typed. It replaces what was known of the patient."""

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, name_tokens
+from node.hospital.people.deaths import UNKNOWN_SOURCE, DeathStatement
 from node.hospital.people.identity_rules import (
     LinkGrade,
     apply_demographics_update,
@@ -56,7 +57,9 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         baseline: the first real, or last confirmed, value of each lasting trait. So small edits cannot accumulate.
-            Its ``death`` is one that this MRN has brought into a chart, until the EHR describes the MRN again.
+            Release 0.9.0 has stored in its ``death`` one that this MRN has brought into a chart.
+        deaths: what sources state under this MRN. Unless it is None, a death in the demographics is only a copy.
+        merged_with: the MRNs with which the EHR has merged this one, if no chart joins them.
         is_reported: the EHR has described this person before.
         updated_s, linked_s: the event time of the newest update, and of the newest merge or unlink with each MRN.
     """
@@ -67,6 +70,8 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     linked_s: dict[str, int] = {}
     hold: SuspectedOverlayHold | None = None
     reviews: tuple[MrnReview, ...] = ()
+    deaths: tuple[DeathStatement, ...] | None = None
+    merged_with: frozenset[str] = frozenset()
 
 
 class MpiEntry(Struct, frozen=True, kw_only=True):
@@ -92,6 +97,7 @@ class DemographicsReceived(Struct, frozen=True, kw_only=True):
 
     Attributes:
         real: ``person`` without placeholders.
+        source: who says so, as in a ``DeathStatement``.
         may_hold: False within a merge, where the survivor may differ from the chart's person.
         on_file: whether the name and birth date are among those of earlier deliveries, or contradict them all.
         describes_another: another entry has this name and birth date.
@@ -100,6 +106,7 @@ class DemographicsReceived(Struct, frozen=True, kw_only=True):
     mrn: str
     person: Demographics
     real: Demographics
+    source: str = UNKNOWN_SOURCE
     event_s: int = 0
     is_read: bool = False
     may_hold: bool = True
@@ -250,6 +257,9 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
     if entry.person == NOBODY or (is_overlay and not entry.chart):
         person = event.person
         baseline = NOBODY
+        if is_overlay and not entry.chart:
+            # The MRN has passed to another person.
+            entry = entry.changed(deaths=(), merged_with=frozenset())
     elif is_overlay or (event.is_read and event.person.version in entry.person.earlier):
         return _release_mrn(entry)
     else:
@@ -383,7 +393,8 @@ def _relate_mrns(survivor: MpiEntry, duplicate: MpiEntry, event: MrnRelationRepo
         entry.changed(linked_s=entry.state.linked_s | {other: max(newest_s, event.event_s)}) for entry, other in pairs
     )
     if event.how == "unlink":
-        entries = (_without_death_of(survivor, duplicate), _without_death_of(duplicate, survivor))
+        both = {survivor.mrn, duplicate.mrn}
+        entries = tuple(each.changed(merged_with=each.state.merged_with - both) for each in (survivor, duplicate))
         return MpiTransition(entries, (UnmergeMrns(survivor.mrn, duplicate.mrn, event.misfits),))
     traits = compare_traits(survivor.state.baseline, duplicate.state.baseline)
     if event.how == "link" and not (traits.get("given name") and traits.get("birth date") and all(traits.values())):
@@ -400,15 +411,19 @@ def _merge_entries(
     survivor: MpiEntry, duplicate: MpiEntry, *, is_renumbering: bool, has_two_ids: bool
 ) -> MpiTransition:
     effects: list[IndexEffect] = [CopyRestrictions(duplicate.mrn, survivor.mrn, not is_renumbering)]
+    stays_without_chart = not duplicate.chart and (is_renumbering or not survivor.chart)
+    if stays_without_chart and not has_two_ids:
+        survivor = survivor.changed(merged_with=survivor.state.merged_with | {duplicate.mrn})
+        duplicate = duplicate.changed(merged_with=duplicate.state.merged_with | {survivor.mrn})
     if duplicate.chart and not survivor.chart:
         effects += [
             AttachMrn(duplicate.chart, survivor.mrn, duplicate.mrn, "renumbered" if is_renumbering else "survivor")
         ]
-        survivor, duplicate = _join_chart(survivor, duplicate, is_held=has_two_ids)
+        survivor = _join_chart(survivor, duplicate, is_held=has_two_ids)
     elif survivor.chart and not duplicate.chart and not is_renumbering:
         # The duplicate may keep its records, and not every EHR links it to the survivor.
         effects += [AttachMrn(survivor.chart, duplicate.mrn, survivor.mrn, "duplicate")]
-        duplicate, survivor = _join_chart(duplicate, survivor, is_held=has_two_ids)
+        duplicate = _join_chart(duplicate, survivor, is_held=has_two_ids)
     elif survivor.chart and duplicate.chart and survivor.chart != duplicate.chart:
         needs_review = is_renumbering or has_two_ids or duplicate.has_key
         effects += [LinkCharts(duplicate.chart, survivor.chart, "possible" if needs_review else "match")]
@@ -420,24 +435,8 @@ def _merge_entries(
     return MpiTransition((survivor, duplicate), tuple(effects))
 
 
-def _join_chart(new: MpiEntry, known: MpiEntry, *, is_held: bool) -> tuple[MpiEntry, MpiEntry]:
-    """Return both entries once the ``new`` one has joined the chart. Later uses of its MRN must fit the chart's person.
-
-    Of its own demographics only a death is kept, because the EHR may never repeat that.
-    """
+def _join_chart(new: MpiEntry, known: MpiEntry, *, is_held: bool) -> MpiEntry:
+    """Return an entry that has joined a chart. Later uses of its MRN must fit the chart's person."""
     hold = SuspectedOverlayHold(new.person, is_read=False) if is_held else None
-    death = ""
-    if new.person.has_died and known.person.name and not (is_held or known.person.has_died):
-        death = new.person.death
-        known = replace(known, person=replace(known.person, death=death))
-    baseline = replace(known.state.baseline, death=death)
-    joined = new.changed(baseline=baseline, is_reported=known.state.is_reported, hold=hold)
-    return replace(joined, person=NOBODY), known
-
-
-def _without_death_of(entry: MpiEntry, other: MpiEntry) -> MpiEntry:
-    """Take back the death that the ``other`` MRN has brought into an entry's chart."""
-    brought = other.state.baseline.death
-    if brought and entry.chart == other.chart and entry.person.death == brought:
-        return replace(entry, person=replace(entry.person, death=""))
-    return entry
+    joined = new.changed(baseline=known.state.baseline, is_reported=known.state.is_reported, hold=hold)
+    return replace(joined, person=NOBODY)

@@ -5,6 +5,7 @@ state. For their MRNs, the stored demographics are the baseline of the overlay c
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any
 
 from msgspec.structs import replace
@@ -21,6 +22,16 @@ from node.formats.fhir.patient_matching import (
     traits_of,
 )
 from node.hospital.member.context import MemberContext
+from node.hospital.people.death_register import DeathRegister
+from node.hospital.people.deaths import (
+    FHIR_SERVER,
+    UNKNOWN_SOURCE,
+    DeathReport,
+    StatementsByMrn,
+    apply_death_report,
+    day_of_death,
+    retract,
+)
 from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.identity_rules import (
     compare_traits,
@@ -31,6 +42,7 @@ from node.hospital.people.identity_rules import (
 from node.hospital.people.mpi import (
     NOBODY,
     DemographicsReceived,
+    IdentityConfirmedAtDesk,
     IndexEffect,
     IndexEvent,
     MpiEntry,
@@ -80,6 +92,7 @@ class MpiStore:
         self.digest = data_keys.digest
         self.cached_reads = data_keys.store.cached_reads
         self.names = names
+        self.deaths = DeathRegister(context, data_keys, mrn_index, names)
         self.registrar = registrar
         self.system = config.patient_number_system
         self.national_system = config.national_identifier_system
@@ -89,13 +102,58 @@ class MpiStore:
         """Store what an event changes, in one transaction. Return its effects."""
         with self.names.transaction():
             mrns = (event.mrn, event.other) if isinstance(event, MrnRelationReported) else (event.mrn,)
+            report = self._death_report_in(event)
+            if report or isinstance(event, MrnRelationReported):
+                self.settle_deaths(mrns, is_expected=bool(report and report.states_death))
             before = {mrn: self.load(mrn) for mrn in mrns}
             if isinstance(event, DemographicsReceived):
                 event = self._with_stored_facts(before[event.mrn], event)
             entries, effects = apply_mpi_event(before, event)
             for entry in entries:
                 self._save(before[entry.mrn], entry)
+            is_accepted = entries and not entries[0].state.hold
+            if report and is_accepted:
+                self._apply_death_report(report)
+            elif before[event.mrn].state.deaths:
+                # An MRN that has left a chart gets new demographics, which need the copy too.
+                self.settle_deaths([event.mrn])
         return effects
+
+    def learn_delivery(self, chart: bytes, mrns: Sequence[str], delivered: DemographicsReceived) -> None:
+        """Add what delivered Patients say to a chart's demographics."""
+        with self.names.transaction():
+            report = self._death_report_in(delivered) if delivered.mrn else None
+            if report:
+                self.settle_deaths([report.mrn], is_expected=report.states_death)
+            self.names.learn(chart, mrns, delivered.person)
+            if report:
+                self._apply_death_report(report)
+
+    def record_death(self, report: DeathReport) -> None:
+        """Store what a source says of a death, and nothing else. Nothing is stored of one whose name is forgotten."""
+        if self._may_change_deaths(report):
+            with self.names.transaction():
+                if self.load(report.mrn).person.name:
+                    self._apply_death_report(report)
+
+    def end_death(self, mrn: str, source: str) -> None:
+        """End a statement that the desk has found to be wrong."""
+        with self.names.transaction():
+            person = self.deaths.statements_of(mrn)
+            own = tuple(retract(each, mrn) if each.source == source else each for each in person[mrn])
+            self._store_deaths({**person, mrn: own})
+
+    def settle_deaths(self, mrns: Sequence[str], *, is_expected: bool = False) -> None:
+        """Make the demographics of some MRNs' people a mere copy of their statements, if they have or expect any.
+
+        Call it before and after a chart's MRNs change. Otherwise a copy would pass for a death without a source.
+        """
+        with self.names.transaction():
+            people = [self.deaths.statements_of(self._stored_spelling(mrn)) for mrn in mrns]
+            has_statements = any(any(each.values()) for each in people)
+            if is_expected or has_statements or any(self.load(mrn).person.has_died for mrn in mrns):
+                for person in people:
+                    self._store_deaths(person)
 
     def load(self, mrn: str) -> MpiEntry:
         """Return the entry of an MRN. It is empty if the MRN is unknown."""
@@ -116,13 +174,36 @@ class MpiStore:
             state=self.state_of(mrn) or MrnState(baseline=NOBODY if is_alias else fill_missing_traits(NOBODY, real)),
         )
 
+    def death_of(self, mrn: str) -> str | None:
+        """Answer as ``DeathRegister.death_of``, also for an MRN that is stored without its system."""
+        return self.deaths.death_of(self._stored_spelling(mrn))
+
     def state_of(self, mrn: str) -> MrnState | None:
         """Return the stored state of an MRN."""
         return self._states.get(self._stored_spelling(mrn))
 
     def reset_state(self, mrn: str) -> None:
         """Take the baseline of an MRN that has moved to another chart from that chart."""
-        self._states.erase(self._stored_spelling(mrn))
+        with self._keeping_deaths([mrn]):
+            self._states.erase(self._stored_spelling(mrn))
+
+    def unlink(self, mrns: Sequence[str]) -> None:
+        """Take MRNs from their chart, and forget their names, which may be those of the chart's person."""
+        with self._keeping_deaths(mrns):
+            self.names.forget(mrns)
+            for each in mrns:
+                self.mrn_index.unlink(each)
+
+    @contextmanager
+    def _keeping_deaths(self, mrns: Sequence[str]) -> Iterator[None]:
+        """Let what was stated under some MRNs outlast the erasure of their states."""
+        states = {mrn: self.state_of(mrn) for mrn in mrns}
+        yield
+        with self.names.transaction():
+            for mrn, state in states.items():
+                if state and (state.deaths is not None or state.merged_with):
+                    entry = self.load(mrn)
+                    self._save(entry, entry.changed(deaths=state.deaths, merged_with=state.merged_with))
 
     def own_mrn(self, mrn: str) -> str:
         """Return an identifier as an MRN of this index; empty if it is of another system."""
@@ -160,7 +241,7 @@ class MpiStore:
             national_id=sanitise_text(national_id),
             other_mrns=tuple(sanitise_text("|".join(each)) for each in others)[:KEPT_MAX],
         )
-        return DemographicsReceived(mrn=mrn, person=person, real=self.real_traits(person))
+        return DemographicsReceived(mrn=mrn, person=person, real=self.real_traits(person), source=FHIR_SERVER)
 
     def report_of_delivery(
         self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]]
@@ -245,6 +326,42 @@ class MpiStore:
             on_file=self.mrn_index.check_traits(entry.chart, entry.mrn, traits_of([real.resource()])),
             describes_another=any(each.get("given name") and each.get("family name") for each in others),
         )
+
+    def _death_report_in(self, event: IndexEvent) -> DeathReport | None:
+        if isinstance(event, DemographicsReceived):
+            report = DeathReport(event.mrn, event.source, event.person.death, event.event_s)
+            return report if self._may_change_deaths(report) else None
+        if isinstance(event, IdentityConfirmedAtDesk):
+            entry = self.load(event.mrn)
+            hold = entry.state.hold
+            # A hold does not remember who has reported its person.
+            if hold and hold.person == event.person and not entry.person.has_died and not entry.state.deaths:
+                held = hold.person.updated(hold.correction or hold.person)
+                return DeathReport(event.mrn, UNKNOWN_SOURCE, held.death)
+        return None
+
+    def _may_change_deaths(self, report: DeathReport) -> bool:
+        if report.source != FHIR_SERVER or report.states_death:
+            return bool(report.death)
+        # Each refresh of a living patient comes here, and needs no look at their other MRNs.
+        entry = self.load(report.mrn)
+        return entry.person.has_died or bool(entry.state.deaths)
+
+    def _apply_death_report(self, report: DeathReport) -> None:
+        mrn = self._stored_spelling(report.mrn)
+        person = self.deaths.statements_of(mrn)
+        if report.states_death or any(person.values()):
+            self._store_deaths(apply_death_report(person, report._replace(mrn=mrn)))
+
+    def _store_deaths(self, person: StatementsByMrn) -> None:
+        """Store a person's statements. For a rollback, copy to each chart the death under its own MRNs."""
+        for mrn, statements in person.items():
+            entry = self.load(mrn)
+            self._save(entry, entry.changed(deaths=statements))
+        in_force = self.deaths.in_force(next(iter(person)))
+        for mrn in person:
+            if known := self.names.by_mrn(mrn):
+                self.names.copy_death(mrn, day_of_death(each for under, each in in_force if under in known.mrns))
 
     def _save(self, before: MpiEntry, entry: MpiEntry) -> None:
         if entry == before:

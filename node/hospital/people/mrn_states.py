@@ -17,7 +17,7 @@ def _adopt_states(merger: Merger) -> None:
             continue
         mrn = merger.renamed(former)
         reviews = [replace(each, other=each.other and merger.renamed(each.other)) for each in adopted.reviews]
-        own = states.get(mrn) or replace(adopted, reviews=())
+        own = states.get(mrn) or _with_renamed_mrns(replace(adopted, reviews=()), merger)
         state = replace(own, hold=own.hold or adopted.hold, reviews=tuple(union([*own.reviews], reviews)))
         with states.transaction():
             states.put(mrn, state)
@@ -25,11 +25,21 @@ def _adopt_states(merger: Merger) -> None:
                 tasks.put(mrn, mrn)
 
 
+def _with_renamed_mrns(state: MrnState, merger: Merger) -> MrnState:
+    def renamed(mrns: frozenset[str]) -> frozenset[str]:
+        return frozenset(map(merger.renamed, mrns))
+
+    if state.deaths:
+        deaths = (replace(each, retracted_under=renamed(each.retracted_under)) for each in state.deaths)
+        state = replace(state, deaths=tuple(deaths))
+    return replace(state, merged_with=renamed(state.merged_with))
+
+
 MRN_STATES = ValueFamily(
     "state ",
     BY_MRN,
     MrnState,
-    content="an MRN's baseline, hold and reviews in the [master patient index](identity.md)",
+    content="an MRN's baseline, hold, reviews and reported deaths in the [master patient index](identity.md)",
     on_damage="fail",
     at_merger=Import(_adopt_states, Stage.RESTRICTIONS),
     at_forget=With("person"),

@@ -20,6 +20,7 @@ from node.formats.fhir.patient_matching import (
 )
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
+from node.hospital.people.death_register import DeathRegister
 from node.hospital.people.name_requests import (
     CONTACTS_SERVICE,
     DEATHS_SERVICE,
@@ -51,11 +52,14 @@ log = logging.getLogger("caretrace.custody")
 class PatientDetails:
     """Reads this hospital's demographics, asks other hospitals for theirs, and answers them."""
 
-    def __init__(self, context: MemberContext, search: PatientSearch, rights_of: RightsLoader) -> None:
+    def __init__(
+        self, context: MemberContext, search: PatientSearch, rights_of: RightsLoader, deaths: DeathRegister
+    ) -> None:
         self._context = context
         self._search = search
         self._names = search.names
         self._rights_of = rights_of
+        self._deaths = deaths
 
     async def names_of(self, patients: Sequence[bytes], who: bytes | None) -> tuple[list[MatchedPatient], list[str]]:
         """Return the names that a clinician may learn of some patients, and the hospitals that did not answer.
@@ -120,7 +124,7 @@ class PatientDetails:
         return tuple(each for known in map(self._names.by_did, patients) if known for each in known.person.contacts)
 
     def _own_deaths(self, patients: Iterable[bytes]) -> tuple[tuple[bytes, str], ...]:
-        days = ((did, each.person.day_of_death) for did in patients if (each := self._names.by_did(did)))
+        days = ((did, self._deaths.death_of(did)) for did in patients if self._names.by_did(did))
         return tuple((did, day) for did, day in days if day is not None)
 
     async def with_details(self, matches: Sequence[MatchedPatient], who: bytes) -> list[MatchedPatient]:

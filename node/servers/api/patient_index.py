@@ -616,9 +616,10 @@ class PatientNameRoutes:
         shown = _show_match(match)
         if known := self._search.names.by_mrn(match.number):
             index = self._services.ehr.index
-            death = index.death_of(known.did) if known.did else known.person.day_of_death
+            death = index.store.death_of(match.number)
             shown.death = UNSET if death is None else death
-            shown.protected = self._services.registrar.protections.policy_for(known.mrns) != "open" or UNSET
+            merged = index.matched_mrns(known.did) if known.did else []
+            shown.protected = self._services.registrar.protections.policy_for([*known.mrns, *merged]) != "open" or UNSET
             if known.did:
                 shown.identified_as = index.identified_as(known.did) or UNSET
         return shown

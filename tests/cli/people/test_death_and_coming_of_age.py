@@ -6,6 +6,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from caretrace.keys.did import parse_did
+from tests.support.deaths import record_death
 from tests.support.fixtures.claiming_charts_fixtures import Desk
 from tests.support.operated_nodes import operated
 
@@ -31,7 +32,7 @@ def test_after_a_death_the_hospital_ends_a_delegation_and_its_consents_but_no_ex
     revoke = f"consent revoke {consent} --as-hospital"
     assert desk.refusal(end, 4) == desk.refusal(revoke, 4) == "delegation.patient_alive"
 
-    desk.network.nodes["north"].patient_search.names.record_death(parse_did(ada), "yes")
+    record_death(desk.network.nodes["north"], parse_did(ada), "yes")
 
     assert desk.refusal(revoke, 4) == "guardian.rule_stays"
     assert [each["consent"] for each in desk(end)["still_granted"]] == [consent]
@@ -47,7 +48,7 @@ def test_the_desk_does_not_replace_the_key_of_a_patient_who_has_died(desk: Desk)
     eva = desk("patient name 9 --given Eva --family Roth --born 4.5.1938 --patient eva")["patient"]
     desk("patient recover set --desk north --as eva")
 
-    desk.network.nodes["north"].patient_search.names.record_death(parse_did(eva), "yes")
+    record_death(desk.network.nodes["north"], parse_did(eva), "yes")
 
     starting = "patient recover desk 9 --new-key phone --seen photo-id --checked-by Carla --yes"
     assert desk.refusal(starting, 4) == "recovery.patient_died"
@@ -69,11 +70,11 @@ def test_nobody_claims_a_dead_patients_chart_until_the_death_is_corrected(desk: 
     desk.new_key("una")
     desk("patient name 7 --given Una --family Holm --born 4.5.1938")
     una = desk("patient register --without-key 7")["patient"]
-    names = desk.network.nodes["north"].patient_search.names
+    north = desk.network.nodes["north"]
     claim = "patient claim 7 --as una --seen photo-id --checked-by Carla --yes"
 
-    names.record_death(parse_did(una), "yes")
+    record_death(north, parse_did(una), "yes")
     assert desk.refusal(claim, 4) == "claim.patient_died"
 
-    names.record_death(parse_did(una), "no")
+    record_death(north, parse_did(una), "no")
     assert desk(claim)["did"] == una

@@ -20,6 +20,7 @@ from node.hospital.ehr.identity.merged_restrictions import MrnRestrictionCopier
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import WHOLE_CHART, SyncProblem, SyncStateStore
 from node.hospital.member.threads import in_thread
+from node.hospital.people.deaths import FHIR_SERVER, DeathReport
 from node.hospital.people.mpi import MrnRelationReported
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.ingest.planner import IngestError, IngestErrorKind
@@ -51,7 +52,6 @@ class PatientMergeReconciler:
         store = index.store
         self._system = store.system
         self._mrn_index = store.mrn_index
-        self._names = store.names
         self._ingester = ingester
         self._chart_locks = chart_locks
         self._progress = progress
@@ -81,7 +81,7 @@ class PatientMergeReconciler:
             target.copies.number = person.mrns(self._system)[0]
             person, problems = await self._without_other_charts(target, person)
             problems += [self._stranger(target, group) for group in strangers]
-            await in_thread(self._names.record_death, patient, demographics_of(person.resources).death)
+            await in_thread(self._record_deaths, patient, person)
             return person, problems + self._unchecked(target)
 
     async def resync_merged_charts(self, patient: bytes) -> None:
@@ -147,7 +147,7 @@ class PatientMergeReconciler:
         people = person.resources
         is_changed = await self._mrn_index.differences(chart, mrns, traits_of(people))
         if is_changed and not await self._index.check_delivery(chart, mrns, people, is_update=False):
-            await self._index.store_delivery(chart, mrns, people, is_confirmed=False)
+            await self._index.store_delivery(chart, mrns, people, is_confirmed=False, source=FHIR_SERVER)
 
     async def require_own(self, target: ChartSyncTarget) -> list[SyncProblem]:
         """Check the patient of an export, and return the chart's open problems.
@@ -161,8 +161,8 @@ class PatientMergeReconciler:
         await self._require_no_other_chart(target, target.person)
         if differences := await self._differences(target.patient, target.person, IdentityTraits()):
             raise _unconfirmed(differences)
-        if death := demographics_of(target.person.resources).death:
-            await in_thread(self._names.record_death, target.patient, death)
+        if demographics_of(target.person.resources).death:
+            await in_thread(self._record_deaths, target.patient, target.person)
         return self._unchecked(target)
 
     async def separate(self, patient: bytes, mrns: Collection[str], *, is_checked: bool = False) -> bool:
@@ -261,7 +261,7 @@ class PatientMergeReconciler:
         for record in delivered:
             await self._ingester.withdraw(target.patient, record, NO_FILE)
         await self.restrictions.undo_merge(mrns, {*copies.numbers} - {*mrns})
-        await in_thread(self._unlink, leaving)
+        await in_thread(self._index.store.unlink, leaving)
         with _as_ingest_errors():
             await self._index.undo_merge(target.patient, mrns, delivered)
         copies.numbers = await self._chart_locks.mrns_of(target.patient)
@@ -288,11 +288,21 @@ class PatientMergeReconciler:
         kept = {*staying, *self._mrn_index.companions(staying, only_ids=False)}
         return [*(each for each in self._mrn_index.companions(leaving, only_ids=False) if each not in kept), *leaving]
 
-    def _unlink(self, mrns: Sequence[str]) -> None:
-        # The name under these MRNs may be that of the chart's person.
-        self._names.forget(mrns)
-        for each in mrns:
-            self._mrn_index.unlink(each)
+    def _record_deaths(self, chart: bytes, person: EhrPerson) -> None:
+        """Store what each Patient says of a death under its own MRN. This blocks."""
+        store = self._index.store
+        mrns = store.mrns_of(chart)
+        stated = dict.fromkeys(mrns, "")
+        for each in sorted(person.resources, key=is_replaced, reverse=True):
+            mrn = person.mrn_of(str(each["id"]), self._system)
+            death = demographics_of([each]).death
+            if death == "no" and not is_replaced(each):
+                # Nobody corrects a retired Patient.
+                stated = dict.fromkeys(mrns, "no")
+            elif death and mrns:
+                stated[mrn if mrn in mrns else mrns[0]] = death
+        for mrn, death in stated.items():
+            store.record_death(DeathReport(mrn, FHIR_SERVER, death))
 
     def _stranger(self, target: ChartSyncTarget, group: EhrPerson) -> SyncProblem:
         mrns = [each for each in group.mrns(self._system) if each in target.copies.numbers]

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did
-from node.formats.fhir.patient_matching import is_placeholder_identifier, traits_of
+from node.formats.fhir.patient_matching import is_placeholder_identifier, sanitise_text, traits_of
 from node.formats.hl7v2.events import Hl7Event, Hl7Identifier, Hl7Patient
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.hl7.announcements import mark_announced
@@ -128,9 +128,9 @@ class AdtHandler:
             matched = (await in_thread(self._index.relations.relations, chart)).matched
             if {*charts.values()} - {None, chart, *matched}:
                 raise Hl7MessageError("patient.another", "these MRNs belong to different patients here")
-        return MessageSubject(
-            stated, mrns, former, replace(self._report_of(mrns[0], stated), event_s=notice.recorded_s)
-        )
+        source = sanitise_text(f"HL7 {notice.sender.upper()}")
+        report = replace(self._report_of(mrns[0], stated), source=source, event_s=notice.recorded_s)
+        return MessageSubject(stated, mrns, former, report)
 
     def _report_of(self, mrn: str, stated: Hl7Patient) -> mpi.DemographicsReceived:
         national = {self._national_system, self._settings.mllp_national_authority} - {""}
@@ -168,8 +168,6 @@ class AdtHandler:
             await (self._link if notice.event == LINK else self._unlink)(subject, subjects)
         elif notice.kind == "ADT":
             await self._index.apply(subject.report)
-            if subject.report.person.death == "no":
-                await in_thread(self._index.correct_merged_deaths, subject.report)
 
     def own_mrns(self, identifiers: Sequence[Hl7Identifier], field: str = "PID-3") -> list[str]:
         """Return the hospital's MRNs. An identifier without an assigning authority counts only if it is alone."""

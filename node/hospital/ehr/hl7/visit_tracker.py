@@ -179,7 +179,7 @@ class VisitTracker:
             mrn=digest(subject.mrns[0]),
             account=digest(subject.stated.account),
             is_held=bool(state and state.hold),
-            has_died=visit.is_over and self._index.store.load(subject.mrns[0]).person.has_died,
+            has_died=visit.is_over and self._index.store.death_of(subject.mrns[0]) is not None,
         )
 
     async def _register(self, subject: MessageSubject, history: VisitHistory, *, is_admission: bool) -> None:

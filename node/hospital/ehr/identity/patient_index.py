@@ -20,6 +20,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
+from node.hospital.people.deaths import DELIVERIES
 from node.hospital.people.identity_rules import LinkGrade
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore
 from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
@@ -84,6 +85,8 @@ class MasterPatientIndex:
     async def apply(self, event: mpi.IndexEvent) -> None:
         """Store an event, and carry out its effects."""
         await self.run_effects(await in_thread(self.store.apply, event))
+        if isinstance(event, mpi.MrnRelationReported):
+            await in_thread(self.store.settle_deaths, [event.mrn, event.other])
         await self.on_change(event.mrn)
 
     async def run_effects(self, effects: Sequence[mpi.IndexEffect]) -> None:
@@ -123,19 +126,25 @@ class MasterPatientIndex:
         return await in_thread(lambda: self.store.check_delivery(chart, mrns, people, is_update=is_update))
 
     async def store_delivery(
-        self, chart: bytes, mrns: Sequence[str], people: Sequence[dict[str, Any]], *, is_confirmed: bool
+        self,
+        chart: bytes,
+        mrns: Sequence[str],
+        people: Sequence[dict[str, Any]],
+        *,
+        is_confirmed: bool,
+        source: str = DELIVERIES,
     ) -> None:
         """Store Patients that have passed ``check_delivery``, or that somebody has confirmed."""
         names = self.store.names
         traits = traits_of(people)
-        report = await in_thread(self.store.report_of_delivery, chart, mrns, people)
+        report = replace(await in_thread(self.store.report_of_delivery, chart, mrns, people), source=source)
         if flags := protection_flags_from_delivery(people):
             await self._registrar.protections.learn(await in_thread(self._mrn_index.mrns_of, chart), flags)
         if report.mrn and not is_confirmed and await self._mrn_index.differences(chart, mrns, traits):
             await self.apply(report)
         before = await in_thread(names.by_did, chart)
         await self._mrn_index.learn(chart, mrns, traits)
-        await in_thread(names.learn, chart, mrns, report.person)
+        await in_thread(self.store.learn_delivery, chart, mrns, report)
         for mrn in mrns if is_confirmed and people else ():
             await self.confirm_person(mrn, report.person)
         if await in_thread(names.by_did, chart) != before:
@@ -155,28 +164,8 @@ class MasterPatientIndex:
         return [mrn for other in self.person_of(chart).merged for mrn in self.store.mrns_of(other)]
 
     def death_of(self, chart: bytes) -> str | None:
-        """Return the day of a person's death: empty if it is unknown, and None if no death is known. This blocks.
-
-        A death in any merged chart counts, as it does in the clinician's banner.
-        """
-        known = filter(None, map(self.store.names.by_did, (chart, *self.person_of(chart).merged)))
-        days = (each.person.day_of_death for each in known)
-        return max((each for each in days if each is not None), default=None)
-
-    def correct_merged_deaths(self, report: mpi.DemographicsReceived) -> None:
-        """Take a death back in the merged charts too, because the EHR corrects only the survivor. This blocks.
-
-        The ``report`` says that the patient is alive, and has been applied.
-        """
-        entry = self.store.load(report.mrn)
-        if entry.chart is None or entry.state.hold:
-            return
-        merged = [*map(self.store.load, self.matched_mrns(entry.chart))]
-        if any(report.is_older_than(each.state.updated_s) for each in (entry, *merged)):
-            return
-        for each in merged:
-            if each.chart and each.person.has_died:
-                self.store.names.record_death(each.chart, "no")
+        """Answer as ``DeathRegister.death_of``. This blocks."""
+        return self.store.deaths.death_of(chart)
 
     def identified_as(self, chart: bytes) -> str | None:
         """Return the MRN of the named patient with whom a chart under a placeholder name is merged. This blocks."""
@@ -307,6 +296,7 @@ class MasterPatientIndex:
             return
         for mrn in mrns:
             await in_thread(self.store.reset_state, mrn)
+        await in_thread(lambda: self.store.settle_deaths([*mrns, *self.store.mrns_of(source)]))
         is_empty = not await in_thread(self.store.mrns_of, source)
         relations = await in_thread(self.relations.relations, source)
         if relations.grade_of(target) in ("match", "possible"):

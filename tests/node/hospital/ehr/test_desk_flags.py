@@ -24,19 +24,6 @@ async def report_death(site, mrn, stated, at=""):
 
 
 @in_region
-async def test_a_death_stays_until_a_newer_message_corrects_it(north):
-    north.start(source=FEED_ONLY)
-    await north.admit("1", "Ada Berg")
-    deaths = []
-
-    for stated, day in (("|Y", 2), ("20260302|Y", 3), ("|", 4), ("|N", 1), ("|N", 5)):
-        await report_death(north, "1", stated, at=f"2026030{day}")
-        deaths.append(await shown(north, "1", "death"))
-
-    assert deaths == ["", "2026-03-02", "2026-03-02", "2026-03-02", None]
-
-
-@in_region
 async def test_a_protection_is_shown_until_the_ehr_ends_it(north):
     north.start(source=FEED_ONLY)
     await north.admit("1", "Ada Berg")
@@ -79,34 +66,3 @@ async def test_neither_a_merge_nor_a_discharge_nor_a_late_update_takes_a_death_b
     for event, segment, day in (("A40", "MRG|2", 4), ("A03", "PV1|1|O", 5), ("A08", "PV1|1|O", 2)):
         assert await north.send(event, alive, segment, at=f"2026030{day}") == "AA"
         assert await shown(north, "1", "death") == "2026-03-03", event
-
-
-async def die_without_a_chart(site):
-    """Tom has a chart under MRN 1, and dies under MRN 2."""
-    site.start(source=FEED_ONLY)
-    await site.admit("1", "Tom Berg")
-    site.put_patient("2", "Tom Berg", "1960-01-02")
-    await report_death(site, "2", "20260303|Y")
-    assert not (await find(site, "2")).get("patient")
-
-
-@in_region
-async def test_a_duplicate_without_a_chart_shares_its_death_until_the_merge_is_undone(north):
-    await die_without_a_chart(north)
-
-    await north.merge("2", "1")
-    assert await shown(north, "1", "death") == "2026-03-03"
-
-    await north.unmerge("1", "2")
-    assert await shown(north, "1", "death") is None
-
-
-@in_region
-async def test_a_survivor_without_a_chart_keeps_its_death_until_a_correction(north):
-    await die_without_a_chart(north)
-
-    await north.merge("1", "2")
-    assert await shown(north, "2", "death") == "2026-03-03"
-
-    await report_death(north, "2", "|N")
-    assert await shown(north, "2", "death") is None

@@ -4,6 +4,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from tests.support.api_server import services_of
+from tests.support.deaths import record_death
 from tests.support.signing_clients import letting_people_in, signature
 from tests.support.two_ehrs import ELI, in_region
 
@@ -33,7 +34,7 @@ async def deaths_in_banner(site, mrn):
 async def test_the_banner_has_the_death_in_a_matched_chart_unless_that_is_protected(north, south):
     await transfer(north, south)
 
-    north.node.patient_search.names.record_death(north.chart("101"), "2026-12-20")
+    record_death(north.node, north.chart("101"), "2026-12-20")
     assert await deaths_in_banner(south, "901") == [("north", "2026-12-20")]
 
     north.node.protections.set_flags([f"{north.system}|101"], {"PD1-12": True})

@@ -11,6 +11,7 @@ from caretrace.protocol.treatment import DeclareTreatment
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.people.name_requests import MatchedPatient, PatientQuery
+from tests.support.deaths import record_death
 from tests.support.ehr_network import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import SYSTEM, entry, patient
@@ -178,7 +179,7 @@ async def test_death_and_mrn_are_told_in_an_emergency_that_opens_the_records_but
     if has_key:
         await town.link(Actor("una"), "5007")
     (did,) = await found(town)
-    town.north.patient_search.names.record_death(did, "2026-12-20")
+    record_death(town.north, did, "2026-12-20")
     town.north.protections.set_flags([NUMBER], {"PD1-12": True})
     town.chain.enrol(own_physician := Actor("nora"), "north")
     death = [(did, "north", "2026-12-20")]

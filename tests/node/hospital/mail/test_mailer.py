@@ -14,11 +14,13 @@ from caretrace.protocol.consent import EndExclusion, Exclude, Provision
 from caretrace.protocol.people import AppointGuardian, Delegate, EndDelegation, SetRecovery, StartRecovery
 from caretrace.protocol.transaction import derived_id
 from caretrace.protocol.versions import RELEASED
+from node.formats.fhir.patient_matching import Demographics
 from node.hospital.mail import mailer
 from node.hospital.mail.mailer import MailStore
 from node.hospital.mail.messages import MailError
 from node.hospital.records.ingest.uploads import RecordMetadata
 from tests.support.api_server import operating, services_of, until
+from tests.support.deaths import record_death
 from tests.support.fixtures.mailer_fixtures import BEN, DORA, EMIL, HERS, PIA, Town
 from tests.support.hospitals import content_of
 from tests.support.live_node import MemberNode
@@ -327,3 +329,14 @@ async def test_only_the_person_sees_and_changes_their_address_until_it_is_forgot
 
         assert (forgotten.json()["mail"], (await operator.get(path)).json()["confirmed"]) == (True, None)
     assert (await town.sent(), PIA.key in (tmp_path / "mail.db").read_bytes()) == ([], False)
+
+
+async def test_a_dead_patient_gets_no_mail_until_the_death_is_corrected(town: Town) -> None:
+    await town.subscribe()
+    await town.node.mrn_index.link(PIA.key, ["urn:mrn|1"])
+    town.node.patient_names.learn(PIA.key, ["urn:mrn|1"], Demographics("Pia", "Berg"))
+
+    for death, addresses in (("yes", []), ("no", [HERS])):
+        record_death(town.node, PIA.key, death)
+        await town.mail.announce_message(PIA.key, PIA.key)
+        assert [address for address, _ in await town.sent()] == addresses

@@ -13,6 +13,7 @@ from caretrace.protocol.emergency import ReviewCase
 from node.hospital.access_log.store import AccessLogStorageError
 from testnet.openid_provider import OFFICES
 from tests.support.api_server import operating, services_of
+from tests.support.deaths import record_death
 from tests.support.required_programs import require_nodejs
 from tests.support.small_ledger import Actor
 from tests.support.staff_browsers import Pc, Ward, sponsor, told
@@ -61,7 +62,7 @@ async def test_a_bare_number_at_the_desk_is_a_search_and_a_look(ward: Ward) -> N
 
 async def test_the_desks_search_shows_death_and_protection_but_a_clinicians_does_not(ward: Ward) -> None:
     await register(ward)
-    ward.node.patient_search.names.record_death(WILMA.key, "2026-03-02")
+    record_death(ward.node, WILMA.key, "2026-03-02")
     ward.node.protections.set_flags([NUMBER], {"PD1-12": True})
     seen = []
 

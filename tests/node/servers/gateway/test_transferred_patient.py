@@ -7,6 +7,7 @@ from caretrace.protocol.consent import Exclude, Provision
 from node.formats.fhir.elements import URI_SYSTEM
 from node.settings.config import CONVERTED_MESSAGES, EhrSettings
 from tests.support.clinical_files import ccd, cda_allergy, hl7_message, letter
+from tests.support.deaths import record_death
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.fhir_gateways import observation
 from tests.support.sso_hospital import AUDIT, LABORATORY
@@ -85,7 +86,7 @@ async def test_a_search_of_the_trail_by_her_mrn_does_not_hide_her_other_chart(no
 async def test_her_patient_resource_has_a_death_that_only_the_other_hospital_has_recorded(north, south):
     ada, gateway, _ = await link_and_admit(north, south)
 
-    north.node.patient_search.names.record_death(ada.key, "2026-12-20")
+    record_death(north.node, ada.key, "2026-12-20")
 
     (found,) = (await gateway.ask("ito", "GET", f"/Patient?{BY_MRN}"))["entry"]
     assert found["resource"]["deceasedDateTime"] == "2026-12-20"

@@ -75,7 +75,10 @@ async def import_record(s: Scene) -> None:
     """The desk of {s.at} imports one {s.kind} of {s.person} that the EHR does not have"""
     did = await _file(s)
     with s.importing(s.kind) as fact:
-        resources = [s.ehr.patient_of(s.person, "p"), resource_of(fact, "p")]
+        patient = s.ehr.patient_of(s.person, "p")
+        # The model has the EHR's deaths, whose correction would not end that of a file.
+        patient.pop("deceasedBoolean", None)
+        resources = [patient, resource_of(fact, "p")]
         bundle = {"resourceType": "Bundle", "type": "collection", "entry": [{"resource": each} for each in resources]}
         await s.desk(f"record import {s.town.file_with(json.dumps(bundle))} --patient {did}")
 

@@ -1,0 +1,83 @@
+"""Answers "has this person died?" for the desk, the banner, treatments and mail. All methods block on the disk."""
+
+from node.hospital.member.context import MemberContext
+from node.hospital.people.deaths import (
+    UNKNOWN_SOURCE,
+    DeathStatement,
+    StatementsByMrn,
+    day_of_death,
+    statements_in_force,
+)
+from node.hospital.people.demographics_store import DemographicsStore
+from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.people.mpi import MrnState
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.mrn_states import MRN_STATES
+from node.hospital.people.person import person_of
+from node.hospital.vault.data_keys import DataKeyStore
+
+
+class DeathRegister:
+    """Reads the statements that ``MpiStore`` has stored. A ``patient`` is a chart, or an MRN as it is stored."""
+
+    def __init__(
+        self, context: MemberContext, data_keys: DataKeyStore, mrn_index: MrnIndex, names: DemographicsStore
+    ) -> None:
+        """Read nothing yet."""
+        self._context = context
+        self._states = MRN_STATES.open(data_keys)
+        self._relations = ChartRelationStore(data_keys)
+        self._cached_reads = data_keys.store.cached_reads
+        self._mrn_index = mrn_index
+        self._names = names
+
+    def death_of(self, patient: bytes | str) -> str | None:
+        """Return the day of a person's death: empty if it is unknown, and None if no source states a death."""
+        return day_of_death(each for _, each in self.in_force(patient))
+
+    def in_force(self, patient: bytes | str) -> list[tuple[str, DeathStatement]]:
+        """Return the statements by which a person counts as dead, each with its MRN."""
+        found = statements_in_force(self.statements_of(patient))
+        return [(mrn, each) for mrn, each in found if not self._is_merge_held(mrn)]
+
+    def statements_of(self, patient: bytes | str) -> StatementsByMrn:
+        """Return the statements under all MRNs that a person has at this hospital."""
+        found = dict[str, tuple[DeathStatement, ...]]()
+        with self._cached_reads():
+            pending = [patient] if isinstance(patient, str) else self._mrns_of_person(patient)
+            for mrn in pending:
+                if mrn in found:
+                    continue
+                chart = self._mrn_index.owner(mrn)
+                own = [*self._mrn_index.mrns_of(chart), mrn] if chart else [mrn]
+                states = {each: self._states.get(each) or MrnState() for each in own}
+                found |= {each: state.deaths or () for each, state in states.items()}
+                found |= self._death_without_statement(states)
+                pending.extend(each for state in states.values() for each in sorted(state.merged_with))
+                if chart:
+                    pending.extend(self._mrns_of_person(chart))
+        return found
+
+    def _mrns_of_person(self, chart: bytes) -> list[str]:
+        merged = person_of(self._relations, self._context.state, chart).merged
+        return [mrn for each in (chart, *merged) for mrn in self._mrn_index.mrns_of(each)]
+
+    def _death_without_statement(self, states: dict[str, MrnState]) -> StatementsByMrn:
+        """Return a death that only one chart's demographics have: from an older release, or from its registration."""
+        oldest = next(iter(states))
+        known = self._names.by_mrn(oldest)
+        if known is None or known.person.day_of_death is None:
+            return {}
+        is_copy = states[oldest].deaths is not None or any(each.deaths for each in states.values())
+        if is_copy:
+            return {}
+        mrn = next((mrn for mrn, each in states.items() if each.baseline.death == known.person.death), oldest)
+        return {mrn: (DeathStatement(UNKNOWN_SOURCE, known.person.day_of_death),)}
+
+    def _is_merge_held(self, mrn: str) -> bool:
+        """Tell whether a dead patient's MRN has joined a chart that may be another person's."""
+        state = self._states.get(mrn)
+        chart = self._mrn_index.owner(mrn)
+        if not (chart and state and state.hold):
+            return False
+        return state.hold.person.has_died and mrn != self._mrn_index.mrns_of(chart)[0]
