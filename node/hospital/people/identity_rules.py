@@ -16,6 +16,8 @@ _UNIDENTIFIED = frozenset({"unknown", "unidentified", "unk", "trauma", "anonymou
 _UNNAMED = frozenset({"baby", "newborn", "infant", "twin", "male", "female", "bb", "bg"}) | frozenset(
     {"neugeborenes", "säugling", "zwilling", "junge", "knabe", "mädchen", "männlich", "weiblich"}
 )
+_NO_HOME = frozenset({"unknown", "unk", "homeless", "fixed", "nfa", "zz", "unbekannt", "ofw", "wohnsitz", "obdachlos"})
+"""Words of addresses that many patients share, such as "No fixed abode, ZZ99 3VZ"."""
 _LAST_PLACEHOLDER_DAY = "1901-01-01"
 
 
@@ -190,5 +192,16 @@ def grade_match(
     has_birth = one.birth_date == other.birth_date and one.birth_date.count("-") == 2
     if has_identifier and has_birth and has_given_name and not conflicts:
         return MatchResult("match", traits)
+    # She may have married. Twins share an address too, so it stands in for nothing else.
+    has_home = traits.get("address") and _is_full_address(one.address)
+    if has_home and has_birth and traits.get("given name") and not conflicts:
+        return MatchResult("possible", traits)
     has_name = has_given_name and traits.get("family name", False)
     return MatchResult("possible" if has_name + has_birth + has_identifier >= 2 else None, traits)
+
+
+def _is_full_address(address: str) -> bool:
+    """Tell whether an address has a street, a place, and a house number or a postal code."""
+    street, _, place = address.rpartition(",")
+    has_number = any(each.isdecimal() for each in address)
+    return bool(_words_in(street) and place and has_number) and _NO_HOME.isdisjoint(_words_in(address))

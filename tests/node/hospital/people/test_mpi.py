@@ -3,6 +3,7 @@
 from itertools import permutations
 
 import pytest
+from msgspec.structs import replace
 
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.people import mpi
@@ -214,3 +215,25 @@ def test_another_middle_name_at_a_second_hospital_hides_no_chart(national_id, gr
     found = grade_match(person("Ida Ann,Alt,1991-02-01,x1"), person(f"Ida Anne,Alt,1991-02-01,{national_id}"))
 
     assert (found.grade, found.traits["given name"]) == (grade, False)
+
+
+HOME = "4 Elm Row, EH7 4AA Leith"
+
+
+@pytest.mark.parametrize(
+    ("other", "addresses", "grade"),
+    [
+        ("Ida,Neu,1991-02-01", (HOME, HOME.upper()), "possible"),
+        ("Ida,Neu,1991-02-01", (HOME, f"1{HOME}"), None),
+        ("Ida,Neu,1991-02-01", ("EH7 4AA Leith",) * 2, None),
+        ("Ida,Neu,1991-02-01", ("No fixed abode, ZZ99 3VZ",) * 2, None),
+        ("Ida,Neu,1991", (HOME, HOME), None),
+        ("Eva,Alt,1991-02-01", (HOME, HOME), None),
+        ("Ida,Neu,1991-02-01,x2", (HOME, HOME), None),
+        ("Ida,Neu,1991-02-01,,2", (HOME, HOME), None),
+    ],
+)
+def test_a_full_address_stands_in_only_for_the_family_name(other, addresses, grade):
+    here = replace(person(f"{IDA},x1,1"), address=addresses[0])
+
+    assert grade_match(here, replace(person(other), address=addresses[1])).grade == grade
