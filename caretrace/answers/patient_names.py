@@ -210,6 +210,8 @@ class PatientFile(Struct, kw_only=True):
     """The day of the patient's death; empty if the day is unknown."""
     protected: Omittable[bool] = UNSET
     """The EHR protects the patient."""
+    other_charts_at: Omittable[list[str]] = UNSET
+    """The hospitals of the person's matched charts, which a guardianship for this one does not cover."""
 
 
 class NewIdentityCheck(Struct, kw_only=True):
@@ -232,6 +234,10 @@ class ObjectionStatus(Struct, kw_only=True):
     """The objection closes an existing chart."""
     kept_by: list[str] = []
     """The other members that keep this change, so that a restoration does not undo it."""
+    other_charts_at: Omittable[list[str]] = UNSET
+    """The other hospitals with a matched chart. This change has no effect there."""
+    still_closed_by: Omittable[list[str]] = UNSET
+    """After a withdrawal: the MRNs of merged charts whose own objection or protection closes this chart."""
 
 
 class ObjectionNote(Struct, kw_only=True):

@@ -38,6 +38,9 @@ class WorklistTask(Struct, kw_only=True):
 
     The kind ``letter`` asks to post the ``code`` to ``first``. The owner of the account ``second`` has asked for it.
     The kind ``assign`` asks which of the ``unassigned`` records in the first chart are the second person's.
+
+    One chart's list also has what the decision ``end`` ends: a ``death`` that a ``source`` has stated under the MRN of
+    ``first``, and a ``merged_opt_out`` or ``merged_protection`` under that MRN, which closes the chart too.
     """
 
     task: str
@@ -50,6 +53,7 @@ class WorklistTask(Struct, kw_only=True):
     decisions: list[str]
     code: Omittable[str] = UNSET
     unassigned: Omittable[list[UnassignedRecord]] = UNSET
+    source: Omittable[str] = UNSET
 
 
 class Worklist(Struct, kw_only=True):

@@ -8,7 +8,7 @@ from caretrace.answers.emergency import LinkedFiles
 from caretrace.answers.worklist import ActivationResult, DiscoveryResult, OwnCharts, Worklist
 from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
 
-Decision = Literal["same", "different", "done", "staying", "left"]
+Decision = Literal["same", "different", "done", "staying", "left", "end"]
 
 
 class TaskDecision(Struct, forbid_unknown_fields=True):
@@ -40,6 +40,7 @@ class ChartToActivate(Struct, forbid_unknown_fields=True):
 
 
 WORKLIST = Operation("GET /v1/patient-files/worklist", NoQuestion, Worklist)
+CHART_TASKS = Operation(WORKLIST.name, OfPatient, Worklist)
 DECIDE_TASK = Operation("POST /v1/patient-files/worklist", TaskDecision, Worklist)
 ASK_HOSPITAL = Operation("POST /v1/patient-files/discoveries", HospitalToAsk, DiscoveryResult)
 MATCHED_CHARTS = Operation("GET /v1/patient-files/matches", OfPatient, LinkedFiles)

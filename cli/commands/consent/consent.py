@@ -165,7 +165,8 @@ def grant_consent(
         session, call, lambda made: {"consent": made.id, "until": made.until and format_rfc3339(made.until)}
     )
     if ward:
-        return result
+        # A delegate does not learn where else the patient has been treated.
+        return _with_notes(result, ["this consent covers one chart; a chart at another hospital needs its own"])
     assert isinstance(call.arguments, Grant), "prepare_grant makes one"
     return _with_notes(result, copy_new_consent(session, key, result.fields.get("consent"), call.arguments.provision))
 

@@ -364,6 +364,8 @@ def list_represented_patients(session: Session, who: str) -> CommandResult:
 # A court has appointed them. Two hospitals attest them for a patient who cannot sign.
 
 
+_APPOINT_EVERYWHERE = "a guardianship counts for one chart: each other hospital must appoint the guardian too"
+_END_EVERYWHERE = "a guardianship at another hospital goes on: tell each hospital that may have appointed this guardian"
 _guardian = click.option("--guardian", metavar="WHO", required=True, help="The guardian: a registered person.")
 
 
@@ -432,7 +434,8 @@ def appoint_guardian(
         unclaimed.refuse_if_cosigner_needed(child)
         question = "" if yes else f"May {guardian} act for this patient"
         unclaimed.record_identity_check(session, child, delegate, seen, checked_by or "", question)
-        return submit_payload(session, None, "identity.appoint_guardian", arguments, _appointed, sponsored=True)
+        appointed = submit_payload(session, None, "identity.appoint_guardian", arguments, _appointed, sponsored=True)
+        return unclaimed.with_uncovered_charts(session, appointed, child.patient, _APPOINT_EVERYWHERE)
     body = encode_transaction_body(session, second, signers, "identity.appoint_guardian", arguments, LIFETIME_S_MAX)
     unclaimed.write_half_signed_transaction(session, body, file)
     fields = {"status": "unsigned", "file": str(file), "guardian": encode_did(delegate), "member": second}
@@ -458,7 +461,10 @@ def cosign_guardian_appointment(session: Session, file: Path, yes: bool) -> Comm
     second = session.node.post_msgpack(SPONSOR.path(), [transaction.body_bytes, [first]], MemberSignature).signature
     started = time.monotonic()
     send(session, transaction.body_bytes, [first, from_hex(second)])
-    return await_commit_result(session, transaction.id.hex(), started, _appointed)
+    appointed = await_commit_result(session, transaction.id.hex(), started, _appointed)
+    return unclaimed.with_uncovered_charts(
+        session, appointed, encode_did(transaction.arguments.patient), _APPOINT_EVERYWHERE
+    )
 
 
 def _ask_court(session: Session, transaction: Transaction) -> None:
@@ -510,6 +516,7 @@ def end_guardianship(session: Session, patient_name: str, guardian: str) -> Comm
         lambda committed: {"guardian": encode_did(committed.event(GuardianshipEnded).delegate)},
         sponsored=True,
     )
+    ended = unclaimed.with_uncovered_charts(session, ended, patient, _END_EVERYWHERE)
     return with_consents_left_by_delegate(session, ended, patient, delegate, "--as WHO")
 
 

@@ -88,6 +88,14 @@ def record_registration_opt_out(session: Session, number: str, withdraw: bool) -
         note = "this patient has a key, so the objection changes nothing; they can use caretrace consent exclude"
     else:
         note = "" if done.known else "the node does not know this MRN yet: check that it is typed correctly"
+    for mrn in done.still_closed_by or ():
+        note += (
+            f"\nthe merged MRN {printable(format_mrn(mrn))} still closes the chart. "
+            f"To end that: caretrace patient worklist --patient {shlex.quote(number)}"
+        )
+    if done.other_charts_at:
+        note += f"\nthis does not cover the chart at {', '.join(done.other_charts_at)}"
+    note += "\nit counts only here: the patient must tell each other hospital too"
     if "kept_by" in fields and not done.kept_by:  # Older nodes send no copies.
         note += "\nno other member has a copy of this yet: make a backup now, or a restoration may undo it"
     return CommandResult(fields, text, note.strip()).with_summary(lambda: Summary(f"The objection is {text}."))
@@ -128,6 +136,17 @@ def find_chart(session: Session, did_or_mrn: str) -> PatientFile:
         detail = f"no registered patients have the MRN {did_or_mrn}"
         raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="caretrace patient find")
     return call_operation(session, PATIENT_FILE, OfPatient(did))[0]
+
+
+def with_uncovered_charts(session: Session, result: CommandResult, patient: str, advice: str) -> CommandResult:
+    """Say that the beginning or the end of a guardianship does not cover the patient's other charts."""
+    try:
+        hospitals = find_chart(session, patient).other_charts_at or []
+        notes = [f"this does not cover the patient's other chart at {each}" for each in hospitals]
+    except CareTraceError as error:
+        # The change itself is in force.
+        notes = [f"the node cannot say whether the patient has other charts ({error.code})"]
+    return replace(result, note="\n".join((result.note, *notes, advice)).strip())
 
 
 def record_identity_check(

@@ -7,9 +7,10 @@ from caretrace.answers.worklist import WorklistPerson, WorklistTask
 from caretrace.client.errors import usage_error
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
-from caretrace.operations.operation import NoQuestion
-from caretrace.operations.worklist import DECIDE_TASK, WORKLIST, Decision, TaskDecision
+from caretrace.operations.operation import NoQuestion, OfPatient
+from caretrace.operations.worklist import CHART_TASKS, DECIDE_TASK, WORKLIST, Decision, TaskDecision
 from cli.command import CliCommand, CommandResult
+from cli.commands.patient.unclaimed import find_chart
 from cli.layout import format_table, printable
 from cli.options import current_os_user_name, with_read_only_session
 from cli.summary import format_count
@@ -30,26 +31,37 @@ _QUESTIONS = {
     "account": "The EHR has moved a visit between two patients. Check the first chart.",
     "silent_stay": "The EHR has sent nothing about this stay for weeks. Unless you confirm it, the ward loses access.",
     "lost_mrn": "A restore may have lost this patient's MRN. If they have one, enter it: caretrace patient name",
+    "matched": "Clinicians read both charts as one.",
+    "separated": "Your desk has marked these as different people.",
+    "closed_visit": "Clinicians cannot read for this patient's pre-admission, or for a stay without news.",
+    "death": "A death was reported under this MRN. If that is wrong, end it, and have it corrected at its source.",
+    "merged_opt_out": "The opt-out under this merged MRN closes the chart. End it only if the merge is right.",
+    "merged_protection": "The protection of this merged MRN closes the chart. Once the EHR has ended it for the "
+    "current MRN, you can end it here, if the merge is right.",
 }
 _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 
 
 @click.command("worklist", cls=CliCommand, example="caretrace patient worklist --node south")
+@click.option("--patient", metavar="MRN|DID", help="Only this chart, with its links, deaths and merged restrictions.")
 @click.option("--same", metavar="TASK", help="Decide that both entries are the same person.")
 @click.option("--different", metavar="TASK", help="Decide that they are different people.")
 @click.option("--done", metavar="TASK", help="Close a task that asks only for a check.")
 @click.option("--staying", metavar="TASK", help="Confirm that the patient is still in the hospital.")
 @click.option("--left", metavar="TASK", help="End the stay of a patient who has left.")
+@click.option("--end", metavar="TASK", help="With --patient: end a wrong death, or the restriction of a merged MRN.")
 @click.option("--of-second", metavar="RECORD", multiple=True, help="With --done: this record is the second person's.")
 @with_read_only_session
 def list_or_resolve_identity_tasks(
     session: Session,
     *,
+    patient: str | None,
     same: str | None,
     different: str | None,
     done: str | None,
     staying: str | None,
     left: str | None,
+    end: str | None,
     of_second: tuple[str, ...],
 ) -> CommandResult:
     """List the questions of identity that wait for the desk, or decide one.
@@ -62,27 +74,33 @@ def list_or_resolve_identity_tasks(
         "done": done,
         "staying": staying,
         "left": left,
+        "end": end,
     }
+    chart = find_chart(session, patient).patient if patient else ""
     decisions = [
-        TaskDecision(task, decision, current_os_user_name(), of_second=of_second or msgspec.UNSET)
+        TaskDecision(task, decision, current_os_user_name(), chart or msgspec.UNSET, of_second or msgspec.UNSET)
         for decision, task in options.items()
         if task is not None
     ]
     if of_second and done is None:
         raise usage_error("--of-second requires --done TASK")
+    if end and not chart:
+        raise usage_error("--end requires --patient MRN")
     if len(decisions) > 1:
-        raise usage_error("choose --same, --different, --done, --staying or --left")
+        raise usage_error("choose --same, --different, --done, --staying, --left or --end")
     if decisions:
         found, _ = call_operation(session, DECIDE_TASK, decisions[0])
+    elif chart:
+        found, _ = call_operation(session, CHART_TASKS, OfPatient(chart))
     else:
         found, _ = call_operation(session, WORKLIST, NoQuestion())
     waiting = format_count(found.total, "task waits", "tasks wait") if found.total else "No task waits"
     sentence = f"{'The task is decided. ' * len(decisions)}{waiting} for the desk."
-    text = "\n\n".join(map(_format_task, found.tasks))
+    text = "\n\n".join(_format_task(each, chart) for each in found.tasks)
     return CommandResult(msgspec.to_builtins(found), text or "no task is open").with_sentence(sentence, body=text)
 
 
-def _format_task(task: WorklistTask) -> str:
+def _format_task(task: WorklistTask, chart: str) -> str:
     lines = [f"{task.task}  {_QUESTIONS.get(task.kind, task.kind)}"]
     if task.second:
         rows = [[*row] for row in zip(_TRAITS, _column_of(task.first), _column_of(task.second), strict=True)]
@@ -95,8 +113,12 @@ def _format_task(task: WorklistTask) -> str:
     lines += [f"{name}: {', '.join(values)}" for name, values in lists.items() if values]
     lines += [f"code: {task.code}"] if task.code else []
     lines += [f"{each.record}  {each.time}  {each.category}" for each in task.unassigned or ()]
-    choices = " or ".join(f"--{each} {task.task}" for each in task.decisions)
-    return "\n".join((*lines, f"decide: caretrace patient worklist {choices}"))
+    if task.source:
+        lines.append(f"source: {printable(task.source)}")
+    if choices := " or ".join(f"--{each} {task.task}" for each in task.decisions):
+        of_chart = f"--patient {chart} " if chart else ""
+        lines.append(f"decide: caretrace patient worklist {of_chart}{choices}")
+    return "\n".join(lines)
 
 
 def _column_of(person: WorklistPerson) -> list[str]:

@@ -35,6 +35,7 @@ from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.lost_mrns import ChartsMissingMrnScanner
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.person import BY_MERGE
+from node.hospital.people.unclaimed import OBJECTED
 from node.ledger.contracts.entries import CUSTODIANS, is_member_or_successor
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -79,6 +80,7 @@ class _Task:
     traits: Mapping[Trait, bool] = field(default_factory=dict)
     records: tuple[str, ...] = ()
     code: str = ""
+    source: str = ""
     unassigned: tuple[bytes, ...] = ()
     actions: Mapping[Decision, Callable[[], Awaitable[object]]]
 
@@ -141,6 +143,7 @@ class IdentityReviewWorklist:
                     records=[*task.records],
                     decisions=[*task.actions],
                     code=task.code or UNSET,
+                    source=task.source or UNSET,
                     unassigned=[*map(self._show_record, task.unassigned)] or UNSET,
                 )
             )
@@ -159,7 +162,8 @@ class IdentityReviewWorklist:
         if (task := (await self._find_tasks(by, chart, theirs)).get(name.strip().lower())) is None:
             raise WorklistError("task.not_found", "this task is done, or its entries have changed")
         if decision not in task.actions:
-            raise WorklistError("request.invalid", f"the decision for this task can be: {' or '.join(task.actions)}")
+            allowed = " or ".join(task.actions) or "none"
+            raise WorklistError("request.invalid", f"the decision for this task can be: {allowed}")
         if not {*theirs} <= {*map(IdKind.RECORD.id, task.unassigned)}:
             raise WorklistError("request.invalid", "name only records that this task asks about, by their whole ids")
         await task.actions[decision]()
@@ -195,7 +199,7 @@ class IdentityReviewWorklist:
 
     def _task_id(self, task: _Task) -> str:
         sides = [(each.mrn, each.chart, each.person.version) for each in (task.first, task.second) if each]
-        return self._store.digest(repr((task.kind, sides, *task.records, *task.unassigned)))[:10]
+        return self._store.digest(repr((task.kind + task.source, sides, *task.records, *task.unassigned)))[:10]
 
     def _mrn_tasks(self, by: str) -> Iterator[_Task]:
         index = self._index
@@ -296,7 +300,37 @@ class IdentityReviewWorklist:
         end = partial(self._visits.end_stays, chart)
         return _Task(kind="silent_stay", first=self._entry_of(chart), actions={"staying": confirm, "left": end})
 
+    def _death_tasks(self, chart: bytes) -> Iterator[_Task]:
+        for mrn, statement in self._store.deaths.in_force(chart):
+            end = partial(self._end_death, mrn, statement.source)
+            yield _Task(kind="death", first=self._store.load(mrn), source=statement.source, actions={"end": end})
+
+    async def _end_death(self, mrn: str, source: str) -> None:
+        await in_thread(self._store.end_death, mrn, source)
+
+    def _merged_restriction_tasks(self, chart: bytes, by: str) -> Iterator[_Task]:
+        """Name the merged charts that close this one. They do not follow it, because the merge may be wrong."""
+        situations = self._index.treatments.situations
+        restrictions = self._merges.restrictions
+        for merged in self._index.person_of(chart).merged:
+            code = situations.refusal_code(merged)
+            if code in ("", situations.refusal_code(chart)):
+                continue
+            mrns = self._store.mrn_index.mrns_of(merged)
+            entry = self._entry_of(merged)
+            if code == OBJECTED:
+                withdraw = partial(restrictions.end_objection, mrns, by)
+                yield _Task(kind="merged_opt_out", first=entry, actions={"end": withdraw})
+                continue
+            # The EHR decides about protections, but no longer sends messages about a retired MRN.
+            others = self._index.matched_mrns(merged)
+            ended = {mrn: self._store.registrar.protections.ended_on_survivor(mrn, others) for mrn in mrns}
+            end = partial(restrictions.end_protections, ended)
+            yield _Task(kind="merged_protection", first=entry, actions={"end": end} if any(ended.values()) else {})
+
     def _tasks_of_chart(self, chart: bytes, by: str) -> Iterator[_Task]:
+        yield from self._death_tasks(chart)
+        yield from self._merged_restriction_tasks(chart, by)
         if not self._index.treatments.current(chart) and self._visits.find_visit(chart):
             confirm = partial(self._visits.confirm, chart)
             yield _Task(kind="closed_visit", first=self._entry_of(chart), actions={"staying": confirm})

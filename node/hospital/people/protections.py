@@ -124,6 +124,16 @@ class PatientProtections:
         reasons = await in_thread(self._reasons, [mrn])
         await self.learn([mrn], {each: False for each in reasons if each.endswith(_FROM + origin)})
 
+    def ended_on_survivor(self, retired: str, survivors: Iterable[str]) -> set[str]:
+        """Return the protections of a merged MRN whose copies the EHR has ended since."""
+        ended = [each for mrn in survivors for each in self._of(mrn) if not each.is_set]
+        reasons = set()
+        for flag in self._of(retired):
+            copy = flag.reason.partition(_FROM)[0] + _FROM + normalise_mrn(retired)
+            if flag.is_set and any(each.reason == copy and each.time_ms >= flag.time_ms for each in ended):
+                reasons.add(flag.reason)
+        return reasons
+
     async def learn(self, mrns: Iterable[str], marks: Mapping[str, bool]) -> None:
         """Set or end flags, and have the other members told."""
         mrns = [*mrns]

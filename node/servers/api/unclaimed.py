@@ -21,7 +21,8 @@ from caretrace.operations import patient_names as operations
 from caretrace.operations.operation import ShortText
 from caretrace.operations.patient_names import CheckedIdentity, ObjectionChange
 from node.formats.fhir.mrn import Mrn
-from node.formats.fhir.patient_matching import demographics_of, sanitise_text
+from node.formats.fhir.patient_matching import demographics_of, preferred_mrn, sanitise_text
+from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.mrn_index import ChangeAttribution
@@ -112,6 +113,7 @@ class UnclaimedChartRoutes:
         death = None if self._names.are_withheld else await in_thread(self._services.ehr.index.death_of, did)
         pages = self._services.mailer.pages if death is None else None
         mrns = await in_thread(self._services.mrn_index.mrns_of, did)
+        mrns = [*mrns, *await in_thread(self._services.ehr.index.matched_mrns, did)]
         return PatientFile(
             patient=patient,
             unclaimed=unclaimed,
@@ -131,6 +133,7 @@ class UnclaimedChartRoutes:
             guardians=await in_thread(self._guardians_of, did, own, reads_only=True) or UNSET,
             death=UNSET if death is None else death,
             protected=await in_thread(self._registrar.protections.policy_for, mrns) != "open" or UNSET,
+            other_charts_at=await in_thread(self._hospitals_of_matches, did) or UNSET,
         )
 
     @route(
@@ -191,6 +194,8 @@ class UnclaimedChartRoutes:
         kept_by = await self._services.patient_erasure.record_objection(numbers, cause.by, is_withdrawn=body.withdraw)
         request.scope["change"] = "withdraw-objection" if body.withdraw else ""
         did = known.did if known else None
+        hospitals = await in_thread(self._hospitals_of_matches, did) if did else []
+        closing = await in_thread(self._restricted_merged_mrns, did) if did and body.withdraw else []
         return ObjectionStatus(
             number=mrn,
             objected=not body.withdraw,
@@ -199,6 +204,8 @@ class UnclaimedChartRoutes:
             unclaimed=did is not None and is_unclaimed_patient(self._services.ledger.state, did),
             closed=did is not None and await self._registrar.has_objected(did),
             kept_by=kept_by,
+            other_charts_at=[each for each in hospitals if each != self._services.custodian.member] or UNSET,
+            still_closed_by=closing or UNSET,
         )
 
     @route(operations.OBJECTIONS.name, reveals=DisclosureLevel.IDENTITY)
@@ -211,6 +218,15 @@ class UnclaimedChartRoutes:
                 for each in found
             ]
         )
+
+    def _hospitals_of_matches(self, chart: bytes) -> list[str]:
+        same = self._services.ehr.index.person_of(chart).same
+        return sorted({sponsor_of_chart(self._services.ledger.state, each) for each in same})
+
+    def _restricted_merged_mrns(self, chart: bytes) -> list[str]:
+        situations = self._services.ehr.treatments.situations
+        restricted = filter(situations.refusal_code, situations.person_of(chart).merged)
+        return [preferred_mrn(self._services.mrn_index.mrns_of(each)) for each in restricted]
 
     def _identity_of(self, chart: bytes) -> PatientWithDemographics | None:
         """Return who has a chart. This hospital may know her only by its own chart, which is matched with that one."""

@@ -10,7 +10,7 @@ import { closing } from './close_file.js';
 import { actorsOf, endOf, isStanding, isToRead } from './names.js';
 import { consentNotice, formatScope } from './scope.js';
 import { naming } from './naming.js';
-import { extendNewConsent, uncoveredNote } from './own_charts.js';
+import { consentDone, extendNewConsent, uncoveredNote } from './own_charts.js';
 import { peopleOf, purposeWords, sentence, span, terms, whose } from './provisions.js';
 import { studyCard } from './research.js';
 import { areImagesClosed, staysSection } from './stays.js';
@@ -259,7 +259,7 @@ async function requestCard(here, request) {
     const proof = await answerRequest(me, network, request, isGranted);
     const warning = isGranted && await extendNewConsent(here, proof);
     await here.show();
-    say(warning || words(isGranted ? 'ask.granted' : 'ask.declined'), Boolean(warning));
+    say(warning || (isGranted ? consentDone(here, 'ask.granted') : words('ask.declined')), Boolean(warning));
   });
   const { categories, until } = request;
   const places = { who: h('strong', {}, person.name), what: formatScope(categories), day: day(until) };

@@ -9,7 +9,7 @@ import { hasRead, namedKinds } from './names.js';
 import { physicianSearch, withButton } from './physicians.js';
 import { fromSigned, sentence, span, terms, treatingAt, whose } from './provisions.js';
 import { USUAL, WITHOUT_LETTERS, consentNotice } from './scope.js';
-import { extendNewConsent, otherChartsNote } from './own_charts.js';
+import { consentDone, extendNewConsent, otherChartsNote } from './own_charts.js';
 import { choice, doing, h, present, say, several, summary } from './view.js';
 
 const DAY_S = 86_400;
@@ -137,7 +137,7 @@ export async function show(here) {
     const proof = await grant(me, here.network, { patient: patient === me.did ? null : parseDid(patient), ...chosenProvision(chosen) });
     const warning = await extendNewConsent(here, proof);
     await here.go('allowed');
-    return say(warning || words('letIn.done'), Boolean(warning));
+    return say(warning || consentDone(here, 'letIn.done'), Boolean(warning));
   });
   describe();
   return [h('h1', {}, words('page.let-in')), await otherChartsNote(here), h('form', { class: 'stack', id: 'grant', onsubmit: sign, onchange },

@@ -64,3 +64,9 @@ export async function extendNewConsent(here, proof) {
     return words('otherChart.notExtended');
   }
 }
+
+/**
+ * Confirm a consent. Who acts for the patient does not learn of her other charts, so they are told the rule.
+ * @type {(here: any, key: string) => string}
+ */
+export const consentDone = ({ me, patient }, key) => (patient === me.did ? words(key) : `${words(key)} ${words('otherChart.ownConsent')}`);

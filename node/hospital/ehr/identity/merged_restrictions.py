@@ -1,6 +1,6 @@
 """Gives the survivor of a merge the objection and the protections of the duplicate, until the merge is undone."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Sequence
 from itertools import product
 
 from node.formats.fhir.mrn import normalise_mrn
@@ -34,3 +34,12 @@ class MrnRestrictionCopier:
             if await in_thread(self._objections.find, [new]):
                 await self._erasure.record_objection([new], "", is_withdrawn=True, origin=normalise_mrn(old))
             await self._protections.remove_copied_flags(new, normalise_mrn(old))
+
+    async def end_objection(self, mrns: Sequence[str], by: str) -> None:
+        """Withdraw the objection under a merged chart's MRNs. Undoing the merge does not bring it back."""
+        await self._erasure.record_objection(mrns, by, is_withdrawn=True)
+
+    async def end_protections(self, reasons: Mapping[str, Collection[str]]) -> None:
+        """End some protections of each MRN of a merged chart, likewise."""
+        for mrn, ended in reasons.items():
+            await self._protections.learn([mrn], dict.fromkeys(ended, False))

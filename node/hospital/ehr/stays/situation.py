@@ -110,7 +110,7 @@ class SituationReader:
         matched = self.person_of(chart).merged
         own = {each for match in matched for each in (match, *self.person_of(match).merged)} - {chart}
         sources = [each for each in sorted(own) if chart in self.person_of(each).same]
-        refusal_code = next(filter(None, map(self._refusal_code, (chart, *sources))), "")
+        refusal_code = next(filter(None, map(self.refusal_code, (chart, *sources))), "")
         # A frozen chart may be another person's. It keeps its own treatment, so that its readers learn of the freeze.
         if not self.index.mrns_of(chart) and any(map(self._holds.is_frozen, sources)):
             sources = []
@@ -131,9 +131,10 @@ class SituationReader:
     def is_restricted(self, chart: bytes) -> bool:
         """Tell whether a person is protected here, has opted out, or has a frozen chart here."""
         own = (chart, *self.person_of(chart).merged)
-        return any(map(self._refusal_code, own)) or any(map(self._holds.is_frozen, own[1:]))
+        return any(map(self.refusal_code, own)) or any(map(self._holds.is_frozen, own[1:]))
 
-    def _refusal_code(self, chart: bytes) -> str:
+    def refusal_code(self, chart: bytes) -> str:
+        """Return whether this chart itself is ``PROTECTED`` or ``OBJECTED`` to; empty if neither."""
         registrar = self.index.registrar
         identifiers = self.index.mrn_index.mrns_of(chart)
         if registrar.protections.policy_for(identifiers) != "open":

@@ -155,7 +155,9 @@ class Desk {
     const chartButtons = html`<button id="correct" @click=${correct}>${words('desk.correct')}</button>
       ${file ? html`<button id="ask-hospital" @click=${askHospital}>${words('askHospital.title')}</button>` : omitted}
       <button id="opt-out" @click=${() => this.openOptOut(visitor, Boolean(file?.objected))}>${words('unclaimed.object')}</button>`;
-    const links = file ? chartLinks(here, file.patient, this.worklist.refresh) : omitted;
+    /** @param {string} decision */
+    const onDecided = (decision) => (decision === 'end' ? this.#refresh(visitor, person) : this.worklist.refresh());
+    const links = file ? chartLinks(here, file.patient, onDecided) : omitted;
     if (hasDied(visitor)) {
       const notice = h('div', { id: 'has-died', tabindex: '-1' }, words('trouble.claim.patient_died'));
       put(this.#step, notice, html`<div class="row others">${chartButtons}</div>${links}`);

@@ -7,7 +7,7 @@ import { signLast } from '../../js/office.js';
 import { day, words, wordsWith } from '../../words/words.js';
 import { html } from '../template.js';
 import { doing, h, say } from '../view.js';
-import { factsOf, FILES, finder, nameOf, put, typedIn } from './desk_people.js';
+import { factsOf, fileOf, FILES, finder, nameOf, put, typedIn } from './desk_people.js';
 import { dayOfAge } from './desk_rules.js';
 import { checkFields, needsSecond, noteCheck } from './unclaimed.js';
 
@@ -62,11 +62,13 @@ function appointment(here, parent, child, place, age) {
     // This finds the file if there is one, and refuses if the patient has objected.
     const { patient } = await post(me, FILES, { numbers: [child.number] });
     const { member, service_key: key } = await get(me, '/v1/status');
+    const { other_charts_at: others } = await fileOf(here, patient);
     await noteCheck(here, patient, String(parent.patient), form);
     const args = { patient: parseDid(patient), delegate: parseDid(parent.patient), scopes: SCOPES, until_s: untilS };
     const about = { nonce: random(16), untilS: nowS() + LIFETIME_S, payer: member, signers: [unhex(key)] };
     await signLast(me, network, bodyOf(network, { ...about, method: 'identity.appoint_guardian', args }), []);
     put(place, html`<p id="appointed">${wordsWith('family.done', { ...names, child: h('strong', {}, names.child), day: day(untilS * 1000) })}</p>
+      <p>${others ? words('desk.notCovered', { hospitals: here.names.hospitals(others) }) : ''} ${words('family.onlyHere')}</p>
       <p>${words('family.next', names)}</p>`);
     place.focus();
   });

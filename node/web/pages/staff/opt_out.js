@@ -1,7 +1,7 @@
 // Opt-outs at the desk. One closes a chart also for emergencies, so the clerk first sees whose it is.
 import { mrnValue } from '../../js/mrn.js';
 import { post } from '../../js/node.js';
-import { words } from '../../words/words.js';
+import { listed, words } from '../../words/words.js';
 import { plainField } from '../search.js';
 import { html } from '../template.js';
 import { choice, doing, say } from '../view.js';
@@ -21,15 +21,20 @@ function outcomeOf(done) {
 }
 
 /**
- * Store what a form says about an MRN, and return the result as a sentence.
+ * Store what a form says about an MRN, and return the result with what it does not cover.
  * @param {any} here
  * @param {string} number
  * @param {HTMLFormElement} form
  */
-async function record({ me }, number, form) {
+async function record({ me, names }, number, form) {
   const { by = '', wish } = typedIn(form);
   const done = await post(me, `${FILES}/objections`, { number, by, withdraw: wish === 'withdraw' });
-  return words(`unclaimed.${outcomeOf(done)}`, { number: mrnValue(done.number) });
+  return [
+    words(`unclaimed.${outcomeOf(done)}`, { number: mrnValue(done.number) }),
+    done.still_closed_by && words('unclaimed.stillClosed', { numbers: listed(done.still_closed_by.map(mrnValue)) }),
+    done.other_charts_at && words('desk.notCovered', { hospitals: names.hospitals(done.other_charts_at) }),
+    words('unclaimed.onlyHere'),
+  ].filter(Boolean).join(' ');
 }
 
 /** @param {boolean} withdraws */

@@ -10,7 +10,7 @@ import { numberOf } from './desk_rules.js';
 /**
  * @typedef {import('./desk_rules.js').Person & { member: string }} Entry
  * @typedef {{ task: string, kind: string, first: Entry, second: Entry | null, agrees: string[], differs: string[], records: string[],
- *   decisions: string[], code?: string, unassigned?: { record: string, category: string, time: string }[] }} Task
+ *   decisions: string[], code?: string, source?: string, unassigned?: { record: string, category: string, time: string }[] }} Task
  */
 
 const WORKLIST = `${FILES}/worklist`;
@@ -29,7 +29,7 @@ export function worklist(here) {
  * The part of a patient's card with their other charts and possible duplicates.
  * @param {any} here
  * @param {string} patient
- * @param {() => unknown} onDecided
+ * @param {(decision: string) => unknown} onDecided
  */
 export function chartLinks(here, patient, onDecided) {
   return taskList(here, 'chart-links', { patient }, () => html`<h3 tabindex="-1">${words('worklist.ofChart')}</h3>`, onDecided).place;
@@ -40,7 +40,7 @@ export function chartLinks(here, patient, onDecided) {
  * @param {string} id
  * @param {{ patient?: string }} query
  * @param {(total: number) => unknown} heading
- * @param {() => unknown} onDecided
+ * @param {(decision: string) => unknown} onDecided
  * @returns {{ place: HTMLElement, refresh: () => Promise<void> }}
  */
 function taskList(here, id, query, heading, onDecided = () => {}) {
@@ -67,7 +67,7 @@ function taskList(here, id, query, heading, onDecided = () => {}) {
       await refresh();
       throw error;
     }
-    await onDecided();
+    await onDecided(decision);
     say(words('desk.saved'));
     place.querySelector('[tabindex]').focus();
   }
@@ -89,6 +89,7 @@ function taskCard(here, task, tasks, decide) {
   const place = rivals.indexOf(task) + 1;
   return html`<article class="card stack" data-kind=${task.kind}>
     <p>${words(`worklist.kind.${task.kind}`)}</p>
+    ${task.source ? html`<p>${words('worklist.source', { source: task.source })}</p>` : omitted}
     ${place && rivals.length > 1 ? html`<p>${words('worklist.rivals', { place, total: rivals.length, hospital: here.names.hospital(task.second?.member) })}</p>` : omitted}
     ${task.second || task.first.number ? sideBySide(here, task, [task.first, ...task.second ? [task.second] : []]) : html`<p class="ids">${task.first.patient}</p>`}
     ${traitsLine('worklist.agrees', task.agrees)} ${traitsLine('worklist.differs', task.differs)}
@@ -114,7 +115,7 @@ function assignmentForm({ task, first, second, unassigned = [] }, decide) {
 }
 
 /**
- * The possible decisions. One about two people is confirmed with both names and birth dates.
+ * The possible decisions. One about who somebody is, or what ends for them, is confirmed with names and birth dates.
  * @param {any} here
  * @param {Task} task
  * @param {Decide} decide
@@ -127,17 +128,17 @@ function decisionButtons({ names }, { task, kind, first, second, decisions }, de
   const buttons = stateful({ chosen: '' }, ({ chosen }, update) => {
     /** @param {string} decision */
     async function choose(decision) {
-      if (decision === 'done' || !second) return decide(task, decision);
+      if (['done', 'staying', 'left'].includes(decision)) return decide(task, decision);
       update({ chosen: decision });
       // The focus goes to the question, so that a second Enter confirms nothing.
       return /** @type {HTMLElement} */ (buttons.querySelector('[tabindex], button')).focus();
     }
-    if (!chosen || !second) {
+    if (!chosen) {
       return html`<div class="row">${decisions.map((decision) =>
         html`<button data-decision=${decision} @click=${doing(() => choose(decision))}>${words(keyOf(`worklist.decision.${decision}`))}</button>`)}</div>`;
     }
     return html`<div class="stack question" tabindex="-1">
-      <p><strong>${words(keyOf(`worklist.sure.${chosen}`), { first: describe(first), second: describe(second) })}</strong></p>
+      <p><strong>${words(keyOf(`worklist.sure.${chosen}`), { first: describe(first), second: describe(second ?? first) })}</strong></p>
       <div class="row"><button class="main" data-confirm @click=${doing(() => decide(task, chosen))}>${words('worklist.confirm')}</button>
         <button @click=${() => choose('')}>${words('app.back')}</button></div></div>`;
   });
