@@ -516,7 +516,7 @@ _LOINC_OF = {
     "genetics": "405824009 26043-0 4821-5 21636-6 36908-2 48002-0 48003-8 48004-6 48005-3 48018-6 48019-4 "
     "51958-7 51963-7 51964-5 51968-6 51969-4 53034-5 53037-8 55233-1 69548-6 81247-9 81252-9 81290-9 84413-4 84414-2",
     "vital-signs": "8716-3 85353-1 9279-1 8867-4 2708-6 8310-5 8302-2 9843-4 29463-7 39156-5 85354-9 8480-6 "
-    "8462-4 8478-0",
+    "8462-4 8478-0 3141-9 3137-7 59408-5",
 }
 # LOINC codes of reports whose type does not tell their category. ``scripts/make_loinc_types.py`` writes the file.
 _REPORTS: dict[str, list[str]] = json.loads(Path(__file__).with_name("loinc_types.json").read_bytes())["reports"]

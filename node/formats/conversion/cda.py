@@ -13,7 +13,7 @@ from node.formats.conversion.cda_contradictions import (
     check_negation,
     check_status,
     complete_allergy,
-    complete_stop,
+    complete_status,
     mark_continued,
 )
 from node.formats.conversion.cda_entries import CdaEntryMapper, MappedStatement
@@ -36,7 +36,7 @@ from node.formats.conversion.datatypes import (
 from node.formats.conversion.dispositions import map_cda_disposition
 from node.formats.conversion.excerpts import build_excerpt, build_gap_excerpt
 from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES, ClinicalFact, Conversion, Json, StatedList
-from node.formats.conversion.placeholders import is_placeholder
+from node.formats.conversion.placeholders import is_no_known_allergy, is_placeholder, says_none
 from node.formats.conversion.stays import map_cda_stay, read_cda_visit_number, refer_to_stay
 from node.formats.fhir import sections
 from node.formats.xml_tree import render_text, strip_namespaces
@@ -57,6 +57,10 @@ _NARRATIVES = {sections.ALLERGIES: "allergies", sections.MEDICINES: "medicines",
 _TYPE_AND_SERVICE = (
     *("code", "title", "author", "custodian", "componentOf"),
     *("documentationOf/serviceEvent/code", "recordTarget/patientRole/providerOrganization"),
+)
+_SUBJECTS = (
+    *(".//manufacturedMaterial/code", ".//playingEntity/code", ".//playingDevice/code", ".//translation"),
+    *(".//observation/value", ".//procedure/code", ".//encounter/code"),
 )
 _NOT_CURRENT = re.compile(
     r"\b(stop|discontinu|no longer|no known|inactive|completed|resolved)|\Ano(ne)?\b", re.IGNORECASE
@@ -127,6 +131,9 @@ class _DocumentMapper:
         passages = [each for text in section.findall("text") for each in split_narrative(self._values, text)]
         text = "\n".join(each.text for each in passages)
         is_empty = all(is_placeholder(" ".join(each.cells)) for each in passages if not each.is_heading)
+        is_uncoded = len(found.gaps) > gap_count
+        if is_uncoded and _lists_nothing(section, passages, found.facts[fact_count:]):
+            del found.gaps[gap_count:]
         if not statements and (section.get("nullFlavor") or is_empty):
             return
         matching = PassageMatching(passages, {each.element: _names_of(each) for each in statements})
@@ -151,7 +158,7 @@ class _DocumentMapper:
         if kind and is_list:
             listed = self._lists.setdefault((_NARRATIVES[kind], _MEDICINE_LISTS.get(code, "current")), _ListSections())
             listed.facts += found.facts[fact_count:]
-            listed.is_converted &= not (gaps or section.get("nullFlavor") or section.findall("component"))
+            listed.is_converted &= not (gaps or is_uncoded or section.get("nullFlavor") or section.findall("component"))
         if kind and any(each.type in DERIVED_TYPES for each in gaps):
             advice = "Open the original document, or ask its hospital."
             notice = build_gap_excerpt(gaps, title, (kind.category,), advice, self._written)
@@ -168,11 +175,11 @@ class _DocumentMapper:
                 fact.resource = mark_continued(fact.resource, rows)
                 self._placeholder_doses.add(fact, rows)
             if len(statement.facts) == 1:
-                _name_bare_code(fact, passage or matching.remaining_passage(statement.element))
+                _name_bare_code(fact, passage)
                 if passage and len(passage.text) <= PASSAGE_CHARACTERS_MAX:
-                    fact.resource = check_status(check_negation(fact.resource, passage), passage)
                     if is_medicine:
-                        fact.resource = complete_stop(check_medicine(fact.resource, passage), passage)
+                        fact.resource = complete_status(check_medicine(fact.resource, passage), passage)
+                    fact.resource = check_status(check_negation(fact.resource, passage), passage)
                     if fact.type == "AllergyIntolerance":
                         fact.resource = complete_allergy(fact.resource, passage)
             if is_medicine:
@@ -230,6 +237,28 @@ def _find_heading_topics(part: Element) -> frozenset[str]:
     topics = find_element_topics([*part.findall("code"), *part.findall("title")])
     is_coded_so = category_of_code(read_attribute(part, "code", "code")) == "imaging"
     return topics | {"imaging"} if is_coded_so or names_imaging_study(part.findtext("title", "")) else topics
+
+
+def _lists_nothing(section: Element, passages: list[Passage], facts: list[ClinicalFact]) -> bool:
+    """Tell whether a section is empty by its own words, so that a reader misses nothing. Vendors add a blank entry."""
+    lines = [" ".join(each.cells) for each in passages if not each.is_heading]
+    entries = section.findall("entry")
+    if facts:
+        return not entries and all(is_no_known_allergy(each.concept) for each in facts)
+    if lines and read_attribute(section, "code", "code") in sections.ALLERGIES.codes:
+        return False  # "No information" must not pass for "no allergy".
+    if entries and (not lines or any(map(_names_something, entries))):
+        return False
+    if section.find("text//renderMultiMedia") is not None:
+        return False
+    if not lines:
+        return len(passages) <= 1 and all(each.is_row for each in passages)  # The head of an empty table.
+    return all(says_none(each, section.findtext("title", "")) for each in lines)
+
+
+def _names_something(entry: Element) -> bool:
+    """Tell whether an entry has any code or value for what it is about."""
+    return any(each.get("code") or each.get("value") for path in _SUBJECTS for each in entry.iterfind(path))
 
 
 def _names_of(statement: MappedStatement) -> list[str]:

@@ -66,13 +66,11 @@ def check_negation(resource: Json, passage: Passage) -> Json:
     if not is_negated or "active" not in map(str.casefold, passage.cells) or _DENIAL.search(passage.text.casefold()):
         return resource
     unsaid = {"verificationStatus": None, "doNotPerform": None, "status": "unknown" if "status" in resource else None}
-    return mark_contradiction(
-        drop_empty(resource | unsaid), "negation", "its text says active, but its entry is negated."
-    )
+    return mark_contradiction(drop_empty(resource | unsaid), "negation", "the text says active.")
 
 
 def check_status(resource: Json, passage: Passage) -> Json:
-    """End an active problem, and take back a vaccination or a procedure, if the status in its row says so."""
+    """End a problem or a medicine, and take back a vaccination or a procedure, if the status in its row says so."""
     written = passage.cell_under(_STATUS_HEADING).casefold()
     kind = resource["resourceType"]
     is_active = concept_key(resource.get("clinicalStatus", {})) == "active"
@@ -80,9 +78,11 @@ def check_status(resource: Json, passage: Passage) -> Json:
         resource = resource | {"clinicalStatus": build_hl7_concept("condition-clinical", written)}
     elif kind in ("Immunization", "Procedure") and resource["status"] == "completed" and written in _NOT_GIVEN:
         resource = resource | {"status": "not-done"}
+    elif kind.startswith("Medication") and resource["status"] == "active" and written in _STOPPED:
+        resource = resource | {"status": "stopped"}
     else:
         return resource
-    return mark_contradiction(resource, "status", f"its text says {written}, but its entry does not.")
+    return mark_contradiction(resource, "status", f"the text says {written}.")
 
 
 def complete_allergy(resource: Json, passage: Passage) -> Json:
@@ -105,11 +105,15 @@ def _is_informative(cell: str) -> bool:
     return names_substance(cell) and not is_placeholder(cell)
 
 
-def complete_stop(resource: Json, passage: Passage) -> Json:
-    """Stop a medicine whose passage has that status. Vendors code a stop and a finished course alike as completed."""
+def complete_status(resource: Json, passage: Passage) -> Json:
+    """Give a medicine its passage's status. Vendors code current, stopped and finished ones alike as completed."""
     parts = passage.cells if passage.is_row else passage.text.rsplit(",", 1)[1:]
-    is_stopped = any(each.strip(" .").casefold() in _STOPPED for each in parts)
-    return resource | {"status": "stopped"} if is_stopped and resource["status"] == "completed" else resource
+    written = {each.strip(" .").casefold() for each in parts}
+    if written.intersection(_STOPPED) and resource["status"] in ("completed", "unknown"):
+        return resource | {"status": "stopped"}
+    if "active" in written and resource["status"] == "unknown":
+        return resource | {"status": "active"}
+    return resource
 
 
 def mark_continued(resource: Json, passages: list[Passage]) -> Json:
@@ -145,7 +149,7 @@ class PlaceholderDoses:
         for medicine in (each for mass in placeholders for each in self._unconfirmed[mass]):
             dosage = medicine.resource.get(_dosage_element(medicine.resource), [{}])[0]
             if dosage.pop("doseAndRate", None):
-                detail = "the same coded dose is impossible for other medicines, and is left out."
+                detail = "it is impossible for other medicines, and is left out."
                 medicine.resource = mark_contradiction(drop_empty(medicine.resource), "dose", detail)
 
 
@@ -185,7 +189,7 @@ def check_medicine(resource: Json, passage: Passage) -> Json:
     if disputed or lacks_condition or (lacks_directions and says_more):
         dosage["text"] = "; ".join((preserve_sensitive_topics(passage.text, passage.element), *unread))
     for each in disputed:
-        resource = mark_contradiction(resource, each, f"the coded {each} differs from its text, and is left out.")
+        resource = mark_contradiction(resource, each, "it is left out, so read the directions.")
     return drop_empty(resource | {element: [dosage]})
 
 

@@ -312,7 +312,7 @@ class CdaEntryMapper:
             "note": self._notes(entry, *(f"Severity: {concept_name(each)}" for each in others)),
         }
         if is_contradicted:
-            resource = mark_contradiction(resource, "negation", "it describes this allergy, but codes it as ruled out.")
+            resource = mark_contradiction(resource, "negation", "the entry describes this allergy.")
         if entry.get("nullFlavor") or all(map(is_uncoded_placeholder, signs)):
             allergens = [each for each in allergens if not is_uncoded_placeholder(each)]
         if len(allergens) != 1:
@@ -445,6 +445,7 @@ class CdaEntryMapper:
         _require_tag(entry, "encounter")
         if is_negated(entry) or _status(entry) == "cancelled":
             raise UnconvertibleError("an encounter did not take place")
+        count = len(self._found.facts)
         for act in entry.iterfind("entryRelationship/act"):
             for each in act.iterfind(_RELATED):
                 with self._found.gap_on_failure("Condition"):
@@ -452,6 +453,9 @@ class CdaEntryMapper:
                     self._map_problem(each, each, "encounter-diagnosis")
         kind = self._values.read_concept(entry.find("code"))
         period = build_period(read_time(entry), read_time(entry, "effectiveTime/high"))
+        if day := period["start"][:10]:
+            for diagnosis in self._found.facts[count:]:
+                diagnosis.resource |= {"encounter": {"display": f"Visit of {day}"}, "recordedDate": day}
         if not (kind or period["start"]):
             self._found.add_gap("an encounter has neither a type nor a time", "Encounter")
             return

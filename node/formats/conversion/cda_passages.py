@@ -8,9 +8,8 @@ from functools import cached_property
 from xml.etree.ElementTree import Element
 
 from node.formats.analysis.classification import find_context_topics
-from node.formats.conversion.cda_values import CdaValueReader, preserve_sensitive_topics, read_time
+from node.formats.conversion.cda_values import CdaValueReader, preserve_sensitive_topics
 from node.formats.conversion.datatypes import build_coding
-from node.formats.conversion.written_dates import find_possible_days
 from node.formats.xml_tree import render_text
 
 _LINES = ("tr", "item", "paragraph", "caption")
@@ -163,29 +162,6 @@ class PassageMatching:
     def named_passages(self, statement: Element, name: str) -> list[Passage]:
         """Return those of a statement's passages that have exactly its name. Several tables may list it."""
         return [each for each in self._matches[statement] if name in each.cells]
-
-    def remaining_passage(self, statement: Element) -> Passage | None:
-        """Return the only row or item that can be about a statement which has no passage by link, name or code."""
-        return self._remaining.get(statement)
-
-    @cached_property
-    def _remaining(self) -> dict[Element, Passage]:
-        """Pair the rest by their first days, because rows and entries may differ in order."""
-        if len(self._unmatched) != len(self._unclaimed):
-            return {}
-        if len(self._unmatched) == 1:
-            return {self._unmatched[0]: self._unclaimed[0]}
-        days = {statement: read_time(statement).value[:10] for statement in self._unmatched}
-        counts = Counter(days.values())
-        rows = defaultdict[str, list[Passage]](list)
-        for passage in self._unclaimed:
-            for day in find_possible_days(" | ".join(passage.cells)):
-                rows[day].append(passage)
-        # Unless the rows show all these days, their dates mean something else, and would fit only by chance.
-        if any(len(rows[day]) < count for day, count in counts.items() if day):
-            return {}
-        pairs = {statement: rows[day][0] for statement, day in days.items() if len(rows[day]) == 1}
-        return pairs if len({*pairs.values()}) == len(pairs) else {}
 
     def has_surplus(self, ignored: re.Pattern[str]) -> bool:
         """Tell whether tables have more rows than the statements can account for. Items may be details of one entry."""

@@ -36,6 +36,7 @@ _SYSTEMS = {
 _URI_OF = {name: uri for uri, (oid, *names) in _SYSTEMS.items() for name in (f"2.16.840.1.113883.{oid}", *names)}
 _OID = re.compile(r"[0-2](\.[0-9]+)+")
 _NUMBER = re.compile(r"[+-]?([0-9]{1,30}(\.[0-9]{0,30})?|\.[0-9]{1,30})([eE][+-]?0?[0-9]{1,2})?")
+_DECIMAL_COMMA = re.compile(r"[+-]?[0-9]+,([0-9]{1,2}|[0-9]{4,})")
 _TIME = re.compile(r"((?:[0-9]{2}){2,7})(?:\.[0-9]*)?([+-](?:(?:0[0-9]|1[0-3])[0-5][0-9]|1400))?")
 _NO_KNOWN_ALLERGY = {
     "": ("716186003", "No known allergy"),
@@ -115,6 +116,11 @@ def parse_decimal(text: str) -> Decimal | None:
     return Decimal(text) if _NUMBER.fullmatch(text.strip()) else None
 
 
+def with_decimal_point(number: str) -> str:
+    """Write ``6,4`` as ``6.4``. Before exactly three digits, a comma may group thousands, so it stays."""
+    return number.replace(",", ".") if _DECIMAL_COMMA.fullmatch(number.strip()) else number
+
+
 def build_quantity(number: str, unit: str) -> Json:
     """Return a Quantity with the unit as it was written; empty if there is no number."""
     return {} if (value := parse_decimal(number)) is None else {"value": value, "unit": unit}
@@ -181,10 +187,17 @@ def add_mark(resource: Json, extension: Json, note: str) -> Json:
 
 
 def mark_contradiction(resource: Json, subject: str, detail: str) -> Json:
-    """Return a resource that says on what its document contradicts itself."""
-    return add_mark(
-        resource, {"url": CONTRADICTION, "valueCode": subject}, f"The document contradicts itself: {detail}"
-    )
+    """Return a resource that says what its document's text does not confirm."""
+    note = f"The coded {subject} could not be confirmed: {detail}"
+    return add_mark(resource, {"url": CONTRADICTION, "valueCode": subject}, note)
+
+
+def date_by_report(resource: Json, element: str, reported: str) -> Json:
+    """Give an undated resource the day of its message, and say so. Without a date, it would never count as old."""
+    if element in resource or not reported:
+        return resource
+    note = {"text": f"Reported on {reported[:10]}; the sender gave no other date."}
+    return resource | {element: reported[:10], "note": [*resource.get("note", ()), note]}
 
 
 def require_concept(concept: Json) -> Json:

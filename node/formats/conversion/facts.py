@@ -63,6 +63,14 @@ class OrderEvent(NamedTuple):
         return all(own == its for own, its in pairs if own and its)
 
 
+class OrderHalt(NamedTuple):
+    """When and why an order was stopped or held. ``report_day`` is a note that stands in for an unknown ``end``."""
+
+    end: str
+    report_day: str
+    notes: tuple[str, ...]
+
+
 class StatedList(NamedTuple):
     """A list of ``medicines`` or ``allergies``. Only a complete one says something about what it omits."""
 
@@ -83,6 +91,10 @@ class _FactContext:
         quotes: the facts that an excerpt is known to repeat.
         is_gap_notice: it is an excerpt that quotes nothing, so each reader of its section's facts may have it.
         stay: it is the stay of its original, as an ``event`` such as an admission or as a mere ``update`` states it.
+        rank: the position of a diagnosis among those of its message, from 1.
+        reported: when a result in HL7 v2 was issued, or else sent.
+        is_in_corrected_report: it is a result whose report is a correction, whatever its own status.
+        may_continue_at_home: it is a prescription in HL7 v2 that does not say where it is taken.
     """
 
     listed: StatedList | None = None
@@ -92,6 +104,10 @@ class _FactContext:
     quotes: tuple["ClinicalFact", ...] = ()
     is_gap_notice: bool = False
     stay: Literal["", "event", "update"] = ""
+    rank: int = 0
+    reported: str = ""
+    is_in_corrected_report: bool = False
+    may_continue_at_home: bool = False
 
 
 @dataclass(slots=True, eq=False)
@@ -178,6 +194,7 @@ class Conversion:
     facts: list[ClinicalFact] = field(default_factory=list)
     gaps: list[ConversionGap] = field(default_factory=list)
     status_changes: list[OrderEvent] = field(default_factory=list)
+    halts: dict[OrderEvent, OrderHalt] = field(default_factory=dict)
     copied_gaps: set[ConversionGap] = field(default_factory=set)
     lists: list[StatedList] = field(default_factory=list)
     topics: frozenset[str] = frozenset()

@@ -74,6 +74,8 @@ def convert_hl7_message(message: Hl7Message, settings: ConversionSettings) -> Co
     found.topics = _find_service_topics(find_segment(segments, "PV1"))
     _map_segments(segments, found)
     _drop_settled_diagnoses(found)
+    for rank, diagnosis in enumerate((each for each in found.facts if each.type == "Condition"), 1):
+        diagnosis.rank = rank
     if header.code(9) in ("ADT", "ORU"):
         map_results(segments, found, settings)
     else:

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Sequence
+from copy import deepcopy
 
 from node.formats.conversion.datatypes import (
     Hl7Time,
@@ -9,6 +10,7 @@ from node.formats.conversion.datatypes import (
     build_period,
     concept_key,
     concept_name,
+    date_by_report,
     drop_empty,
     parse_time,
     require_concept,
@@ -21,14 +23,17 @@ from node.formats.conversion.facts import (
     Conversion,
     Json,
     OrderEvent,
+    OrderHalt,
 )
 from node.formats.conversion.hl7_values import (
     Hl7Segment,
     find_segment,
     find_segment_topics,
     group_segments,
+    read_general_comment,
 )
 from node.formats.conversion.stays import is_in_hospital, refer_to_stay
+from node.formats.fhir.elements import values_at
 from node.summary_definition import SINGLE_DOSE_NAMES
 
 _ORDER_CONTROLS = {
@@ -76,12 +81,14 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
     """Add the prescriptions and status changes of a message. Its diagnoses count as their indication."""
     visit = find_segment(segments, "PV1")
     has_private_indication = bool(find_segment_topics(each for each in segments if each.name == "DG1"))
+    general_notes = build_notes([read_general_comment(segments)])
     for order in group_segments(segments, "ORC"):
         control = find_segment(order, "ORC")
         ordered, *groups = group_segments(order, "RXE")
         if change := _read_bare_change(order):
-            # Its reason gets no record, which would stay readable when the prescription is withheld.
             found.status_changes.append(change)
+            if change.status in _HALTS:
+                found.halts[change] = _read_halt(order, change.status, segments[0].time(7))
             found.gaps.append(UNKNOWN_ORDER)
             continue
         if control.name and not groups:
@@ -92,10 +99,37 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
                 group.extend(each for each in ordered if each.name == "TQ1")
             with found.gap_on_failure("MedicationRequest"):
                 fact = _map_prescription(group, control, visit, segments[0].time(7))
+                if general_notes:
+                    fact.resource.setdefault("note", []).extend(general_notes)
                 fact.topics = topics
+                fact.may_continue_at_home = not control.code(29)
                 fact.inherits_labels = has_private_indication
                 found.facts.append(fact)
                 _add_status_change(fact, control, found)
+
+
+def apply_halt(prescription: Json, halt: OrderHalt) -> Json:
+    """Return a prescription with the day and the reason from a later message without an RXE."""
+    halted = deepcopy(prescription)
+    (dosage,) = halted.setdefault("dosageInstruction", [{}])
+    period = dosage.setdefault("timing", {"repeat": {}})["repeat"].setdefault("boundsPeriod", {})
+    notes = halt.notes
+    if period.get("start", "")[:10] < halt.end[:10] < period.get("end", "9999")[:10]:
+        period["end"] = halt.end
+    else:
+        notes = (*notes, halt.report_day)
+    halted["note"] = [*build_notes(notes), *halted.get("note", ())]
+    return drop_empty(halted)
+
+
+def _read_halt(order: Sequence[Hl7Segment], status: str, sent: Hl7Time) -> OrderHalt:
+    control = find_segment(order, "ORC")
+    comments = (comment for each in order if each.name != "OBX" for comment in each.comments)
+    return OrderHalt(
+        end="" if status == "on-hold" else _read_stop_time(control, sent).value,
+        report_day=_describe_report_day(status, sent),
+        notes=(_describe_reason(control, status), *comments),
+    )
 
 
 def is_converted_order(order: Sequence[Hl7Segment]) -> bool:
@@ -188,6 +222,8 @@ def _map_prescription(
     placed = with_medicine_category(
         drop_empty(resource), _read_category(control, visit), refer_to_stay(visit.value(19))
     )
+    if not any(values_at(placed, "dosageInstruction.timing.repeat.boundsPeriod.start")):
+        placed = date_by_report(placed, "authoredOn", sent.value)
     event = _read_order_event(control)._replace(product=concept_key(drug))
     return ClinicalFact(placed, (number, event.product) if number else (), order=event)
 
@@ -209,7 +245,7 @@ def _describe_report_day(status: str, sent: Hl7Time) -> str:
 
 
 def _describe_reason(control: Hl7Segment, status: str) -> str:
-    """Return ORC-16 as a note. It names its event, since a later message without an RXE changes only the status."""
+    """Return ORC-16 as a note. It names its event, since a later message may change the status again."""
     event = _HALTS.get(status, "change" if control.code(1) in _CHANGES else "")
     reason = concept_name(control.concept(16))
     return f"Reason for the {event}: {reason}" if event and reason else ""

@@ -3,22 +3,32 @@
 import re
 from base64 import b64encode
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property
 
 from node.formats.analysis.classification import category_of_code, find_context_topics, names_imaging_study
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.datatypes import (
+    Hl7Time,
     build_extension,
     build_hl7_concept,
     build_notes,
     build_quantity,
     concept_key,
     concept_name,
+    date_by_report,
     drop_empty,
     require_concept,
+    with_decimal_point,
 )
 from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conversion, Json, UnconvertibleError
-from node.formats.conversion.hl7_values import Hl7Segment, find_segment, find_segment_topics, group_segments
+from node.formats.conversion.hl7_values import (
+    Hl7Segment,
+    find_segment,
+    find_segment_topics,
+    group_segments,
+    read_general_comment,
+)
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.conversion.stays import refer_to_stay
 from node.formats.fhir.extensions import ISOLATE
@@ -56,7 +66,7 @@ _MODALITIES = ("BMD", "CR", "DX", "MG", "MR", "MRI", "NM", "PET", "RF", "RG", "U
 _REPORT_PARTS = {"GDT": "description", "IMP": "impression", "REC": "recommendation", "ADT": "addendum"}
 """The suffixes of OBX-3 for the parts of a written report."""
 _COMPARED = re.compile(r"(<=|>=|<|>|)=?(.*)", re.DOTALL)
-_RANGE = re.compile(r"(-?[0-9.]{1,30}) ?(?:-|to) ?(-?[0-9.]{1,30})")
+_RANGE = re.compile(r"(-?[0-9.,]{1,30}) ?(?:-|to) ?(-?[0-9.,]{1,30})")
 _MEDIA_TYPES = {
     PDF: "application/pdf",
     b"{\\rtf": "application/rtf",
@@ -68,11 +78,15 @@ _MEDIA_TYPES = {
 
 def map_results(segments: Sequence[Hl7Segment], conversion: Conversion, settings: ConversionSettings) -> None:
     """Add the results of all orders, and those that belong to none."""
-    organisms = dict[tuple[str, str], str]()
-    category = settings.category_of_sender(segments[0].value(3) or segments[0].value(3, 2))
-    visit = find_segment(segments, "PV1").value(19)
+    message = _MessageContext(
+        sent=segments[0].time(7),
+        visit=find_segment(segments, "PV1").value(19),
+        comment=read_general_comment(segments),
+        sender_category=settings.category_of_sender(segments[0].value(3) or segments[0].value(3, 2)),
+        parent_tests={each.value(26).partition("&")[0] for each in segments if each.name == "OBR" and each.text(26)},
+    )
     for group in group_segments(segments, "OBR"):
-        _OrderMapper(group, conversion, organisms, settings, category).map(visit)
+        _OrderMapper(group, conversion, settings, message).map()
 
 
 def build_pending_report(report: ClinicalFact) -> ClinicalFact:
@@ -119,43 +133,58 @@ def _media_type(data: bytes) -> str:
     return next((name for beginning, name in _MEDIA_TYPES.items() if data.startswith(beginning)), "")
 
 
+@dataclass(kw_only=True)
+class _MessageContext:
+    """What the orders of one message share.
+
+    Attributes:
+        parent_tests: the tests to whose results another order refers, as a susceptibility does to its organism.
+        organisms: the values that are mapped so far, by test and sub-id.
+    """
+
+    sent: Hl7Time
+    visit: str
+    comment: str
+    sender_category: str
+    parent_tests: set[str]
+    organisms: dict[tuple[str, str], str] = field(default_factory=dict)
+
+
 class _OrderMapper:
-    """Maps one OBR with its OBX segments. ``organisms`` has the message's earlier values, by test and sub-id."""
+    """Maps one OBR with its OBX segments."""
 
     def __init__(
-        self,
-        group: Sequence[Hl7Segment],
-        found: Conversion,
-        organisms: dict[tuple[str, str], str],
-        settings: ConversionSettings,
-        sender_category: str,
+        self, group: Sequence[Hl7Segment], found: Conversion, settings: ConversionSettings, message: _MessageContext
     ) -> None:
         self._settings = settings
-        self._sender_category = sender_category
+        self._message = message
         self._group = group
         self._found = found
-        self._organisms = organisms
         self._order = order = find_segment(group, "OBR")
         self._number = order.value(3) or order.value(2)
         self._test = order.concept(4)
         self._time = order.time(7)
         parent = order.value(26).partition("&")[0], order.value(26, 2).replace("&", "^").strip("^")
-        self._parent = order.value(26, 3) or (organisms.get(parent, " ".join(parent)) if any(parent) else "")
+        self._parent = order.value(26, 3) or (message.organisms.get(parent, " ".join(parent)) if any(parent) else "")
         self._key = (self._number, concept_key(self._test), self._time.key, *parent) if self._number else ()
         self._specimen, self._specimen_note = _describe_specimens(order, [each for each in group if each.name == "SPM"])
         self._issued_s = order.time(22).seconds
+        self._reported = order.time(22).value or message.sent.value
         self._default_status = order.code(25) if order.code(25) in _INHERITED_STATUSES else ""
 
-    def map(self, visit: str) -> None:
+    def map(self) -> None:
         facts = list[ClinicalFact]()
         for lines in self._results():
             is_file = lines[0].code(2) in ("ED", "RP")
             with self._found.gap_on_failure("DiagnosticReport" if is_file else "Observation"):
-                facts.append(self._map_result(lines, is_file=is_file))
-                facts[-1].topics = find_test_labels(lines, self._settings)
+                fact = self._map_result(lines, is_file=is_file)
+                fact.topics = find_test_labels(lines, self._settings)
+                fact.reported = self._reported
+                fact.is_in_corrected_report = self._order.code(25) == "C"
+                facts.append(fact)
         if self._order.name:
             with self._found.gap_on_failure("DiagnosticReport"):
-                facts.append(self._map_report(tuple(each for each in facts if each.type == "Observation"), visit))
+                facts.append(self._map_report(tuple(each for each in facts if each.type == "Observation")))
             topics = self._find_order_topics()
             for each in facts:
                 each.topics |= topics
@@ -167,22 +196,39 @@ class _OrderMapper:
         results = [each for each in self._group if each.name == "OBX" and each.code(2) != "ED"]
         texts = (text for each in results for text in (each.text(3), each.text(5), *each.comments))
         topics |= find_context_topics(texts, [("", each.value(3)) for each in results]) & {GENETICS}
-        topics |= {self._sender_category, category_of_code(self._order.code(24))} & {GENETICS}
+        topics |= {self._message.sender_category, category_of_code(self._order.code(24))} & {GENETICS}
         return topics | find_test_labels([self._order], self._settings)
 
     def _results(self) -> list[list[Hl7Segment]]:
         """Return the segments of each result: those with the same test, sub-id and time, in their order."""
         results = dict[tuple[object, ...], list[Hl7Segment]]()
-        is_written_report = concept_key(self._category(self._test)) in ("imaging", "procedure")
-        for each in (each for each in self._group if each.name == "OBX"):
-            # Some senders count the lines of a text in OBX-4.
-            is_line = is_written_report and each.code(2) in (*TEXT_TYPES, "ST")
+        segments = [each for each in self._group if each.name == "OBX"]
+        texts = dict[str, list[Hl7Segment]]()
+        for each in segments:
+            if each.code(2) in (*TEXT_TYPES, "ST"):
+                texts.setdefault(each.text(3), []).append(each)
+        # Some senders count the lines of a text in OBX-4.
+        lines = {line for each in texts.values() if self._is_one_text(each) for line in each}
+        for each in segments:
             form = "value" if each.code(2) in (*_PLAIN_TYPES, *_CODED_TYPES) else each.code(2)
             status = each.code(11) or self._default_status
             removal = status if status in ("D", "W", "X") else ""
-            key = (each.text(3), None if is_line else each.text(4), each.time(14).key, form, removal)
+            key = (each.text(3), None if each in lines else each.text(4), each.time(14).key, form, removal)
             results.setdefault(key, []).append(each)
         return [*results.values()]
+
+    def _is_one_text(self, lines: Sequence[Hl7Segment]) -> bool:
+        """Tell the lines of one test's text from a laboratory's separate findings, which OBX-4 numbers too."""
+        if concept_key(self._category(self._test)) in ("imaging", "procedure"):
+            return True
+        has_own_details = len({each.text(8) for each in lines}) > 1 or any(each.comments for each in lines[:-1])
+        # A number with its remark, or an organism with its count, has one sub-id.
+        has_values = lines[0].text(3) in self._tests_with_values
+        return not (has_own_details or has_values or lines[0].value(3) in self._message.parent_tests)
+
+    @cached_property
+    def _tests_with_values(self) -> set[str]:
+        return {each.text(3) for each in self._group if each.name == "OBX" and each.code(2) not in TEXT_TYPES}
 
     def _read_status(self, lines: Sequence[Hl7Segment]) -> tuple[str, ClinicalFactStatus]:
         """One corrected line corrects the whole result. Otherwise it is as final as its least final line."""
@@ -206,7 +252,9 @@ class _OrderMapper:
         if not key and stage >= ClinicalFactStatus.CORRECTED:
             self._found.add_gap("a correction names no order, so the earlier result stays", "Observation")
         if not is_file:
-            return ClinicalFact(drop_empty(self._observation(lines, code, status)), key, stage, self._issued_s)
+            observation = drop_empty(self._observation(lines, code, status))
+            dated = date_by_report(observation, "effectiveDateTime", self._reported)
+            return ClinicalFact(dated, key, stage, self._issued_s)
         resource = {
             "resourceType": "DocumentReference",
             "status": "current",
@@ -235,7 +283,7 @@ class _OrderMapper:
         time = first.time(14) if first.time(14).value else self._time
         value = {} if status in ("cancelled", "entered-in-error") else _read_value(lines)
         naming = next((each for each in lines if each.code(2) in _CODED_TYPES), first)
-        self._organisms[first.value(3), first.text(4)] = concept_name(naming.concept(5))[:200]
+        self._message.organisms[first.value(3), first.text(4)] = concept_name(naming.concept(5))[:200]
         measured = _find_measurement(lines)
         remarks = [each.text(5) for each in lines if measured and each is not measured]
         comments = "\n".join(comment for each in lines for comment in each.comments)
@@ -283,8 +331,8 @@ class _OrderMapper:
 
     @cached_property
     def _default_category(self) -> str:
-        if self._sender_category:
-            return self._sender_category
+        if self._message.sender_category:
+            return self._message.sender_category
         is_named_so = names_imaging_study(concept_name(self._test)) and not self._specimen
         if is_named_so or self._order.code(24) in _MODALITIES:
             return "imaging"
@@ -295,7 +343,7 @@ class _OrderMapper:
         has_specimen = self._specimen or self._parent or self._order.text(14) or self._order.text(15)
         return "laboratory" if self._order.name and (has_specimen or is_analysed) else ""
 
-    def _map_report(self, results: tuple[ClinicalFact, ...], visit: str) -> ClinicalFact:
+    def _map_report(self, results: tuple[ClinicalFact, ...]) -> ClinicalFact:
         order = self._order
         status, stage = _REPORT_STATUSES.get(order.code(25), _UNKNOWN)
         if results and not any(each.has_content for each in results):
@@ -313,9 +361,10 @@ class _OrderMapper:
                 build_hl7_concept("v2-0074", section) if category_of_code(section) else self._category(self._test)
             ],
             "code": require_concept(self._test),
-            "encounter": refer_to_stay(visit),
+            "encounter": refer_to_stay(self._message.visit),
             "effectiveDateTime": self._time.value,
-            "conclusion": "\n".join(order.comments).strip(),
+            "issued": order.time(22).instant,
+            "conclusion": "\n".join((*order.comments, self._message.comment)).strip(),
         }
         # A message may have only the changed results. Its report must not replace the one with all of them.
         key = self._key and (*self._key, *sorted({repr(each.key[-2:]) for each in results}))
@@ -382,9 +431,14 @@ def _read_line(line: Hl7Segment) -> Json:
     elif kind == "SN":
         text = "\n".join(map(_format_structured_number, repetitions))
     compared = _COMPARED.fullmatch(text) if kind in ("NM", "SN") or unit else None
-    if compared and (quantity := build_quantity(compared[2], unit)):
+    if compared and (quantity := _read_quantity(line, compared[2])):
         return {"valueQuantity": quantity | {"comparator": compared[1]}}
     return {"valueString": f"{text} {unit}".strip()}
+
+
+def _read_quantity(result: Hl7Segment, number: str) -> Json:
+    """Only in a numeric result can a comma be nothing but decimal. In a text, "1,2" may be a list."""
+    return build_quantity(with_decimal_point(number) if result.code(2) == "NM" else number, result.unit(6))
 
 
 def _format_structured_number(parts: list[str]) -> str:
@@ -395,7 +449,8 @@ def _format_structured_number(parts: list[str]) -> str:
 
 def _read_range(result: Hl7Segment) -> Json:
     text = result.text(7)
-    unit = result.unit(6)
     ends = _RANGE.fullmatch(text)
-    numbers = {"low": build_quantity(ends[1], unit), "high": build_quantity(ends[2], unit)} if ends else {}
+    numbers = {"low": _read_quantity(result, ends[1]), "high": _read_quantity(result, ends[2])} if ends else {}
+    if not all(numbers.values()):
+        numbers = {}
     return numbers | {"text": text if text.strip("[] ") else ""}

@@ -12,6 +12,8 @@ from node.formats.hl7v2.parser import FieldReader, Hl7Message
 _FIELDS_MAX = 50
 _CODED_FIELDS = {"DG1": 3, "OBR": 31, "OBX": 3, "PV2": 3, "RXO": 20}
 """A diagnosis, an indication or a test."""
+_GENERAL_SEGMENTS = ("MSH", "PID", "PD1", "PV1", "PV2")
+_GENERAL_CHARACTERS_MAX = 10_000
 _NULL = '""'
 _POWER = re.compile(r".*(10\^-?[0-9].*|(?<![a-z])[cdmuµ]?m\^[23](/.*)?)", re.IGNORECASE)
 _OPAQUE_CODE = re.compile(r"[0-9]*|C[0-9]{4,}")
@@ -90,6 +92,14 @@ def read_segments(message: Hl7Message, time_zone: str = "") -> list[Hl7Segment]:
     return found
 
 
+def read_general_comment(segments: Iterable[Hl7Segment]) -> str:
+    """Return the comments on a whole message, such as "Patient was not fasting". Each of its orders repeats them."""
+    text = "\n".join(comment for each in segments if each.name in _GENERAL_SEGMENTS for comment in each.comments)
+    if len(text) > _GENERAL_CHARACTERS_MAX:
+        return f"{text[:_GENERAL_CHARACTERS_MAX]} [Shortened. Ask the hospital for the rest.]"
+    return text
+
+
 def find_segment(segments: Iterable[Hl7Segment], name: str) -> Hl7Segment:
     """Return the first segment with a name, or one without a name whose fields are all empty."""
     return next((each for each in segments if each.name == name), Hl7Segment(""))
@@ -119,4 +129,8 @@ def _build_concept(components: list[str]) -> Json:
     if not any(components[1:]):
         return drop_empty({"text": components[0]})
     codings = [build_coding(components[first + 2], components[first], components[first + 1]) for first in (0, 3)]
-    return drop_empty({"coding": codings, "text": "".join(components[8:9]) or components[1] or components[4]})
+    text = "".join(components[8:9]) or components[1] or components[4]
+    # Without a code, the alternate text has no Coding. It may be the only readable name.
+    if codings[0] and not codings[1] and components[4].casefold() not in text.casefold():
+        text = f"{text} ({components[4]})"
+    return drop_empty({"coding": codings, "text": text})

@@ -22,6 +22,12 @@ _NEGATIONS, _RECORDING, _FILLERS = (
         immunizations result results sign signs smoking vital""",
     )
 )
+_EMPTY_LIST_WORDS = frozenset(
+    {
+        *("no", "none", "keine", "known", "active", "current", "present", "available", "applicable"),
+        *("data", "information", "documented", "entered", "recorded", "reported", "file"),
+    }
+)
 _KIND_OF_ALLERGY = re.compile(
     r"adverse|allerg(y|ies|ic)|disorder|drugs?|environmental|finding|food|intolerance|medications?|propensity|reactions?"
     r"|substance|to"
@@ -41,6 +47,13 @@ def is_placeholder(text: str) -> bool:
     return bool(is_unrecorded or _UNKNOWN.fullmatch(" ".join(words)))
 
 
+def says_none(text: str, title: str) -> bool:
+    """Tell whether a text only says that its section is empty, as "No medications administered" under that title."""
+    words = {*re.findall(r"\w+", text.casefold())}
+    others = words - _EMPTY_LIST_WORDS - _FILLERS - {*re.findall(r"\w+", title.casefold())}
+    return bool(words & _NEGATIONS) and not others
+
+
 def is_uncoded_placeholder(concept: Json) -> bool:
     """Tell whether a concept has neither a code nor a real name."""
     return "coding" not in concept and is_placeholder(concept_name(concept))
@@ -48,7 +61,10 @@ def is_uncoded_placeholder(concept: Json) -> bool:
 
 def normalise_no_known_allergy(allergen: Json) -> Json:
     """Return the coded "no known allergy" if an allergen says just that, and else the allergen."""
-    names = (each.casefold().rstrip(".") for each in (concept_key(allergen), concept_name(allergen)))
+    names = [each.casefold().rstrip(".") for each in (concept_key(allergen), concept_name(allergen))]
+    # HL7 v2 may give a code two texts: "NKDA (No known drug allergies)".
+    if all(each in _DENIALS for each in names[1].removesuffix(")").split(" (")):
+        names.append(names[1].partition(" (")[0])
     return next((build_no_known_allergy(_DENIALS[each]) for each in names if each in _DENIALS), allergen)
 
 

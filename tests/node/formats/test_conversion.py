@@ -221,7 +221,7 @@ def test_a_cda_result_keeps_its_value_and_time(written, element, value):
         ("NM|K||4|10^9/L", '"unit":"10^9/L"'),
         ('NM|K||""', "dataAbsentReason"),
         ("TX|K||No\rOBX|2|TX|K||\rOBX|3|TX|K||fracture", '"valueString":"No\\n\\nfracture"'),
-        ("NM|K||7\rNTE|1||Haemolysed", '"note":[{"text":"Haemolysed"}]'),
+        ("NM|K||7\rNTE|1||Haemolysed", '"note":[{"text":"Haemolysed"}'),
     ],
 )
 def test_an_obx_keeps_its_value_as_written(written, value):
@@ -531,7 +531,7 @@ def test_a_result_has_the_specimen_and_the_preliminary_status_of_its_order():
     found, _ = convert(hl7_message("ORU^R01", order, "OBX|1|NM|Glucose||2", f"SPM|1{'|' * 23}HEM^Hemolyzed"))
 
     assert (found["specimen"], found["status"]) == ({"display": "Spinal fluid"}, "preliminary")
-    assert found["note"] == [{"text": "Specimen: Hemolyzed"}]
+    assert found["note"][0] == {"text": "Specimen: Hemolyzed"}
 
 
 @pytest.mark.parametrize(
@@ -715,32 +715,96 @@ def test_a_row_without_an_entry_is_a_gap():
     assert len(convert(ccd((ALLERGIES, rows, cda_allergy("Latex"))), ["AllergyIntolerance"])) == 1
 
 
-@pytest.mark.parametrize(("count", "name"), [(1, "Gout"), (2, None)])
-def test_a_bare_code_is_named_by_the_only_row_that_can_be_its_own(count, name):
-    rows = table_of(*[("Gout", "2019"), ("Asthma", "2020")][:count])
+def test_a_bare_code_is_not_named_by_a_row_that_is_left_over():
+    (found,) = convert(ccd((PROBLEMS, table_of(("Gout", "2019")), observation('<value code="1"/>'))))
 
-    found = convert(ccd((PROBLEMS, rows, *(observation(f'<value code="{each}"/>') for each in range(count)))))
-
-    assert found[0]["code"].get("text") == name
+    assert "text" not in found["code"]
 
 
 @pytest.mark.parametrize(
-    ("gout", "asthma", "names"),
+    ("coded", "written", "status"),
     [
-        ("2019-03-04", "20200506", ["Asthma", "Gout"]),
-        ("03/04/2019", "6.5.2020", ["Asthma", "Gout"]),
-        ("since March 4, 2019", "06-MAY-2020", ["Asthma", "Gout"]),
-        ("2019-03-04 to 2020-05-06", "2020-05-06", [None, "Gout"]),
-        ("2019-03-04 to 2020-05-06", "", [None, None]),
-        ("reviewed 2020-05-06", "reviewed 2021-01-01", [None, None]),
+        ("completed", "Active", "active"),
+        ("completed", "Discontinued", "stopped"),
+        ("completed", "Inactive", "unknown"),
+        ("active", "Discontinued", "stopped"),
+        ("aborted", "Active", "stopped"),
     ],
 )
-def test_several_bare_codes_are_named_by_the_only_rows_with_their_days(gout, asthma, names):
-    entries = (observation(f'<effectiveTime value="{day}"/><value code="C{day}"/>') for day in (20200506, 20190304))
+def test_a_medicine_has_the_status_of_its_row(coded, written, status):
+    rows = f"<tr><th>Drug</th><th>Status</th></tr><tr><td>Warfarin</td><td>{written}</td></tr>"
+    entry = cda_medicine("Warfarin").replace("completed", coded)
 
-    found = convert(ccd((PROBLEMS, table_of(("Gout", gout), ("Asthma", asthma)), *entries)))
+    (found,) = convert(ccd((MEDICINES, f"<text><table>{rows}</table></text>", entry)))
 
-    assert [each["code"].get("text") for each in found] == names
+    assert found["status"] == status
+
+
+@pytest.mark.parametrize(
+    ("section", "has_gap"),
+    [
+        ((MEDICINES, "<text>None</text>"), False),
+        ((MEDICINES, "<text>No known medications.</text>", cda_medicine("")), False),
+        ((PROBLEMS, "<text><table><thead><tr><th>Problem</th><th>Since</th></tr></thead></table></text>"), False),
+        ((ALLERGIES, "<text>No known allergies</text>"), False),
+        ((ALLERGIES, "<text>No information</text>"), True),
+        ((MEDICINES, "<text>No warfarin</text>"), True),
+        ((MEDICINES, "<text>Unable to obtain</text>"), True),
+        ((MEDICINES, "<text>None<br/>Warfarin</text>"), True),
+        ((MEDICINES, cda_medicine("")), True),
+    ],
+)
+def test_a_section_that_says_none_is_no_gap_and_omits_nothing(section, has_gap):
+    (found,) = convert_cda_or_hl7v2(ccd(section, header='<code code="34133-9"/>'))
+
+    assert bool(found.gaps) == has_gap
+    assert not any(each.is_complete for each in found.lists)
+
+
+def test_the_diagnosis_of_a_visit_names_that_visit():
+    diagnosis = f"<act><entryRelationship>{observation(cda_code('Check-up', 'value'))}</entryRelationship></act>"
+    visit = (
+        f'<encounter><effectiveTime value="20250105"/><entryRelationship>{diagnosis}</entryRelationship></encounter>'
+    )
+
+    found, _ = convert(ccd(("46240-8", visit)))
+
+    assert (found["encounter"], found["recordedDate"]) == ({"display": "Visit of 2025-01-05"}, "2025-01-05")
+
+
+@pytest.mark.parametrize(
+    ("kind", "written", "number"),
+    [("NM", "6,4", 6.4), ("NM", "1,2345", 1.2345), ("NM", "1,234", None), ("NM", "1.234,5", None), ("ST", "6,4", None)],
+)
+def test_a_comma_is_decimal_where_it_cannot_group_thousands(kind, written, number):
+    (found,) = convert(hl7_message("ORU^R01", f"OBX|1|{kind}|K||{written}|mmol/l|0-{written}"))
+
+    assert found.get("valueQuantity", {}).get("value") == number
+    assert found["referenceRange"][0].get("high", {}).get("value") == number
+
+
+def test_an_undated_order_or_result_has_the_day_of_its_message():
+    (order,) = convert(hl7_message("RDE^O11", "ORC|NW|7", "RXE||77^#77#^L^^Gentamicin"))
+    (weight,) = convert(hl7_message("ADT^A08", "OBX|1|NM|3141-9^Weight^LN||61|kg"))
+
+    assert order["authoredOn"] == weight["effectiveDateTime"] == "2026-03-01"
+    assert order["note"] == weight["note"] == [{"text": "Reported on 2026-03-01; the sender gave no other date."}]
+    assert order["medicationCodeableConcept"]["text"] == "#77# (Gentamicin)"
+    assert weight["category"][0]["coding"][0]["code"] == "vital-signs"
+
+
+def test_a_comment_on_the_patient_reaches_her_report_and_her_prescription():
+    (report,) = convert(hl7_message("ORU^R01", "NTE|1||Not fasting", "OBR|1||7|Panel", "NTE|1||Phoned"))
+    (order,) = convert(hl7_message("RDE^O11", "NTE|1||On dialysis", "ORC|NW|7", "RXE||^A"))
+
+    assert (report["conclusion"], order["note"][-1]["text"]) == ("Phoned\nNot fasting", "On dialysis")
+
+
+@pytest.mark.parametrize("more", ["|||A", "\rNTE|1||MRSA"])
+def test_a_finding_with_its_own_flag_or_comment_is_no_line_of_a_text(more):
+    found = convert(hl7_message("ORU^R01", f"OBX|1|TX|Culture|1|S. aureus{more}", "OBX|2|TX|Culture|2|Skin flora"))
+
+    assert [each["valueString"] for each in found] == ["S. aureus", "Skin flora"]
 
 
 def test_no_known_medications_is_an_empty_list_also_without_a_negation():
@@ -779,7 +843,7 @@ def test_the_lines_of_one_result_are_joined_but_not_those_of_another_time():
         7,
         6,
     ]
-    assert found[-1]["note"] == [{"text": "Haemolysed"}]
+    assert found[-1]["note"][0] == {"text": "Haemolysed"}
 
 
 @pytest.mark.parametrize(

@@ -42,6 +42,7 @@ from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord, UploadError
 from node.hospital.records.labels.service import InvalidLabelError, LabelKeyUnavailableError
 from node.hospital.records.store.derivation_table import (
+    NO_SOURCES,
     ConversionRoleFlags,
     DerivationTable,
     SourceConversionState,
@@ -382,8 +383,8 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
             )
 
         for each in self._converter.derived_versions(erased):
-            _, originals = read_row_unless_damaged(self._table.originals_of, each) or ("", [])
-            if all(map(is_gone, originals)):
+            _, originals, quoted = read_row_unless_damaged(self._table.sources_of, each) or NO_SOURCES
+            if all(map(is_gone, originals)) or any(map(is_gone, quoted)):
                 self._table.store_tombstone(each)
                 destroy_record(self._vault, self._data_keys, each)
         erase_search_index(self._data_keys, patient)

@@ -85,12 +85,13 @@ class OrderHistory:
         earlier = {its.product for each, its in events.items() if each.rank < change.rank and not its.status}
         return len(earlier) > 1 and self._find_target(change) is None
 
-    def apply_status_changes(self, status: str, prescription: SourceFactStatement) -> str:
-        """Return a prescription's status after the later changes. An ended order stays ended.
+    def find_last_change(self, status: str, prescription: SourceFactStatement) -> SourceFactStatement | None:
+        """Return the later event that decides a prescription's status, if there is one. An ended order stays ended.
 
         A message that ends an order may also have its replacement under the same number.
         """
         own = self._events[prescription]
+        last = None
         for each, event in self._events_of(own).items():
             if not event.status or each.rank < prescription.rank or status in ENDED_STATUSES:
                 continue
@@ -101,7 +102,8 @@ class OrderHistory:
                 applies = each.rank > prescription.rank or each.original != prescription.original
             if applies:
                 status = event.status
-        return status
+                last = each
+        return last
 
     def _events_of(self, event: OrderEvent) -> _Events:
         return {each: its for each, its in self._events.items() if event.is_of_order(its)}

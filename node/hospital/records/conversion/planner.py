@@ -18,15 +18,17 @@ from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.analysis.identity_keys import (
     NOT_STRICT,
     RECORD_URN,
+    RUNNING,
     DeduplicationKeys,
     deduplication_keys_of,
     format_identifier_queries,
     new_content_hasher,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
+from node.formats.conversion.changed_results import build_second_result, digest_lines
 from node.formats.conversion.dicom_studies import shorten_studies
-from node.formats.conversion.disputes import DISPUTED_RESULT, build_dispute_excerpt
 from node.formats.conversion.facts import (
+    DISPUTED,
     ENDED_STATUSES,
     UNKNOWN_ORDER,
     ClinicalFact,
@@ -46,8 +48,9 @@ from node.formats.conversion.originals import (
 )
 from node.formats.conversion.retractions import replay_retractions
 from node.formats.conversion.stays import complete_period, encode_period
+from node.formats.conversion.ward_orders import find_ward_visit, mark_discharged
 from node.formats.fhir.elements import URI_SYSTEM, FhirError
-from node.formats.fhir.extensions import DERIVED_SYSTEM, SENDER_SYSTEM
+from node.formats.fhir.extensions import DERIVED_SYSTEM, RANK, SENDER_SYSTEM
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, parse_resource, read_file_as_resource
 from node.hospital.records.conversion.cache import ConversionCache
 from node.hospital.records.conversion.fact_labels import OriginalTopics, has_context_topics
@@ -63,6 +66,12 @@ from node.hospital.records.conversion.order_status import (
     decode_order_event,
     digest_order_numbers,
     encode_order_event,
+)
+from node.hospital.records.conversion.restatements import (
+    NamedConversion,
+    Restatement,
+    restate_halted_order,
+    restate_result,
 )
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.classification import classify_with_metadata
@@ -143,11 +152,19 @@ def digest_sender(conversion: Conversion, scope: str) -> str:
 
 
 def _add_statement(history: ClinicalFactHistory, statement: SourceFactStatement) -> None:
-    """Append a statement. If it was retired, it returns to its place."""
-    retired = replace(statement, is_current=False)
-    history.statements = [
-        *dict.fromkeys((*(statement if each == retired else each for each in history.statements), statement))
-    ]
+    """Append a statement. If it replaces a retired one, it takes its place: among equal ranks, the first counts."""
+    statements = history.statements
+    if (retired := replace(statement, is_current=False)) in statements:
+        statements[statements.index(retired)] = statement
+    elif statement not in statements:
+        own = (statement.original, statement.rank, statement.value)
+        places = (place for place, each in enumerate(statements) if (each.original, each.rank, each.value) == own)
+        statements.insert(max(places, default=len(statements)) + 1, statement)
+
+
+def _end_of_stay(stay: SourceFactStatement | None) -> str:
+    """Return the day of the discharge; empty if the stay is open or unknown."""
+    return stay.value.partition("/")[2][:10] if stay else ""
 
 
 class ConversionPlanner:
@@ -180,7 +197,10 @@ class ConversionPlanner:
         self._revised = dict[ClinicalFact, Json]()
         self._earlier_lists = set[SourceFactStatement]()
         self._earlier_order_events = set[SourceFactStatement]()
-        self._order_statuses = dict[ClinicalFact, str]()
+        self._order_changes = dict[ClinicalFact, SourceFactStatement]()
+        self._statements = dict[ClinicalFact, SourceFactStatement]()
+        self._quotable = dict[bytes, list[NamedConversion]]()
+        self._stays = dict[str, set[str]]()
         self._explained_products = set[OrderEvent]()
         self._histories = dict[str, ClinicalFactHistory]()
         self._stored = dict[str, ClinicalFactHistory | None]()
@@ -224,13 +244,17 @@ class ConversionPlanner:
             self._enter_conversion(conversion, names, scope)
             row.gaps += sorted({*conversion.gaps} - {UNKNOWN_ORDER})
             row.copied_gaps |= conversion.copied_gaps
+        self._quotable[self._newest] = [*named]
         for conversion, names in named:
-            self._enter_disputes(conversion, names, scope)
+            self._restate_orders(conversion, names, scope)
+            self._restate_results(conversion, names, scope)
         # A report is delivered after the results that it refers to.
         for history in sorted(self._histories.values(), key=lambda each: each.name.startswith("DiagnosticReport")):
             resolution = resolve_fact_statements(history.statements)
             # Two events of a stay may have the same time, and a cancelled stay corrects no result.
-            if not history.name.startswith("Encounter/"):
+            if history.name.startswith("Encounter/"):
+                self._convert_ward_orders_again(history.name, resolution)
+            else:
                 self._mark_originals(history.name, resolution)
             self._reconcile(history, resolution)
         if content and not self._cache.are_facts_classified:
@@ -405,6 +429,7 @@ class ConversionPlanner:
                     each for each in history.statements if each.issued_s <= issued_s
                 ).current
                 self._revised[fact] = complete_period(fact, earlier.value if earlier else "")
+                self._stays.setdefault(fact.key[1], set()).add(history.name)
             delivery = self._build_delivery(conversion, fact, names)
             if not self._chart.named(names[fact]) or self._earlier_gaps & {_OTHER_TIME, _OTHER_PRODUCT}:
                 conversion.gaps += self._find_conflict(fact, delivery.facts, sender, taken)
@@ -420,6 +445,7 @@ class ConversionPlanner:
                 delivery = self._build_delivery(conversion, fact, names)
                 statement = self._build_statement(conversion, fact, delivery.facts)
             _add_statement(history, statement)
+            self._statements[fact] = statement
             self._contents[history.name, statement.content] = delivery
             if fact.results and fact.key and fact.has_content and conversion.format == "hl7v2":
                 self._end_partial_reports([names[each] for each in fact.results], statement, sender, taken)
@@ -430,30 +456,15 @@ class ConversionPlanner:
                 elif not self._chart.named(history.name):
                     self._convert_results_again(fact.key[0], delivery.facts, sender, taken)
 
-    def _enter_disputes(self, conversion: Conversion, names: dict[ClinicalFact, str], scope: str) -> None:
-        """State an excerpt for each disputed result of a message, because other hospitals do not get the message."""
-        results = [each for each in conversion.facts if each.type == "Observation" and conversion.format == "hl7v2"]
-        resolutions = {each: resolve_fact_statements(self._histories[names[each]].statements) for each in results}
-        disputed = [each for each in results if self._newest in resolutions[each].disputed]
-        excerpts = list[ClinicalFact]()
-        for fact in disputed:
-            document = self._chart.document(self._chart.named(names[fact]))
-            if fact.has_content and not (document and document.is_erased):
-                categories, labels = self._classify(parse_resource(encode_resource(fact.resource)))
-                excerpts.append(build_dispute_excerpt(fact, categories, labels))
-        if excerpts:
-            quoting = dataclasses.replace(conversion, facts=excerpts)
-            self._enter_conversion(quoting, names | self._name_facts(quoting, scope), scope)
-            if len(excerpts) == len(disputed):
-                self._plan.converted.copied_gaps.add(DISPUTED_RESULT)
-
     def _find_conflict(
         self, fact: ClinicalFact, keys: DeduplicationKeys, sender: str, taken: set[str]
     ) -> list[ConversionGap]:
         """Return a gap if a fact may be meant to replace another one of its order."""
         if fact.stage >= ClinicalFactStatus.CORRECTED and self._fits_other_result(keys, sender, taken):
             return [ConversionGap(fact.type, _OTHER_TIME)]
-        is_open = fact.type == "MedicationRequest" and self._order_statuses.get(fact) not in ENDED_STATUSES
+        is_ended_later = fact in self._order_changes and self._revised[fact]["status"] in ENDED_STATUSES
+        is_ended_at_once = fact.order and not fact.order.status and fact.resource["status"] in ENDED_STATUSES
+        is_open = fact.type == "MedicationRequest" and not (is_ended_later or is_ended_at_once)
         if fact.order and digest_order_numbers(fact.order._replace(status=""), sender) in self._explained_products:
             return []
         return (
@@ -529,13 +540,18 @@ class ConversionPlanner:
     ) -> SourceFactStatement:
         has_value = fact.has_content and fact.type != "DiagnosticReport" and "dataAbsentReason" not in fact.resource
         value = encode_period(self._revised[fact]) if fact.stay else keys.value
+        stage = fact.stage
+        if stage == ClinicalFactStatus.FINAL and fact.is_in_corrected_report:
+            stage = ClinicalFactStatus.CORRECTED
         return SourceFactStatement(
             original=self._newest,
             content=keys.content if fact.has_content else "",
             value=value if has_value else "",
-            stage=fact.stage,
+            stage=stage,
             issued_s=fact.issued_s or conversion.issued_s,
             sent_s=conversion.sent_s,
+            is_timed_number=bool(fact.issued_s) and "valueQuantity" in fact.resource,
+            lines=digest_lines(fact.resource) if stage >= ClinicalFactStatus.FINAL else (),
         )
 
     def _build_delivery(self, conversion: Conversion, fact: ClinicalFact, names: dict[ClinicalFact, str]) -> IngestItem:
@@ -548,6 +564,8 @@ class ConversionPlanner:
         if fact.listed:
             # Comparisons ignore ``meta``, so a list that repeats a fact adds no version.
             meta["extension"] = [describe_list(fact.listed, is_restricted=self._topics.is_restricted(conversion))]
+        elif fact.rank:
+            meta["extension"] = [{"url": RANK, "valuePositiveInt": fact.rank}]
         content = encode_resource(
             {
                 "resourceType": fact.type,
@@ -557,7 +575,6 @@ class ConversionPlanner:
                     "identifier": {"system": URI_SYSTEM, "value": encode_did(patient)}
                 },
                 **self._revised.get(fact, fact.resource),
-                **({"status": self._order_statuses[fact]} if fact in self._order_statuses else {}),
                 **({"result": results} if results else {}),
             }
         )
@@ -668,7 +685,9 @@ class ConversionPlanner:
                 orders[names] = OrderHistory(one for each in histories for one in each.statements)
             order = orders[names]
             if histories and fact and not event.status:
-                self._order_statuses[fact] = order.apply_status_changes(fact.resource["status"], statement)
+                if change := order.find_last_change(fact.resource["status"], statement):
+                    self._order_changes[fact] = change
+                    self._revised[fact] = fact.resource | {"status": decode_order_event(change).status}
             elif histories and event.product:
                 if order.is_explained(statement):
                     self._explained_products.add(event._replace(status=""))
@@ -700,6 +719,104 @@ class ConversionPlanner:
             _add_statement(history, statement)
         return statement, histories
 
+    # --- What other originals add to a fact ---------------------------------------------------------------------------
+
+    def _restate_results(self, conversion: Conversion, names: dict[ClinicalFact, str], scope: str) -> None:
+        """Mark changed and disputed results. A disputed value gets a record, since other hospitals get no message."""
+        seconds = list[ClinicalFact]()
+        unshown = set[str]()
+        is_erased = self._components.fact_store.is_erased
+        for fact in conversion.facts:
+            if conversion.format != "hl7v2" or fact.type not in ("Observation", "DocumentReference"):
+                continue
+            own = self._statements[fact]
+            resolution = resolve_fact_statements(self._histories[names[fact]].statements)
+            disputes = [each for each in resolution.disputes if not is_erased(each.original)]
+            if own in disputes:
+                document = self._chart.document(self._chart.named(names[fact]))
+                if fact.has_content and not (document and document.is_erased):
+                    seconds.append(build_second_result(fact))
+                else:
+                    unshown.add(fact.type)
+            elif own == resolution.current and fact.has_content:
+                marked = restate_result(fact, names[fact], resolution._replace(disputes=disputes), self._read_quotable)
+                self._restate(conversion, fact, names, marked)
+        if seconds:
+            quoting = dataclasses.replace(conversion, facts=seconds)
+            self._enter_conversion(quoting, names | self._name_facts(quoting, scope), scope)
+            shown = {each.type for each in seconds} - unshown
+            self._plan.converted.copied_gaps |= {ConversionGap(each, DISPUTED) for each in shown}
+
+    def _restate_orders(self, conversion: Conversion, names: dict[ClinicalFact, str], scope: str) -> None:
+        for fact in conversion.facts:
+            order = self._revised.get(fact, fact.resource)
+            if (visit := find_ward_visit(order)) and (end := self._find_discharge(visit)):
+                discharged = mark_discharged(order, end, may_continue=fact.may_continue_at_home)
+                self._restate(conversion, fact, names, Restatement(discharged))
+            elif change := self._order_changes.get(fact):
+                halted = restate_halted_order(order, change, digest_sender(conversion, scope), self._read_quotable)
+                self._restate(conversion, fact, names, halted)
+
+    def _restate(
+        self, conversion: Conversion, fact: ClinicalFact, names: dict[ClinicalFact, str], new: Restatement
+    ) -> None:
+        """Replace the content of an entered statement. Its value and its rank stay, and so does the resolution."""
+        history = self._histories[names[fact]]
+        old = self._statements[fact]
+        if new.resource == self._revised.get(fact, fact.resource) or old not in history.statements:
+            return
+        self._revised[fact] = new.resource
+        fact.topics |= new.topics
+        delivery = self._build_delivery(conversion, fact, names)
+        quoted = tuple(each for each in new.quoted if each != self._newest)
+        statement = replace(old, content=old.content and delivery.facts.content, quoted=quoted)
+        history.statements[history.statements.index(old)] = replace(old, is_current=False)
+        _add_statement(history, statement)
+        self._contents[history.name, statement.content] = delivery
+        for original in quoted:
+            # Its erasure must find the quotation.
+            self._row_of(original).facts.add(history.name)
+
+    def _read_quotable(self, version: bytes) -> list[NamedConversion]:
+        """Convert another original, unless it is erased, or has a label with which a quotation would hide a fact."""
+        if version not in self._quotable:
+            found = self._quotable[version] = []
+            labels = self._chart.topics(IdKind.RECORD.id(load_versions(self._state, version)[0])).all - NOT_STRICT
+            try:
+                content, system = self._read_original(version)
+            except (*UNREADABLE, DataKeyDamagedError) as error:
+                log.error("record %s cannot be quoted; see caretrace vault verify: %s", version.hex(), error)
+                return found
+            if content and labels <= self._topics.labels | self._topics.categories:
+                conversions = convert_cda_or_hl7v2(content, self._cache.settings)
+                found += ((each, self._name_facts(each, self._scope_of(system))) for each in conversions)
+        return self._quotable[version]
+
+    def _find_discharge(self, visit: str) -> str:
+        """Return the day on which a visit ended, by the last statement of any sender; empty if it has not."""
+        stays = {each.name: each for each in self._histories_of(self._find_numbered("Encounter", visit))}
+        stays |= {name: self._histories[name] for name in self._stays.get(visit, ())}
+        current = filter(None, (resolve_fact_statements(each.statements).current for each in stays.values()))
+        return _end_of_stay(max(current, key=lambda each: each.rank, default=None))
+
+    def _convert_ward_orders_again(self, stay: str, now: FactResolution) -> None:
+        """Have a stay's open orders follow its end. Erasing a discharge revives none of them."""
+        if self._is_erased or not any(map(_end_of_stay, self._histories[stay].statements)):
+            return
+        chart = self._chart
+        has_changed = _end_of_stay(self._before[stay].current) != _end_of_stay(now.current)
+        # A stay that begins with its discharge has no record yet, and a withdrawn message names no visit.
+        numbers = [{"value": visit} for visit, names in self._stays.items() if stay in names]
+        keys = (("follows", chart.digest(each)) for each in format_identifier_queries("Encounter", numbers))
+        records = {record for key in keys for record in chart.stored.records(key)}
+        documents = filter(None, map(chart.document, records.union(chart.followers(chart.named(stay)))))
+        orders = (each for each in documents if each.described.type.startswith("Medication"))
+        for history in self._histories_of(each.record for each in orders if each.newest.stage in (None, RUNNING)):
+            current = resolve_fact_statements(history.statements).current
+            # One that is not done was interrupted.
+            if current and (has_changed or not self._row_of(current.original).is_done):
+                self._convert_again([current.original])
+
     # --- Consequences -------------------------------------------------------------------------------------------------
 
     def _row_of(self, version: bytes) -> SourceConversionState:
@@ -721,10 +838,12 @@ class ConversionPlanner:
         for each in now.misfiled:
             self._row_of(each).misfiled.add(name)
         statements = self._histories[name].statements
-        if name.startswith("Observation/") and len({each.value for each in statements}) > 1:
-            # Their excerpts begin and end with the dispute. One that is not done was interrupted.
+        if name.startswith(("Observation/", "DocumentReference/")) and len({each.value for each in statements}) > 1:
+            # Their second results begin and end with the dispute. One that is not done was interrupted.
             unfinished = {each.original for each in statements if not self._row_of(each.original).is_done}
             self._convert_again((before.disputed ^ now.disputed) | unfinished)
+            if now.current and (before.disputes or before.replaced or now.disputes or now.replaced):
+                self._convert_again([now.current.original])
 
     def _reconcile(self, history: ClinicalFactHistory, resolution: FactResolution) -> None:
         """Plan what makes a fact's record show the statement that counts."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from functools import cache
+from itertools import filterfalse
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ from node.hospital.records.store.derivation_table import (
     is_excerpt_name,
     is_gap_notice_name,
     iter_chart_versions,
+    resource_type_of_fact,
 )
 from node.hospital.records.store.held_records import OffLedgerRecordFactsReader, explicitly_denied_record_ids
 from node.hospital.vault.data_keys import DataKeyStore
@@ -113,20 +115,26 @@ class DerivedRestrictionReader:
     def _of_derived(self, record: bytes, facts: RecordFacts) -> DerivedRecordRestrictions:
         if self._table.has_tombstone(record):
             return DerivedRecordRestrictions(ERASED)
-        kind, originals = self._table.originals_of(record)
+        name, originals, quoted = self._table.sources_of(record)
+        kind = resource_type_of_fact(name)
+        quoted = [each for each in quoted if RECORDS.get(self._state, each)]
         # The ledger may come from an older backup than the table.
         if not (originals := [each for each in originals if RECORDS.get(self._state, each)]):
             return DerivedRecordRestrictions(DAMAGED)
-        if not (own := [each for each in originals if not self._is_misfiled(each)]):
+        own = [each for each in originals if not self._is_misfiled(each)]
+        if not own or any(map(self._is_misfiled, quoted)):
             return DerivedRecordRestrictions(MISFILED)
         kept = [each for each in own if not is_erasure_requested(self._state, each)]
         # The links to the originals are only stored after the registration.
-        versions = (version for each in own for version in load_versions(self._state, each))
+        versions = (version for each in (*own, *quoted) for version in load_versions(self._state, each))
         linked = replace(facts, together=tuple(dict.fromkeys((*facts.together, *versions))))
+        for each in filterfalse(self._frees_allergies, quoted):
+            # The sender or a person has labelled all of that original.
+            if known := self._known(load_versions(self._state, each)[-1]):
+                linked = _add_labels(linked, known)
         if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
             return DerivedRecordRestrictions(through_originals=(linked,))
         through = list[RecordFacts]()
-        name = self._table.name_of(record) if kind == "DocumentReference" else ""
         of_text = NO_LIMITS
         for original in kept or own:
             if (known := self._known(original)) and (entry := RECORDS.get(self._state, original)):
@@ -138,13 +146,16 @@ class DerivedRestrictionReader:
                     widened = replace(widened, together=together, days=merge_record_facts((facts, known)).days)
                     widened = self._with_quoted_labels(widened, name, original)
                 through.append(widened)
-        is_for_patient_only = of_text.is_for_patient_only or not kept
+        quotes_erased = any(is_erasure_requested(self._state, each) for each in quoted)
+        is_for_patient_only = of_text.is_for_patient_only or not kept or quotes_erased
+        is_text = kind == "DocumentReference"
+        is_withdrawn_excerpt = is_text and is_excerpt_name(name) and not self._is_stated(record)
         return DerivedRecordRestrictions(
             of_text.refusal_code if through else DAMAGED,
             is_for_patient_only,
             tuple(dict.fromkeys(through)),
-            is_text=kind == "DocumentReference",
-            withdrawn_from=kept[0] if kept and is_excerpt_name(name) and not self._is_stated(record) else b"",
+            is_text=is_text,
+            withdrawn_from=kept[0] if kept and is_withdrawn_excerpt else b"",
         )
 
     def _is_stated(self, record: bytes) -> bool:

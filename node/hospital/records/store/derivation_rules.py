@@ -1,6 +1,6 @@
 """Decides which of a sender's statements about one fact is current. Pure, and independent of the order of arrival."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -15,6 +15,9 @@ class SourceFactStatement(msgspec.Struct, frozen=True, array_like=True, kw_only=
         content: the digest of the resource; empty if it only withdraws or confirms.
         value: the digest of the result alone; empty if there is none.
         is_current: its original was not replaced or withdrawn.
+        is_timed_number: it is a number, and ``issued_s`` is the laboratory's own time. Engines restamp resends.
+        lines: the digests of a result's lines of text.
+        quoted: the other originals from which its content repeats something, such as an earlier value.
     """
 
     original: bytes
@@ -24,35 +27,49 @@ class SourceFactStatement(msgspec.Struct, frozen=True, array_like=True, kw_only=
     issued_s: int
     sent_s: int
     is_current: bool = True
+    is_timed_number: bool = False
+    lines: tuple[bytes, ...] = ()
+    quoted: tuple[bytes, ...] = ()
 
     @property
     def rank(self) -> tuple[int, int, int]:
         """Its position in the sender's order."""
         return self.issued_s, self.stage, self.sent_s
 
+    def contains(self, other: "SourceFactStatement") -> bool:
+        """Tell whether its text has all lines of another one, in one piece."""
+        return bool(other.lines) and b"".join(other.lines) in b"".join(self.lines)
+
 
 class FactResolution(NamedTuple):
     """The statement that counts, and what follows for the other originals.
 
     Attributes:
-        disputed: they contradict it, and nothing shows which is right.
+        disputes: the statements that contradict it, where nothing shows which is right.
+        replaced: the statements of other final values that it has replaced, the oldest first.
         outdated: it corrects or withdraws their result.
         misfiled: their result was another patient's.
         is_confirmed: a message has made the preliminary value final without repeating it.
     """
 
     current: SourceFactStatement | None
-    disputed: frozenset[bytes]
+    disputes: Sequence[SourceFactStatement]
+    replaced: Sequence[SourceFactStatement]
     outdated: frozenset[bytes]
     misfiled: frozenset[bytes]
     is_confirmed: bool
+
+    @property
+    def disputed(self) -> frozenset[bytes]:
+        """The originals of the disputes."""
+        return frozenset(each.original for each in self.disputes)
 
 
 def resolve_fact_statements(statements: Iterable[SourceFactStatement]) -> FactResolution:
     """Replay the current statements in the sender's order. Of two with equal rank, the first to arrive stays."""
     ordered = sorted((each for each in statements if each.is_current), key=lambda each: each.rank)
     current = None
-    disputed = set[bytes]()
+    disputes = list[SourceFactStatement]()
     is_confirmed = False
     wrong_count = 0
     for count, each in enumerate(ordered, 1):
@@ -63,15 +80,28 @@ def resolve_fact_statements(statements: Iterable[SourceFactStatement]) -> FactRe
             is_settled = each.stage != ClinicalFactStatus.FINAL and not (current and each.rank == current.rank)
             current = each
             is_confirmed = False
-            disputed = set() if is_settled else disputed
+            disputes = [one for one in disputes if not (is_settled or _supersedes_final(each, one))]
         elif each.stage >= min(current.stage, ClinicalFactStatus.STATED) and _differ(each, current):
-            disputed.add(each.original)
+            disputes.append(each)
     if current is None:  # The value that they confirm has not arrived.
-        disputed = {each.original for each in ordered}
+        disputes = ordered
     is_result = current is not None and current.stage >= ClinicalFactStatus.FINAL
     outdated = {each.original for each in ordered if current and is_result and each.value not in ("", current.value)}
     misfiled = frozenset(each.original for each in ordered[:wrong_count])
-    return FactResolution(current, frozenset(disputed), frozenset(outdated - disputed), misfiled, is_confirmed)
+    outdated -= {each.original for each in disputes}
+    replaced = [each for each in _find_earlier_values(ordered, current) if each not in disputes] if current else []
+    return FactResolution(current, disputes, replaced, frozenset(outdated), misfiled, is_confirmed)
+
+
+def _find_earlier_values(ordered: list[SourceFactStatement], current: SourceFactStatement) -> list[SourceFactStatement]:
+    """Return the other final values before the current one, unless their sender has withdrawn or cancelled them."""
+    found = list[SourceFactStatement]()
+    for each in ordered[: ordered.index(current) + 1]:
+        if each.stage >= ClinicalFactStatus.CORRECTED and not each.value:
+            found.clear()
+        elif each.stage >= ClinicalFactStatus.FINAL and each.value not in ("", current.value):
+            found.append(each)
+    return found
 
 
 def end_preliminary_report(
@@ -106,5 +136,12 @@ def _replaces(later: SourceFactStatement, current: SourceFactStatement) -> bool:
         return False
     if current.stage == ClinicalFactStatus.STATED or not current.value:
         return True
-    # Only a correction changes a final value.
-    return later.stage == current.stage and later.value == current.value
+    return _supersedes_final(later, current)
+
+
+def _supersedes_final(later: SourceFactStatement, final: SourceFactStatement) -> bool:
+    """Tell whether a statement that is no correction may replace a final value. It replaces no corrected one."""
+    if not later.stage == final.stage == ClinicalFactStatus.FINAL:
+        return False
+    is_issued_later = later.is_timed_number and final.is_timed_number and later.issued_s > final.issued_s
+    return is_issued_later or later.contains(final) or not _differ(later, final)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from enum import IntFlag
 from functools import partial
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -70,7 +70,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         is_message: it is HL7 v2. Release 0.8.0 did not store that.
         is_done: the ledger has decided about all its derived records.
         frees_allergies: all its labels are guessed, so they do not cover all its facts.
-        facts: those that any version has stated.
+        facts: those that any version has stated, or that quote it.
         records: the record of each fact of this version, by its first id.
         disputed, outdated, misfiled: the facts whose ``FactResolution`` says so of this original.
         beside_genetics: the facts of a genetic original whose context is not genetic. Only release 0.8.0 wrote it.
@@ -108,14 +108,30 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         return sorted({*self.gaps, *(ConversionGap(resource_type_of_fact(each), DISPUTED) for each in self.disputed)})
 
 
+class FactSources(NamedTuple):
+    """A derived version's ``Type/id``, and versions of originals.
+
+    Attributes:
+        originals: those that state it, the last to arrive first. It needs one of them.
+        quoted: those from which it repeats something. It needs all of them.
+    """
+
+    name: str
+    originals: list[bytes]
+    quoted: list[bytes]
+
+
+NO_SOURCES = FactSources("", [], [])
+
+
 def resource_type_of_fact(name: str) -> str:
     """Return the resource type in ``Type/id``."""
     return name.partition("/")[0]
 
 
 def is_excerpt_name(name: str) -> bool:
-    """Tell whether ``Type/id`` names a part of an original's text."""
-    return name.startswith(f"DocumentReference/{EXCERPT_PREFIX}")
+    """Tell whether ``Type/id`` names a part of an original's text, or a disputed result."""
+    return name.partition("/")[2].startswith(EXCERPT_PREFIX)
 
 
 def is_gap_notice_name(name: str) -> bool:
@@ -189,14 +205,22 @@ class DerivationTable:
 
     def originals_of(self, version: bytes) -> tuple[str, list[bytes]]:
         """Return a derived version's type, and the versions of originals that state it, the last to arrive first."""
+        sources = self.sources_of(version)
+        return resource_type_of_fact(sources.name), sources.originals
+
+    def sources_of(self, version: bytes) -> FactSources:
+        """Return what a derived version rests on; nothing for any other record."""
         keys, history = self._find_fact(version)
         if keys is None or history is None:
-            return "", []
+            return NO_SOURCES
         # A withdrawal repeats the content that it withdraws. A successor has digested it anew.
         content = keys.content.rpartition(" ")[2]
         found = [each for each in history.statements if self._data_keys.digest(each.content) == content]
         found = found or [each for each in history.statements if keys.withdrawn and each.content]
-        return keys.type, [*dict.fromkeys(each.original for each in reversed(found))]
+        originals = dict.fromkeys(each.original for each in reversed(found))
+        # After an erasure, a repeat of the erased message may give the same quotation.
+        quoting = [each for each in found if each.is_current] or found
+        return FactSources(history.name, [*originals], sorted({one for each in quoting for one in each.quoted}))
 
     def name_of(self, version: bytes) -> str:
         """Return a derived version's ``Type/id``; empty for any other record."""

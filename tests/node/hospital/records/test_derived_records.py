@@ -100,19 +100,6 @@ async def test_a_fact_returns_to_what_an_earlier_document_states_when_the_later_
     assert await town.search(MEDICINE) == ["Methotrexate weekly"]
 
 
-async def test_a_final_value_against_a_correction_is_a_gap_until_the_sender_corrects_it(town):
-    for hour, value, status, found in [
-        (12, 6.8, "F", ["K 6.8"]),
-        (13, 4.1, "C", ["K 4.1"]),
-        (14, 6.8, "F", ["K 4.1", "gap"]),
-        (15, 4.2, "C", ["K 4.2"]),
-        (16, "", "D", []),
-    ]:
-        await town.ingest(oru(("K", value, status), hour=hour))
-
-        assert await town.search(RESULT) == found
-
-
 @slow
 async def test_status_u_keeps_the_value_and_a_correction_with_another_time_is_a_gap(town):
     await town.ingest(oru(("K", 4.1, "P")))

@@ -1,0 +1,68 @@
+"""Marks a result for which its sender has reported several final values, so that a reader sees them all."""
+
+from collections.abc import Sequence
+from hashlib import blake2b
+
+from node.formats.conversion.datatypes import add_mark, build_extension, concept_name
+from node.formats.conversion.facts import ClinicalFact, Json
+from node.formats.fhir.extensions import CHANGED, DISPUTED_VALUE
+
+
+def digest_lines(result: Json) -> tuple[bytes, ...]:
+    """Return a digest of each line of a text or a coded value. They show whether a later result contains it."""
+    text = result.get("valueString") or concept_name(result.get("valueCodeableConcept", {}))
+    lines = filter(None, map(str.strip, text.splitlines()))
+    return tuple(blake2b(each.encode(errors="replace"), digest_size=8).digest() for each in lines)
+
+
+def mark_changed(result: Json, earlier: Sequence[ClinicalFact], *, has_only_grown: bool) -> Json:
+    """Return a result that says that it has changed, with the ``earlier`` values that it may quote."""
+    if result["resourceType"] == "DocumentReference":
+        return result | {"docStatus": "amended"}
+    if result["status"] == "final":
+        result = result | {"status": "amended" if has_only_grown else "corrected"}
+    for fact in earlier:
+        value = _format_value(fact.resource)
+        flag = ", ".join(map(concept_name, fact.resource.get("interpretation", ())))
+        extension = build_extension(
+            CHANGED, value=("String", value), flag=("String", flag), reported=("DateTime", fact.reported)
+        )
+        flagged = f"{value} ({flag})" if flag else value
+        result = add_mark(result, extension, f"Changed. Reported {_format_time(fact.reported)} as: {flagged}")
+    return result
+
+
+def mark_disputed(result: Json, reported: str) -> Json:
+    """Return a result or a file that says when it was reported, and that another one stands beside it."""
+    extension = build_extension(DISPUTED_VALUE, reported=("DateTime", reported))
+    if not reported:
+        extension = {"url": DISPUTED_VALUE, "valueBoolean": True}
+    note = f"Reported {_format_time(reported)}. Another report of this test differs, and neither replaces the other."
+    if result["resourceType"] == "DocumentReference":
+        return result | {"extension": [extension], "description": note}
+    return add_mark(result, extension, note)
+
+
+def build_second_result(disputed: ClinicalFact) -> ClinicalFact:
+    """Return a disputed value as a fact of its own. As an excerpt, it is withheld whenever the first result is."""
+    return ClinicalFact(
+        mark_disputed(disputed.resource, disputed.reported),
+        (),
+        topics=disputed.topics,
+        inherits_labels=disputed.inherits_labels,
+        is_excerpt=True,
+        quotes=(disputed,),
+    )
+
+
+def _format_time(time: str) -> str:
+    day, _, clock = time.partition("T")
+    return f"on {day} {clock[:5]}".rstrip() if day else "without a date"
+
+
+def _format_value(result: Json) -> str:
+    if quantity := result.get("valueQuantity"):
+        return f"{quantity.get('comparator', '')}{quantity['value']} {quantity.get('unit', '')}".strip()
+    if concept := result.get("valueCodeableConcept"):
+        return concept_name(concept)
+    return str(result.get("valueString") or result.get("valueDateTime") or "no value")

@@ -1,0 +1,65 @@
+"""Adds to a fact what other originals say of it: the other values of a result, or the stop of an order. Pure."""
+
+from collections.abc import Callable, Mapping
+from typing import NamedTuple
+
+from node.formats.conversion.changed_results import mark_changed, mark_disputed
+from node.formats.conversion.facts import ClinicalFact, Conversion, Json
+from node.formats.conversion.hl7_prescriptions import apply_halt
+from node.hospital.records.conversion.order_status import decode_order_event, digest_order_numbers
+from node.hospital.records.store.derivation_rules import FactResolution, SourceFactStatement
+
+NamedConversion = tuple[Conversion, Mapping[ClinicalFact, str]]
+QuotableReader = Callable[[bytes], list[NamedConversion]]
+"""Returns the messages of an original, with the names of their facts; none if other records must not quote it."""
+
+_NOT_SHARED = "Ask the hospital when and why the status was changed."
+
+
+class Restatement(NamedTuple):
+    """A fact's resource, the originals from which it quotes, and the sensitive topics of the quotations."""
+
+    resource: Json
+    quoted: tuple[bytes, ...] = ()
+    topics: frozenset[str] = frozenset()
+
+
+def restate_result(result: ClinicalFact, name: str, resolution: FactResolution, read: QuotableReader) -> Restatement:
+    """Mark the result that counts with the values that it has replaced, and with an open dispute."""
+    current = resolution.current
+    assert current is not None, "the result is its statement"
+    dropped = [each for each in resolution.replaced if not current.contains(each)]
+    earlier = dict[str, ClinicalFact]()
+    quoted = list[bytes]()
+    topics = set[str]()
+    for statement in dropped:
+        if statement.value in earlier or result.type != "Observation":
+            continue
+        for message, names in read(statement.original):
+            fact = next((each for each in names if names[each] == name), None)
+            if fact and (fact.issued_s or message.issued_s, message.sent_s) == (statement.issued_s, statement.sent_s):
+                earlier[statement.value] = fact
+                quoted.append(statement.original)
+                topics |= fact.topics | message.topics
+                break
+    resource = result.resource
+    if resolution.replaced:
+        resource = mark_changed(resource, [*earlier.values()], has_only_grown=not dropped)
+    if resolution.disputes:
+        resource = mark_disputed(resource, result.reported)
+    return Restatement(resource, (*quoted,), frozenset(topics))
+
+
+def restate_halted_order(order: Json, change: SourceFactStatement, sender: str, read: QuotableReader) -> Restatement:
+    """Give a prescription the day and the reason of the message without an RXE that has stopped or held it."""
+    event = decode_order_event(change)
+    if event.product or event.status in ("active", "completed"):
+        return Restatement(order)
+    # The history may have added the placer's number.
+    as_sent = (event, event._replace(placer=""))
+    for message, _ in read(change.original):
+        is_its_message = (message.issued_s, message.sent_s) == (change.issued_s, change.sent_s)
+        for stated, halt in message.halts.items():
+            if is_its_message and digest_order_numbers(stated, sender) in as_sent:
+                return Restatement(apply_halt(order, halt), (change.original,), message.topics)
+    return Restatement(order | {"note": [{"text": _NOT_SHARED}, *order.get("note", ())]})

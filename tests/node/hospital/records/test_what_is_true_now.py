@@ -1,0 +1,192 @@
+"""A plain search at another hospital says what the sender said last, in whichever order its messages arrive."""
+
+from unittest.mock import patch
+
+import pytest
+
+from caretrace.protocol.ids import IdKind
+from node.hospital.records.conversion import planner
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.conversion.planner import ConversionPlanner
+from node.hospital.records.corrections.withdrawal import withdraw_record
+from node.hospital.records.store.derivation_rules import SourceFactStatement
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.record_state import load_versions
+from tests.support.clinical_files import encoded, hl7_message
+from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA
+from tests.support.r4_schema import faults
+
+NORMAL = "NM|K||4.1|mmol/L||N|||F"
+CRITICAL = "NM|K||6.8|mmol/L||HH|||F"
+CHANGED = "corrected | 6.8 | HH | Changed. Reported on 2026-03-01 as: 4.1 mmol/L (N)"
+ENDED = "unknown | Ordered for a stay that ended on 2026-03-05."
+EITHER_ORDER = pytest.mark.parametrize("order", [1, pytest.param(-1, marks=pytest.mark.slow)])
+
+
+@pytest.fixture
+async def town(tmp_path):
+    async with converting_town(tmp_path) as made:
+        yield made
+
+
+def on(day, kind, *segments):
+    return hl7_message(kind, *segments, sent=f"2026030{day}1200")
+
+
+def report(day, *results, status="F", issued=None):
+    time = f"2026030{day}1100" if issued is None else issued
+    return on(day, "ORU^R01", f"OBR|1||7|Test|||20260301{'|' * 15}{time}|||{status}", *(f"OBX|1|{x}" for x in results))
+
+
+def text(day, *lines, **more):
+    return report(day, *(f"TX|Culture|{number}|{line}||||||F" for number, line in enumerate(lines, 1)), **more)
+
+
+def visit(number="V1"):
+    return f"PV1|1|I{'|' * 17}{number}{'|' * 25}20260301"
+
+
+def prescription(kind="I", number="V1"):
+    return on(2, "RDE^O11", visit(number), f"ORC|NW|7|||||||20260302{'|' * 20}{kind}", "RXE||^Heparin|5000||U")
+
+
+def disputed(day, value):
+    note = f"Reported on 2026-03-0{day}. Another report of this test differs, and neither replaces the other."
+    return f"final | {value} | {note}"
+
+
+def describe(resource):
+    assert faults(resource) == []
+    period = resource.get("dosageInstruction", [{}])[0].get("timing", {}).get("repeat", {}).get("boundsPeriod", {})
+    parts = (
+        resource["status"],
+        resource.get("valueQuantity", {}).get("value") or resource.get("valueString") or period.get("end"),
+        *(each["coding"][0]["code"] for each in resource.get("interpretation", ())),
+        *(each["text"] for each in resource.get("note", ())),
+    )
+    return " | ".join(str(each) for each in parts if each)
+
+
+async def search(town, kind):
+    found, gaps = await town.resources(kind)
+    assert gaps == []
+    return sorted(map(describe, found))
+
+
+async def convert_again(town, originals):
+    for each in originals:
+        await RecordConverter(town.north.ingest_components).convert(each, again=True)
+
+
+BOTH = [disputed(1, "4.1 | N"), disputed(2, "6.8 | HH")]
+DISCHARGE = on(5, "ADT^A03", visit())
+STOP = on(4, "RDE^O11", "ORC|DC|7|||||||20260304|||||||^Bleeding")
+STOPPED = "stopped | 2026-03-04 | Reason for the stop: Bleeding"
+RESULTS = {
+    "corrected report": ([report(1, NORMAL, issued=""), report(2, CRITICAL, status="C", issued="")], [CHANGED]),
+    "issued later": ([report(1, NORMAL), report(2, CRITICAL)], [CHANGED]),
+    "restamped resend": ([report(1, NORMAL), report(2, CRITICAL), report(3, NORMAL, issued="202603011100")], [CHANGED]),
+    "only sent later": ([report(1, NORMAL, issued=""), report(2, CRITICAL, issued="")], BOTH),
+    "final after a correction": ([report(1, NORMAL, status="C"), report(2, CRITICAL)], BOTH),
+    "same moment": ([report(1, NORMAL), report(1, CRITICAL)], [disputed(1, "4.1 | N"), disputed(1, "6.8 | HH")]),
+    "settled": ([report(1, NORMAL), report(2, CRITICAL, issued=""), report(3, CRITICAL, status="C")], [CHANGED]),
+    "withdrawn between": ([report(1, NORMAL), report(2, "NM|K||||||||D"), report(3, CRITICAL)], ["final | 6.8 | HH"]),
+    "grown text": (
+        [text(1, "Staph", "Cipro R"), text(2, "Staph", "Cipro R", "", "Coli")],
+        ["amended | Staph\nCipro R\n\nColi"],
+    ),
+    "lone remark": ([text(1, "Haematoma"), text(2, "Phoned")], [disputed(1, "Haematoma"), disputed(2, "Phoned")]),
+}
+ORDERS = {
+    "discharge": ([prescription(), DISCHARGE], [ENDED]),
+    "no order type": ([on(1, "ADT^A01", visit()), prescription(""), DISCHARGE], [f"{ENDED} It may continue at home."]),
+    "for home": ([prescription("O"), DISCHARGE], ["active"]),
+    "other visit": ([prescription(number="V2"), DISCHARGE], ["active"]),
+    "cancelled discharge": ([prescription(), DISCHARGE, on(6, "ADT^A13", visit())], ["active"]),
+    "stop": ([prescription(), STOP, DISCHARGE, on(6, "ADT^A13", visit())], [STOPPED]),
+    "hold": ([prescription(), on(4, "RDE^O11", "ORC|HD|7")], ["on-hold | The hold was reported on 2026-03-04"]),
+}
+
+
+@EITHER_ORDER
+@pytest.mark.parametrize("history", RESULTS | ORDERS)
+async def test_a_search_has_the_senders_last_word_and_converting_again_changes_nothing(town, history, order):
+    messages, expected = (RESULTS | ORDERS)[history]
+
+    originals = [await town.ingest(each) for each in messages[::order]]
+    height = town.chain.kept.head.height
+    await convert_again(town, originals)
+
+    assert town.chain.kept.head.height == height
+    assert await search(town, "Observation" if history in RESULTS else "MedicationRequest") == expected
+
+
+async def test_converting_again_corrects_what_an_earlier_release_has_stored(town):
+    def state_as_before(**fields):
+        return SourceFactStatement(**fields | {"is_timed_number": False, "lines": ()})
+
+    with patch.object(ConversionPlanner, "_restate"), patch.object(planner, "SourceFactStatement", state_as_before):
+        messages = (report(1, NORMAL), report(2, CRITICAL), prescription(), DISCHARGE)
+        originals = [await town.ingest(each) for each in messages]
+    assert await search(town, "MedicationRequest") == ["active"]
+
+    await convert_again(town, originals)
+
+    assert (await search(town, "Observation"), await search(town, "MedicationRequest")) == ([CHANGED], [ENDED])
+
+
+async def test_two_final_files_are_both_listed(town):
+    for day in (1, 2):
+        await town.ingest(report(day, f"ED|Report||^AP^PDF^Base64^{encoded(b'%PDF-1.' + b'4' * day)}||||||F"))
+
+    found, _ = await town.resources("DocumentReference", filters={"status": "current"})
+
+    days = sorted(each["description"][:22] for each in found if "description" in each)
+    assert days == ["Reported on 2026-03-01", "Reported on 2026-03-02"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["erased", "misfiled", "labelled"])
+@pytest.mark.parametrize(
+    ("kind", "quoting", "quoted", "secret", "rest"),
+    [
+        ("Observation", report(2, CRITICAL), report(1, NORMAL), "4.1", "6.8"),
+        ("MedicationRequest", prescription(), STOP, "Bleeding", "Heparin"),
+    ],
+    ids=["earlier value", "reason of a stop"],
+)
+async def test_no_version_quotes_a_message_that_is_closed(town, how, kind, quoting, quoted, secret, rest):
+    await town.ingest(quoting)
+    original = await town.ingest(quoted)
+    (found,), _ = await town.resources(kind)
+    assert secret in describe(found)
+    version = load_versions(town.chain.kept.state, IdKind.RECORD.parse(found["id"]))[-1]
+
+    if how == "erased":
+        await town.erase(original)
+        assert not town.north.data_keys.has(version)
+    elif how == "misfiled":
+        entry = RECORDS.get(town.chain.kept.state, original)
+        await withdraw_record(town.north.ingest_components, original, entry, "Carla", is_misfiled=True)
+        await town.settle()
+    else:
+        await town.ingest(quoted, "HIV")
+        town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("HIV",)))
+
+    (found,), _ = await town.resources(kind)
+    assert (secret in describe(found), rest in str(found), await town.can_read(version)) == (False, True, False)
+
+
+@pytest.mark.parametrize("how", ["excluded", "another patient's"])
+async def test_a_disputed_value_is_closed_with_the_first_one(town, how):
+    for each in RESULTS["only sent later"][0]:
+        await town.ingest(each)
+    first, second = [await town.record_of("Observation", each) for each in ("K 4.1", "K 6.8")]
+
+    if how == "excluded":
+        town.exclude(records=(first,))
+    else:
+        await town.ingest(report(3, "NM|K||||||||W"))
+
+    assert (await town.search("Observation"), await town.can_read(second)) == ([], False)
