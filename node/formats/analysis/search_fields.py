@@ -6,10 +6,11 @@ from typing import Any
 import msgspec
 
 from node.formats.analysis.unsearchable import ALL_KINDS, possible_embedded_types
+from node.formats.fhir.document_headers import read_document_header
 from node.formats.fhir.elements import R4_TYPES
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
 from node.formats.fhir.relevance import Relevance, clinical_relevance_of
-from node.formats.fhir.search import DATES, Dates, Period, search_dates_of
+from node.formats.fhir.search import DATES, DOCUMENT, Dates, Period, search_dates_of
 
 
 class SearchFields(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -28,7 +29,8 @@ class SearchFields(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     def dates_for(self, kind: str, added: str) -> Dates:
         """Return what ``search_dates_of`` returns for the content."""
-        return {**search_dates_of({}, kind, added), **(self.dates if kind == self.kind else {})}
+        are_its_own = kind == self.kind or (kind, self.kind) == (DOCUMENT, "Composition")
+        return {**search_dates_of({}, kind, added), **(self.dates if are_its_own else {})}
 
 
 AMBIGUOUS = SearchFields("", {}, tuple(sorted(ALL_KINDS)), None)
@@ -45,4 +47,6 @@ def search_fields_of(resource: dict[str, Any] | None, categories: Iterable[str])
     kind = str(resource["resourceType"])
     found = search_dates_of(resource, kind, "") if kind in DATES else {}
     stated = {name: tuple(periods) for name, periods in found.items() if any(map(any, periods))}
+    if kind == "Composition" and (written := read_document_header(resource).get("date")):
+        stated["date"] = ((written, written),)
     return SearchFields(kind if kind in R4_TYPES else "", stated, unsearched, clinical_relevance_of(resource))

@@ -126,6 +126,8 @@ def _is_resource(found: object) -> bool:
 # HL7 CDA is read as a Composition that says the same, and FHIR in XML like FHIR in JSON.
 
 
+CDA_TIME = "_cdaTime"
+"""A CDA document's time as it was written. It is in ``meta``, which comparisons of records ignore."""
 CDA_ID = "_cdaId"
 RENDERED_TEXT = "_renderedText"
 """Elements that FHIR does not have: a CDA document's ``id``, and narratives in the order in which they are read."""
@@ -311,7 +313,10 @@ def _composition(document: Element) -> dict[str, Any]:
         "identifier": [{"system": URI_SYSTEM} | _identifier(each) for each in document.iterfind("setId")],
         CDA_ID: [*map(_identifier, document.iterfind("id"))],
         "relatesTo": [{"code": "replaces", "targetIdentifier": _identifier(each)} for each in replaced],
-        "meta": {"versionId": "".join(each.get("value", "") for each in document.iterfind("versionNumber"))},
+        "meta": {
+            "versionId": "".join(each.get("value", "") for each in document.iterfind("versionNumber")),
+            CDA_TIME: "".join(each.get("value", "") for each in document.iterfind("effectiveTime")),
+        },
         "title": " ".join(map(_text, document.iterfind("title"))),
         "type": [_concept(each) for each in document.iterfind("code")],
         "date": [hl7_time_to_date(each.get("value", "")) for each in document.iterfind("effectiveTime")],

@@ -345,6 +345,12 @@ class DateFilterAndSort:
         """Whether a record's date range on the ledger helps to find it."""
         return self._filed_by in (self.sorted_by, *(name for name, _ in self._wanted))
 
+    @property
+    def is_poll(self) -> bool:
+        """Whether it asks for what has changed since some time. Such a client must learn of withdrawals too."""
+        of_changes = (alternatives for name, alternatives in self._wanted if name == ADDED)
+        return any(all(each.prefix in ("gt", "ge", "sa") for each in alternatives) for alternatives in of_changes)
+
     def matches(self, dates: Dates) -> bool:
         """Tell whether a record's dates are wanted."""
         return all(

@@ -5,7 +5,7 @@ from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import Any
 
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.extensions import ISOLATE
+from node.formats.fhir.extensions import CHANGED, ISOLATE
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
 
 LOINC = "http://loinc.org"
@@ -66,6 +66,8 @@ def _content_of(entry: SummaryEntry) -> Hashable:
     content = {name: value for name, value in entry.resource.items() if not _PROVENANCE.fullmatch(name)}
     for name in ("interpretation", "referenceRange", "note"):
         content.pop(name, None)
+    # A letter repeats only the corrected value. A note has the earlier one too.
+    content["extension"] = [each for each in entry.objects("extension") if each.get("url") != CHANGED]
     content["status"] = sorted(entry.texts("status") - {"final", "corrected", "amended"})
     content["clinicalStatus"] = sorted(entry.texts("clinicalStatus.coding.code") - {"active"})
     content["verificationStatus"] = sorted(entry.texts("verificationStatus.coding.code") - {"confirmed"})

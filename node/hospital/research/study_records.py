@@ -16,6 +16,7 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.study import Dates
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.conversion.facts import ANY_TYPE
+from node.formats.fhir.extensions import DISCHARGED
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import ReleaseRefusedError
@@ -124,7 +125,7 @@ class StudyRecordReader:
         source = self._open(record, entry, kept.location if kept else None)
         if source and ConversionRoleFlags.DERIVED in self._held.derivations.role_of(entry):
             source = with_visit_reference(with_start_as_date(source))
-            if (stay := _stay_of_active_ward_order(source)) and stay in self._find_ended_stays(state, entry.patient):
+            if (stay := _stay_of_open_ward_order(source)) and stay in self._find_ended_stays(state, entry.patient):
                 source |= {"status": "completed"}
         elif source:
             source = self._with_encounter_id(state, entry.patient, source)
@@ -274,8 +275,9 @@ class StudyRecordReader:
             return None
 
 
-def _stay_of_active_ward_order(source: Resource) -> str:
-    if source.get("status") != "active" or "inpatient" not in values_at_paths(source, "category.coding.code"):
+def _stay_of_open_ward_order(source: Resource) -> str:
+    is_open = source.get("status") == "active" or DISCHARGED in values_at_paths(source, "extension.url")
+    if not is_open or "inpatient" not in values_at_paths(source, "category.coding.code"):
         return ""
     return str(next(values_at_paths(source, "encounter.reference"), ""))
 

@@ -171,7 +171,7 @@ def _candidate(
         position=match.position,
         is_placed=is_placed,
         kind=match.kind,
-        entry=_show_at(state, match.record, height) if with_entry else None,
+        entry=_show_at(state, match.record, height) if with_entry or match.kind is None else None,
         custodian=latest_successor_or_self(entry.custodian, state),
         is_counted=treatment.is_counted(match.record),
         status=statuses.get(match.record, ""),

@@ -21,9 +21,10 @@ from starlette.responses import Response
 from caretrace.keys.encryption import BlobError, decrypt_stream
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.analysis.unsearchable import ALL_KINDS, possible_embedded_types
+from node.formats.fhir.document_headers import read_document_header
 from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.extensions import DERIVED_SYSTEM, EXCERPT_SYSTEM
-from node.formats.fhir.file_formats import is_markup, read_file_as_resource
+from node.formats.fhir.file_formats import is_markup, read_file_as_resource, xml_to_resource
 from node.formats.fhir.r4_conversion import PARTLY_CONVERTED, express_in_r4
 from node.formats.fhir.search import DOCUMENT
 from node.formats.fhir.xml_resources import json_of_xml
@@ -194,6 +195,7 @@ class SearchReadResults:
         problems: why others could not be read.
         unsearched: records that may hold further facts of the requested type, in another format or FHIR version.
         unnamed: prescriptions whose medicine is unknown.
+        headers: the type, title and date of each CDA document, in a search for DocumentReferences.
         charts: the DID of the chart that has each resource.
     """
 
@@ -201,6 +203,7 @@ class SearchReadResults:
     problems: dict[str, ProblemError] = field(default_factory=dict)
     unsearched: set[str] = field(default_factory=set)
     unnamed: set[str] = field(default_factory=set)
+    headers: dict[str, Json] = field(default_factory=dict)
     charts: dict[str, str] = field(default_factory=dict)
 
 
@@ -253,7 +256,12 @@ class FhirRecordReader:
                 stored[record] = resource, content.record
                 if PARTLY_CONVERTED in values_at(resource, "meta.tag"):
                     opened.unsearched.add(record)
-            elif request.kind != DOCUMENT and request.kind in await trio.to_thread.run_sync(_unsearched, content):
+            elif request.kind == DOCUMENT:
+                if content.large:
+                    opened.unsearched.add(record)
+                else:
+                    opened.headers[record] = await in_thread_if_large(content.data, _read_cda_header, content.data)
+            elif request.kind in await trio.to_thread.run_sync(_unsearched, content):
                 opened.unsearched.add(record)
 
         opened.problems = await self._open_all(
@@ -404,6 +412,10 @@ def _stored_resource(content: bytes) -> Resource:
 
 def _stored_resource_in_r4(content: bytes) -> Resource:
     return express_in_r4(_stored_resource(content)) or {}
+
+
+def _read_cda_header(content: bytes) -> Json:
+    return read_document_header(xml_to_resource(content) or {}) if is_markup(content) else {}
 
 
 def _unsearched(content: RecordContent) -> frozenset[str]:

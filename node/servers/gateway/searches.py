@@ -55,6 +55,7 @@ from node.servers.gateway.requests import (
     tag_as_subsetted,
     token_search_filter,
 )
+from node.servers.gateway.withdrawals import build_withdrawal_stub
 
 LOOK_S = 10.0
 """How long a search reads records before it returns a page that is not full."""
@@ -65,7 +66,12 @@ _PAGE = re.compile(
     rf"(?P<position>-?\d{{1,16}})_(?P<record>{RECORD_ID.pattern})(_(?P<height>\d{{1,16}})_(?P<until_s>\d{{1,12}}))?",
     re.ASCII,
 )
-_ASK_FOR_WITHDRAWN = ("status", "lifecycle-status", "verification-status", "_id", "identifier")
+_STATUSES = ("status", "lifecycle-status", "verification-status")
+_UNKNOWN_STATUS = (
+    "Medicines of unknown status are not included, although the patient may take them. "
+    "Search with status=active,unknown, or use $summary."
+)
+_ASK_FOR_WITHDRAWN = (*_STATUSES, "_id", "identifier")
 _IN_LETTERS = ("category", "date", "identifier", "type")
 """The parameters that are compared with a letter's own elements."""
 _NOT_READABLE = "the consent is for another purpose, or its reads are used up"
@@ -214,8 +220,13 @@ class ChartSearchScan:
         self._has_codes = all_of_filters(
             token_search_filter(search.get(name), *paths) for name, paths in tokens.items()
         )
+        self._has_status = all_of_filters(
+            token_search_filter(search.get(name), *tokens[name]) for name in _STATUSES if name in tokens
+        )
         self._hides_withdrawn = kind != DOCUMENT and not search.all(*_ASK_FOR_WITHDRAWN)
-        self._hides_ended_denials = self._hides_withdrawn and not search.all("clinical-status")
+        self._hides_ended_denials = self._hides_withdrawn and not (
+            search.all("clinical-status") or self._timing.is_poll
+        )
         self._request = CandidateRequest(
             patient=patient.patient,
             kind=kind,
@@ -283,11 +294,15 @@ class ChartSearchScan:
             problem = opened.problems.get(candidate.record)
             if candidate.record in others or candidate.record in opened.unsearched:
                 result.gaps.add_unsearched(candidate.custodian, candidate.record)
+            elif problem and problem.code == "record.misfiled" and self._timing.is_poll and not is_list:
+                self._add_misfiled(candidate, result)
             elif problem:
                 self._report_refusal(candidate, problem, result, is_offered=not is_list)
             if is_list:
                 entry = msgspec.convert(candidate.entry, LedgerRecordEntry, from_attributes=True)
-                listed = build_document_reference(request, entry, self._patient, resource)
+                listed = build_document_reference(
+                    request, entry, self._patient, resource or opened.headers.get(candidate.record)
+                )
                 listed["status"] = candidate.status or listed["status"]
                 is_closed = candidate.record in letters and (problem is not None or candidate.record not in wanted)
                 resource = tag_as_subsetted(listed) if is_closed else listed
@@ -295,10 +310,27 @@ class ChartSearchScan:
                 resource["id"] = self._named.get(candidate.record, candidate.first)
                 chart = opened.charts[candidate.record]
                 result.origins[resource["id"]] = MatchOrigin(self._patient, chart, candidate.custodian)
+                if resource.get("status") == "unknown" and _omits_unknown_medicines(request):
+                    result.gaps.add_note("search.unknown_status", _UNKNOWN_STATUS)
                 if candidate.record in opened.unnamed:
                     result.gaps.add_unknown_medication(candidate.custodian, resource["id"])
             if resource and (rank := self._rank(candidate, resource)):
-                result.add(candidate, rank[0], resource)
+                result.add(candidate, rank[0], self._without_withdrawn_content(resource))
+
+    def _without_withdrawn_content(self, match: Resource) -> Resource:
+        if self._hides_withdrawn and is_entered_in_error(match):
+            return build_withdrawal_stub(self._asked.kind, match["id"], match["meta"], self._patient.reference)
+        return match
+
+    def _add_misfiled(self, candidate: Candidate, result: SearchResult) -> None:
+        """Add the stub of another patient's record. Nobody may read its codes, so it passes the filters for them."""
+        if entry := candidate.entry:
+            meta = {"versionId": str(entry.version), "lastUpdated": entry.time}
+            name = self._named.get(candidate.record, candidate.first)
+            stub = build_withdrawal_stub(self._asked.kind, name, meta, self._patient.reference)
+            if self._has_status(stub):
+                result.add(candidate, candidate.position, stub)
+                result.origins[name] = MatchOrigin(self._patient, entry.patient, candidate.custodian)
 
     def _report_refusal(
         self, candidate: Candidate, problem: ProblemError, result: SearchResult, *, is_offered: bool
@@ -318,7 +350,9 @@ class ChartSearchScan:
     def _may_be_letter(self, candidate: Candidate) -> bool:
         """Tell whether to read a record for its DocumentReference. A token that may only search reads none."""
         categories = candidate.entry.categories if candidate.entry else []
-        is_letter = not LETTERS.isdisjoint(categories) if candidate.kind is None else candidate.kind == DOCUMENT
+        is_letter = candidate.kind in (DOCUMENT, "Composition")
+        if candidate.kind is None:
+            is_letter = not LETTERS.isdisjoint(categories)
         return is_letter and self._asked.caller.may(DOCUMENT, "r")
 
     def _rank(self, candidate: Candidate, resource: Resource) -> Rank | None:
@@ -326,11 +360,18 @@ class ChartSearchScan:
         dates = search_dates_of(resource, self._asked.kind, resource["meta"]["lastUpdated"])
         if not self._has_codes(resource) or not self._timing.matches(dates):
             return None
-        if self._hides_withdrawn and is_entered_in_error(resource):
+        if self._hides_withdrawn and is_entered_in_error(resource) and not self._timing.is_poll:
             return None
         if self._hides_ended_denials and _is_ended_denial(resource):
             return None
         return candidate.position if candidate.is_placed else self._timing.position(dates), candidate.record
+
+
+def _omits_unknown_medicines(request: FhirRequest) -> bool:
+    if request.kind not in ("MedicationRequest", "MedicationStatement"):
+        return False
+    wanted = {each.rpartition("|")[2] for each in request.search.get("status").split(",")}
+    return "active" in wanted and "unknown" not in wanted
 
 
 def _is_ended_denial(resource: Resource) -> bool:
@@ -387,7 +428,7 @@ def _read_page(text: str, now_s: int) -> tuple[Rank | None, int, bool]:
 def build_document_reference(
     request: FhirRequest, record: LedgerRecordEntry, patient: LocalPatient, letter: Resource | None = None
 ) -> Resource:
-    """Return a record's DocumentReference: what the ledger knows, and the stored ``letter`` if it is one."""
+    """Return a record's DocumentReference: what the ledger knows, and a stored ``letter`` or a CDA's header."""
     system = f"urn:caretrace:{request.configuration.chain_id}"
     codings = [
         {"system": each.system, "code": each.code, "display": each.display}

@@ -205,7 +205,7 @@ class _MixedScan(ChartSearchScan):
                 if candidate.record in opened.unnamed:
                     result.gaps.add_unknown_medication(candidate.custodian, candidate.first)
             elif DOCUMENT in self._kinds:
-                letter = resource if kind == DOCUMENT else None
+                letter = resource if kind == DOCUMENT else opened.headers.get(candidate.record)
                 listed = build_document_reference(self._asked, entries[candidate.record], self._patient, letter)
                 result.add(candidate, candidate.position, listed)
             else:

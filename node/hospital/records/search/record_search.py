@@ -8,6 +8,7 @@ hold facts of the wanted type, so that the reader learns what was not searched.
 For a chart summary, it discloses on the same terms which records are paperwork, and which have lasting facts.
 """
 
+import dataclasses
 import heapq
 import logging
 from collections import defaultdict
@@ -588,6 +589,7 @@ class RecordSearchService:
                 index_entry.facts
                 or _needs_days(index_entry, timing)
                 or not refusal(record, _no_knowledge)
+                or (timing.is_poll and refusal(record, known) == MISFILED)
                 or conversions.is_orphan(record)
             ):
                 if placed := self._closer(index_entry, request.kind, timing):
@@ -602,6 +604,9 @@ class RecordSearchService:
                 continue
             if not refusal(record, known) or conversions.is_orphan(record):
                 found.append(RecordSearchHit(each.position, record, facts.kind if facts else None))
+            elif timing.is_poll and facts and facts.kind == request.kind and refusal(record, known) == MISFILED:
+                # With a type, a gateway of 0.9.0 would report the refused read as a gap.
+                found.append(RecordSearchHit(each.position, record, None))
         for each in kept:
             heapq.heappush(waiting, each)
         return found
@@ -706,6 +711,10 @@ class RecordSearchService:
             code = cached_release_refusal_code(classes, policy, decide_alone)
             if code == RAW_MESSAGE and isinstance(request, RecordSearchRequest) and request.kind != DOCUMENT:
                 return ""  # A search for facts names a message only as a gap.
+            if code == MISFILED and isinstance(request, RecordSearchRequest) and not has_all_versions:
+                # A poll names it, so the reader must be one who could have read it.
+                unblocked = dataclasses.replace(policy, closed="")
+                return DENIED if unblocked.for_search(state, request.reader, treatment, now_ms // 1000) else code
             # The DocumentReference has only the ledger's facts, and tells clients that the record is withdrawn.
             return "" if code == MISFILED and has_all_versions else code
 

@@ -3,8 +3,11 @@
 from unittest.mock import patch
 
 import pytest
+from fhirclient.models.fhirelementfactory import FHIRElementFactory
 
+from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
+from node.formats.conversion.facts import DERIVED_TYPES
 from node.hospital.records.conversion import planner
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.planner import ConversionPlanner
@@ -12,7 +15,8 @@ from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
-from tests.support.clinical_files import encoded, hl7_message
+from node.servers.gateway.withdrawals import build_withdrawal_stub
+from tests.support.clinical_files import ccd, encoded, hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 from tests.support.r4_schema import faults
@@ -190,3 +194,66 @@ async def test_a_disputed_value_is_closed_with_the_first_one(town, how):
         await town.ingest(report(3, "NM|K||||||||W"))
 
     assert (await town.search("Observation"), await town.can_read(second)) == ([], False)
+
+
+@pytest.mark.parametrize("excluded", ["message", "topic"])
+@pytest.mark.parametrize("status", "DW")
+async def test_a_poll_gets_a_withdrawal_without_its_content_unless_the_result_is_excluded(town, status, excluded):
+    original = await town.ingest(report(1, CRITICAL), "HIV")
+    (result,), _ = await town.resources("Observation")
+    await town.ingest(report(2, f"NM|K||||||||{status}"))
+    poll = {"_lastUpdated": "ge2020"}
+
+    (stub,), gaps = await town.resources("Observation", filters=poll)
+
+    assert (stub["id"], stub["status"], stub["meta"]["versionId"], gaps) == (result["id"], "entered-in-error", "2", [])
+    assert stub.keys() == {"resourceType", "id", "meta", "subject", "status", "code"}
+    assert stub["code"].keys() == {"extension"}
+    for filters in ({}, {"_lastUpdated": "lt2100"}, poll | {"status": "final"}):
+        assert await town.resources("Observation", filters=filters) == ([], [])
+
+    if excluded == "message":
+        town.exclude(records=(original,))
+    else:
+        town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("HIV",)))
+
+    assert await town.resources("Observation", filters=poll) == ([], [])
+
+
+@pytest.mark.parametrize("kind", DERIVED_TYPES)
+def test_a_strict_client_reads_the_stub_of_a_withdrawal(kind):
+    meta = {"versionId": "2", "lastUpdated": "2026-03-01T12:00:00Z"}
+
+    stub = build_withdrawal_stub(kind, "a", meta, {"reference": "Patient/1"})
+
+    assert FHIRElementFactory.instantiate(kind, stub).id == "a"
+    assert faults(stub) == []
+
+
+async def test_a_cda_document_is_found_by_its_own_type_and_date(town):
+    header = '<code code="18842-5" codeSystem="2.16.840.1.113883.6.1"/><title>Discharge letter</title>'
+    await town.ingest(ccd(header=header, day="202403012230-0500"))
+    await town.ingest(ccd(header=header, day="20230105", own_id="2"))
+    await town.ingest(ccd(day="20230106", own_id="3"))
+    filters = {"type": "http://loinc.org|18842-5", "date": "lt2025", "_sort": "-date"}
+
+    found, gaps = await town.resources("DocumentReference", filters=filters)
+
+    assert [each["date"] for each in found] == ["2024-03-01T22:30:00-05:00", "2023-01-05T12:00:00+00:00"]
+    assert (found[0]["description"], faults(found[0]), gaps) == ("Discharge letter", [], [])
+
+
+async def test_a_search_for_active_medicines_notes_that_those_of_unknown_status_are_missing(town):
+    for message, status, expected in (
+        (prescription(), "active", (1, [])),
+        (DISCHARGE, "active", (0, ["information"])),
+        (DISCHARGE, "active,unknown", (1, [])),
+    ):
+        await town.ingest(message)
+        query = {"patient": encode_did(PIA.key), "status": status}
+
+        bundle = await town.town.gateway.ask("ito", "GET", "/MedicationRequest", params=query)
+
+        issues = [issue for each in bundle["entry"] for issue in each["resource"].get("issue", ())]
+        notes = [each["severity"] for each in issues if "search.unknown_status" in str(each)]
+        assert (bundle["total"], notes) == expected
