@@ -4,7 +4,7 @@ import re
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from node.formats.hl7v2.events import msh_fields_of
+from node.formats.hl7v2.events import msh_fields_of, msh_line_of
 
 _ERROR = ("207", "Application internal error", "HL70357")
 """The general entry of HL7's table of errors. The reason has a code of its own."""
@@ -27,7 +27,7 @@ def build_ack(message: bytes, rejection: Hl7Rejection | None, now_ms: int) -> by
     fields = [*(header if is_valid else ("MSH", "^~\\&")), *[""] * 18]
     if not (level := _level(fields[14].strip().upper(), fields[15].strip().upper(), is_success=rejection is None)):
         return b""
-    bar = message.lstrip()[3:4].decode("latin-1") if is_valid else "|"
+    bar = msh_line_of(message)[3] if is_valid else "|"
     caret = fields[1][:1] or "^"
     stated = fields[11] or "2.5"
     version = tuple(map(int, re.findall(r"[0-9]{1,3}", stated.partition(caret)[0])))

@@ -3,6 +3,8 @@
 from collections.abc import Iterator, Mapping
 from datetime import date
 
+from node.formats.hl7v2.segments import segments_of
+
 _RESULTS = ("DiagnosticReport", "DocumentReference", "Observation")
 _TYPES_BY_SEGMENT: dict[bytes, tuple[str, ...]] = {
     **dict.fromkeys((b"AL1", b"IAM"), ("AllergyIntolerance",)),
@@ -30,18 +32,18 @@ _COMMENTS = (b"NTE", b"IAR")
 def possible_types(message: bytes, kind: str) -> set[str]:
     """Return the FHIR types that a message of a ``kind``, such as ORU, may state."""
     types = _TYPES_BY_SEGMENT | _TYPES_IN_KIND.get(kind, {})
-    return {each for segment in _segments(message) for each in types.get(segment[:3], ())}
+    return {each for segment in segments_of(message) for each in types.get(segment[:3], ())}
 
 
 def clinical_segments(message: bytes) -> dict[str, list[bytes]]:
     """Return the clinical segments with their comments, grouped by FHIR type."""
     groups = dict[str, list[bytes]]()
     types = tuple[str, ...]()
-    for segment in _segments(message):
+    for segment in segments_of(message):
         if not segment.startswith(_COMMENTS):
             types = _TYPES_BY_SEGMENT.get(segment[:3], ())
         if types:
-            groups.setdefault(types[0], []).append(segment)
+            groups.setdefault(types[0], []).append(segment.rstrip())
     return groups
 
 
@@ -57,6 +59,11 @@ def result_statuses(message: bytes) -> set[str]:
     return {each[:1].upper() for each in _fields(message, _STATUS_FIELDS)}
 
 
+def has_corrected_order(message: bytes) -> bool:
+    """Tell whether a whole report is corrected."""
+    return "C" in _fields(message, {b"OBR": _STATUS_FIELDS[b"OBR"]})
+
+
 def earliest_observation_day(message: bytes) -> date | None:
     """Return the earliest day in OBR-7 and OBX-14; None if there is none, an order has none, or one is invalid."""
     if "" in _fields(message, {b"OBR": _TIME_FIELDS[b"OBR"]}):
@@ -68,18 +75,6 @@ def earliest_observation_day(message: bytes) -> date | None:
 
 
 def _fields(message: bytes, places: Mapping[bytes, int]) -> Iterator[str]:
-    for segment in _segments(message):
+    for segment in segments_of(message):
         if (place := places.get(segment[:3])) and len(segment) > 3:
             yield b"".join(segment.split(segment[3:4], place + 1)[place : place + 1]).strip().decode("latin-1")
-
-
-def _segments(message: bytes) -> Iterator[bytes]:
-    """Yield the segments. Some senders break a long field into lines."""
-    separator = message.lstrip()[3:4]
-    lines = list[bytes]()
-    for line in filter(None, map(bytes.strip, message.splitlines())):
-        if lines and (line[3:4] == separator or len(line) == 3):
-            yield b"\n".join(lines)
-            lines = []
-        lines.append(line)
-    yield b"\n".join(lines)

@@ -8,7 +8,10 @@ _IGNORED = ("PID", "FHS", "BHS", "BTS", "FTS")
 
 
 def message_content_digest(message: bytes) -> str:
-    """Hash what a message says. A resend may have another id and time, and a mended PID."""
+    """Hash what a message says. A resend may have another id and time, and a mended PID.
+
+    It names stored and erased messages, so it must not change. That is why it hashes lines, and not segments.
+    """
     lines = filter(None, map(str.strip, decode_text(message).splitlines()))
     first, *said = [each for each in lines if not each.startswith(_IGNORED)] or [""]
     header = first.split(first[3:4] or "|")

@@ -6,16 +6,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from node.formats.hl7v2.contacts import read_contact_elements
-from node.formats.hl7v2.parser import given_names
-
-if TYPE_CHECKING:
-    from node.formats.hl7v2.parser import Hl7Message
+from node.formats.hl7v2.content import has_corrected_order
+from node.formats.hl7v2.parser import Hl7Message, decode_hl7, given_names, translate_parser_errors
+from node.formats.hl7v2.segments import segments_of
 
 _SEGMENTS = (b"MSH", b"EVN", b"PID", b"PD1", b"PV1", b"PV2", b"MRG", b"ARV", b"NK1")
-_LINE = re.compile(rb"[^\r\n]+")
 _TIME = re.compile(r"([0-9]{8,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
 _YEARS = range(1971, 2999)
 _INDICATORS = (("PD1", 12), ("PV2", 22))
@@ -31,6 +29,7 @@ _NO_ADDRESSES = ("BA", "BDL", "N", "F")
 _CORRECTIONS = (("ADT", "A08"), ("ADT", "A31"), ("ADT", "A13"))
 """Updates of a patient, and a cancelled discharge."""
 SEGMENTS_BYTES_MAX = 64 << 10
+_UNDECODABLE = "\N{REPLACEMENT CHARACTER}"
 
 
 class Hl7Identifier(NamedTuple):
@@ -73,7 +72,6 @@ class Hl7Event:
 
     kind: str
     event: str
-    is_production: bool
     fingerprint: str
     event_s: int
     recorded_s: int = 0
@@ -95,31 +93,25 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
     Raises:
         ValueError: it is damaged.
     """
-    # Imported late: few nodes need the library.
-    from node.formats.hl7v2.parser import Hl7Message, translate_parser_errors
-
     header = msh_fields_of(message)
     if len(header) < 9:
         raise ValueError("the message does not begin with a whole MSH segment")
-    lines = [each for line in _LINE.finditer(message) if (each := line[0].lstrip())[:3] in _SEGMENTS]
-    lines = [each for each in lines if each.rstrip() not in (b"PD1", b"PV2", b"NK1")]
+    lines = [each for each in segments_of(message) if each[:3] in _SEGMENTS and each[3:].strip()]
     if sum(map(len, lines)) > SEGMENTS_BYTES_MAX:
         raise ValueError(f"its segments about patients have more than {SEGMENTS_BYTES_MAX} bytes")
-    if sum(each.startswith(b"MSH") for each in lines) > 1:
-        raise ValueError("the frame holds a batch; send each message in a frame of its own")
-    if not all(each[3:4] == lines[0][3:4] for each in lines):
-        raise ValueError("a segment has no fields, or another separator than MSH")
-    first, *others = _text_of(b"\r".join(lines), header[17] if len(header) > 17 else "").split("\r")
+    text = decode_hl7(b"\r".join(lines))
     # Since version 2.9, ARV comes before the first patient.
-    start, *groups = re.split(r"\r(?=PID)", "\r".join((first, *others)))
+    start, *groups = re.split(r"\r(?=PID)", text)
     with translate_parser_errors():
-        whole = Hl7Message("\r".join((first, *others)))
+        whole = Hl7Message(text)
+        names = (part for each in whole.all("PID", 5) for part in each)
+        if any(_UNDECODABLE in each for each in names) and _UNDECODABLE.encode() not in message:
+            raise ValueError("the character set of the patient's name is not UTF-8 or ISO 8859")
         by_patient = [whole] if len(groups) == 1 else (Hl7Message(f"{start}\r{each}") for each in groups)
         kind, event = _message_type(whole)
         return Hl7Event(
             kind=kind,
             event=event,
-            is_production=whole.first("MSH", 11).upper() not in ("T", "D"),
             fingerprint=_fingerprint(header, lines[1:]),
             event_s=_seconds(whole.first("EVN", 6) or whole.first("EVN", 2)),
             recorded_s=_seconds(whole.first("EVN", 2)),
@@ -131,9 +123,33 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
             admitted=_instant(whole.first("PV1", 44), header[6]),
             discharged=_instant(whole.first("PV1", 45), header[6], time_of_day="235959"),
             expected=_instant(whole.first("PV2", 8), header[6]),
-            is_correction=kind.upper() == "MDM" or _has_corrected_order(message, lines[0][3:4]),
+            is_correction=kind.upper() == "MDM" or has_corrected_order(message),
             subjects=tuple(map(_subject_of, by_patient)),
         )
+
+
+def salvage_patients(message: bytes) -> list[Hl7Patient]:
+    """Return the patients of a damaged message, as far as they can be read. Its last segment may be cut."""
+    header = msh_line_of(message).encode("latin-1")
+    patients = list[Hl7Patient]()
+    for segment in segments_of(message[:SEGMENTS_BYTES_MAX])[:-1]:
+        if segment.startswith(b"PID"):
+            with suppress(ValueError), translate_parser_errors():  # The operator learns of the message in any case.
+                patients.append(_subject_of(Hl7Message(decode_hl7(header + b"\r" + segment))))
+    return patients
+
+
+def is_for_training(message: bytes) -> bool:
+    """Tell whether a message is for training or debugging (MSH-11)."""
+    return msh_components_of(message, 11)[0] in ("T", "D")
+
+
+def msh_components_of(message: bytes, field: int) -> list[str]:
+    """Return the components of a field of MSH in upper case, also of a damaged message: at least two."""
+    fields = msh_fields_of(message)
+    if len(fields) < field:
+        return ["", ""]
+    return [*(each.strip().upper() for each in fields[field - 1].split(fields[1][:1] or "^")), ""]
 
 
 def control_id(message: bytes) -> str:
@@ -143,16 +159,21 @@ def control_id(message: bytes) -> str:
 
 def msh_fields_of(message: bytes) -> list[str]:
     """Return the fields of MSH byte for byte, so that MSH-n is at n - 1."""
-    line = _LINE.match(message[:SEGMENTS_BYTES_MAX].lstrip())
-    text = line[0].decode("latin-1") if line else ""
-    return text.split(text[3]) if text.startswith("MSH") and len(text) > 8 else []
+    line = msh_line_of(message)
+    return line.split(line[3]) if line else []
+
+
+def msh_line_of(message: bytes) -> str:
+    """Return the line with MSH byte for byte; empty if there is none."""
+    segments = segments_of(message[:SEGMENTS_BYTES_MAX])
+    return segments[0].decode("latin-1").partition("\n")[0] if segments else ""
 
 
 def _fingerprint(header: Sequence[str], segments: Sequence[bytes]) -> str:
     """Hash sender, event, id and patients: some senders use an id twice. The time stands in for a missing id."""
     named = (*header[2:4], header[8], "".join(header[9:10]) or header[6])
-    # The stored fingerprints of release 0.8.0 do not cover NK1.
-    said = [each.rstrip() for each in segments if not each.startswith(b"NK1")]
+    # The stored fingerprints of release 0.8.0 do not cover NK1. None covers the further lines of a segment.
+    said = [each.partition(b"\n")[0].rstrip() for each in segments if not each.startswith(b"NK1")]
     return blake2b(repr((named, said)).encode(), digest_size=16).hexdigest()
 
 
@@ -176,22 +197,7 @@ def _instant(text: str, sent: str, time_of_day: str = "") -> datetime | None:
     return None
 
 
-def _has_corrected_order(message: bytes, bar: bytes) -> bool:
-    """Tell whether an OBR segment has the status C in its field 25."""
-    orders = (line[0].split(bar, 26) for line in re.finditer(rb"(?<=[\r\n])OBR[^\r\n]*", message))
-    return any(each[25:26] == [b"C"] for each in orders)
-
-
-def _text_of(segments: bytes, character_set: str) -> str:
-    """Decode as UTF-8 if possible, because many senders state a wrong MSH-18, or none."""
-    stated = re.fullmatch(r"8859/(\d\d?)", character_set.strip())
-    for encoding in ("utf-8", f"iso8859-{stated[1]}" if stated and stated[1] != "1" else "cp1252"):
-        with suppress(ValueError, LookupError):
-            return segments.decode(encoding)
-    raise ValueError("its character set is not UTF-8 or ISO 8859")
-
-
-def _subject_of(message: "Hl7Message") -> Hl7Patient:
+def _subject_of(message: Hl7Message) -> Hl7Patient:
     def identifiers(segment: str, field: int) -> tuple[Hl7Identifier, ...]:
         found = (each for each in message.all(segment, field) if each[0])
         return tuple(Hl7Identifier(each[0], message.authorities(each[3]), each[4].upper()) for each in found)
@@ -207,7 +213,7 @@ def _subject_of(message: "Hl7Message") -> Hl7Patient:
     )
 
 
-def _patient_resource(message: "Hl7Message") -> dict[str, Any]:
+def _patient_resource(message: Hl7Message) -> dict[str, Any]:
     """Return the Patient with all that tells people apart. HL7's null, two quotes, counts as an empty field."""
 
     def repetitions(field: int) -> list[list[str]]:
@@ -244,20 +250,20 @@ def _address(parts: Sequence[str], message_time: str) -> dict[str, Any]:
     }
 
 
-def _message_type(message: "Hl7Message") -> tuple[str, str]:
+def _message_type(message: Hl7Message) -> tuple[str, str]:
     """Return the message code and the trigger event."""
     kind, event, *_ = next(message.all("MSH", 9), ["", ""])
     return kind.upper(), (event or message.first("EVN", 1)).upper()
 
 
-def _denies_death(message: "Hl7Message") -> bool:
+def _denies_death(message: Hl7Message) -> bool:
     """Tell whether a correction says that the patient is alive. In other messages, N may be a mere default."""
     time = message.first("PID", 29)
     indicator = message.first("PID", 30).upper()
     return _message_type(message) in _CORRECTIONS and time in ("", '""') and (indicator or time) in ("N", '""')
 
 
-def _protections(message: "Hl7Message") -> dict[str, bool]:
+def _protections(message: Hl7Message) -> dict[str, bool]:
     """Read the protection indicators and the access restrictions. A field that is empty changes nothing."""
     stated = {f"{segment}-{field}": message.first(segment, field).upper() for segment, field in _INDICATORS}
     found = {name: value not in ("N", "0", '""') for name, value in stated.items() if value}

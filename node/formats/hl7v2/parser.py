@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from node.formats.fhir.file_formats import GZIP, LOCAL_SYSTEM, PARTIAL, deceased_element, hl7_time_to_date
 from node.formats.fhir.patient_matching import is_placeholder_identifier
+from node.formats.hl7v2.segments import split_segments
 from node.formats.text_extraction import PDF, ZIP, decode_text, from_base64
 from node.formats.xml_tree import ELEMENTS_MAX
 
@@ -25,8 +26,6 @@ FieldReader = Callable[[int], Iterator[list[str]]]
 CLINICAL_SEGMENTS_MAX = 10_000
 REPETITIONS_MAX = 50_000
 _CLINICAL_SEGMENTS = ("AL1", "DG1", "IAM", "OBR", "OBX", "PR1", "PRB", "RXA", "RXE")
-_LINE_END = re.compile(r"[\r\n\x0b\x1c]+")
-_ENVELOPE = ("FHS", "BHS", "BTS", "FTS")
 # Segments about people, places and insurances. Their words say nothing about the patient's health.
 _NOT_SAID = frozenset({"MSH", "PID", "PD1", "NK1", "GT1", "IN1", "IN2", "IN3", "SFT"})
 # The resource that a segment stands for, and the field with its code.
@@ -62,7 +61,7 @@ def decode_hl7(content: bytes) -> str:
     with suppress(UnicodeDecodeError):
         content.decode()
         return decode_text(content).lstrip()
-    stated = re.search(rb"\|8859/([2-9]|15)\b", content[:2048])
+    stated = re.search(rb"\|8859/([2-9]|1[013-6])\b", content[:2048])
     return (content.decode(f"iso8859-{int(stated[1])}", "replace") if stated else decode_text(content)).lstrip()
 
 
@@ -74,22 +73,14 @@ def split_messages(text: str) -> list[str]:
     """
     if sum(map(text.count, "\r\n|")) > ELEMENTS_MAX:
         raise ValueError(f"HL7 version 2 with more than {ELEMENTS_MAX} fields")
-    messages = list[list[str]]()
-    for line in filter(None, _LINE_END.split(text)):
-        if line.startswith("MSH"):
-            messages.append([line])
-        elif messages and line[3:4] != messages[-1][0][3:4] and len(line) != 3:
-            # Some senders break a long field into lines.
-            messages[-1].append("\n" + line)
-        elif messages and not line.startswith(_ENVELOPE):
-            messages[-1].append("\r" + line)
+    messages = split_segments(text)
     if not messages:
         raise ValueError("HL7 version 2 without a message")
-    if not all(any(line.startswith("\r") for line in lines) for lines in messages):
+    if any(len(segments) == 1 for segments in messages):
         raise ValueError("HL7 version 2 with only a header, or without line ends")
-    if sum(map(text.count, {"\r", "\n", *(each for lines in messages for each in lines[0][3:8])})) > ELEMENTS_MAX:
+    if sum(map(text.count, {"\r", "\n", *(each for segments in messages for each in segments[0][3:8])})) > ELEMENTS_MAX:
         raise ValueError(f"HL7 version 2 with more than {ELEMENTS_MAX} fields")
-    return [*map("".join, messages)]
+    return [*map("\r".join, messages)]
 
 
 def require_size_limits(messages: Sequence[str]) -> None:

@@ -145,10 +145,12 @@ class EhrConnector:
         data_keys = ingest.fact_store.data_keys
         self.messages = Hl7MessageStore(settings, ingest, index, self.pulls, progress)
         handler = AdtHandler(context, config, index, self.pulls, progress, self._want, self.messages)
-        describer = MessageDescriber(context, settings, data_keys, handler, is_test_network=home.is_in_test_network)
+        describer = MessageDescriber(
+            context, settings, data_keys, handler, index.store, is_test_network=home.is_in_test_network
+        )
         bytes_max = settings.mllp_inbox_mib << 20
         self.inbox = inbox = Hl7Inbox(context, data_keys, describer, handler, index.store.registrar, bytes_max)
-        parked = ParkedMessageWorker(context, inbox, index.store, self.pulls, progress)
+        parked = ParkedMessageWorker(context, inbox, describer, index.store, self.pulls, progress)
         index.on_change = parked.check_mrns
         self.workers += [parked, inbox] if self.system else []
         self.unprocessed = UnprocessedMessageEffects(context, settings, inbox, parked, self.messages, index, self.pulls)

@@ -6,6 +6,7 @@
 | ``receiver`` | has ``describer`` check a message, puts it into the inbox, and acknowledges it |
 | ``inbox`` | carries out, retries and parks messages. ``inbox_store`` has its rows, and ``inbox_queue`` their order |
 | ``parked`` | decides when a parked message is tried again. ``mismatches`` asks the registration desk |
+| ``unusable`` | is what the inbox keeps of a damaged message, so that readers see its gap |
 | ``adt`` | updates the master patient index, and ``visit_tracker`` the visits |
 | ``announcements`` | says what is to be copied from the FHIR server |
 | ``message_store`` | stores clinical content as a record, unless ``repeats`` finds nothing new in it |

@@ -129,10 +129,11 @@ class AdtHandler:
             if {*charts.values()} - {None, chart, *matched}:
                 raise Hl7MessageError("patient.another", "these MRNs belong to different patients here")
         source = sanitise_text(f"HL7 {notice.sender.upper()}")
-        report = replace(self._report_of(mrns[0], stated), source=source, event_s=notice.recorded_s)
+        report = replace(self.report_of(mrns[0], stated), source=source, event_s=notice.recorded_s)
         return MessageSubject(stated, mrns, former, report)
 
-    def _report_of(self, mrn: str, stated: Hl7Patient) -> mpi.DemographicsReceived:
+    def report_of(self, mrn: str, stated: Hl7Patient) -> mpi.DemographicsReceived:
+        """Return the demographics in a PID segment. This does no I/O."""
         national = {self._national_system, self._settings.mllp_national_authority} - {""}
         own = {self._system, self._settings.mllp_authority}
         listed = [each for each in stated.resource["identifier"] if each["system"] == self._national_system]
@@ -185,6 +186,10 @@ class AdtHandler:
         else:
             stated = ", ".join(sorted({name for each in identifiers for name in each.authorities})) or "none"
             advice = f"Set source.mllp_authority; the message names {stated}"
+            if authority := self._settings.mllp_authority:
+                advice = (
+                    f"source.mllp_authority is {authority}, but the message names {stated}. Let the engine add the MRN"
+                )
         raise Hl7MessageError(NO_MRN, f"{field} has no MRN of this hospital. {advice}")
 
     async def _merge(self, subject: MessageSubject, how: Literal["merge", "renumber"]) -> None:
@@ -215,7 +220,7 @@ class AdtHandler:
         """Replace the national identifier that MRG-1 names. All other traits must pass the overlay check."""
         mrn = subject.mrns[0]
         entry = await in_thread(self._index.store.load, mrn)
-        old = self._report_of(mrn, subject.stated._replace(identifiers=subject.stated.merged)).person.national_id
+        old = self.report_of(mrn, subject.stated._replace(identifiers=subject.stated.merged)).person.national_id
         if old and old == entry.person.national_id and not entry.state.hold:
             await self._index.confirm_person(mrn, replace(entry.person, national_id=subject.report.person.national_id))
         await self._index.apply(subject.report)

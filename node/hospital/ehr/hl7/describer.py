@@ -1,20 +1,39 @@
 """Checks an HL7 v2 message, and derives its entry in the inbox."""
 
+from collections.abc import Iterable, Sequence
+
 from msgspec.structs import replace
 
+from node.formats.fhir.patient_matching import Demographics
 from node.formats.hl7v2.content import possible_types, reports_wrong_patient
-from node.formats.hl7v2.events import Hl7Event, control_id, parse_hl7_event
+from node.formats.hl7v2.events import (
+    Hl7Patient,
+    control_id,
+    is_for_training,
+    msh_components_of,
+    parse_hl7_event,
+    salvage_patients,
+)
 from node.hospital.ehr.hl7.adt import RELATING_EVENTS, AdtHandler
 from node.hospital.ehr.hl7.errors import INVALID, NO_MRN, Hl7MessageError
 from node.hospital.ehr.hl7.inbox_store import InboxEntry, MessageFailure
 from node.hospital.ehr.hl7.message_store import message_name
+from node.hospital.ehr.hl7.unusable import UnusableMessage, name_without_files
 from node.hospital.member.context import MemberContext
+from node.hospital.people.identity_rules import normalise_identifier
+from node.hospital.people.mpi_store import MpiStore
 from node.hospital.vault.data_keys import DataKeyStore
-from node.settings.config import EhrSettings
+from node.settings.config import CONVERTED_MESSAGES, EhrSettings
+
+
+def person_keys(people: Iterable[Demographics]) -> list[str]:
+    """Return national identifier and birth date of those who have both. That finds a gap, but never files a fact."""
+    known = (each for each in people if each.national_id and each.birth_date)
+    return sorted({f"{normalise_identifier(each.national_id)} {each.birth_date}" for each in known})
 
 
 class MessageDescriber:
-    """Reads messages with one hospital's settings."""
+    """Reads messages with one hospital's settings. Its methods block."""
 
     def __init__(
         self,
@@ -22,6 +41,7 @@ class MessageDescriber:
         settings: EhrSettings,
         data_keys: DataKeyStore,
         handler: AdtHandler,
+        index_store: MpiStore,
         *,
         is_test_network: bool,
     ) -> None:
@@ -30,43 +50,115 @@ class MessageDescriber:
         self._settings = settings
         self._digest = data_keys.digest
         self._handler = handler
+        self._index_store = index_store
         self._takes_tests = is_test_network or settings.mllp_test_messages
 
-    def describe(self, message: bytes) -> InboxEntry:
-        """Return a message's entry. Raise ``Hl7MessageError`` for one that could never be carried out."""
-        notice = self._parse(message)
-        content = self._digest(message_name(message))
-        is_stored = notice.kind in map(str.upper, self._settings.mllp_store)
-        entry = InboxEntry(
-            id=self._digest(f"{notice.fingerprint} {content}"),
-            content=content,
-            received_ms=self._wall_ms(),
-            size_bytes=len(message),
-            kind=notice.kind[:8],
-            event=notice.event[:8],
-            control_id=control_id(message),
-            types=(*sorted(possible_types(message, notice.kind)),) if is_stored else (),
-            relates_mrns=notice.kind == "ADT" and notice.event in RELATING_EVENTS,
-            reports_wrong_patient=is_stored and reports_wrong_patient(message),
-        )
+    def describe(self, message: bytes, fault: str = "") -> tuple[InboxEntry, bytes]:
+        """Return the entry of a message, which is parked if it is unusable, and what the inbox keeps of it.
+
+        ``fault`` says why the message has not arrived whole.
+
+        Raises:
+            Hl7MessageError: it can never be carried out, and no chart lacks anything for that.
+        """
+        if is_for_training(message) and not self._takes_tests:
+            advice = "On a test system, set source.mllp_test_messages"
+            raise Hl7MessageError(INVALID, f"the message is for training or debugging (MSH-11). {advice}")
+        if fault:
+            return self._describe_unusable(UnusableMessage(fault, message), is_cut=True)
+        try:
+            return self._describe_whole(message), message
+        except (ValueError, Hl7MessageError) as error:
+            return self._describe_unusable(UnusableMessage(str(error), message), is_cut=False)
+
+    def describe_stored(self, stored: bytes) -> InboxEntry:
+        """Describe what the inbox has kept, with today's settings and patients."""
+        unusable = UnusableMessage.decode(stored)
+        entry, _ = self.describe(unusable.beginning, unusable.reason) if unusable else self.describe(stored)
+        return entry
+
+    def people_in(self, patients: Iterable[Hl7Patient]) -> list[str]:
+        """Return the ``person_keys`` of some PID segments."""
+        return person_keys(self._handler.report_of("", each).real for each in patients)
+
+    def mrns_of_people(self, keys: Iterable[str]) -> list[str]:
+        """Return the MRNs of the patients with some ``person_keys``."""
+        mrns = set[str]()
+        for key in keys:
+            national_id, _, birth_date = key.partition(" ")
+            for patient in self._index_store.names.by_national_id(national_id):
+                if patient.person.birth_date == birth_date:
+                    mrns.update(filter(None, map(self._index_store.own_mrn, patient.mrns)))
+        return sorted(mrns)
+
+    def _describe_whole(self, message: bytes) -> InboxEntry:
+        notice = parse_hl7_event(message)
+        entry = self._build_entry(message, notice.kind, notice.event, notice.fingerprint)
         try:
             mrns = self._handler.check(notice)
         except Hl7MessageError as error:
             if error.code != NO_MRN:
                 raise
-            # It is kept, because the usual cause is a wrong setting.
-            values = tuple(each.value for patient in notice.subjects for each in patient.identifiers)
-            return replace(entry, identifiers=values, failure=MessageFailure(error.code, str(error), "refused"))
+            # All of it is kept, because the usual cause is a wrong setting.
+            return self._park(entry, notice.subjects, MessageFailure(NO_MRN, str(error), "refused"))
         protected = (each for each in notice.subjects if any(each.protections.values()))
-        protects = tuple(mrn for each in protected for mrn in self._handler.own_mrns(each.identifiers))
-        return replace(entry, mrns=mrns, protects=protects)
+        return replace(
+            entry,
+            mrns=mrns,
+            protects=tuple(mrn for each in protected for mrn in self._handler.own_mrns(each.identifiers)),
+            relates_mrns=notice.kind == "ADT" and notice.event in RELATING_EVENTS,
+        )
 
-    def _parse(self, message: bytes) -> Hl7Event:
-        try:
-            notice = parse_hl7_event(message)
-        except ValueError as error:
-            raise Hl7MessageError(INVALID, str(error)) from None
-        if not (notice.is_production or self._takes_tests):
-            advice = "On a test system, set source.mllp_test_messages"
-            raise Hl7MessageError(INVALID, f"the message is for training or debugging (MSH-11). {advice}")
-        return notice
+    def _describe_unusable(self, unusable: UnusableMessage, *, is_cut: bool) -> tuple[InboxEntry, bytes]:
+        message = unusable.beginning
+        kind, event, *_ = msh_components_of(message, 9)
+        patients = salvage_patients(message)
+        identifiers = [each.value for patient in patients for each in patient.identifiers]
+        entry = self._build_entry(message, kind, event, repr((control_id(message), identifiers)))
+        types = {*entry.types}
+        if is_cut and self._is_stored(kind):
+            types.update(CONVERTED_MESSAGES.get(kind, ()))
+        if not (types and patients):
+            raise Hl7MessageError(INVALID, unusable.reason)
+        if name := name_without_files(message):
+            entry = replace(entry, content=self._digest(name))  # Its gap may outlast it, and a resend must end that.
+        kept = unusable.encode()
+        entry = replace(entry, types=(*sorted(types),), size_bytes=len(kept))
+        return self._park(entry, patients, MessageFailure(INVALID, unusable.reason, "refused")), kept
+
+    def _is_stored(self, kind: str) -> bool:
+        """A message that states no type may be of any."""
+        stored = self._settings.mllp_store
+        return kind in map(str.upper, stored) if kind else bool(stored)
+
+    def _build_entry(self, message: bytes, kind: str, event: str, fingerprint: str) -> InboxEntry:
+        content = self._digest(message_name(message))
+        is_stored = self._is_stored(kind)
+        return InboxEntry(
+            id=self._digest(f"{fingerprint} {content}"),
+            content=content,
+            received_ms=self._wall_ms(),
+            size_bytes=len(message),
+            kind=kind[:8],
+            event=event[:8],
+            control_id=control_id(message),
+            types=(*sorted(possible_types(message, kind)),) if is_stored else (),
+            reports_wrong_patient=is_stored and reports_wrong_patient(message),
+        )
+
+    def _park(self, entry: InboxEntry, patients: Sequence[Hl7Patient], failure: MessageFailure) -> InboxEntry:
+        mrns = set[str]()
+        without_mrn = list[Hl7Patient]()
+        for patient in patients:
+            try:
+                mrns.update(self._handler.own_mrns(patient.identifiers))
+            except Hl7MessageError:
+                without_mrn.append(patient)
+        people = self.people_in(without_mrn)
+        return replace(
+            entry,
+            mrns=(*sorted(mrns.union(self.mrns_of_people(people))),),
+            identifiers=tuple(each.value for patient in patients for each in patient.identifiers),
+            people=(*people,),
+            failure=failure,
+        )

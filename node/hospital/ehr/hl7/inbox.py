@@ -7,6 +7,7 @@ messages wait. A refused message is parked: later ones pass it, and it is tried 
 import logging
 from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import NamedTuple
 
 import trio
@@ -18,21 +19,31 @@ from node.hospital.ehr.hl7.adt import AdtHandler
 from node.hospital.ehr.hl7.describer import MessageDescriber
 from node.hospital.ehr.hl7.errors import (
     DISCARDED,
+    INVALID,
     Hl7MessageError,
     StayNotStoredError,
 )
 from node.hospital.ehr.hl7.inbox_queue import InboxQueue
 from node.hospital.ehr.hl7.inbox_store import DiscardedMessages, InboxEntry, InboxStore, MessageFailure
+from node.hospital.ehr.hl7.unusable import UnusableMessage
 from node.hospital.member.context import MemberContext
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
 from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.errors import VaultError, VaultFullError, VaultUnreachableError
+from node.hospital.vault.errors import (
+    DataKeyDamagedError,
+    RowDamagedError,
+    VaultError,
+    VaultFullError,
+    VaultUnreachableError,
+)
 
 MESSAGES_MAX = 100_000
 """Limits memory: each message has an entry there."""
+CROWDED_SHARE = 0.5
+"""The rest of the inbox is kept free for messages that can be carried out."""
 RETRY_S = 5.0
 TURN_S = 20.0
 """How long a sender that waits for the commit waits for its patient's earlier messages."""
@@ -113,7 +124,7 @@ class Hl7Inbox(SingleJobWorker):
         entries = self.store.entries()
         for name, serial, message in self.store.orphans(entries):
             try:
-                entry = replace(self._describer.describe(message), id=name, serial=serial)
+                entry = replace(self._describer.describe_stored(message), id=name, serial=serial)
                 entries.append(entry)
                 self.store.update(entry)
             except (Hl7MessageError, VaultError) as error:
@@ -124,6 +135,7 @@ class Hl7Inbox(SingleJobWorker):
         """Sync a message to the disk. A resend of one that is here has it tried again.
 
         Raises:
+            Hl7MessageError: it is unusable, and at most its gap is kept.
             VaultError: the message is not kept.
         """
         queue = await self.load()
@@ -134,6 +146,9 @@ class Hl7Inbox(SingleJobWorker):
                 self.retry([entry.id])
                 self.outcomes["resent"] += 1
                 return
+            if entry.failure and (self.is_crowded() or await in_thread(self.is_unwanted, entry)):
+                await in_thread(self._leave_gap, entry)
+                raise Hl7MessageError(entry.failure.code, entry.failure.detail)
             if len(queue.entries) >= MESSAGES_MAX or queue.size_bytes + entry.size_bytes > self._bytes_max:
                 raise InboxFullError("the inbox is full; see: caretrace source inbox")
             self._serial += 1
@@ -141,6 +156,14 @@ class Hl7Inbox(SingleJobWorker):
             await in_thread(self.store.add, entry, message)
             queue.put(entry)
         self._wake_up()
+
+    def is_unwanted(self, entry: InboxEntry) -> bool:
+        """Tell whether the patient of a message has opted out, or is forgotten. This blocks."""
+        return bool(self._registrar.objections.find(entry.mrns)) or self._registrar.is_forgotten(entry.mrns)
+
+    def _leave_gap(self, entry: InboxEntry) -> None:
+        mrns = [each for each in entry.mrns if not self._registrar.is_forgotten([each])]
+        self.discarded.add(mrns, entry.content, entry.types)
 
     def retry(self, ids: Iterable[str]) -> None:
         """Have some messages tried again at once."""
@@ -158,7 +181,8 @@ class Hl7Inbox(SingleJobWorker):
             queue.put(replace(entry, failure=MessageFailure(DISCARDED, "it is being discarded", "refused")))
             queue.running.add(name)  # Nothing retries it meanwhile.
             try:
-                await in_thread(self.discarded.add, entry.mrns if leaves_gap else (), entry.content, entry.types)
+                if leaves_gap:
+                    await in_thread(self._leave_gap, entry)
                 await in_thread(self.store.remove, entry)
             except BaseException:
                 queue.put(entry)
@@ -192,6 +216,10 @@ class Hl7Inbox(SingleJobWorker):
         """Count from memory."""
         queue = self._queue
         return InboxMetrics(queue.waiting_count, len(queue.parked), self.delay_s(), self.used_share())
+
+    def is_crowded(self) -> bool:
+        """Tell whether the messages that are unusable, or have no chart, must make room."""
+        return self.used_share() > CROWDED_SHARE
 
     def used_share(self) -> float:
         """Return how much of the nearer limit is used, from 0 to 1."""
@@ -249,6 +277,8 @@ class Hl7Inbox(SingleJobWorker):
 
     async def _attempt(self, entry: InboxEntry) -> MessageFailure | str:
         try:
+            if entry.identifiers or entry.people or not entry.mrns:
+                entry = await self._describe_again(entry)
             found = await in_thread(self._read, entry, reads_only=True)
             outcome = await self._carry_out(entry, *found) if found else "removed"
             await in_thread(self.store.remove, entry)
@@ -269,16 +299,34 @@ class Hl7Inbox(SingleJobWorker):
         message = self.store.message(entry)
         return (parse_hl7_event(message), message) if message else None
 
+    async def _describe_again(self, entry: InboxEntry) -> InboxEntry:
+        """Find the patients of a message that was unusable. Raise ``Hl7MessageError`` if it still is."""
+        if (message := await in_thread(self.store.message, entry, reads_only=True)) is None:
+            return entry
+        now = await in_thread(self._describer.describe_stored, message, reads_only=True)
+        entry = replace(entry, mrns=now.mrns, people=now.people, protects=now.protects, relates_mrns=now.relates_mrns)
+        self._queue.put(entry)
+        if now.failure:
+            raise Hl7MessageError(now.failure.code, now.failure.detail)
+        return entry
+
     async def _carry_out(self, entry: InboxEntry, notice: Hl7Event, message: bytes) -> str:
-        if not entry.mrns:  # The settings may have been corrected since.
-            entry = replace(entry, mrns=self._handler.check(notice))
-            self._queue.put(entry)
         outcome = await self._handler.carry_out(notice, message)
         if self._queue.parked:
-            for each in self._queue.of_mrns(entry.mrns):
-                if each.is_parked and each.content == entry.content:  # The sender has mended it.
+            for each in self._queue.of_mrns((*entry.mrns, *self._describer.people_in(notice.subjects))):
+                if each.is_parked and (each.content == entry.content or await self._is_mended_by(each, message)):
                     await self.discard(each.id, leaves_gap=False)
         return outcome
+
+    async def _is_mended_by(self, parked: InboxEntry, message: bytes) -> bool:
+        def compare() -> bool:
+            with suppress(RowDamagedError, DataKeyDamagedError):  # It stays parked, and a retry names the damage.
+                unusable = UnusableMessage.decode(self.store.message(parked) or b"")
+                return unusable is not None and unusable.is_repeated_in(message)
+            return False
+
+        is_damaged = parked.failure is not None and parked.failure.code == INVALID
+        return is_damaged and await in_thread(compare, reads_only=True)
 
     async def _record_failure(self, entry: InboxEntry, failure: MessageFailure) -> None:
         failed = replace(entry, failure=failure)

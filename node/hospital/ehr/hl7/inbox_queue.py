@@ -49,7 +49,7 @@ class InboxQueue:
         return len(self.entries) - len(self.parked)
 
     def of_mrns(self, mrns: Iterable[str]) -> list[InboxEntry]:
-        """Return the entries with one of some MRNs, in no order."""
+        """Return the entries with one of some MRNs or ``people``, in no order."""
         return [self.entries[each] for each in {one for mrn in mrns for one in self._ids_by_mrn.get(mrn, ())}]
 
     def put(self, entry: InboxEntry, retry_at: float | None = None) -> None:
@@ -60,7 +60,7 @@ class InboxQueue:
         self.size_bytes += entry.size_bytes
         if entry.restricts_reads:
             self.restricting.add(entry.id)
-        for mrn in entry.mrns:
+        for mrn in (*entry.mrns, *entry.people):
             self._ids_by_mrn.setdefault(mrn, set()).add(entry.id)
         if entry.is_parked:
             self.parked.add(entry.id)
@@ -81,7 +81,7 @@ class InboxQueue:
         self.restricting.discard(entry.id)
         self.parked.discard(entry.id)
         self._retry_at.pop(entry.id, None)
-        for mrn in entry.mrns:
+        for mrn in (*entry.mrns, *entry.people):
             self._ids_by_mrn[mrn].remove(entry.id)
             if not self._ids_by_mrn[mrn]:
                 del self._ids_by_mrn[mrn]

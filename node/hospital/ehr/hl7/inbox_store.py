@@ -8,6 +8,7 @@ from typing import Literal
 from msgspec import Struct
 
 from node.formats.fhir.mrn import normalise_mrn
+from node.hospital.ehr.hl7.errors import INVALID, NO_MRN
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.hospital.vault.release_guard import INBOX
@@ -35,7 +36,9 @@ class InboxEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
         content: a keyed digest, which a resend with another control id or a mended PID has too.
         serial: the order of arrival.
         kind, event, control_id: MSH-9 and MSH-10.
-        mrns: all of this hospital's MRNs in PID and MRG. Without any, ``identifiers`` has the values in PID-3.
+        mrns: all of this hospital's MRNs in PID and MRG. Of an unusable message: those in whose charts it is a gap.
+        identifiers: the values in PID-3 of an unusable message.
+        people: the ``person_keys`` of its patients whose MRN it does not have.
         types: the FHIR types that its patients' charts may lack until it is stored.
         relates_mrns: it merges, renumbers, links or separates patients, or moves a visit to another one.
         protects: the MRNs for which it sets a protection.
@@ -51,6 +54,7 @@ class InboxEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
     control_id: str
     mrns: tuple[str, ...] = ()
     identifiers: tuple[str, ...] = ()
+    people: tuple[str, ...] = ()
     types: tuple[str, ...] = ()
     relates_mrns: bool = False
     protects: tuple[str, ...] = ()
@@ -61,6 +65,11 @@ class InboxEntry(Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_parked(self) -> bool:
         """Whether it waits for a person or for a change, while later messages pass it."""
         return self.failure is not None and self.failure.kind != "transient"
+
+    @property
+    def is_unusable(self) -> bool:
+        """Whether it is parked because it is damaged, or has no MRN of this hospital."""
+        return self.failure is not None and self.failure.code in (INVALID, NO_MRN)
 
     @property
     def restricts_reads(self) -> bool:
@@ -78,7 +87,7 @@ def _erase_messages(patient: ForgottenPatient) -> None:
     store = InboxStore(patient.data_keys)
     values = {*map(normalise_mrn, patient.mrns)}
     for entry in store.entries():
-        if not values.isdisjoint(map(normalise_mrn, (*entry.mrns, *entry.identifiers))):
+        if not values.isdisjoint(map(normalise_mrn, entry.mrns or entry.identifiers)):
             store.erase(entry)
 
 

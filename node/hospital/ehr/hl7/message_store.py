@@ -28,6 +28,7 @@ from node.hospital.ehr.hl7.errors import (
 )
 from node.hospital.ehr.hl7.inbox_store import DiscardedMessages
 from node.hospital.ehr.hl7.repeats import AdtStatements, RepeatedAdtFilter, statements_in
+from node.hospital.ehr.hl7.unusable import UnusableMessage, name_without_files
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
 from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
 from node.hospital.member.custodian import await_acceptance_or_refusal
@@ -139,17 +140,24 @@ class Hl7MessageStore:
         if outcome == "withheld" and await self._may_open_later(mrns):
             await in_thread(self._discarded.add, mrns, digest, clinical.types)
         else:
-            await in_thread(self._discarded.remove, mrns, digest)
+            await in_thread(self._end_gaps, mrns, digest, message)
         if outcome == "stored" and any(EMBEDDED_CDA in each.gaps for each in clinical.conversions):
             self.embedded_cda_count += 1
         await clear_feed_problem(self._progress, f"Messages/{notice.kind}")
         return outcome
 
+    def _end_gaps(self, mrns: set[str], digest: str, message: bytes) -> None:
+        """End the gap of this message, or of its unusable form."""
+        if self._discarded.types_of(mrns):
+            self._discarded.remove(mrns, digest)
+            self._discarded.remove(mrns, self._data_keys.digest(name_without_files(message)))
+
     def misfiled_by(self, chart: bytes, message: bytes) -> Iterator[bytes]:
         """Yield the versions of the results that a message calls another patient's, and of their originals. Blocks."""
         records = IngestRecordLookup(self._components.fact_store, chart)
         derivations = DerivationTable(self._data_keys)
-        clinical = self._convert(message, "ORU")
+        unusable = UnusableMessage.decode(message)
+        clinical = self._convert(unusable.beginning if unusable else message, "ORU")
         for conversion in clinical.conversions if clinical else ():
             for fact, own_id in assign_fact_ids(conversion, fact_id_scope(chart, IMPORT)):
                 is_wrong = fact.stage == ClinicalFactStatus.WRONG_PATIENT

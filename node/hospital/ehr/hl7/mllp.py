@@ -6,6 +6,7 @@ MLLP has no authentication or encryption, and an admission lets clinicians read.
 import ipaddress
 import math
 import socket
+from codecs import BOM_UTF8
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from typing import NamedTuple
@@ -150,7 +151,7 @@ async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Mll
     too_large = f"the message has more than {MESSAGE_BYTES_MAX} bytes; send it without its attachments"
     while True:
         if not searched:
-            waiting = waiting.lstrip(b"\r\n\0 ")
+            waiting = waiting.lstrip(b"\r\n\0 " + BOM_UTF8)
             deadline = trio.current_time() + MESSAGE_S
         if waiting and not waiting.startswith(START):
             raise DisconnectError("a message does not begin with the byte 0x0b of MLLP; TLS is not supported here")

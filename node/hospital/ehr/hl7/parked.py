@@ -6,7 +6,8 @@ from collections.abc import Iterable, Sequence
 from typing_extensions import override
 
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
-from node.hospital.ehr.hl7.errors import DISCARDED, NO_CHART, NO_MRN, report_feed_problem
+from node.hospital.ehr.hl7.describer import MessageDescriber, person_keys
+from node.hospital.ehr.hl7.errors import DISCARDED, INVALID, NO_CHART, NO_MRN, report_feed_problem
 from node.hospital.ehr.hl7.inbox import Hl7Inbox
 from node.hospital.ehr.hl7.inbox_store import InboxEntry
 from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
@@ -19,8 +20,7 @@ CHECKS_AT_ONCE = 200
 CROWDED_RESCAN_S = 2.0
 """Messages must expire faster than a busy feed brings them: a full inbox stops it."""
 UNASSIGNED_DAYS = 30
-UNASSIGNED_SHARE_MAX = 0.5
-"""Messages without a chart expire after that time, or when the inbox is so full. Many patients never get a chart."""
+"""Then a message expires that is unusable or has no chart. Many patients never get a chart."""
 
 
 class ParkedMessageWorker(Worker[str]):
@@ -34,6 +34,7 @@ class ParkedMessageWorker(Worker[str]):
         self,
         context: MemberContext,
         inbox: Hl7Inbox,
+        describer: MessageDescriber,
         index_store: MpiStore,
         synchroniser: ChartSynchroniser,
         progress: SyncStateStore,
@@ -41,6 +42,7 @@ class ParkedMessageWorker(Worker[str]):
         """Each message is tried once after a start: the settings or the release may have changed."""
         super().__init__(context)
         self._inbox = inbox
+        self._describer = describer
         self._index_store = index_store
         self._synchroniser = synchroniser
         self._progress = progress
@@ -52,7 +54,8 @@ class ParkedMessageWorker(Worker[str]):
         """Have a patient's parked messages checked."""
         queue = await self._inbox.load()
         if queue.parked:
-            self.enqueue(*(each.id for each in queue.of_mrns(mrns) if each.is_parked))
+            people = person_keys(await in_thread(self._index_store.names.stored, mrns, reads_only=True))
+            self.enqueue(*(each.id for each in queue.of_mrns((*mrns, *people)) if each.is_parked))
 
     @override
     async def pending_jobs(self) -> list[str]:
@@ -61,7 +64,7 @@ class ParkedMessageWorker(Worker[str]):
         if not self._unchecked:
             self._unchecked.extend(each for each in queue.entries if each in queue.parked)
             self._tried_in = {name: each for name, each in self._tried_in.items() if name in queue.entries}
-        if len(self._unchecked) > CHECKS_AT_ONCE and self._inbox.used_share() > UNASSIGNED_SHARE_MAX:
+        if len(self._unchecked) > CHECKS_AT_ONCE and self._inbox.is_crowded():
             self._rescan_within(CROWDED_RESCAN_S)
         return [self._unchecked.popleft() for _ in range(min(CHECKS_AT_ONCE, len(self._unchecked)))]
 
@@ -72,10 +75,14 @@ class ParkedMessageWorker(Worker[str]):
         situations = dict[tuple[str, ...], int]()
         changed = dict[str, int]()
         for entry in [queue.entries[each] for each in keys if each in queue.parked]:
-            if entry.mrns not in situations:
-                situations[entry.mrns] = await self._situation(entry.mrns)
-            if self._tried_in.get(entry.id) != situations[entry.mrns]:
-                changed[entry.id] = situations[entry.mrns]
+            patient = (*entry.mrns, *entry.people)
+            if patient not in situations:
+                situations[patient] = await self._situation(entry.mrns, entry.people)
+            if self._tried_in.get(entry.id) != situations[patient]:
+                if entry.is_unusable and await in_thread(self._inbox.is_unwanted, entry):
+                    await self._inbox.discard(entry.id, leaves_gap=True)
+                else:
+                    changed[entry.id] = situations[patient]
             elif self._has_expired(entry):
                 await self._drop(entry)
         # All at once, so that they keep their order.
@@ -83,7 +90,7 @@ class ParkedMessageWorker(Worker[str]):
         self._tried_in |= changed
         return ()
 
-    async def _situation(self, mrns: Sequence[str]) -> int:
+    async def _situation(self, mrns: Sequence[str], people: Sequence[str]) -> int:
         """Hash what decides about a patient's messages. That costs far less than an attempt."""
         entries = [await in_thread(self._index_store.load, each, reads_only=True) for each in mrns]
         obstacles = [
@@ -93,18 +100,21 @@ class ParkedMessageWorker(Worker[str]):
         ]
         registrar = self._index_store.registrar
         objection = await in_thread(registrar.objections.find, mrns)
-        return hash(repr((entries, obstacles, objection, await in_thread(registrar.is_forgotten, mrns))))
+        found = people and await in_thread(self._describer.mrns_of_people, people, reads_only=True)
+        return hash(repr((entries, found, obstacles, objection, await in_thread(registrar.is_forgotten, mrns))))
 
     def _has_expired(self, entry: InboxEntry) -> bool:
-        if entry.failure is None or entry.failure.code not in (NO_CHART, NO_MRN):
+        if entry.failure is None or entry.failure.code not in (INVALID, NO_CHART, NO_MRN):
             return False
         # If only this machine's clock jumps ahead, nothing expires.
         now_ms = min(self._context.wall_ms(), self._context.ledger.head.header.time_ms)
         is_old = entry.received_ms < now_ms - UNASSIGNED_DAYS * 86_400_000
-        return is_old or self._inbox.used_share() > UNASSIGNED_SHARE_MAX
+        return is_old or self._inbox.is_crowded()
 
     async def _drop(self, entry: InboxEntry) -> None:
         if await self._inbox.discard(entry.id, leaves_gap=True):
             detail = "it has expired, because it belongs to no chart. If its patient gets one, send it again"
+            if entry.failure and entry.is_unusable:
+                detail = f"it has expired; correct it, and send it again: {entry.failure.detail}"
             problem = make_sync_problem(f"Discarded/{entry.control_id}", DISCARDED, detail, self._context.wall_ms())
             await report_feed_problem(self._progress, problem)

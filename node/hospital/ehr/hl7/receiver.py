@@ -1,12 +1,14 @@
 """Puts each HL7 v2 message into the inbox, and acknowledges it as ``source.mllp_ack`` says."""
 
+from node.formats.analysis.contents import starts_like_hl7v2
 from node.formats.hl7v2.ack import Hl7Rejection, build_ack
 from node.formats.hl7v2.events import control_id
+from node.formats.hl7v2.segments import split_frame
 from node.hospital.ehr.hl7.describer import MessageDescriber
-from node.hospital.ehr.hl7.errors import INVALID, Hl7MessageError, clear_feed_problem, report_feed_problem
+from node.hospital.ehr.hl7.errors import Hl7MessageError, clear_feed_problem, report_feed_problem
 from node.hospital.ehr.hl7.inbox import Hl7Inbox, InboxFullError
 from node.hospital.ehr.hl7.inbox_store import InboxEntry
-from node.hospital.ehr.hl7.mllp import DisconnectError
+from node.hospital.ehr.hl7.mllp import START, DisconnectError
 from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
 from node.hospital.member.context import MemberContext
 from node.hospital.member.priorities import Priority, at_priority
@@ -45,13 +47,26 @@ class Hl7Receiver:
         since_ms = self.received_ms or self.started_ms
         return 0 if self._settings.mllp == "off" else max(self._wall_ms() - since_ms, 0) / 1000
 
-    async def handle_message(self, message: bytes, fault: str = "") -> bytes:
-        """Take a message, unless it came with a ``fault``. Return its acknowledgement; empty if none is wanted.
+    async def handle_message(self, frame: bytes, fault: str = "") -> bytes:
+        """Take the messages of a frame, which has not arrived whole if it has a ``fault``.
+
+        Return one acknowledgement, which is an error if any message has one. It is empty if none is wanted.
 
         Raises:
             DisconnectError: the message cannot be kept. Engines repeat it after a lost connection, but not after AR.
         """
         self.received_ms = self._wall_ms()
+        if not starts_like_hl7v2(frame):
+            fault = fault or "the message does not begin with a whole MSH segment"
+        messages = await in_thread(split_frame, frame) if frame.count(b"MSH") > 1 else [frame]
+        if len(messages) > 1 and START + b"MSH" in frame:
+            fault = fault or "a message may be incomplete: the next one began before its MLLP end byte"
+        rejections = [await self._receive(each, fault) for each in messages]
+        # "Send it again" comes first: a resend of the others adds nothing.
+        rejection = max(filter(None, rejections), key=lambda each: each.is_transient, default=None)
+        return build_ack(frame, rejection, self._wall_ms())
+
+    async def _receive(self, message: bytes, fault: str) -> Hl7Rejection | None:
         self.received_count += 1
         name = f"Message/{control_id(message)}"
         try:
@@ -66,15 +81,13 @@ class Hl7Receiver:
                 raise DisconnectError(why) from error
             rejection = Hl7Rejection(error.code, f"{why}; send it again", is_transient=True)
             await report_feed_problem(self._progress, make_sync_problem(name, error.code, why, self._wall_ms()))
-        return build_ack(message, rejection, self._wall_ms())
+        return rejection
 
     async def _add_to_inbox(self, message: bytes, fault: str) -> InboxEntry:
-        if fault:
-            raise Hl7MessageError(INVALID, fault)
         # This is little work, and the whole feed waits for it. So it goes before the messages in the inbox.
         with at_priority(Priority.READER):
-            entry = await in_thread(self._describe, message)
-            await self._inbox.add(entry, message)
+            entry, kept = await in_thread(self._describe, message, fault)
+            await self._inbox.add(entry, kept)
         return entry
 
     async def _take(self, message: bytes, fault: str) -> Hl7Rejection | None:

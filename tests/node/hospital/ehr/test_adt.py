@@ -225,8 +225,7 @@ async def test_messages_are_read_as_systems_write_them(town, text, encoding):
         (message("ADT^A37", UNA), "two patients"),
         (message("ADT^A01", UNA, header="T|2.5"), "training"),
         (message("ADT^A01"), "no PID"),
-        (message("ADT^A01", "PID"), "no fields"),
-        (message("ADT^A01", UNA) * 2, "batch"),
+        (message("ADT^A01", "PID"), "no PID"),
         ("hello", "MSH"),
     ],
 )

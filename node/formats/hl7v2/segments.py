@@ -1,0 +1,50 @@
+"""Splits a file or an MLLP frame into messages and segments. Every reader of HL7 version 2 uses this one rule."""
+
+import re
+
+_ENVELOPE = ("FHS", "BHS", "BTS", "FTS")
+_OTHER_LINE_ENDS = "\n\x0b\x1c"
+_BEFORE_NAME = " \t\ufeff\xef\xbb\xbf"
+"""Indentation, and a byte order mark: decoded, or byte for byte."""
+_HEADER = re.compile(r"MSH[^\w\s]{4}")
+"""With its separators, because a line of text may begin with a gene such as MSH2."""
+_BARE_NAME = re.compile(r"[A-Z][A-Z0-9]{2}")
+
+
+def split_segments(text: str) -> list[list[str]]:
+    """Return the segments of each message. Lines may end in any way, and some senders break a long field into lines."""
+    for line_end in _OTHER_LINE_ENDS:
+        text = text.replace(line_end, "\r")
+    messages = list[list[list[str]]]()
+    separator = ""
+    for line in filter(None, text.split("\r")):
+        segment = line.lstrip(_BEFORE_NAME)
+        if _HEADER.match(segment):
+            messages.append([[segment]])
+            separator = segment[3]
+        elif not messages:
+            continue
+        elif not _begins_segment(line, segment, separator):
+            messages[-1][-1].append(line)
+        elif not segment.startswith(_ENVELOPE):
+            messages[-1].append([segment])
+    return [["\n".join(lines) for lines in segments] for segments in messages]
+
+
+def _begins_segment(line: str, unindented: str, separator: str) -> bool:
+    if line != unindented:
+        return unindented[3:4] == separator and bool(_BARE_NAME.match(unindented))
+    return line[3:4] == separator or bool(_BARE_NAME.fullmatch(line.rstrip()))
+
+
+def segments_of(message: bytes) -> list[bytes]:
+    """Return the segments of a message byte for byte, whatever its character set. There are none without MSH."""
+    return [each.encode("latin-1") for segments in split_segments(message.decode("latin-1")) for each in segments]
+
+
+def split_frame(frame: bytes) -> list[bytes]:
+    """Return the messages of an MLLP frame. Like a file, it keeps its bytes unless it has several."""
+    messages = split_segments(frame.decode("latin-1"))
+    if len(messages) <= 1:
+        return [frame]
+    return ["\r".join((*segments, "")).encode("latin-1") for segments in messages]
