@@ -1,6 +1,7 @@
 """Searches all charts of one person: the one that a request names, and those that are matched with it."""
 
 from collections.abc import Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -8,6 +9,7 @@ from caretrace.answers.gaps import RecordGap
 from caretrace.keys.did import encode_did
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.ehr.identity.matched_charts import LINKED
+from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.records.search.snapshot import has_records_above
 from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import CandidateRequest, Candidates, parse_did_field
@@ -25,16 +27,10 @@ async def list_records_of_matched_charts(
     Raises:
         SsoRequestError: the caller may read none of these charts, or the request is not valid.
     """
-    finder = services.ehr.matches
-    named = parse_did_field(request.patient, "patient")
-    found = dict[bytes, Candidates]()
-    if finder.may_read(user.did, named):
-        found[named] = await list_search_candidates(services, user, request)
-    matches = {named: await finder.find(named, user.did, found[named].gaps if found else ())}
-    charts = [*dict.fromkeys((named, *(each for some in matches[named].values() for each in some)))]
-    for chart in (each for each in charts[1:] if finder.may_read(user.did, each)):
-        found[chart] = await list_search_candidates(services, user, replace(request, patient=encode_did(chart)))
-        matches[chart] = await finder.find(chart, user.did, found[chart].gaps)
+    search = _PersonSearch(services, user, request)
+    charts = await search.list_charts()
+    found = {each: search.pages[each] for each in charts if each in search.pages}
+    matches = search.matches
     if not found:
         return await list_search_candidates(services, user, request)
     found = await _at_one_height(services, user, request, found)
@@ -52,6 +48,60 @@ async def list_records_of_matched_charts(
     closed = (sponsor_of_chart(state, each) for each in charts if each not in found)
     gaps += [RecordGap(member=member, cause="not_permitted", types=[]) for member in closed]
     return replace(_merge_pages([*found.values()], request.limit), gaps=tuple(gaps))
+
+
+class _PersonSearch:
+    """Lists the charts of one request at the same time.
+
+    Attributes:
+        pages: those of the charts that the caller may read.
+        matches: each listed chart's own matches, by the hospital that knows them.
+    """
+
+    def __init__(self, services: NodeServices, user: LoggedInPerson, request: CandidateRequest) -> None:
+        self._services = services
+        self._finder = services.ehr.matches
+        self._user = user
+        self._request = request
+        self._named = parse_did_field(request.patient, "patient")
+        self.pages = dict[bytes, Candidates]()
+        self.matches = dict[bytes, dict[str, list[bytes]]]()
+
+    async def list_charts(self) -> list[bytes]:
+        """List the named chart and its matches. Return them all, also those that the caller may not read."""
+        stored = await self._find_matches(())
+        gaps, _ = await run_both(partial(self._list, self._named), partial(self._list_matches, stored))
+        # Listing the named chart asks its EHR and the partners, which may change its matches and treatments.
+        current = await self._find_matches(gaps)
+        for each in stored:
+            if each not in current or not self._finder.may_read(self._user.did, each):
+                self.pages.pop(each, None)
+        await self._list_matches(current)
+        return [self._named, *current]
+
+    async def _find_matches(self, gaps: Sequence[RecordGap]) -> list[bytes]:
+        found = self.matches[self._named] = await self._finder.find(self._named, self._user.did, gaps)
+        return [*dict.fromkeys(each for some in found.values() for each in some if each != self._named)]
+
+    async def _list_matches(self, charts: Sequence[bytes]) -> None:
+        readable = [each for each in charts if self._finder.may_read(self._user.did, each)]
+        await run_concurrently([partial(self._list_match, each) for each in readable if each not in self.pages])
+
+    async def _list_match(self, chart: bytes) -> None:
+        find = partial(self._finder.find, chart, self._user.did)
+        # Its hospital will report the match with the named chart, so waiting for that gap would waste a round trip.
+        expected = RecordGap(member=sponsor_of_chart(self._services.ledger.state, chart), cause=LINKED, types=[])
+        gaps, matches = await run_both(partial(self._list, chart), partial(find, [expected]))
+        is_answered = all(each.member in matches for each in gaps if each.cause == LINKED)
+        self.matches[chart] = matches if is_answered else await find(gaps)
+
+    async def _list(self, chart: bytes) -> Sequence[RecordGap]:
+        """List a chart if the caller may read it, and return its gaps."""
+        if not self._finder.may_read(self._user.did, chart):
+            return ()
+        request = replace(self._request, patient=encode_did(chart))
+        self.pages[chart] = await list_search_candidates(self._services, self._user, request)
+        return self.pages[chart].gaps
 
 
 async def _at_one_height(

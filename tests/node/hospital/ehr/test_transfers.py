@@ -5,6 +5,7 @@ from itertools import permutations
 from unittest.mock import patch
 
 import pytest
+import trio
 from msgspec.structs import replace
 
 from caretrace.answers.gaps import RecordGap
@@ -21,6 +22,7 @@ from node.hospital.sso.search_candidates import list_search_candidates
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.fixtures.transfers_fixtures import BOTH, transfer
+from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import DIAGNOSIS, ELI, HIV, NATIONAL, in_region
 
@@ -311,3 +313,22 @@ async def test_a_chart_that_is_listed_again_at_the_height_of_its_match_keeps_its
 
     with patch.object(person_search, "list_search_candidates", list_first_before_its_records):
         assert await south.see("901") == [*BOTH, "source.copying"]
+
+
+@pytest.mark.parametrize(("grade", "seen"), [("match", BOTH), ("distinct", ["Contrast"])])
+@in_region
+async def test_a_match_is_listed_beside_the_named_chart_and_counts_only_if_it_lasts(north, south, grade, seen):
+    await transfer(north, south)
+    match_is_listed = trio.Event()
+
+    async def list_named_chart_last(services, user, request):
+        if request.patient == encode_did(south.chart("901")):
+            with trio.fail_after(PATIENCE_S):
+                await match_is_listed.wait()
+            await services.ehr.index.link_charts(south.chart("901"), north.chart("101"), grade, "the desk")
+        page = await list_search_candidates(services, user, request)
+        match_is_listed.set()
+        return page
+
+    with patch.object(person_search, "list_search_candidates", list_named_chart_last):
+        assert [each for each in await south.see("901") if each in BOTH] == seen
