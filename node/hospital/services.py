@@ -293,6 +293,8 @@ async def add_custodian_fields(services: NodeServices, records: list[Record]) ->
     ``entered_in_error``: a correction says that the record should never have been there.
     ``derived_from`` are the C-CDA documents or HL7 v2 messages that state a converted record.
     """
+    if not records:
+        return
     own = [each for each in records if each.present_custodian == services.custodian.member]
     until = await services.delayed_releases.until([IdKind.RECORD.parse(each.record) for each in own])
     found = {each.record: format_time_ms(until_ms) for each, until_ms in zip(own, until, strict=True) if until_ms}

@@ -488,9 +488,10 @@ class PatientRegistrar:
 
     async def has_objected(self, did: bytes) -> bool:
         """Tell whether a patient has closed their chart, or has objected here to one that began without a key."""
-        return await in_thread(self._has_objected, did, reads_only=True)
+        return await in_thread(self.read_has_objected, did, reads_only=True)
 
-    def _has_objected(self, did: bytes) -> bool:
+    def read_has_objected(self, did: bytes) -> bool:
+        """Do what ``has_objected`` does, in this thread."""
         if self._is_closed(did):
             return True
         return self.objections.for_chart(self._context.state, did, self._mrn_index.mrns_of(did)) is not None

@@ -682,17 +682,17 @@ def _commit(
         database.executemany("INSERT INTO items VALUES (?, ?, ?)", rows)
         if may_change_schema_version(changes):
             update_schema_version(database, keys)
-        if sync:
-            commits = read_store_metadata(database, "commits") + 1
-            write_store_metadata(database, "commits", commits)
-            # For backups. With the commit's number, because an earlier release would leave this value as it is.
-            write_store_metadata(database, "last slot", f"{commits} {keys.last_taken}")
-    if sync:
-        try:
-            keys.write_commit_count(commits)
-        except OSError as error:
-            # The rows are durable. An error would make the caller remove the files that belong to them.
-            log.warning("cannot write the commit count to the key file: %s", error.strerror)
+        if not sync:
+            return
+        commits = read_store_metadata(database, "commits") + 1
+        write_store_metadata(database, "commits", commits)
+        # For backups. With the commit's number, because an earlier release would leave this value as it is.
+        write_store_metadata(database, "last slot", f"{commits} {keys.last_taken}")
+    try:
+        keys.write_commit_count(commits)
+    except OSError as error:
+        # The rows are durable. An error would make the caller remove the files that belong to them.
+        log.warning("cannot write the commit count to the key file: %s", error.strerror)
 
 
 def _absent(database: sqlite3.Connection, keys: RowKeyFile, contents: Mapping[str, bytes]) -> dict[str, bytes]:

@@ -8,14 +8,13 @@ from weakref import WeakValueDictionary
 import trio
 from msgspec.structs import replace
 
-from node.formats.fhir.mrn import DESK_SYSTEM, Mrn
 from node.hospital.ehr.fhir.former_copies import InheritedSyncIndexMerger
 from node.hospital.ehr.fhir.ingest import NO_FILE, ChartSyncTarget, EhrIngester
 from node.hospital.ehr.fhir.patients import EhrPerson
 from node.hospital.ehr.progress import SyncedResourceIndex, SyncStateStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.people.mpi_store import MpiStore
 from node.ledger.contracts.entries import PEOPLE, Patient
 
 NOBODY = EhrPerson((), "")
@@ -28,16 +27,13 @@ class ChartLocks:
     def __init__(
         self,
         context: MemberContext,
-        system: str,
-        mrn_index: MrnIndex,
+        index_store: MpiStore,
         ingester: EhrIngester,
         progress: SyncStateStore,
         former: InheritedSyncIndexMerger,
     ) -> None:
-        """``system`` is the hospital's MRN system."""
         self._context = context
-        self._system = system
-        self._mrn_index = mrn_index
+        self._index_store = index_store
         self._intake = ingester
         self._progress = progress
         self._former = former
@@ -45,10 +41,7 @@ class ChartLocks:
 
     async def mrns_of(self, patient: bytes) -> tuple[str, ...]:
         """Return a patient's MRNs in the EHR. An MRN entered without a system counts as the hospital's."""
-        mrns = await in_thread(self._mrn_index.mrns_of, patient, reads_only=True)
-        parts = (Mrn.parse(each) for each in mrns if self._mrn_index.may_identify(each))
-        own = (f"{self._system}|{value}" for system, value in parts if system in (self._system, DESK_SYSTEM))
-        return tuple(dict.fromkeys(own))
+        return await in_thread(self._index_store.mrns_of, patient, reads_only=True)
 
     @asynccontextmanager
     async def lock(self, patient: bytes, person: EhrPerson, *, is_live: bool) -> AsyncIterator[ChartSyncTarget]:
@@ -58,7 +51,7 @@ class ChartLocks:
             mrns = await self.mrns_of(patient)
             copies = self._current(patient, stored, mrns)
             await in_thread(self._former.add_to, patient, copies)
-            labels = {each: person.mrn_of(each, self._system) for each in person.ids}
+            labels = {each: person.mrn_of(each, self._index_store.system) for each in person.ids}
             copies.patients |= labels
             person = person.without({each for each, mrn in labels.items() if mrn in copies.separated})
             try:
@@ -78,7 +71,7 @@ class ChartLocks:
 
     async def other_chart(self, target: ChartSyncTarget, mrns: Iterable[str]) -> bytes:
         """Return another chart of this hospital with one of these MRNs, or ``NO_FILE``."""
-        owners = await in_thread(lambda: [*map(self._mrn_index.owner, mrns)], reads_only=True)
+        owners = await in_thread(lambda: [*map(self._index_store.mrn_index.owner, mrns)], reads_only=True)
         return next((each for each in owners if each and each != target.patient), NO_FILE)
 
     def _current(self, patient: bytes, stored: SyncedResourceIndex, mrns: tuple[str, ...]) -> SyncedResourceIndex:

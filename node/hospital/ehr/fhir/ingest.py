@@ -206,9 +206,9 @@ class EhrIngester:
 
         return await in_thread(find) if mrns else []
 
-    async def is_frozen(self, patient: bytes) -> bool:
-        """Tell whether a chart is frozen. An impostor may hold its key, and would see each new record's category."""
-        return await in_thread(self._components.holds.is_frozen, patient, reads_only=True)
+    def is_frozen(self, patient: bytes) -> bool:
+        """Tell whether a chart is frozen: an impostor with its key would see each new category. This blocks."""
+        return self._components.holds.is_frozen(patient)
 
     async def lost_erasures(self, patient: bytes) -> list[str]:
         """Return a chart's erased records whose identity keys are lost, so that ingest cannot recognise them."""

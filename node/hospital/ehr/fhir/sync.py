@@ -66,8 +66,9 @@ from node.hospital.ehr.progress import (
 from node.hospital.ehr.sync_triggers import ANY_TIME, RequiredFreshness, SyncTriggers, may_add_records, outdated_types
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
+from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.protections import FORGOTTEN, protection_flags_from_ehr
-from node.hospital.people.unclaimed import OBJECTED, PatientRegistrar
+from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.labels.service import LabelKeyUnavailableError
 from node.hospital.records.release.release_policy import FROZEN
@@ -115,7 +116,7 @@ class ChartSynchroniser:
         context: MemberContext,
         settings: EhrSettings,
         ehr: EhrClient,
-        registrar: PatientRegistrar,
+        index_store: MpiStore,
         ingester: EhrIngester,
         chart_locks: ChartLocks,
         merges: PatientMergeReconciler,
@@ -123,7 +124,8 @@ class ChartSynchroniser:
     ) -> None:
         self._context = context
         self._ehr = ehr
-        self._registrar = registrar
+        self._index_store = index_store
+        self._registrar = index_store.registrar
         self.refresh_ms = settings.refresh_minutes * 60_000
         self._ingester = ingester
         self._chart_locks = chart_locks
@@ -141,14 +143,24 @@ class ChartSynchroniser:
 
     async def why_blocked(self, patient: bytes) -> str:
         """Return the code of the reason why this hospital must not copy a chart; empty if it may."""
+        _, obstacle = await self._mrns_and_obstacle(patient)
+        return obstacle
+
+    async def _mrns_and_obstacle(self, patient: bytes) -> tuple[Sequence[str], str]:
+        """Return the MRNs under which a chart may be copied, or none and the code of ``why_blocked``."""
+
+        def read() -> tuple[Sequence[str], str]:
+            with self._index_store.cached_reads():
+                if self._registrar.read_has_objected(patient):
+                    return (), OBJECTED
+                if self._ingester.is_frozen(patient):
+                    return (), FROZEN
+                mrns = self._index_store.mrns_of(patient)
+                return ((), FORGOTTEN) if self._registrar.is_forgotten(mrns) else (mrns, "")
+
         if not may_add_records(self._context.state, patient, self._context.member, self._context.wall_ms()):
-            return NOT_PERMITTED
-        if await self._registrar.has_objected(patient):
-            return OBJECTED
-        if await self._ingester.is_frozen(patient):
-            return FROZEN
-        is_forgotten = await in_thread(self._registrar.is_forgotten, await self.mrns_of(patient), reads_only=True)
-        return FORGOTTEN if is_forgotten else ""
+            return (), NOT_PERMITTED
+        return await in_thread(read, reads_only=True)
 
     async def why_unsynced(self, patient: bytes, *, is_own_look: bool = False) -> str:
         """Return the cause of the gap in a chart that is not synchronised; empty if readers are told nothing.
@@ -158,7 +170,7 @@ class ChartSynchroniser:
         state = self._context.state
         member = self._context.member
         person = PEOPLE.get(state, patient)
-        obstacle = await self.why_blocked(patient)
+        mrns, obstacle = await self._mrns_and_obstacle(patient)
         hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
         is_own = any(is_member_or_successor(member, each, state) for each in hospitals)
         # A patient who has objected can read their chart after claiming it, and so can those they consent to.
@@ -173,7 +185,7 @@ class ChartSynchroniser:
         if obstacle:
             return "not_copied" if is_own or (await self._progress.copies(patient)).entries else ""
         # The registration desk has not entered the MRN, or it was lost in a restore.
-        return "identity" if is_own and not await self.mrns_of(patient) else ""
+        return "identity" if is_own and not mrns else ""
 
     async def find_labels(self, mrns: Sequence[str]) -> None:
         """Ask the EHR whether it protects a patient. If it does not answer now, the first pull learns that."""
@@ -187,8 +199,10 @@ class ChartSynchroniser:
     async def wanted_types(self, patient: bytes, *, with_demands: bool = True) -> dict[str, RequiredFreshness]:
         """Return the types that somebody may read, and this hospital may copy. See ``SyncTriggers``."""
         is_requested = (await self._progress.of(patient)).is_requested
-        found = self.triggers.of(patient, is_requested=is_requested, with_demands=with_demands)
-        return found if found and await self.mrns_of(patient) and not await self.why_blocked(patient) else {}
+        if not (found := self.triggers.of(patient, is_requested=is_requested, with_demands=with_demands)):
+            return {}
+        mrns, _ = await self._mrns_and_obstacle(patient)
+        return found if mrns else {}
 
     async def due_types(self, patient: bytes) -> list[str] | None:
         """Return the types to search now. Return None if the chart is not synchronised."""

@@ -51,14 +51,14 @@ class UnprocessedMessageEffects:
         """Return this hospital's ``coverage`` of a chart, with the gaps of its messages."""
         queue = await self._inbox.load()
         has_feed = self._settings.mllp != "off"
-        mrns = await self._synchroniser.mrns_of(chart) if has_feed or queue.entries else ()
+        mrns = await self._synchroniser.mrns_of(chart) if queue.entries else ()
         # The inbox comes first: a message that leaves it meanwhile is a gap of the coverage then.
         missing = {pair for entry in queue.of_mrns(mrns) for pair in self._causes_and_types(entry)}
         await self._parked.check_mrns(*mrns)
         found = await coverage(chart, query)
         # Otherwise searches or exports bring the facts, and report their own gaps.
         if has_feed and (found is None or self._settings.mllp_store):
-            discarded = await in_thread(self._inbox.discarded.types_of, mrns, reads_only=True)
+            discarded = await in_thread(self._discarded_types, chart, reads_only=True)
             missing.update(("refused", each) for each in discarded)
         if not missing or not await self._may_tell(chart, query):
             return found
@@ -67,6 +67,9 @@ class UnprocessedMessageEffects:
             types = sorted(kind for its, kind in missing if its == cause)
             found = replace(found, lacks=(*found.lacks, CoverageGap(cause, () if ANY_TYPE in types else (*types,))))
         return found
+
+    def _discarded_types(self, chart: bytes) -> set[str]:
+        return self._inbox.discarded.types_of(self._index.store.mrns_of(chart))
 
     async def _may_tell(self, chart: bytes, query: SyncCoverageQuery) -> bool:
         """A gap shows that the hospital has news of the patient."""

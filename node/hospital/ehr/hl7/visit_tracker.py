@@ -34,6 +34,14 @@ class MessageSubject(NamedTuple):
     report: mpi.DemographicsReceived
 
 
+class _StoredVisits(NamedTuple):
+    """A person's ``history`` under all their ``mrns``. ``own_mrns`` leaves out those of merged charts."""
+
+    own_mrns: list[str]
+    mrns: list[str]
+    history: VisitHistory
+
+
 class VisitTracker:
     """Keeps the visit histories of one hospital current."""
 
@@ -76,17 +84,18 @@ class VisitTracker:
         own = [*dict.fromkeys((*mrns, *store.mrns_of(chart)))]
         return own, [*own, *self._index.matched_mrns(chart)]
 
-    def _history_and_key(self, mrns: Sequence[str], text: str) -> tuple[VisitHistory, str]:
-        """Return a person's history, and the key that a visit or a message has in it. This blocks."""
-        return self._histories.of(mrns, [text]), self._histories.key(text)
+    def _load_visits(self, stated_mrns: Sequence[str], text: str) -> tuple[_StoredVisits, str]:
+        """Return a person's visits, and the key that a visit or a message has in their history. This blocks."""
+        with self._index.store.cached_reads():
+            own, mrns = self._mrns_of_person(stated_mrns)
+            return _StoredVisits(own, mrns, self._histories.of(mrns, [text])), self._histories.key(text)
 
     async def _act_once(
         self, notice: Hl7Event, subject: MessageSubject, position: int, update_index: Callable[[], Awaitable[None]]
     ) -> None:
         """Carry out an event for one patient, unless this message was carried out before."""
-        own, mrns = await in_thread(self._mrns_of_person, subject.mrns)
         fingerprint = f"{notice.fingerprint} {position}"
-        history, key = await in_thread(self._history_and_key, mrns, fingerprint)
+        (own, mrns, history), key = await in_thread(self._load_visits, subject.mrns, fingerprint)
         if key in history.messages:
             return
         await self._registrar.protections.learn(
@@ -105,8 +114,7 @@ class VisitTracker:
 
     async def _follow_clinical_message(self, notice: Hl7Event, subject: MessageSubject) -> bool:
         """Let a result or an order open or prolong an inpatient stay. Return whether it has changed one."""
-        _, mrns = await in_thread(self._mrns_of_person, subject.mrns)
-        history, key = await in_thread(self._history_and_key, mrns, notice.visit)
+        (_, mrns, history), key = await in_thread(self._load_visits, subject.mrns, notice.visit)
         visits = history.visits
         now_s = self._context.now_s()
         stated = self._read_statement(notice, now_s * 1000)
@@ -194,8 +202,7 @@ class VisitTracker:
             return
         if not is_admission:
             chart = await self._index.chart_of(*subject.mrns)
-            is_forgotten = await in_thread(self._registrar.is_forgotten, subject.mrns)
-            if is_forgotten or (chart and treatments.current(chart)):
+            if (chart and treatments.current(chart)) or await in_thread(self._registrar.is_forgotten, subject.mrns):
                 return
         aliases = [each for each in subject.mrns[1:] if not await self._index.chart_of(each)]
         reason = current[-1].reason

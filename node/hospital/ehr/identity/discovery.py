@@ -91,13 +91,16 @@ async def discoverable_demographics(store: MpiStore, chart: bytes) -> Demographi
     """Return a chart's real demographics; None if it is held, or its patient is protected, objects or is forgotten."""
 
     def load() -> Demographics | None:
-        known = store.names.by_did(chart)
-        if not known or not known.person.name or store.is_held(chart):
-            return None
-        is_open = store.registrar.protections.policy_for(known.mrns) == "open"
-        return store.real_traits(known.person) if is_open else None
+        with store.cached_reads():
+            if store.registrar.read_has_objected(chart):
+                return None
+            known = store.names.by_did(chart)
+            if not known or not known.person.name or store.is_held(chart):
+                return None
+            is_open = store.registrar.protections.policy_for(known.mrns) == "open"
+            return store.real_traits(known.person) if is_open else None
 
-    return None if await store.registrar.has_objected(chart) else await in_thread(load, reads_only=True)
+    return await in_thread(load, reads_only=True)
 
 
 class PatientDiscoveryWorker(PersistentPatientWorker):
@@ -161,14 +164,15 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
 
     async def refresh(self, chart: bytes) -> None:
         """Ask the overdue partners for a reader, who waits only briefly. The rest is done in the background."""
+        if not is_hospital_of_chart(self._context.state, self._context.member, chart):
+            return
         lock = self._refresh_locks.setdefault(chart, trio.Lock())
         with trio.move_on_after(READER_WAIT_S):
             async with lock:
                 relations = await in_thread(self._relations.relations, chart, reads_only=True)
                 members = self._overdue_partners(relations) - relations.to_ask
-                if is_hospital_of_chart(self._context.state, self._context.member, chart):
-                    # A partner may have been added during the stay.
-                    members |= self.partners() - relations.discovered_at - relations.to_ask
+                # A partner may have been added during the stay.
+                members |= self.partners() - relations.discovered_at - relations.to_ask
                 if members and await self._traits_of(chart):
                     try:
                         await self._mark_to_ask(chart, members)
