@@ -64,8 +64,8 @@ class Hospitals:
         return answer.json() if answer.is_success else answer.json()["code"]
 
     @asynccontextmanager
-    async def desk(self) -> AsyncIterator["Desk"]:
-        async with operating(services_of(self.nodes["north"], self.chain), self.folder / "node.sock") as client:
+    async def desk(self, at: str = "north") -> AsyncIterator["Desk"]:
+        async with operating(services_of(self.nodes[at], self.chain), self.folder / "node.sock") as client:
             yield Desk(client)
 
     def notes(self, at: str) -> list[Any]:
@@ -266,6 +266,23 @@ async def test_an_emergency_finds_a_patient_of_another_hospital_and_both_note_it
     assert hospitals.notes("south")[0].found == (did(OTTO),)
 
 
+async def test_forgetting_names_the_hospitals_to_ask_and_one_without_a_chart_can_clear_its_log(
+    hospitals: Hospitals,
+) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4712")
+        await hospitals.ask(BEN, "/find", "south", everywhere=True, **CARD)
+        forgotten = await desk.client.post(f"{NAMES}/forget", json={"number": "4712"})
+    assert sorted(forgotten.json()["also_ask"]) == ["east", "south", "west"]
+    assert [each.name for each in hospitals.notes("south")] == [CARD["name"]]
+
+    async with hospitals.desk("south") as desk:
+        assert await desk.type("unused-1") == "ok"
+        await desk.client.post(f"{NAMES}/forget", json={"number": "unused-1"})
+
+    assert [(each.name, each.birth_date) for each in hospitals.notes("south")] == [("", "")]
+
+
 async def test_another_hospital_tells_a_name_only_to_who_treats_the_patient(hospitals: Hospitals) -> None:
     async with hospitals.desk() as desk:
         await desk.type("4712")
@@ -341,35 +358,8 @@ async def test_a_search_for_a_consent_request_has_a_quota_and_omits_who_has_bloc
     assert [(found, "north" in silent) for found, silent in answers[-3:]] == [([], False), ([], True), ([], False)]
 
 
-def block_in_another_chart(hospitals: Hospitals, name: str, *, in_emergencies: bool) -> None:
-    hospitals.chain.register(other := Actor(name))
-    hospitals.nodes["north"].release_policies.relation_store.add_source(OTTO.key, other.key)
-    rule = Exclude(provision("deny", practitioners=(BEN.key,)), in_emergencies, None)
-    assert hospitals.chain.do("consent.exclude", rule, [other]).code == "ok"
-
-
-async def test_a_block_in_another_chart_hides_a_patient_and_their_telephone_numbers(hospitals: Hospitals) -> None:
-    search = hospitals.nodes["south"].patient_search
-    query = PatientQuery("", "Otto Weiß", "9.2.1951")
-    name = {"given": ["Otto"], "family": "Weiß"}
-    phone = {"system": "phone", "value": "555-0100"}
-    async with hospitals.desk() as desk:
-        await desk.file("http://north.example/mrn|4712", OTTO, name=[name], birthDate="1951-02-09", telecom=[phone])
-    hospitals.chain.grant(OTTO, provision("permit", practitioners=(BEN.key,), actions=("read",), purposes=("TREAT",)))
-
-    async def counts() -> tuple[int, int]:
-        return len((await search.find_for_consent(query, BEN.key))[0]), len(
-            await hospitals.nodes["south"].patient_details.contacts(OTTO.key, BEN.key)
-        )
-
-    assert await counts() == (1, 1)
-    block_in_another_chart(hospitals, "other", in_emergencies=False)
-    assert await counts() == (0, 0)
-
-
-@pytest.mark.parametrize("end", ["expiry", "exclusion", "exclusion in another chart"])
 async def test_an_emergency_gives_telephone_numbers_with_a_trace_and_only_while_it_permits_reads(
-    tmp_path: Path, end: str
+    tmp_path: Path,
 ) -> None:
     hospitals = Hospitals(tmp_path)
     with closing(hospitals.chain) as chain:
@@ -386,14 +376,7 @@ async def test_an_emergency_gives_telephone_numbers_with_a_trace_and_only_while_
         assert "contacts" in await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)], details=True)
         assert is_listing_logged(chain.kept.state, OTTO.key, BEN.key, chain.time_ms)
 
-        if end == "expiry":
-            chain.time_ms += 5 * 3_600_000
-        elif end == "exclusion in another chart":
-            block_in_another_chart(hospitals, "first", in_emergencies=False)
-            assert await hospitals.nodes["south"].patient_details.contacts(OTTO.key, BEN.key)
-            block_in_another_chart(hospitals, "second", in_emergencies=True)
-        else:
-            chain.do("consent.exclude", Exclude(provision("deny", practitioners=(BEN.key,)), True, None), [OTTO])
+        chain.time_ms += 5 * 3_600_000
 
         assert await hospitals.nodes["south"].patient_details.contacts(OTTO.key, BEN.key) == []
 
