@@ -32,6 +32,11 @@ from caretrace.protocol.consent import (
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import add_names_clause
 
+_CLOSES_ALL_TOPICS = (
+    "in your other charts, such as one at another hospital, this closes all sensitive records, "
+    "also the diagnoses and medicines of other topics"
+)
+
 
 @dataclass(frozen=True)
 class NewConsent:
@@ -90,6 +95,8 @@ def prepare_exclusion(
     if not emergency and "read" in (options.actions or ("read",)):
         notes += ("in an emergency, clinicians can still read what this excludes; --emergency excludes that too",)
     if labels := " or ".join(options.labels):
+        # It can endanger her, so it comes before the signature.
+        session.feedback.note(_CLOSES_ALL_TOPICS + (", in emergencies too" if emergency else ""))
         notes += (f"this covers records labelled {labels}; ask your hospital whether it labels scans and pictures",)
 
     def result(receipt: Receipt) -> NewConsent:

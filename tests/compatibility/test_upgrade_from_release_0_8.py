@@ -6,6 +6,7 @@ import time
 from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
 from itertools import count
+from pathlib import Path
 
 import pytest
 import tomlkit
@@ -134,6 +135,15 @@ def roll_back_and_upgrade_again(old: RunningNetwork, new: RunningNetwork, north:
     new.restart(north.name)
 
 
+def export_with_both_programs(old: RunningNetwork, new: RunningNetwork, chart: str, folder: Path) -> None:
+    """The old command reads all that is listed, and fails if one read is refused."""
+    new.enrol()
+    export = ("record", "export", "--patient", chart, "--purpose", "TREAT", "--as", "ben", "--node", "south")
+    before = old.ask(*export, "--out", str(folder / "old"))
+    today = new.ask(*export, "--out", str(folder / "new"))
+    assert len(before["records"]) == len(today["records"]) > 0
+
+
 @pytest.mark.parametrize("release", [RELEASE_0_8, RELEASE_0_8_2])
 def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(release, tmp_path_factory):
     folder = tmp_path_factory.mktemp("u") / "net"
@@ -161,6 +171,7 @@ def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(release
         assert old.ask("ledger", "verify", "--node", "west")["ok"]
         new.restart("east", "west")
         send_and_read(*hospitals)
+        export_with_both_programs(old, new, hospitals[0].chart, folder.parent)
 
         for each in hospitals:
             assert each.ask("vault", "verify")["ok"]

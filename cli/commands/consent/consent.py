@@ -190,7 +190,11 @@ def _with_notes(result: CommandResult, notes: list[str]) -> CommandResult:
 def add_exclusion(
     session: Session, who: str | None, signer: str | None, emergency: bool, stated: ConsentOptions
 ) -> CommandResult:
-    """Forbid access to some records, whatever consents permit."""
+    """Forbid access to some records, whatever consents permit.
+
+    In your other charts, such as one at another hospital, one --sensitivity closes all sensitive records. So HIV also
+    withholds lithium there; with --emergency, even when your life depends on it.
+    """
     call = prepare_exclusion(session, stated, patient=who, signer=signer, emergency=emergency)
     return submit_prepared(
         session, call, lambda made: {"exclusion": made.id, "until": made.until and format_rfc3339(made.until)}

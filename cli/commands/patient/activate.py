@@ -18,6 +18,11 @@ from cli.layout import printable
 from cli.options import normalise_id_or_member_name, with_signing_session
 from cli.writing import confirm_cosigning
 
+_CLOSES_ALL_TOPICS = (
+    "if you keep one topic private, all sensitive records of that chart are closed, also the diagnoses and medicines "
+    "of other topics; in emergencies too, if you choose that. Activating the chart does not change this"
+)
+
 
 @click.command(
     "activate",
@@ -38,7 +43,7 @@ def activate_chart(
 
     The hospital posts a code to the address that it has for you. Run the command again with that code. Your lists,
     exports, new consents and patient close then cover that chart too. All members can see, for good, that both DIDs
-    are one person's.
+    are one person's. If you keep one topic private, all sensitive records of that chart are closed.
     """
     key = session.only_key(who)
     account = encode_did(key.did)
@@ -46,6 +51,7 @@ def activate_chart(
     if chart is None:
         if extends and code is None:
             raise usage_error(f"you have not activated a chart at {member}", "give the letter's --code too")
+        session.feedback.note(_CLOSES_ALL_TOPICS)
         result = _request_activation(session, account, ChartToActivate(member, code))
         chart = _find_activated(session, account, result.member)
     if chart is None:

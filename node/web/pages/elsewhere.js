@@ -41,6 +41,7 @@ function letterCard(here, member) {
   return html`<section class="card stack" data-hospital=${member}><h2>${hospital}</h2>
     <p>${words('elsewhere.how')}</p>
     <p>${words('elsewhere.visible')}</p>
+    <p>${words('elsewhere.topics')}</p>
     <div class="row"><button class="order" @click=${order}>${words('elsewhere.order')}</button></div>
     <form class="stack" @submit=${activate}>
       <label class="field">${words('elsewhere.code')}

@@ -40,6 +40,7 @@ export async function show(here) {
       ${patient === me.did ? omitted : html`<p>${whose(here, patient)}</p>`}
       ${preview?.not_covered.length ? alarm(words('private.notCovered', { hospitals: names.hospitals(preview.not_covered) })) : omitted}
       ${unnamed.length ? alarm(words('private.unnamed')) : omitted}
+      <p id="other-charts">${words('private.otherCharts')}</p>
       ${topicList(here, { consents, preview, asking: '' })}
       ${isOwnHospital ? omitted : html`<p class="soft" id="no-preview">${words('private.previewElsewhere', { hospital })}</p>`}
     </div>

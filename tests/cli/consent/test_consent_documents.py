@@ -234,7 +234,9 @@ def test_who_excludes_something_is_told_what_that_leaves_open(network: Operated)
     exclude = ("consent", "exclude", "--patient", "pia", "--node", "north")
 
     assert "--emergency" in network.run(*exclude, "--category", "genetics").stderr
-    assert "labelled HIV" in network.run(*exclude, "--sensitivity", "HIV", "--emergency").stderr
+    before, after = network.run(*exclude, "--sensitivity", "HIV", "--emergency").stderr.splitlines()
+    assert before.endswith("sensitive records, also the diagnoses and medicines of other topics, in emergencies too")
+    assert "labelled HIV" in after
     assert network.run(*exclude, "--category", "genetics", "--emergency").stderr == ""
 
 

@@ -61,6 +61,8 @@ def test_a_topic_is_withheld_at_every_hospital_until_its_switch_is_turned_off(ne
 
         phone.press("#emergency-mental")
         phone.see(".question", "This can harm you")
+        phone.see(".question", "all sensitive topics")
+        phone.see("#other-charts", "one switch hides all sensitive topics there")
         check(phone)
         phone.press("#emergency-mental-sure")
         phone.see("#said", "also in an emergency")
