@@ -17,6 +17,7 @@ from tests.support.fixtures.search_completeness_fixtures import (
     warning_in,
 )
 from tests.support.fixtures.searching_by_fhir_fixtures import OF_SOUTH, PATIENT, coded, pages, result, search, store
+from tests.support.small_ledger import Actor
 from tests.support.store_damage import damage_row
 
 MEDICINE = {"medicationCodeableConcept": coded("1"), "effectiveDateTime": "2026-01-10", "status": "completed"}
@@ -158,6 +159,28 @@ async def test_a_prescription_that_was_stored_apart_from_its_medicine_names_it_o
     assert await south.ask("ito", "GET", f"/MedicationRequest/{named}") == found[0]
     assert unnamed in warning_in(found)
     assert named not in warning_in(found)
+
+
+@pytest.mark.parametrize(
+    ("kind", "required"), [("MedicationRequest", {"intent": "order"}), ("MedicationStatement", {})]
+)
+@pytest.mark.usefixtures("north")
+async def test_a_medicine_is_never_taken_from_the_chart_of_another_patient(south, chain, deposit, kind, required):
+    otto = Actor("otto")
+    chain.register(otto)
+    chain.grant(otto, OF_SOUTH)
+    of_otto = await deposit({"resourceType": "Medication", "code": {"text": "Warfarin"}}, "medication", patient=otto)
+    reference = {"reference": f"urn:caretrace:record:{of_otto}"}
+    resource = {"resourceType": kind, "status": "active", "medicationReference": reference}
+    of_pia = await deposit(resource | required, "medication")
+
+    found = await search(south, kind)
+    read = await south.ask("ito", "GET", f"/{kind}/{of_pia}")
+
+    assert "Warfarin" in (await south.send("ito", "GET", f"/Binary/{of_otto}")).text
+    assert "Warfarin" not in json.dumps([found, read])
+    assert found[0]["id"] == of_pia
+    assert of_pia in warning_in(found)
 
 
 async def test_an_attached_letter_is_labelled_and_checked_like_a_file(north, south, nodes, chain):
