@@ -1,9 +1,11 @@
 """Settings of every test: their clock, hypothesis profiles, and seeds that stand in the test's id."""
 
+import fcntl
 import gc
 import os
 import signal
 from collections.abc import Generator
+from contextlib import suppress
 from functools import partial
 from inspect import iscoroutinefunction
 
@@ -57,6 +59,18 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.freeze()
         gc.set_threshold(10_000)
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Let one worker at a time import a test file. The first compiles it, and the others find its bytecode."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    # Some file systems, such as NFS, only lock files that are open for writing. There, each worker compiles.
+    with collector.path.open("rb") as file:
+        with suppress(OSError):
+            fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -31,6 +31,9 @@ class ConvertingTown:
 
     async def start(self, **settings):
         self.town.start(**{"fhir": ""} | settings)
+        await self.start_workers()
+
+    async def start_workers(self):
         self.workers = [self.north.erasures, self.north.conversions]
         await self.settle()
 
@@ -98,8 +101,8 @@ def _describe(resource):
 
 @asynccontextmanager
 async def converting_town(folder, **settings):
-    async with ehr_town(folder) as town, with_gateway(town):
+    async with ehr_town(folder, **{"fhir": ""} | settings) as town, with_gateway(town):
         made = ConvertingTown(town)
-        await made.start(**settings)
+        await made.start_workers()
         made.consent = town.grant()
         yield made

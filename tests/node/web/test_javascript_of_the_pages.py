@@ -24,6 +24,8 @@ from tests.support.source_tree import ROOT
 from tests.support.vectors import FOLDER, seed_of, vector_genesis, vectors
 
 WEB = ROOT / "node" / "web"
+TEST_FILES = {path.name for path in Path(__file__).parent.glob("*.test.mjs")}
+VECTORS_TEST = "vectors.test.mjs"
 SAID = "Sturz vom Gerüst, bewusstlos 🚑"
 PATIENT = bytes(range(32))
 PASSPHRASE = "vier gekochte Äpfel"
@@ -97,8 +99,8 @@ def samples(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     shutil.rmtree(folder)
 
 
-def pass_in_nodejs(pattern: str, **variables: str) -> None:
-    command = [require_nodejs(), "--test", *sorted(Path(__file__).parent.glob(pattern))]
+def pass_in_nodejs(name: str, **variables: str) -> None:
+    command = [require_nodejs(), "--test", Path(__file__).with_name(name)]
     ran = subprocess.run(command, check=False, env=os.environ | variables, capture_output=True, text=True)
     assert ran.returncode == 0, ran.stdout + ran.stderr
 
@@ -110,8 +112,14 @@ def test_the_summary_loses_no_record_to_any_damaged_element() -> None:
 
 
 @pytest.mark.smoke
+@pytest.mark.parametrize("name", sorted(TEST_FILES - {VECTORS_TEST}))
+def test_a_file_of_javascript_tests_passes(samples: Path, name: str) -> None:
+    pass_in_nodejs(name, VECTORS=str(FOLDER), SAMPLES=str(samples))
+
+
+@pytest.mark.smoke
 def test_both_implementations_agree(samples: Path) -> None:
-    pass_in_nodejs("*.test.mjs", VECTORS=str(FOLDER), SAMPLES=str(samples))
+    pass_in_nodejs(VECTORS_TEST, VECTORS=str(FOLDER), SAMPLES=str(samples))
 
     key = next(key for key in vectors("keys")["sealing"] if key["name"] == "physician berg/sealing")
     words = Words(vector_genesis().chain_id, PATIENT, inception_of_berg())
