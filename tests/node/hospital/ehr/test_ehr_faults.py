@@ -7,7 +7,7 @@ import pytest
 
 from node.hospital.ehr.fhir import coverage
 from node.hospital.ehr.fhir.demographic_search import search_ehr_by_birth_date
-from node.hospital.ehr.gap_messages import SyncCoverageQuery
+from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
 from node.hospital.people.protections import protection_flags_from_ehr
 from tests.support.ehr_network import ehr_town, with_gateway, working
 from tests.support.fhir_gateways import PIA
@@ -254,13 +254,16 @@ async def test_only_the_type_with_a_problem_is_searched_again_each_day(town):
     assert (searched(town), await town.problems()) == (["Device"], [])
 
 
-async def test_the_first_reader_after_a_repair_gets_no_gap(town, monkeypatch):
+@pytest.mark.parametrize(
+    ("kind", "read"), [(ALLERGY, [ALLERGY]), ("Observation", FRESH_KINDS)], ids=["one type", "whole chart"]
+)
+async def test_the_first_reader_after_a_repair_gets_no_gap(town, monkeypatch, kind, read):
     monkeypatch.setattr(coverage, "WAIT_S", PATIENCE_S)
-    town.ehr.intercept = lambda path: outcome(500, "broken") if path.startswith(ALLERGY) else None
+    town.ehr.intercept = lambda path: outcome(500, "broken") if path.startswith(kind) else None
     await copy(town, PENICILLIN)
-    assert await gap_types(town, PIA, ALLERGY) == {ALLERGY}
+    assert await gap_types(town, PIA, *read) == {kind}
 
     town.ehr.intercept = lambda _: None
     town.ahead_s += 11
     async with working(town):
-        assert await gap_types(town, PIA, ALLERGY) == set()
+        assert await gap_types(town, PIA, *read) == set()
