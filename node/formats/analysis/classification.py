@@ -518,7 +518,7 @@ _LOINC_OF = {
     "vital-signs": "8716-3 85353-1 9279-1 8867-4 2708-6 8310-5 8302-2 9843-4 29463-7 39156-5 85354-9 8480-6 "
     "8462-4 8478-0 3141-9 3137-7 59408-5",
 }
-# LOINC codes of reports whose type does not tell their category. ``scripts/make_loinc_types.py`` writes the file.
+# LOINC codes of reports whose type does not tell their category. See ``scripts/generators/make_loinc_types.py``.
 _REPORTS: dict[str, list[str]] = json.loads(Path(__file__).with_name("loinc_types.json").read_bytes())["reports"]
 _BY_LOINC = {code: name for name, lines in _REPORTS.items() for line in lines for code in line.split()}
 _BY_LOINC |= {code: name for name, codes in _LOINC_OF.items() for code in codes.split()}

@@ -116,9 +116,10 @@ def build_attachments(segments: Sequence[Hl7Segment]) -> list[Json]:
         if each.code(2) != "ED":
             is_text = each.code(2) in (*TEXT_TYPES, "ST", "")
             lines.append(each.text(5) if is_text else f"{concept_name(each.concept(3))}: {each.text(5)} {each.unit(6)}")
-        for piece in map(decode_encapsulated_data, each.repetitions(5) if each.code(2) == "ED" else ()):
-            files += [bytearray()] if not files or piece.startswith(tuple(_MEDIA_TYPES)) else []
-            files[-1] += piece
+        if each.code(2) == "ED":
+            for piece in map(decode_encapsulated_data, each.repetitions(5)):
+                files += [bytearray()] if not files or piece.startswith(tuple(_MEDIA_TYPES)) else []
+                files[-1] += piece
         lines += each.comments
     contents = [("\n".join(lines).strip().encode(errors="replace"), "text/plain; charset=utf-8")]
     contents += [(bytes(each), "application/octet-stream") for each in files]

@@ -120,8 +120,9 @@ def find_segment_topics(segments: Iterable[Hl7Segment]) -> frozenset[str]:
     codes = set[tuple[str, str]]()
     for each in segments:
         texts += (" ".join(each.all_texts()), *each.comments)
-        for parts in each.repetitions(_CODED_FIELDS[each.name]) if each.name in _CODED_FIELDS else ():
-            codes |= {(parts[2], parts[0]), (parts[5], parts[3])}
+        if each.name in _CODED_FIELDS:
+            for parts in each.repetitions(_CODED_FIELDS[each.name]):
+                codes |= {(parts[2], parts[0]), (parts[5], parts[3])}
     return find_context_topics(texts, codes)
 
 

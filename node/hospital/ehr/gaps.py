@@ -137,7 +137,6 @@ class ChartGapExchange:
     awaited = RequiredHook[Callable[[bytes], frozenset[str]]]()
 
     def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
-        """Begin without an EHR connection."""
         self._context = context
         self._data_keys = data_keys
         self.own: Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]] | None = None

@@ -23,7 +23,6 @@ class DeathRegister:
     def __init__(
         self, context: MemberContext, data_keys: DataKeyStore, mrn_index: MrnIndex, names: DemographicsStore
     ) -> None:
-        """Read nothing yet."""
         self._context = context
         self._states = MRN_STATES.open(data_keys)
         self._relations = ChartRelationStore(data_keys)

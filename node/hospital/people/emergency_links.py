@@ -63,7 +63,6 @@ class LinkedChartFinder:
     """Returns the charts that the master patient index has matched with one. It blocks."""
 
     def __init__(self, context: MemberContext) -> None:
-        """Use a node's components."""
         self._context = context
 
     async def find(self, emergency_id: bytes, entry: EmergencyEntry) -> tuple[list[bytes], list[str]]:

@@ -90,7 +90,6 @@ class PatientRegistrationError(Exception):
     """A patient is not registered. ``code`` is stable; ``is_transient`` means that a later try may succeed."""
 
     def __init__(self, code: str, detail: str, *, is_transient: bool = False) -> None:
-        """Give the code and the reason."""
         super().__init__(detail)
         self.code = code
         self.is_transient = is_transient

@@ -328,7 +328,10 @@ class ReadPermitService:
     async def _settle(self, pending: _PendingRequest | None) -> None:
         """Wait for an earlier request for the same read. Clients repeat a slow request."""
         if pending is not None:
-            await (self._sender.wait_if_pending(pending.sent) if pending.answered is None else pending.answered.wait())
+            if pending.answered is None:
+                await self._sender.wait_if_pending(pending.sent)
+            else:
+                await pending.answered.wait()
 
     async def _log_request(self, user: UserWithKeys, patient: bytes) -> bytes:
         """Count a request for the alarm, and return the digest of its login once the journal has that."""

@@ -73,7 +73,6 @@ class StaffKeyError(Exception):
     """A person's keys cannot be used; ``code`` is stable."""
 
     def __init__(self, code: str, detail: str) -> None:
-        """Say why."""
         super().__init__(detail)
         self.code = code
 

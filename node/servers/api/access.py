@@ -89,7 +89,6 @@ class ReadRequestListRoutes:
     """The routes about requests to read records. They only read."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
 
@@ -211,7 +210,6 @@ class RecordReadRoutes:
     """The routes that fetch keys and contents from custodians: of one record, or of several with one permit."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._transactions = TransactionRoutes(services)
 

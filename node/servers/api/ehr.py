@@ -67,7 +67,6 @@ class EhrRoutes:
     """The routes of the EHR connector, which commands and paths call ``source``."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's EHR connector."""
         self._services = services
         self._ehr = services.ehr
 

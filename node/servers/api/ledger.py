@@ -127,7 +127,6 @@ class TransactionRoutes:
     """The routes that submit and sponsor transactions, wait for their commit, and return their receipts."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._commits = services.commits
@@ -382,7 +381,6 @@ class LedgerLookupRoutes:
     """The routes that look up ids, blocks and values of the state."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
 
@@ -504,7 +502,6 @@ class BlockStreamRoutes:
     """Server-sent events: one message for each block. Clients can resume after the last height that they saw."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._ledger = services.ledger
         self._commits = services.commits
         self._subscribers = 0
@@ -593,7 +590,6 @@ class VerificationRoutes:
     """
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._busy = {name: trio.CapacityLimiter(1) for name in ("ledger", "vault", "log")}
 

@@ -54,7 +54,6 @@ class MemberRoutes:
     """The routes about members, proposals and evidence. They only read."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._ledger = services.ledger
         self._moved_to = services.runtime.moved_to
 

@@ -20,7 +20,6 @@ class NetworkMonitorRoutes:
     """The routes behind the operator's page of the network. They only read."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
 
     @route(operations.BLOCKS.name, reveals=DisclosureLevel.TRANSACTIONS, view=filtered_view_policy())

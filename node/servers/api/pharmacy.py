@@ -99,7 +99,6 @@ class DispensingRoutes:
     """The routes with which a pharmacist verifies and dispenses packs."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._trade = services.supply_chain
         self._barcodes = BarcodeReader(services.ledger, services.supply_chain)
@@ -315,7 +314,6 @@ class GoodsReceivingRoutes:
     """The routes of the page on which pharmacists receive and unpack goods."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._trade = services.supply_chain
 
     @route("GET /v1/counter/arrivals", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
@@ -384,7 +382,6 @@ class PharmacyNoticeRoutes:
     """The routes about what a pharmacy must attend to."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._trade = services.supply_chain
         self._access_log = PatientNoticeLogger(services.context, services.access_log, services.staff_lists)

@@ -51,7 +51,6 @@ class CopyAndErasureRoutes:
     """The routes about copies and erasure."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._ledger = services.ledger
         self._member = services.custodian.member

@@ -114,7 +114,6 @@ class IngestRoutes:
     """The routes that add records."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
         self._uploads = trio.CapacityLimiter(DEPOSITS_MAX)
         self._ingest_components = IngestService(services.ingest_components)

@@ -68,7 +68,6 @@ class PackFactCollector:
     """Adds this node's clock and connection to what the ledger knows of a pack."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
 
     async def facts(self, pack: Pack, *, is_guessed: bool = False, in_hand: bool = True) -> PackVerificationFacts:

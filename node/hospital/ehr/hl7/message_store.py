@@ -158,10 +158,13 @@ class Hl7MessageStore:
         derivations = DerivationTable(self._data_keys)
         unusable = UnusableMessage.decode(message)
         clinical = self._convert(unusable.beginning if unusable else message, "ORU")
-        for conversion in clinical.conversions if clinical else ():
+        if not clinical:
+            return
+        for conversion in clinical.conversions:
             for fact, own_id in assign_fact_ids(conversion, fact_id_scope(chart, IMPORT)):
-                is_wrong = fact.stage == ClinicalFactStatus.WRONG_PATIENT
-                for version in records.ids(records.named(f"{fact.type}/{own_id}")) if is_wrong else ():
+                if fact.stage != ClinicalFactStatus.WRONG_PATIENT:
+                    continue
+                for version in records.ids(records.named(f"{fact.type}/{own_id}")):
                     yield version
                     for original in derivations.originals_of(version)[1]:
                         yield from load_versions(self._components.ledger.state, original)

@@ -71,7 +71,6 @@ class MasterPatientIndex:
         discovery: PatientDiscoveryWorker,
         visits: VisitHistoryStore,
     ) -> None:
-        """Use a node's components."""
         self._context = context
         self._registrar = store.registrar
         self._mrn_index = store.mrn_index
@@ -145,8 +144,9 @@ class MasterPatientIndex:
         before = await in_thread(names.by_did, chart)
         await self._mrn_index.learn(chart, mrns, traits)
         await in_thread(self.store.learn_delivery, chart, mrns, report)
-        for mrn in mrns if is_confirmed and people else ():
-            await self.confirm_person(mrn, report.person)
+        if is_confirmed and people:
+            for mrn in mrns:
+                await self.confirm_person(mrn, report.person)
         if await in_thread(names.by_did, chart) != before:
             await self.rematch_chart(chart)
 
@@ -306,13 +306,14 @@ class MasterPatientIndex:
         for chart in (target, source):
             await self.treatments.review(chart)
         is_merge = relations.grade_of(target) == "match"
+        if not is_empty:
+            return
         # The link between both comes last: while it is a match, the desk can repeat an interrupted merge.
-        for link in sorted(relations.graded, key=lambda each: each.chart == target) if is_empty else ():
+        for link in sorted(relations.graded, key=lambda each: each.chart == target):
             await self._hand_over_link(link, target, is_merge=is_merge)
             is_emptied = is_merge and link.chart == target
             await self._store_link(source, ChartLink(chart=link.chart, grade="ended", is_emptied_duplicate=is_emptied))
-        if is_empty:
-            await self.discovery.request(source, is_visit=False)
+        await self.discovery.request(source, is_visit=False)
 
     async def _hand_over_link(self, link: ChartLink, target: bytes, *, is_merge: bool) -> None:
         """Give a link of an emptied chart to the one that has its MRNs now."""

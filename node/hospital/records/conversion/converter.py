@@ -67,7 +67,6 @@ class RecordConverter:
     """Derives FHIR records from one member's C-CDA documents and HL7 v2 messages."""
 
     def __init__(self, components: IngestComponents) -> None:
-        """Use a node's ingest components."""
         self._components = components
         self._table = DerivationTable(components.fact_store.data_keys)
         self._ingest = IngestService(components)
@@ -277,7 +276,6 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
     needs_current_ledger = True
 
     def __init__(self, context: MemberContext, components: IngestComponents, vault: Vault) -> None:
-        """Work on the records of a node's member."""
         super().__init__(context, components.fact_store.data_keys)
         self._components = components
         self._vault = vault
@@ -298,9 +296,10 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         state = self._context.state
         member = self._context.member
         for each in block.transactions:
-            for record in registered_records(each) if each.body.payer == member else ():
-                if ConversionRoleFlags.ORIGINAL in self._table.role_of(RECORDS.get(state, record)):
-                    yield record
+            if each.body.payer == member:
+                for record in registered_records(each):
+                    if ConversionRoleFlags.ORIGINAL in self._table.role_of(RECORDS.get(state, record)):
+                        yield record
         for each in calls_of(block.transactions, AmendRecord, AmendRecordOfKinds, RequestErasure, DestroyedRecord):
             entry = RECORDS.get(state, each.arguments.record)
             is_own = entry is not None and is_member_or_successor(member, entry.custodian, state)

@@ -46,7 +46,6 @@ class OrderHistory:
     """The current events under an order's numbers, in the sender's order."""
 
     def __init__(self, statements: Iterable[SourceFactStatement]) -> None:
-        """Decode the statements."""
         current = sorted((each for each in statements if each.is_current), key=lambda each: each.rank)
         self._events = {each: decode_order_event(each) for each in current}
         self._targets = dict[OrderEvent, dict[SourceFactStatement, str]]()

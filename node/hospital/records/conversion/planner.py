@@ -232,10 +232,8 @@ class ConversionPlanner:
         with self._components.fact_store.data_keys.store.cached_reads():
             for name in sorted(row.facts):
                 self._open_history(name, "")
-        conversions = self._cache.convert(content) if content else []
+        conversions = self._convert(content, system) if content else []
         scope = self._scope_of(system)
-        for conversion in conversions if system == EHR_SYSTEM else ():
-            conversion.mark_active_medications_unknown()
         conversions = replay_retractions(conversions, row.retractions, scope)
         self._enter_orders(conversions, scope)
         named = [(each, self._name_facts(each, scope)) for each in conversions]
@@ -266,6 +264,13 @@ class ConversionPlanner:
             for first, each in self._rows.items():
                 self._table.store_original(first, each)
         return self._plan
+
+    def _convert(self, content: bytes, system: str) -> list[Conversion]:
+        conversions = self._cache.convert(content)
+        if system == EHR_SYSTEM:
+            for conversion in conversions:
+                conversion.mark_active_medications_unknown()
+        return conversions
 
     def _scope_of(self, system: str) -> str:
         return fact_id_scope(self._chart.patient, system)
@@ -337,8 +342,9 @@ class ConversionPlanner:
             except (*UNREADABLE, DataKeyDamagedError) as error:
                 log.error("the replaced version %s is unreadable; see caretrace vault verify: %s", version.hex(), error)
                 continue
-            for conversion in convert_cda_or_hl7v2(content, self._cache.settings) if content else ():
-                self._take_over(version, self._link_replaced(conversion, system))
+            if content:
+                for conversion in convert_cda_or_hl7v2(content, self._cache.settings):
+                    self._take_over(version, self._link_replaced(conversion, system))
 
     def _link_replaced(self, conversion: Conversion, system: str) -> list[IngestItem]:
         """Return the facts of a replaced version, and note the records that they have."""

@@ -19,7 +19,6 @@ class FactRetractor:
     """Stores retractions with the originals that they concern, and converts those again."""
 
     def __init__(self, components: IngestComponents) -> None:
-        """Use a node's ingest components."""
         self._components = components
         self._table = DerivationTable(components.fact_store.data_keys)
 

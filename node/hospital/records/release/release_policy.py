@@ -477,7 +477,6 @@ class ReleasePolicyFactory:
         relation_store: ChartRelationStore,
         protections: PatientProtections,
     ) -> None:
-        """Use a node's components."""
         self._context = context
         self._data_keys = data_keys = held.data_keys
         self._messages = RawMessageDetector(held)

@@ -164,7 +164,6 @@ class DerivationTable:
     """One member's table. All methods block on the disk, and raise ``DataKeyDamagedError`` for a damaged row."""
 
     def __init__(self, data_keys: DataKeyStore) -> None:
-        """Keep no state beside the store."""
         self._data_keys = data_keys
 
     def role_of(self, entry: RecordEntry | None) -> ConversionRoleFlags:
