@@ -391,6 +391,8 @@ class RecallNotice(Struct, kw_only=True):
     tasks: list[RecallTask] = []
 
     reasons: Omittable[list[str]] = UNSET
+    entered_as: Omittable[str] = UNSET
+    """The ``EnteredRecall`` of which this is just one lot."""
 
 
 class LotMatch(Struct, kw_only=True):

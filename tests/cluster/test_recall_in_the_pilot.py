@@ -25,6 +25,7 @@ def test_a_pharmacist_gets_the_telephone_number_for_a_published_recall_also_afte
         dispense_to_rosa(pc)
         enter_the_recall(pc)
         pc.see(".recall .patient", ROSAS_PHONE)
+        assert pc.see("#recalls").count("Valsartan") == 1
         receive_four_of_five_packs(pc, pilot)
 
         restore_north(pilot, tmp_path)

@@ -91,6 +91,8 @@ class RecallTaskList:
         product = self._stock_store.catalog.product(recall.gtin)
         notice = replace(verified or empty, level=recall.level, reasons=recall.reasons or UNSET, product=product)
         self._unverified.add_to(notice, recall, packs)
+        if verified is None and [each.level for each in recall.local] == [recall.level]:
+            notice.entered_as = recall.local[0].id
         # A recall that was undone and entered again needs new calls.
         notice.tasks = self._tasks(notice, packs, sum(each.time_ms for each in recall.local))
         return notice if notice.tasks else None

@@ -2,7 +2,7 @@
 import { hasWords, time, words } from '../../words/words.js';
 import { html, omitted } from '../template.js';
 import { productName, someOf } from './goods.js';
-import { classOf, openTasks, shelfText } from './recalls.js';
+import { classOf, openTasks, recallsOf, shelfText } from './recalls.js';
 
 /**
  * @typedef {{ serial: string | null, lot: string | null, given: string, refusal: string | null }} UnreportedPack
@@ -24,7 +24,7 @@ const recallNotice = (recall) => html`
 const enteredNotice = (recall) => html`
   <li>
     <p><strong>${classOf(recall)}:</strong> ${productName(recall)}, ${words('goods.ofLot', { lot: someOf(recall.lots) })}.</p>
-    <a href="#recalls">${words('recalls.checkShelf')}</a>
+    <a href="#recalls">${recall.byLot?.length ? words('recalls.open', { count: openTasks(recall) }) : words('recalls.checkShelf')}</a>
   </li>`;
 
 /** @param {UnreportedPack} pack */
@@ -35,8 +35,9 @@ const refusedNotice = ({ serial, lot, given, refusal }) => html`
   </p></li>`;
 
 /** @param {Notices} notices */
-export function noticeList({ connected, recalls, unreported, entered = [], incomplete }) {
-  const open = [...recalls.filter(openTasks).map(recallNotice), ...entered.filter(openTasks).map(enteredNotice)];
+export function noticeList(notices) {
+  const { connected, unreported, incomplete } = notices;
+  const open = recallsOf(notices).filter(openTasks).map((each) => ('lots' in each ? enteredNotice(each) : recallNotice(each)));
   const pending = unreported.filter(({ refusal }) => !refusal).length;
   const more = open.length - RECALLS_SHOWN_MAX;
   // Screen readers announce changes only in an element that was there before.

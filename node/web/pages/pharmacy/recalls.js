@@ -25,14 +25,30 @@ import { recallForm } from './recall_form.js';
  * @property {string[]} patients
  * @property {string[]} possibly
  * @property {Task[]} tasks
+ * @property {string} [entered_as]
  * @typedef {Pick<Recall, 'gtin' | 'product' | 'level' | 'reasons' | 'tasks'>
- *   & { recall: string, lots: string[], reference: string, entered: string, entered_by: string | null }} EnteredRecall
+ *   & { recall: string, lots: string[], reference: string, entered: string, entered_by: string | null, byLot?: Recall[] }} EnteredRecall
  */
 
 const OWN_WARD = 'Counter'; // As in node/hospital/supply_chain/dispensing.py.
 
+/**
+ * Return each recall once, the most serious first. One that was entered here includes its lots.
+ * @param {Notices} notices
+ * @returns {(Recall | EnteredRecall)[]}
+ */
+export function recallsOf({ recalls, entered = [] }) {
+  const joined = entered.map((each) => ({ ...each, byLot: recalls.filter((lot) => lot.entered_as === each.recall) }));
+  const others = recalls.filter((lot) => !joined.some(({ byLot }) => byLot.includes(lot)));
+  return [...others, ...joined].sort((a, b) => (a.level ?? 0) - (b.level ?? 0));
+}
+
+/** @type {(recall: Recall | EnteredRecall) => (Recall | EnteredRecall)[]} */
+const withLots = (recall) => ('lots' in recall ? [recall, ...recall.byLot ?? []] : [recall]);
 /** @param {Recall | EnteredRecall} recall */
-export const openTasks = ({ tasks }) => tasks.filter(({ done }) => !done).length;
+const tasksOf = (recall) => withLots(recall).flatMap(({ tasks }) => tasks);
+/** @param {Recall | EnteredRecall} recall */
+export const openTasks = (recall) => tasksOf(recall).filter(({ done }) => !done).length;
 /** @param {Recall | EnteredRecall} recall */
 export const classOf = ({ level }) => words(level ? 'recalls.class' : 'recalls.ofPacks', { level });
 /** @param {Recall} recall */
@@ -73,6 +89,7 @@ function taskLine(here, feed, recall, task) {
   return html`
     <li class="${task.kind} ${done ? 'done' : ''}">
       <div>${taskText(here, recall, task)}
+        ${'entered_as' in recall ? html`<small>${words('goods.lot')} ${recall.lot}</small>` : omitted}
         ${task.packs?.map(({ serial, given, given_by: pharmacist }) => html`<small class="pack">${serial} ${
     words(pharmacist ? 'counter.givenBy' : 'counter.given-here', { who: pharmacist && here.names.person(pharmacist).name, when: time(given) })}</small>`)}
         ${done ? html`<small class="by">${words(by === here.me.did ? 'recalls.doneByYou' : 'recalls.doneBy', { when: time(done), who })}</small>` : omitted}
@@ -87,7 +104,7 @@ function taskLine(here, feed, recall, task) {
  * @param {Recall | EnteredRecall} recall
  */
 function recallCard(here, feed, recall) {
-  const [open, all] = [openTasks(recall), recall.tasks.length];
+  const [open, all] = [openTasks(recall), tasksOf(recall).length];
   return html`
     <section class="card recall">
       <div class="row spread">
@@ -98,7 +115,7 @@ function recallCard(here, feed, recall) {
         </div>
         <label class="progress">${words('recalls.progress', { done: all - open, all })}<progress max=${all} value=${all - open}></progress></label>
       </div>
-      <ul class="lines work">${recall.tasks.map((task) => taskLine(here, feed, recall, task))}</ul>
+      <ul class="lines work">${withLots(recall).flatMap((each) => each.tasks.map((task) => taskLine(here, feed, each, task)))}</ul>
       ${'lots' in recall ? origin(here, feed, recall) : omitted}
     </section>`;
 }
@@ -137,8 +154,9 @@ export async function show(here) {
     lacksNames = await Promise.all([here.names.lookPatients(patients), here.names.look(staff)]).then(([silent]) => silent.length > 0, () => true);
     for (const did of lacksNames ? [] : patients) asked.add(did);
   }
-  const { place, reload } = await feedOf(here, '/v1/counter/notices', (/** @type {Notices} */ { connected, recalls: byLot, entered = [], incomplete }, feed) => {
-    const recalls = [...byLot, ...entered];
+  const { place, reload } = await feedOf(here, '/v1/counter/notices', (/** @type {Notices} */ notices, feed) => {
+    const { connected, incomplete } = notices;
+    const recalls = recallsOf(notices);
     for (const recall of recalls.filter(openTasks)) wasOpen.add(keyOf(recall));
     const [open, finished] = [true, false].map((isOpen) => recalls.filter((each) => wasOpen.has(keyOf(each)) === isOpen));
     const cards = (/** @type {typeof recalls} */ some) => some.map((recall) => recallCard(here, feed, recall));
