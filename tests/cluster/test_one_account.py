@@ -54,7 +54,7 @@ def consents_at_south(town):
 
 def activate_by_letter(town, phone):
     phone.run("location.hash = '#records'")
-    phone.press("#other-charts a")
+    phone.press("#gaps a")
     with staff_pages(town, "north") as desk:
         desk.press("nav a[href='#desk']")
         search(desk, "Pia Berg", "2.1.1960")
@@ -112,6 +112,8 @@ def test_after_the_letter_she_has_one_list_one_consent_one_export_and_one_erasur
 
         phone.run("location.hash = '#home'")
         assert "allergy" not in phone.see("#week"), "her own reads are no news"
+        phone.see("#checked.passed")
+        phone.see("#new", "2 allergies")
 
         out = tmp_path / "export"
         exported = town.ask("patient", "export", "--out", str(out), *AS_PIA)

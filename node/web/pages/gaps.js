@@ -1,5 +1,5 @@
 // Says what a list of records lacks and how old the hospitals' copies are, and asks again until the rest has arrived.
-import { pause } from '../js/node.js';
+import { nowS, pause } from '../js/node.js';
 import { hasWords, listed, time, words } from '../words/words.js';
 import { personOverview } from './matched_charts.js';
 import { h, present } from './view.js';
@@ -10,6 +10,7 @@ const AGAIN_MS = new Map([['copying', 1000], ['outdated', 1000], ['matching', 20
 const COPYING_POLLS_MAX = 30;
 /** The types that a hospital asks its own system for again when somebody reads them. */
 const FRESH_TYPES = ['AllergyIntolerance', 'MedicationRequest', 'MedicationStatement'];
+const HOUR_MS = 3_600_000;
 /** The kind of records by which a reader knows a FHIR type. */
 const KINDS = new Map(Object.entries({
   allergy: ['AllergyIntolerance'],
@@ -29,7 +30,7 @@ const KINDS = new Map(Object.entries({
 /** @typedef {{ member: string, as_of: Record<string, string> }} EhrCopy */
 /** @typedef {{ kinds: { category: string, count: number }[], newest?: string, incomplete?: Gap[], ehr_copies?: EhrCopy[], asked_nobody?: boolean,
  *   not_asked?: string[] }} Overview */
-/** @typedef {{ me: object, names: { hospital: (member: string) => string } }} Here */
+/** @typedef {{ me: { did: string }, names: { hospital: (member: string) => string } }} Here */
 
 /**
  * Ask how many records a file has, and what it lacks. A patient's own question makes her hospital copy her file.
@@ -101,6 +102,10 @@ const ageLines = ({ names }, copies) => copies.map(({ member, as_of: times }) =>
   return h('p', { class: 'soft' }, words(key, { hospital: names.hospital(member), time: time(other ?? fresh), fresh: fresh && time(fresh) }));
 });
 
+/** @type {(copy: EhrCopy) => boolean} */
+const isRecent = ({ as_of: times }) => Object.entries(times)
+  .every(([type, at]) => nowS() * 1000 - Date.parse(at) < (FRESH_TYPES.includes(type) ? HOUR_MS : 24 * HOUR_MS));
+
 /** @type {(overview: Overview, cause: string) => boolean} */
 const hasGap = ({ incomplete = [] }, cause) => incomplete.some((gap) => gap.cause === cause);
 
@@ -108,7 +113,7 @@ const hasGap = ({ incomplete = [] }, cause) => incomplete.some((gap) => gap.caus
 const contentsOf = ({ kinds, newest }) => [newest, ...kinds.map(({ category, count }) => `${category} ${count}`)].join();
 
 /**
- * Return the warning above a patient's records, and the age of the copies. Each is hidden while it has nothing to say.
+ * Return the warning above a patient's records, the notes, and the ages of recent copies. Each is hidden while it has nothing to say.
  * @param {Here} here
  * @param {string} patient
  * @param {Overview} first the overview that the page shows
@@ -118,18 +123,24 @@ const contentsOf = ({ kinds, newest }) => [newest, ...kinds.map(({ category, cou
 export function gapWarning(here, patient, first, onRecords) {
   const place = h('div', { class: 'card alarm tight part', id: 'gaps', role: 'alert' });
   const ages = h('div', { class: 'tight', id: 'ehr-copies' });
+  const recent = h('div', { class: 'tight part', id: 'recent-copies' });
   let shown = '';
 
   /** @param {Overview} overview */
   function show(overview) {
     const gaps = overview.incomplete ?? [];
-    const lines = gapLines(here, gaps);
+    const isHers = patient === here.me.did && hasGap(overview, 'linked');
+    const lines = gapLines(here, gaps.map((gap) => (isHers && gap.cause === 'linked' ? { ...gap, cause: 'ownChart' } : gap)));
+    if (isHers) lines.push(h('a', { class: 'no-print', href: '#elsewhere' }, words('page.elsewhere')));
     const text = lines.map((each) => each.textContent).join();
     // A screen reader repeats an alert after each change.
     if (text !== shown) place.replaceChildren(...lines);
     shown = text;
     place.hidden = !gaps.length;
-    ages.replaceChildren(...ageLines(here, overview.ehr_copies ?? []));
+    const copies = overview.ehr_copies ?? [];
+    recent.replaceChildren(...ageLines(here, copies.filter(isRecent)));
+    recent.hidden = !recent.childElementCount;
+    ages.replaceChildren(...ageLines(here, copies.filter((each) => !isRecent(each))));
     // Most charts of a hospital without partners have this line, so it is no warning.
     if (overview.asked_nobody) ages.append(h('p', { class: 'soft' }, words('gap.askedNobody')));
     const notAsked = (overview.not_asked ?? []).map((member) => here.names.hospital(member));
@@ -159,7 +170,7 @@ export function gapWarning(here, patient, first, onRecords) {
   }
 
   show(first);
-  return [place, ages];
+  return [place, ages, recent];
 }
 
 /**
@@ -175,10 +186,10 @@ export function arrivingRecords(here, patient, first, draw) {
   const more = h('button', { class: 'main no-print', id: 'arrived' }, words('gap.arrived'));
   let isInUse = false;
   records.addEventListener('click', () => { isInUse = true; });
-  const warning = gapWarning(here, patient, first, (overview, hasMore) => {
+  const [warning, notes, recent] = gapWarning(here, patient, first, (overview, hasMore) => {
     more.onclick = () => records.replaceChildren(...present(draw(overview)));
     if (!isInUse) more.onclick();
     else if (hasMore) records.prepend(more);
   });
-  return [...warning, records];
+  return [warning, notes, records, recent];
 }

@@ -1,11 +1,12 @@
 // A patient's first page: what needs an answer, who looked this week, what is new, and who has access.
+import { ownCharts } from '../js/account.js';
 import { updatePerson } from '../js/keyring.js';
 import { get, getAll, nowS } from '../js/node.js';
-import { day, hasWords, listed, locale, number, words, wordsWith } from '../words/words.js';
+import { day, hasWords, listed, locale, number, time as timeInWords, words, wordsWith } from '../words/words.js';
 import { badge, personOf } from './activity/cards.js';
 import { newsOf } from './activity/news.js';
 import { emergencyCard, isRecent, noticesOf, RECENT_MS } from './activity/notices.js';
-import { summarized } from './activity/visits.js';
+import { dayOf, groupsOf, newestFirst, summarized } from './activity/visits.js';
 import { loadWeek, WEEK_MS } from './activity/week.js';
 import { actorsOf, isStanding, isToRead } from './names.js';
 import { html, omitted } from './template.js';
@@ -18,6 +19,9 @@ const OTHERS_NAMED = 12;
 const OPENED_NOTHING = ['listed', 'office'];
 const READERS_SHOWN = 6;
 const RECORDS_ASKED = 50;
+
+/** @param {{ came: string }} looker */
+const hasOpened = ({ came }) => !OPENED_NOTHING.includes(came);
 
 /** @param {any} here */
 export async function show(here) {
@@ -44,7 +48,7 @@ export async function show(here) {
       <section id="week">
         <h2 class="answer">${headline(week)}</h2>
         <div class="checks">${week.checked}</div>
-        <div class="stack">${emergencies}${notices}${peopleCard(here, week.people.filter(({ came, newest }) => came !== 'opened' || newest.patient !== patient))}</div>
+        <div class="stack">${emergencies}${notices}${peopleCard(here, week.people.filter(hasOpened).filter(({ came, newest }) => came !== 'opened' || newest.patient !== patient))}</div>
       </section>
       <div class="stack">
         ${patient === me.did ? (about.successions ?? []).map((/** @type {any} */ each) => successionCard(names, each)) : omitted}
@@ -66,11 +70,11 @@ function lostPhone(here) {
     <p class="row"><a class="button main" href="#openers/lost">${words('home.lostPhoneYes')}</a><button @click=${no}>${words('home.lostPhoneNo')}</button></p></section>`;
 }
 
-/** @param {{ people: { newest: Line }[], isWhole: boolean }} week */
+/** @param {{ people: { came: string, newest: Line }[], isWhole: boolean }} week */
 function headline({ people, isWhole }) {
-  // A hospital that keeps a copy, or lists records, is in the list but is no person.
-  const count = people.filter(({ newest: { origin, actor } }) => origin === 'ehr' || actor.startsWith('did:')).length;
-  if (!count && people.length && isWhole) return words('home.onlyHospitals');
+  // A hospital that keeps a copy is in the list but is no person.
+  const count = people.filter(hasOpened).filter(({ newest: { origin, actor } }) => origin === 'ehr' || actor.startsWith('did:')).length;
+  if (!count && people.length && isWhole) return words('home.noReader');
   if (!count) return words(isWhole ? 'home.nobody' : 'home.nobodyKnown');
   return words(isWhole ? 'home.looked' : 'home.lookedAtLeast', { count });
 }
@@ -80,7 +84,7 @@ const part = (id, title, content, href, label) => html`
   <section class="card tight" id=${id}><h2>${title}</h2>${content}<a class="onward" href=${href}>${label}</a></section>`;
 
 /**
- * The newest people of the week, and the names of the others. Those who opened nothing come last.
+ * The newest people of the week, and the names of the others.
  * An emergency in which nothing was read has its own card instead.
  * @param {any} here
  * @param {Awaited<ReturnType<typeof loadWeek>>['people']} people
@@ -99,9 +103,8 @@ function peopleCard({ names }, people) {
       </li>`;
   }
   const link = html`<a class="onward" id="all-activity" href="#seen">${words('home.toActivity')}</a>`;
-  const sorted = [...people].sort((a, b) => Number(OPENED_NOTHING.includes(a.came)) - Number(OPENED_NOTHING.includes(b.came)));
-  const others = sorted.slice(PEOPLE_SHOWN).map(({ newest }) => personOf(names, newest).name);
-  return !people.length ? link : html`<div class="card"><ul class="lookers">${sorted.slice(0, PEOPLE_SHOWN).map(row)}</ul>
+  const others = people.slice(PEOPLE_SHOWN).map(({ newest }) => personOf(names, newest).name);
+  return !people.length ? link : html`<div class="card"><ul class="lookers">${people.slice(0, PEOPLE_SHOWN).map(row)}</ul>
     ${others.length ? html`<p class="also">${words('home.others', { names: listed(firstOf(others, OTHERS_NAMED)) })}</p>` : omitted}${link}</div>`;
 }
 
@@ -170,18 +173,25 @@ function successionCard(names, { member, successor, status, time, excluded }) {
 }
 
 /**
- * What hospitals have added this week. The ledger says that, so no record is opened.
+ * What hospitals have added to the account's charts this week, by day. The ledger says that, so no record is opened.
  * @param {any} here
  */
 async function newRecords({ me, patient }) {
-  const { records, next } = await get(me, '/v1/records', { patient, limit: RECORDS_ASKED });
-  /** @type {Line[]} */
-  const ofWeek = records.filter((/** @type {Line} */ { time }) => Date.parse(time) > nowS() * 1000 - WEEK_MS);
-  const added = ofWeek.filter(({ erasure, entered_in_error: isWrong }) => !erasure && !isWrong);
-  if (next && ofWeek.length === records.length) return html`<p>${words('home.addedMany', { count: number(added.length) })}</p>`;
-  const [group] = summarized(added.map(({ record, category }) => ({ record, category })));
-  const kinds = Object.entries(group?.records ?? {}).map(([kind, count]) => kindsInWords({ [kind]: count }));
-  return html`<p>${kinds.length ? words('home.added', { what: listed(kinds) }) : words('home.nothingNew')}</p>`;
+  const charts = [patient, ...(await ownCharts({ me, patient })).activated.map((each) => each.patient)];
+  /** @type {{ records: Line[], next?: string }[]} */
+  const lists = await Promise.all(charts.map((chart) => get(me, '/v1/records', { patient: chart, limit: RECORDS_ASKED })));
+  const cutOnMs = Math.max(...lists.filter(({ next }) => next).map(({ records }) => dayOf(records.at(-1)?.time ?? 0)));
+  const added = lists.flatMap(({ records }) => records).sort(newestFirst)
+    .filter(({ time, erasure, entered_in_error: isWrong }) => Date.parse(time) > nowS() * 1000 - WEEK_MS && !erasure && !isWrong);
+  /** @param {Line[]} ofDay */
+  function sentence(ofDay) {
+    const [{ time, category }] = ofDay;
+    if (dayOf(time) <= cutOnMs) return words('home.addedMany', { time: timeInWords(time), what: kindsInWords({ [category]: 1 }), count: number(ofDay.length) });
+    const [{ records }] = summarized(ofDay.map((each) => ({ record: each.record, category: each.category })));
+    return words('home.added', { day: day(time), what: listed(Object.entries(records).map(([kind, count]) => kindsInWords({ [kind]: count }))) });
+  }
+  const sentences = groupsOf(added, ({ time }) => dayOf(time)).map(sentence);
+  return (sentences.length ? sentences : [words('home.nothingNew')]).map((each) => html`<p>${each}</p>`);
 }
 
 /**

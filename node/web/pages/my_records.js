@@ -3,7 +3,6 @@ import { words } from '../words/words.js';
 import { Chart } from './chart/chart.js';
 import { arrivingRecords, overviewOf } from './gaps.js';
 import { RecordFile } from './record_list.js';
-import { otherChartsNote } from './own_charts.js';
 import { doing, h, nothing } from './view.js';
 
 /** Why a patient's own records are opened: by the patient, or by who acts for them. A permit covers one chart. */
@@ -17,7 +16,6 @@ export async function show(here) {
     h('div', { class: 'row spread' }, h('h1', {}, words('page.records')),
       h('a', { class: 'button no-print', id: 'download', href: '#take' }, words('records.download'))),
     names.hasPatient(patient) && h('p', { id: 'whose', 'data-on-each-sheet': true }, names.patient(patient)),
-    overview.incomplete?.some(({ cause }) => cause === 'linked') && await otherChartsNote(here),
     ...arrivingRecords(here, patient, overview, (current) => records(here, current)),
   ];
 }

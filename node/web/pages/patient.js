@@ -43,11 +43,11 @@ async function choosing(here, problem = '') {
     h('h1', {}, words('page.patient')), problem ? h('p', { class: 'card part', id: 'unknown-mrn', role: 'alert' }, problem) : lead(words('patient.lead')),
     h('div', { id: 'finding' }, searchForm(here),
       h('section', { class: 'stack', id: 'my-patients' }, h('h2', {}, words('patient.mine')), await myPatients(me, names)),
-      h('form', { class: 'card stack', id: 'find', onsubmit: find },
-        codeField('code', words('patient.code')),
-        h('div', { class: 'row' }, h('button', {}, words('patient.show')),
-          isTestNetwork(network)
-            && h('button', { type: 'button', id: 'test-patient', onclick: test }, words('patient.test'))))),
+      h('div', { class: 'stack' },
+        h('details', { id: 'by-share-code' }, h('summary', {}, words('patient.code')),
+          h('form', { class: 'card stack', id: 'find', onsubmit: find },
+            codeField('code', words('patient.code')), h('div', { class: 'row' }, h('button', {}, words('patient.show'))))),
+        isTestNetwork(network) && h('p', {}, h('button', { id: 'test-patient', onclick: test }, words('patient.test'))))),
     here.offers('confirm-key') && h('p', { class: 'part' }, h('a', { id: 'lost-key', href: '#confirm-key' }, words('page.confirm-key'))),
   ];
 }

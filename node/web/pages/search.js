@@ -38,6 +38,7 @@ export function searchForm(here) {
       h('button', { type: 'button', id: 'elsewhere', onclick: search(false, true) }, words('search.elsewhere')),
       !here.me.mayNotOpenEmergency && h('button', { type: 'button', id: 'everywhere', onclick: search(true) }, words('search.everywhere'))),
     h('p', { class: 'soft' }, words('search.noted')));
+  form.querySelector('[name=number]').setAttribute('data-first-focus', '');
   return h('div', { class: 'card stack' }, form, found);
 }
 

@@ -1,4 +1,4 @@
-// Activity: emergencies first, then a card for each person and day. Programs and one's own readings are folded.
+// Activity: emergencies first, then a card for each person and day. Programs, bookkeeping and one's own readings are folded.
 import { foldOf } from '../js/looks.js';
 import { get, getAll, HISTORY_MISSING, nowS } from '../js/node.js';
 import { loadMoreWords, locale, number, time, words } from '../words/words.js';
@@ -6,7 +6,7 @@ import { personCard, personOf, teamCard, timeRows } from './activity/cards.js';
 import { unfolding } from './activity/folds.js';
 import { AccessHistory } from './activity/history.js';
 import { emergencyCard, isRecent, noticesOf } from './activity/notices.js';
-import { dayOf, hasTyped, newestFirst, visitsOf, withTeams } from './activity/visits.js';
+import { dayOf, hasTyped, isBookkeeping, newestFirst, visitsOf, withTeams } from './activity/visits.js';
 import { shortName } from './names.js';
 import { html, omitted, render } from './template.js';
 import { doing, say, troubleWords } from './view.js';
@@ -20,6 +20,9 @@ import { doing, say, troubleWords } from './view.js';
 
 const NO_FILTER = { member: '', typed: '' };
 const FILTER_FROM = 4;
+
+/** @param {Line} line */
+const placeOf = (line) => (isBookkeeping(line) ? 'bookkeeping' : foldOf(/** @type {any} */ (line)));
 
 /** @param {any} given */
 export async function show(given) {
@@ -177,7 +180,7 @@ class ActivityPage {
     const passes = ({ first }) => (!member || first.member === member) && hasTyped(Object.values(personOf(here.names, first)).join(' '), typed);
     /** @param {string | null} fold */
     const visitsIn = (fold) =>
-      visitsOf(this.#accesses.filter((line) => !history.isOwn(line) && foldOf(/** @type {any} */ (line)) === fold), here.patient).filter(passes);
+      visitsOf(this.#accesses.filter((line) => !history.isOwn(line) && placeOf(line) === fold), here.patient).filter(passes);
     /** @type {(fold: string, title: string) => unknown} */
     const folded = (fold, title) => {
       const visits = visitsIn(fold);
@@ -185,9 +188,10 @@ class ActivityPage {
       return visits.length ? this.#fold(fold, words(title, { count }), () => this.#byDays(visits)) : omitted;
     };
     const own = this.#accesses.filter((line) => history.isOwn(line) && line.action === 'read');
-    this.#parts.folded = [folded('lists', 'seen.lists'), folded('programs', 'seen.programs'), !own.length ? omitted
+    this.#parts.folded = [folded('bookkeeping', 'activity.bookkeeping'), folded('lists', 'seen.lists'), folded('programs', 'seen.programs'), !own.length ? omitted
       : this.#fold('own', words('seen.own', { count: own.length }), () => html`<p class="soft">${words('seen.ownHint')}</p>${timeRows(here, own)}`)];
     const visits = visitsIn(null);
+    if (!visits.length && visitsIn('bookkeeping').length) return html`<p class="none" role="status">${words('activity.onlyBookkeeping')}</p>`;
     if (visits.length) return html`<div class="days">${this.#byDays(typed.trim() ? visits : withTeams(visits))}</div>`;
     if (member || typed.trim()) return html`<p class="none" role="status">${words(history.hasOlder ? 'activity.nobodyYet' : 'activity.nobody')}</p>`;
     return this.#parts.hasEmergencies ? omitted : html`<p class="none">${words(history.hasOlder ? 'seen.noneLately' : 'seen.none')}</p>`;

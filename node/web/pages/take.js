@@ -31,7 +31,8 @@ export async function show(here) {
   }
   await draw(first);
   const warning = gapWarning(here, here.patient, first, (overview) => draw(overview).catch((error) => say(troubleWords(error), true)));
-  return [h('h1', {}, words('page.take')), lead(words('take.lead')), await otherChartsNote(here), ...warning, h('div', { class: 'stack' },
+  const isWarned = first.incomplete?.some(({ cause }) => cause === 'linked');
+  return [h('h1', {}, words('page.take')), lead(words('take.lead')), !isWarned && await otherChartsNote(here), ...warning, h('div', { class: 'stack' },
     h('section', { class: 'card stack' }, h('h2', {}, words('take.readable')), h('p', {}, words('take.document')),
       h('p', {}, h('a', { class: 'button main', id: 'to-document', href: '#document' }, words('take.pdf')))), place)];
 }

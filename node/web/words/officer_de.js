@@ -241,9 +241,6 @@ export default {
   'table.reference': 'Kennung',
   'table.export': 'CSV herunterladen',
 
-  'tile.emergencies': 'Notfälle',
-  'tile.cases': 'Offene Fälle',
-  'tile.late': 'Überfällig',
 
 
   'deliveries.lead': 'Die Tage, von denen Ihre Systeme ihr Protokoll geliefert haben, und die importierten Dateien.',
@@ -267,7 +264,6 @@ export default {
   'mistake.mark': 'Als irrtümlich markieren',
   'mistake.done': 'Als irrtümlich markierte Einträge: {marked}.',
   'mistake.doneButOwn': 'Als irrtümlich markierte Einträge: {marked}. Nicht markiert, weil es Ihre eigenen Zugriffe sind: {own}. Bitten Sie eine Vertretung.',
-  'tile.requests': 'Anfragen',
   'news.requests': 'Die Anfragen von Patienten haben sich geändert.',
   'task.correction': 'Berichtigung',
   'task.erasure': 'Löschung',

@@ -241,9 +241,6 @@ export default {
   'table.reference': 'Reference',
   'table.export': 'Download CSV',
 
-  'tile.emergencies': 'Emergencies',
-  'tile.cases': 'Open cases',
-  'tile.late': 'Overdue',
 
 
   'deliveries.lead': 'The days of which your systems have sent their log, and the files that were imported.',
@@ -267,7 +264,6 @@ export default {
   'mistake.mark': 'Mark as mistaken',
   'mistake.done': 'Entries marked as mistaken: {marked}.',
   'mistake.doneButOwn': 'Entries marked as mistaken: {marked}. Not marked, because they are your own accesses: {own}. Ask a deputy.',
-  'tile.requests': 'Requests',
   'news.requests': 'The patients\' requests have changed.',
   'task.correction': 'Correction',
   'task.erasure': 'Erasure',

@@ -266,6 +266,7 @@ def test_a_physician_who_has_gone_on_to_another_patient_is_not_taken_back(own_ne
         ward.press("#glass button")
         until(lambda: ward.run("return window.isHeld"))
         ward.press("nav a", "Patients")
+        ward.press("#by-share-code summary")
         ward.write("[name=code]", "did:key:z6Mk")
         ward.run("release()")
         until(lambda: not ward.outbox())

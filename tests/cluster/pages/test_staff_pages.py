@@ -47,6 +47,7 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
         officer.see("td", "in an emergency")
         check(officer)
         officer.press("nav a", "Inbox")
+        officer.press("#finish:not([open]) summary")
         officer.write("[name=by]", "Ruth Meier")
         officer.press("#sign")
         officer.see("article", "Ruth Meier, as stated at the node")

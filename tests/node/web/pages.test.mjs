@@ -223,12 +223,12 @@ test('the first page tells of a file that may be hers', async () => {
   assert.match((await home({ '/v1/messages/list': { messages, unanswered: [] } })).all('[data-news=other-file]')[0].wording, /health record/);
 });
 
-test('a hospital that has listed records is not counted as a person', async () => {
+test('the first page leaves views of the list of records to Activity', async () => {
   const listing = (actor) => ({ count: 1, records: {}, newest: {
     origin: 'ledger', member: 'north', patient: PIA, actor, action: 'list-records', state: 'done', time: '2026-05-01T10:00:00Z' } });
   const drawing = await home({ '/v1/looks/summary': { groups: [listing('north'), listing(BEN)], complete: true, patients: [PIA], logs: [] } });
-  assert.match(drawing.wording, /1 person looked this week/);
-  assert.equal(drawing.all('.lookers li').length, 2);
+  assert.match(drawing.wording, /No reader is listed for this week/);
+  assert.equal(drawing.all('.lookers li').length, 0);
 });
 
 test('a patient sees on the first page that somebody wants to replace their key', async () => {
@@ -246,17 +246,17 @@ test('the first page names who has access, and what was added this week', async 
   const records = [0, 1, 9].map((days) => ({ record: `r-${days}`, category: 'laboratory', time: new Date(Date.now() - days * 86_400_000).toISOString() }));
   const drawing = await home({ '/v1/consents': { consents }, '/v1/records': { records }, [`/v1/people/${BEN}`]: { name: 'Dr Ben Osei' } });
   assert.deepEqual(drawing.all('.chips li').map(({ textContent }) => textContent), ['Dr Ben Osei', 'Staff of South Hospital']);
-  assert.match(drawing.textContent, /Added to your records: 2 laboratory results\./);
+  assert.equal(drawing.textContent.match(/\d{4}: 1 laboratory result\./g).length, 2);
   assert.match((await home({})).wording, /No record was added.*You have let nobody read/);
 });
 
-test('the first page names everybody of a week, and nobody by a word of the program', async () => {
+test('the first page names every reader of a week, but not the desk', async () => {
   const staff = (name, day, more) => ({ count: 1, records: {}, newest: {
     origin: 'ehr', member: 'north', patient: PIA, actor: name, actor_name: name, action: 'read', outcome: 'ok', time: `2026-05-0${day}T10:00:00Z`, ...more } });
   const groups = [staff('operator', 9, { source: 'caretrace-offices', actor_role: 'desk' }), ...['Ada', 'Bo', 'Cy', 'Di', 'Ed'].map((name, i) => staff(name, 8 - i))];
   const drawing = await home({ '/v1/looks/summary': { groups, complete: true, patients: [PIA], logs: [] } });
   assert.deepEqual(drawing.all('.lookers strong').map(({ textContent }) => textContent), ['Ada', 'Bo', 'Cy', 'Di']);
-  assert.equal(drawing.all('.also')[0].wording, 'Also this week: Ed and Somebody at North Hospital.');
+  assert.equal(drawing.all('.also')[0].wording, 'Also this week: Ed.');
 });
 
 test('a parent sees on their own first page that a request about their child waits', async () => {
@@ -495,8 +495,9 @@ test('a record that a hospital added again after its erasure is shown as a warni
 
 test('a patient sees who has looked at the list of their records, also before protocol version 3', async () => {
   const looked = { ...LINE, action: 'list-records', state: 'done', record: null, category: null };
-  const { wording } = await page('seen', { ...own, '/v1/status': status, ...listing(looked) });
-  assert.match(wording, /cannot prove that nothing is missing.*Dr Ben Osei looked at the list of your records/);
+  const drawing = await page('seen', { ...own, '/v1/status': status, ...listing(looked) });
+  await drawing.all('#bookkeeping details')[0].happens('toggle');
+  assert.match(drawing.wording, /cannot prove that nothing is missing.*Dr Ben Osei looked at the list of your records/);
 });
 
 test('a patient sees who keeps copies, and can take back those that are not taken back yet', async () => {

@@ -114,6 +114,7 @@ test('a patient sees everybody who read, looked or was refused, and that nothing
   const page = await seen(week);
   assert.match(byId(page, 'checked').wording, /verified today.*No entry is missing, from the registration/);
   assert.equal(byId(page, 'misstated'), undefined);
+  await byId(page, 'bookkeeping').all('details')[0].happens('toggle');
   const said = cards(page).join('\n');
   for (const sentence of [
     /Dr Ben Osei opened your records without asking you.*North Hospital has found that it was no emergency/,
@@ -207,10 +208,10 @@ test('a head counts for ten minutes, by the clock of the hospital and by that of
 
 test('the first page has the people of the week, also those whom the hospital leaves out of its summary', async () => {
   const honest = await seen(week, { name: 'home' });
-  assert.match(byId(honest, 'week').wording, /2 people looked this week.*verified today.*Emergency.*Dr Ben Osei read 1 laboratory result/);
+  assert.match(byId(honest, 'week').wording, /1 person looked this week.*verified today.*Emergency.*Dr Ben Osei read 1 laboratory result/);
   assert.deepEqual([byId(honest, 'misstated'), ...honest.all('.not-loaded')], [undefined]);
   const hiding = await seen({ ...week, cases: [], accesses: week.accesses.filter(({ actor }) => actor !== week.ben) }, { name: 'home' });
-  assert.match(byId(hiding, 'week').wording, /2 people looked.*North Hospital left out .* about: Dr Ben Osei.*Emergency.*Dr Ben Osei read 1 lab/);
+  assert.match(byId(hiding, 'week').wording, /1 person looked.*North Hospital left out .* about: Dr Ben Osei.*Emergency.*Dr Ben Osei read 1 lab/);
   assertClaimsNothing(await seen(forged(week, (page) => page[ROWS].pop()), { name: 'home' }), /does not match what the hospitals have signed/);
 });
 
@@ -224,6 +225,7 @@ test('the first page says what it has not checked or could not load', async () =
 
 test('a long trail is fetched and checked by days, however many entries they have', async () => {
   const page = await seen(long);
+  await byId(page, 'bookkeeping').all('details')[0].happens('toggle');
   assert.match(page.wording, /verified today.*from the registration.*looked at the list/);
   assert.equal(byId(page, 'misstated'), undefined);
   assert.equal(byId(page, 'older').hidden, true);
@@ -244,7 +246,7 @@ test('older entries that are forged or missing are not shown, and the page says 
     assert.match(byId(page, 'checked').wording, /the newest 150 of \d+ entries/);
     // Its permit is in the older part. The emergency is older too, and still comes first.
     assert.match(cards(page).join(), /^Emergency.*Dr Ben Osei read 1 (laboratory result|record)\./);
-    assert.doesNotMatch(shown, /looked at the list|left out/);
+    assert.doesNotMatch(shown, /views of your list|left out/);
     await byId(page, 'older').happens('click');
     assert.match(heard(), why);
     assert.equal(page.wording, shown);

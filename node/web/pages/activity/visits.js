@@ -23,6 +23,8 @@ const SENTENCES = {
 const NOTICES = { 'read-misfiled': 'misfiled', 'other-file': 'otherFile' };
 /** What counts as a look at a patient's data, from the most to the least that it shows. */
 const LOOKS = ['read', 'misfiled', 'copied', 'exported', 'ehr', 'opened', 'listed', 'office'];
+const BOOKKEEPING = ['treats', 'treated', 'listed', 'otherFile'];
+const SEARCH_BY_HOSPITAL = 'name, in a search by another hospital'; // As in node/hospital/access_log/notices.py.
 
 /** @type {(a: Line, b: Line) => number} */
 export const newestFirst = (a, b) => Number(a.time < b.time) - Number(a.time > b.time);
@@ -56,6 +58,16 @@ export function cameOf(line, patient) {
   if (state !== 'denied') return 'permitted';
   // Other refusals have nothing to do with consents, such as that of a record that the patient had erased.
   return code === 'consent.denied' ? 'refused' : 'failed';
+}
+
+/**
+ * Whether a line is a declaration, a view of the list of records, or another hospital's search for her chart.
+ * @param {Line} line
+ */
+export function isBookkeeping(line) {
+  const came = cameOf(line, '') ?? '';
+  const isMatching = came === 'office' && line.what === SEARCH_BY_HOSPITAL;
+  return isMatching || BOOKKEEPING.includes(came);
 }
 
 /**

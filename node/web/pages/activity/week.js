@@ -36,12 +36,13 @@ export async function loadWeek(here, status) {
     checked: [!summary.withheld && proof.warning || omitted, unprovedLine(here, status)],
   };
   const others = found.groups.filter((/** @type {any} */ { newest }) => !isOwn(here, summary, newest));
+  const isSilent = summary.logs.some((/** @type {any} */ { state }) => state === 'no-answer');
   return {
     people: lookersOf(others, (did) => !names.isUnnamed(did) && names.person(did).name),
     emergencies: /** @type {Line[]} */ (proof.trail ? provedCases(proof.trail, found.lines, cases) : cases).sort(newestFirst),
     lines: found.lines,
-    checked: [found.checked, coverageOf(names, summary)],
-    isWhole: summary.complete && !summary.logs.some((/** @type {any} */ { state }) => state === 'no-answer'),
+    checked: [found.checked, isSilent || summary.withheld ? coverageOf(names, summary) : omitted],
+    isWhole: summary.complete && !isSilent,
   };
 }
 

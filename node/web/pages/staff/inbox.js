@@ -40,12 +40,10 @@ export async function show(here) {
     ...complaints.complaints.map((/** @type {any} */ each) => complaintTask(here, found.list_id, each))]
     .sort((a, b) => a.due.localeCompare(b.due)).concat(caseTasks(open));
   const counts = { emergencies: emergencies.length, requests: asked.total, complaints: complaints.total, cases: found.open };
-  const tiles = { emergencies: counts.emergencies, requests: counts.requests + counts.complaints, cases: found.open, late: tasks.filter(isOverdue).length };
-  const [shown, waiting] = [tasks.length, tiles.emergencies + tiles.requests + tiles.cases];
+  const shown = tasks.length;
+  const waiting = Object.values(counts).reduce((sum, count) => sum + count, 0);
   return html`<div class="officer stack">
     <div class="row spread"><h1>${words('page.inbox')}</h1>${periods(found.scope.is_pending ? '' : days || null)}</div>
-    <dl class="tiles">${Object.entries(tiles).map(([kind, count]) => html`
-      <div class=${kind === 'late' && count ? 'card alarm' : 'card'}><dt>${words(`tile.${kind}`)}</dt><dd>${number(count)}</dd></div>`)}</dl>
     ${await news(here, { ...counts, changes: found.changes }, days)}
     ${gaps(found)}${otherZone(found.zone)}
     ${tasks.length ? taskTable('inbox', tasks, html`<span class="soft">${words('inbox.lead')}</span>`) : html`<p class="none">${words('inbox.none')}</p>`}
@@ -190,7 +188,7 @@ const checked = ({ visits, explained, total, scope, services }) => html`<details
 /**
  * The review that ends this list. If that began at the last review, the next inbox begins with the lines after it.
  * @param {any} here
- * @param {{ list_id: string, open: number, scope: { is_pending: boolean } }} found
+ * @param {{ list_id: string, open: number, total: number, scope: { is_pending: boolean } }} found
  */
 function closing(here, found) {
   const sign = doing(async (/** @type {HTMLFormElement} */ form) => {
@@ -199,13 +197,13 @@ function closing(here, found) {
     await here.go('reviews');
     say(words('unusual.signed'));
   });
-  return !found.scope.is_pending ? omitted : html`<form id="review" class="card stack" @submit=${sign}>
-    <h2>${words('inbox.close')}</h2>
+  if (!found.scope.is_pending) return omitted;
+  return html`<details id="finish" ?open=${found.total > 0}><summary>${words('inbox.close')}</summary><form id="review" class="card stack" @submit=${sign}>
     <p>${words('inbox.closing')} ${found.open ? html`<strong>${words('inbox.stillOpen', { count: number(found.open) })}</strong>` : omitted}</p>
     <div class="fields">
       ${here.me.isByLogin ? omitted : field('by', words('unusual.name'), { required: true, maxlength: 200 })}
       ${field('note', words('unusual.note'))}
       <p><button id="sign">${words('unusual.sign')}</button></p>
     </div>
-  </form>`;
+  </form></details>`;
 }
