@@ -95,6 +95,8 @@ class PatientIdentity(NamedTuple):
 
     ids: tuple[str, ...]
     person: Demographics
+    matched_mrn: str = ""
+    """For another hospital's chart: the same person's MRN at this one."""
 
     @property
     def shown(self) -> KnownPatient:
@@ -105,7 +107,7 @@ class PatientIdentity(NamedTuple):
             id=next(iter(self.ids), None),
             did=did,
             numbers=mrns,
-            number=Mrn.parse(preferred_mrn(mrns)).value if mrns else None,
+            number=Mrn.parse(preferred_mrn(mrns) if mrns else self.matched_mrn).value or None,
             name=self.person.name or None,
             birth_date=self.person.birth_date or None,
             address=self.person.address or None,
@@ -184,7 +186,14 @@ class PrivacyOfficerQueries:
     """Runs the queries of one member's privacy officers against its access log, its tables, and the ledger."""
 
     def __init__(
-        self, member: str, log: AccessLog, names: DemographicsStore, staff: StaffListService, ledger: Ledger, zone: Zone
+        self,
+        member: str,
+        log: AccessLog,
+        names: DemographicsStore,
+        staff: StaffListService,
+        ledger: Ledger,
+        zone: Zone,
+        own_match: Callable[[bytes], bytes | None],
     ) -> None:
         """Use a node's components. Days are those of the hospital's ``zone``."""
         self._zone = zone
@@ -193,6 +202,7 @@ class PrivacyOfficerQueries:
         self._names = names
         self._staff = staff
         self._ledger = ledger
+        self._own_match = own_match
 
     @property
     def additions(self) -> int:
@@ -212,6 +222,15 @@ class PrivacyOfficerQueries:
         if found is None:
             return PatientIdentity((patient,), Demographics())
         return PatientIdentity((*([encode_did(found.did)] if found.did else ()), *found.mrns), found.person)
+
+    def named_patient(self, patient: str) -> PatientIdentity:
+        """Like ``patient``, but another hospital's chart gets the name and the MRN of its match at this one."""
+        found = self.patient(patient)
+        if found.person.name or not is_did(patient):
+            return found
+        match = self._own_match(parse_did(patient))
+        own = self._names.by_did(match) if match else None
+        return PatientIdentity(found.ids, own.person, own.number) if own else found
 
     def find_patients(self, text: str, birth_dates: Collection[str]) -> list[PatientIdentity]:
         """Return the patients with a complaint's number, an MRN, a DID, a transaction or a name."""

@@ -316,7 +316,13 @@ class OfficerMessageRoutes:
         names = services.patient_search.names
         zone = time_zone_by_name(hospital_time_zone_name(services.log_sources))
         self._inquiry = PrivacyOfficerQueries(
-            services.custodian.member, log, names, services.staff_lists, services.ledger, zone
+            services.custodian.member,
+            log,
+            names,
+            services.staff_lists,
+            services.ledger,
+            zone,
+            services.ehr.matches.own_match,
         )
         self._reviews = AccessReviewLog(log, services.custodian, services.ledger, services.wall_ms)
 
@@ -357,7 +363,7 @@ class OfficerMessageRoutes:
         return ReceivedRequest(
             id=message.id.hex(),
             kind=message.kind,
-            patient=self._inquiry.patient(encode_did(patient)).shown,
+            patient=self._inquiry.named_patient(encode_did(patient)).shown,
             author=encode_did(message.author),
             time=format_time_ms(message.time_ms),
             due=format_time_ms(message.time_ms + DUE_MS),

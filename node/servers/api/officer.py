@@ -55,7 +55,7 @@ from caretrace.answers.officer import (
     UnusualLook,
     UnusualLooks,
 )
-from caretrace.keys.did import encode_did, is_did, parse_did
+from caretrace.keys.did import is_did
 from caretrace.operations import officer as operations
 from caretrace.operations.access_log import OFFICERS_LOOKS, STORE_TABLES
 from caretrace.operations.officer import (
@@ -185,7 +185,13 @@ class PrivacyOfficerRoutes:
         member = services.custodian.member
         self._zone = time_zone_by_name(self._zone_name)
         self._inquiry = PrivacyOfficerQueries(
-            member, self._log, self._names, services.staff_lists, services.ledger, self._zone
+            member,
+            self._log,
+            self._names,
+            services.staff_lists,
+            services.ledger,
+            self._zone,
+            services.ehr.matches.own_match,
         )
         self._reviews = AccessReviewLog(self._log, services.custodian, services.ledger, services.wall_ms)
         self._case_lists = PrivacyCaseCache(self._inquiry, services.wall_ms)
@@ -218,15 +224,8 @@ class PrivacyOfficerRoutes:
             patients=[self._with_complaints(each) for each in found[:FOUND_MAX]], more=len(found) > FOUND_MAX
         )
 
-    def _with_name(self, patient: PatientIdentity) -> PatientIdentity:
-        """Name another hospital's chart as this hospital knows its patient. The ids stay those of that chart."""
-        if patient.person.name or not patient.ids or not is_did(patient.ids[0]):
-            return patient
-        own = self._services.ehr.matches.own_match(parse_did(patient.ids[0]))
-        return PatientIdentity(patient.ids, self._inquiry.patient(encode_did(own)).person) if own else patient
-
     def _with_complaints(self, patient: PatientIdentity) -> KnownPatient:
-        shown = self._with_name(patient).shown
+        shown = self._inquiry.named_patient(patient.ids[0]).shown if patient.ids else patient.shown
         shown.complaints = [*map(_show_complaint, self._log.complaints_of(patient.ids))]
         return shown
 
@@ -286,7 +285,7 @@ class PrivacyOfficerRoutes:
             OpenComplaint(
                 **asdict(_show_complaint(each)),
                 due=format_time_ms(each.time_ms + COMPLAINT_DUE_MS),
-                patient=self._inquiry.patient(patient).shown,
+                patient=self._inquiry.named_patient(patient).shown,
             )
             for patient, each in found[: asked.limit]
         ]
@@ -334,7 +333,7 @@ class PrivacyOfficerRoutes:
         return AccountActivity(
             accounts=[*map(_account, accounts)],
             scope=_show_scope(scope),
-            visits=[_visit(visit, self._with_name(self._inquiry.patient(patient))) for patient, visit in newest],
+            visits=[_visit(visit, self._inquiry.named_patient(patient)) for patient, visit in newest],
             total=counts["visits"],
             accesses=counts["accesses"],
             searches=searches,
@@ -360,7 +359,7 @@ class PrivacyOfficerRoutes:
                 time=format_time_ms(note.time_ms),
                 typed=", ".join(filter(None, (note.number, note.name, note.birth_date))),
                 everywhere=note.everywhere,
-                found=[self._inquiry.patient(each).shown for each in note.found if _is_id(each)],
+                found=[self._inquiry.named_patient(each).shown for each in note.found if _is_id(each)],
             )
             for note in own[:limit]
         ]
@@ -747,7 +746,9 @@ class PrivacyOfficerRoutes:
                 ),
                 act=line.act,
                 accounts=list(note.accounts) if note else [],
-                patients=[self._inquiry.patient(self._log.id_of(each)).shown for each in note.patients] if note else [],
+                patients=[self._inquiry.named_patient(self._log.id_of(each)).shown for each in note.patients]
+                if note
+                else [],
             )
             for line, note in notes[: asked.limit]
         ]

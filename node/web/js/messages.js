@@ -1,4 +1,5 @@
 // Requests to a hospital, and its answers and notices (docs/spec/messages.md). The words are sealed to their reader.
+import { ownCharts } from './account.js';
 import { base64, fromBase64, hex, join, parseDid, random, sha256, text, unhex, utf8 } from './bytes.js';
 import { sign } from './keys.js';
 import { get, nowS, post } from './node.js';
@@ -6,7 +7,7 @@ import { get, nowS, post } from './node.js';
 /**
  * @typedef {{ id: string, hospital: string, patient: string, kind: string, time: string, author: string | null,
  *   record: string | null, due: string | null, outcome: string | null, ended: string | null, is_erased: boolean,
- *   is_new: boolean, sealed: string }} Message
+ *   is_new: boolean, sealed: string, person: string }} Message `patient` is its chart, and `person` the account that has this chart
  * @typedef {{ words?: string, about?: string, time?: string, reference?: string, is_uncertain?: boolean, level?: number, reasons?: string[], answer?: string }} Details
  * @typedef {{ hospital: string, patient: string, kind: string, id?: string, record?: string | null, details?: Details }} Request
  */
@@ -34,7 +35,15 @@ export async function fetchMessages(me, status, patient, seen = []) {
   const signature = await sign(me, utf8(`CARETRACE/message-pass/1 ${status.chain_id} ${status.member} ${untilS}`));
   const found = await post(me, '/v1/messages/list', { until_s: untilS, signature: base64(signature), patient, seen });
   // The pages of a child show nothing of the parent or of another child.
-  return { ...found, messages: found.messages.filter((/** @type {Message} */ each) => patient === me.did || each.patient === patient) };
+  const messages = /** @type {Message[]} */ (found.messages).filter((each) => patient === me.did || each.patient === patient);
+  // A recall must be shown also while the node cannot say whose chart it is about.
+  const own = messages.some((each) => each.patient !== patient) ? await ownCharts({ me, patient }).catch(() => null) : { activated: [] };
+  const activated = new Set(own?.activated.map((chart) => chart.patient));
+  return {
+    ...found,
+    messages: messages.map((each) => ({ ...each, person: activated.has(each.patient) ? patient : each.patient })),
+    unanswered: own ? found.unanswered : [...new Set([...found.unanswered, status.member])],
+  };
 }
 
 /**

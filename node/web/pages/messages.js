@@ -22,7 +22,7 @@ export async function show(here) {
   const status = await get(me, '/v1/status');
   const { messages, unanswered, more, withheld } = await fetchMessages(me, status, patient);
   // Without a name, a card has the end of the person's code.
-  await names.lookPatients([...new Set(messages.map((each) => each.patient))].filter((did) => did !== patient)).catch(() => null);
+  await names.lookPatients([...new Set(messages.map((each) => each.person))].filter((did) => did !== patient)).catch(() => null);
   const rank = (/** @type {Message} */ { is_new: isNew, kind }) => Number(isNew) * (kind === 'recall' ? 2 : 1);
   const opened = await Promise.all(messages.sort((a, b) => rank(b) - rank(a)).map(async (message) =>
     ({ message, details: await detailsOf(me, status, message).catch(() => null) })));
@@ -49,7 +49,7 @@ export async function show(here) {
  */
 async function card(here, message, details) {
   const { names } = here;
-  const { kind, author, patient, hospital, is_new: isNew } = message;
+  const { kind, author, person, hospital, is_new: isNew } = message;
   const isGrave = GRAVE.includes(kind);
   const title = words(hasWords(`messages.kind.${kind}`) ? `messages.kind.${kind}` : 'messages.kind.other');
   const places = { hospital: names.hospital(hospital), day: day(message.time) };
@@ -59,7 +59,7 @@ async function card(here, message, details) {
         <div class="row spread"><h2 class="kind">${isGrave ? icon('alert') : omitted}${title}</h2>
           ${isNew ? html`<span class="state new">${words('messages.new')}</span>` : omitted}</div>
         <p class="soft">${words(!author ? 'messages.from' : author === here.me.did ? 'messages.to' : 'messages.toForYou', places)}</p>
-        ${patient === here.patient ? omitted : html`<p><strong>${words('messages.about', { who: names.represented(patient) })}</strong></p>`}
+        ${person === here.patient ? omitted : html`<p><strong>${words('messages.about', { who: names.represented(person) })}</strong></p>`}
       </header>
       ${details ? omitted : html`<p role="alert">${words('messages.closed', places)}</p>`}
       ${author ? await requestParts(here, message, details ?? {}) : details ? noticeParts(here, message, details) : omitted}
@@ -86,9 +86,9 @@ function noticeParts(here, { kind, hospital }, { about = '', reference, time: mo
       <p>${words(isUncertain ? 'recall.possibly' : 'recall.got', { hospital: name })}</p>
       ${reasons.map((reason) => html`<p class="reason">${words(`recallReason.${reason}`)}</p>`)}
       ${level ? html`<p>${words(`recall.level.${level}`)}</p>` : omitted}
-      <ol class="steps"><li>${words('recall.call', { hospital: name, lot: reference })}${contactOf(here, hospital)}</li><li>${words('recall.doNotStop')}</li><li>${words('recall.unwell')}</li></ol>`;
+      <ol class="steps"><li>${words('recall.call', { hospital: name, lot: reference })}</li><li>${words('recall.doNotStop')}</li><li>${words('recall.unwell')}</li></ol>`;
   }
-  if (kind === 'recall-undone') return html`<p>${words('recall.undone', { product: about, lot: reference })}</p>${contactOf(here, hospital)}`;
+  if (kind === 'recall-undone') return html`<p>${words('recall.undone', { product: about, lot: reference })}</p>`;
   if (kind === 'other-file') return html`<p>${words('notice.otherFile', { hospital: names.hospital(about) })}</p>${contactOf(here, about)}`;
   return html`${kind === 'unjustified' ? html`<p>${words('notice.unjustified', { hospital: name, time: time(moment) })}</p>` : omitted}
     ${said ? html`<blockquote>${said}</blockquote>` : omitted}${contactOf(here, hospital)}`;

@@ -218,6 +218,16 @@ test('the first page has a recall first and for 30 days, an answer until it is s
     /^Recall: [^|]*North Hospital[^|]*\|North Hospital has answered a request.\|Messages may be missing[^|]*South Hospital.$/);
 });
 
+test('a recall in an activated chart is about her, and one for her child names the child', async () => {
+  const recall = (patient) => ({ kind: 'recall', hospital: 'south', patient, is_new: true });
+  const drawing = await home({
+    '/v1/messages/list': { messages: [recall('did:key:south'), recall('did:key:tom')], unanswered: [] },
+    '/v1/patient-files/own': { activated: [{ patient: 'did:key:south' }] },
+    '/v1/patient-names/show': { patients: [{ patient: 'did:key:tom', name: 'Tom Lind' }], unanswered: [] },
+  });
+  assert.deepEqual(drawing.all('[data-news=recall]').map(({ wording }) => wording.split(':')[0]), ['Recall', 'About Tom Lind']);
+});
+
 test('the first page tells of a file that may be hers', async () => {
   const messages = [{ kind: 'other-file', hospital: 'north', patient: PIA, time: '2026-05-01T10:00:00Z', is_new: true }];
   assert.match((await home({ '/v1/messages/list': { messages, unanswered: [] } })).all('[data-news=other-file]')[0].wording, /health record/);

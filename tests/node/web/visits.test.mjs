@@ -55,3 +55,9 @@ test('a proof adds whom a summary leaves out, and drops whom it invents within t
   assert.deepEqual(groups.map(({ newest }) => newest.actor), ['did:a', 'code of Nora', 'did:d', 'did:b']);
   assert.deepEqual(omitted, [hidden]);
 });
+
+test('the reads of two charts add up, and a second group of one chart does not', () => {
+  const group = (patient, count) => ({ newest: read('did:ito', at(1, 9), { patient }), count, records: { note: count } });
+  const [ito, ...others] = lookersOf([group(PIA, 46), group('did:key:south', 15), group(PIA, 3)], () => false);
+  assert.deepEqual([ito.records, others], [{ note: 61 }, []]);
+});

@@ -5,21 +5,36 @@ import { isSeen } from '../names.js';
 /** @typedef {import('./visits.js').Line} Line */
 
 /**
- * Return the proved lines of each of these charts. One without a whole proof is left out, and the page says so.
+ * Return the verified trail of each of these charts. One without a whole proof is left out, and the page says so.
  * @param {any} here
  * @param {string[]} charts
- * @returns {Promise<Map<string, Line[]>>}
+ * @returns {Promise<Map<string, any>>}
  */
-export async function provedMatches(here, charts) {
-  const { me, names, patient } = here;
-  const proved = new Map();
-  for (const chart of patient === me.did ? charts.filter((each) => each !== patient) : []) {
+export async function matchedTrails(here, charts) {
+  const { me, patient } = here;
+  const trails = new Map();
+  if (patient !== me.did) return trails;
+  for (const chart of charts.filter((each) => each !== patient)) {
     /** @type {any} */
     const trail = await fetchMatchedTrail(me, await here.verify(), chart).catch((error) => {
       if (!error.code) throw error;
       return null;
     });
-    if (!trail || !isFromStart(trail)) continue;
+    if (trail && isFromStart(trail)) trails.set(chart, trail);
+  }
+  return trails;
+}
+
+/**
+ * Return the lines of the `matchedTrails`.
+ * @param {any} here
+ * @param {string[]} charts
+ * @returns {Promise<Map<string, Line[]>>}
+ */
+export async function provedMatches(here, charts) {
+  const { names } = here;
+  const proved = new Map();
+  for (const [chart, trail] of await matchedTrails(here, charts)) {
     /** @type {any[]} */
     const lines = linesOf(trail).filter(isSeen);
     await names.look(lines.map(({ actor }) => actor).filter((actor) => actor.startsWith('did:')));

@@ -23,11 +23,11 @@ async function lines({ me, names, patient }, status) {
   const { messages, unanswered } = await fetchMessages(me, status, patient);
   const shown = messages.filter(({ is_new: isNew, kind, time }) => isNew || (kind === 'recall' && Date.parse(time) > nowS() * 1000 - RECALL_SHOWN_MS))
     .sort((a, b) => Number(b.kind === 'recall') - Number(a.kind === 'recall'));
-  const others = shown.map((each) => each.patient).filter((did) => did !== patient);
+  const others = shown.map((each) => each.person).filter((did) => did !== patient);
   // Without a name, the line has the end of the person's code.
   if (others.length) await names.lookPatients(others).catch(() => null);
   /** @param {Message} message */
-  function sentence({ kind, author, hospital, patient: whose }) {
+  function sentence({ kind, author, hospital, person: whose }) {
     const key = author ? 'home.news.answer' : `home.news.${kind}`;
     const text = words(hasWords(key) ? key : 'home.news.other', { hospital: names.hospital(hospital) });
     return whose === patient ? text : words('home.newsAbout', { who: names.patientName(whose) ?? names.represented(whose), text });

@@ -178,7 +178,7 @@ export function lookOf(line) {
 }
 
 /**
- * Everybody who looked, once, with the group that shows the most. The newest come first.
+ * Everybody who looked, once, with the group that shows the most of each chart. The newest come first.
  * @param {Group[]} groups
  * @param {(did: string) => string | false} nameOf
  * @returns {(Group & { came: string })[]}
@@ -192,9 +192,15 @@ export function lookersOf(groups, nameOf) {
   /** @param {typeof looks[0]} look */
   const rank = ({ came, newest }) => 2 * LOOKS.indexOf(came) + Number(newest.origin === 'repeat');
   return groupsOf(looks, ({ newest }) => dids.get(whoOf(newest)) ?? whoOf(newest)).map((own) => {
-    const [best] = [...own].sort((a, b) => rank(a) - rank(b) || b.count - a.count);
-    const isLogged = best.newest.origin === 'ehr';
-    return { ...best, count: isLogged ? own.reduce((sum, { came, count }) => sum + (came === best.came ? count : 0), 0) : best.count };
+    const sorted = [...own].sort((a, b) => rank(a) - rank(b) || b.count - a.count);
+    const [best] = sorted;
+    const alike = sorted.filter((each) => rank(each) === rank(best));
+    // Two groups of one chart may have the same records.
+    const counted = best.newest.origin === 'ehr' ? alike : groupsOf(alike, ({ newest }) => newest.patient).map(([first]) => first);
+    /** @type {Record<string, number>} */
+    const records = {};
+    for (const [kind, count] of counted.flatMap((each) => Object.entries(each.records))) records[kind] = (records[kind] ?? 0) + count;
+    return { ...best, records, count: counted.reduce((sum, { count }) => sum + count, 0) };
   });
 }
 

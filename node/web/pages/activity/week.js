@@ -7,6 +7,7 @@ import { checkedTitle, clockWarning, misstatedCard, newestTrail, provedCases, si
 import { coverageOf } from '../looks.js';
 import { html, omitted } from '../template.js';
 import { checkLine } from './folds.js';
+import { matchedTrails } from './matched_trails.js';
 import { lookersOf, lookOf, newestFirst, withProved } from './visits.js';
 
 /** @typedef {import('./visits.js').Line} Line */
@@ -53,6 +54,12 @@ export async function loadWeek(here, status) {
  */
 const isOwn = ({ me, patient }, { patients }, { actor }) => actor === me.did || (me.did === patient && patients.includes(actor));
 
+/** @type {(trail: any) => Line[]} */
+const newestLines = (trail) => linesOf(trail).reverse();
+
+/** @type {(trail: any) => number} */
+const provedFromMs = (trail) => (isFromStart(trail) ? -Infinity : sinceMs(trail));
+
 /**
  * @param {any} here
  * @param {any} status
@@ -62,22 +69,26 @@ const isOwn = ({ me, patient }, { patients }, { actor }) => actor === me.did || 
  */
 async function compared(here, status, summary, trail, fromMs) {
   const { names, patient } = here;
-  /** @type {Line[]} */
-  const lines = linesOf(trail).reverse();
-  const ofWeek = lines.filter((line) => line.patient === patient && Date.parse(line.time) >= fromMs && !isOwn(here, summary, line));
-  const provedFromMs = isFromStart(trail) ? -Infinity : sinceMs(trail);
-  const { groups, omitted: added } = withProved(summary.groups, ofWeek, { patient, fromMs: provedFromMs, untilMs: trail.head.timeMs });
-  await names.look(added.map(({ actor }) => actor).filter((actor) => actor.startsWith('did:')));
-  // The summary may be older than the proof. It lacks what is older than its own period or the node's blocks.
+  const trails = new Map([[patient, trail], ...await matchedTrails(here, summary.patients)]);
   const summaryMs = Date.parse(summary.time);
-  const isSettled = (/** @type {Line} */ line) => lookOf(line) !== 'read' || trail.head.timeMs <= summaryMs;
-  const hidden = added.filter((line) => summary.complete && !line.isPartial && Date.parse(line.time) <= summaryMs && isSettled(line)
-    && line.height > (status.history_from ? status.history_from + 1 : 0));
-  const isWhole = provedFromMs < fromMs && summary.patients.length === 1;
-  const places = { hospitals: names.hospitals(trail.head.signedBy), since: time(Math.max(provedFromMs, fromMs)), time: time(trail.head.timeMs) };
+  let { groups } = summary;
+  const hidden = [];
+  for (const [chart, its] of trails) {
+    const ofWeek = newestLines(its).filter((line) => line.patient === chart && Date.parse(line.time) >= fromMs && !isOwn(here, summary, line));
+    const found = withProved(groups, ofWeek, { patient: chart, fromMs: provedFromMs(its), untilMs: its.head.timeMs });
+    groups = found.groups;
+    await names.look(found.omitted.map(({ actor }) => actor).filter((actor) => actor.startsWith('did:')));
+    // The summary may be older than the proof. It lacks what is older than its own period or the node's blocks.
+    const isSettled = (/** @type {Line} */ line) => lookOf(line) !== 'read' || its.head.timeMs <= summaryMs;
+    hidden.push(...found.omitted.filter((line) => summary.complete && !line.isPartial && Date.parse(line.time) <= summaryMs && isSettled(line)
+      && line.height > (status.history_from ? status.history_from + 1 : 0)));
+  }
+  const hasUnproved = summary.patients.length > trails.size;
+  const isWhole = provedFromMs(trail) < fromMs && !hasUnproved;
+  const places = { hospitals: names.hospitals(trail.head.signedBy), since: time(Math.max(provedFromMs(trail), fromMs)), time: time(trail.head.timeMs) };
   const line = clockWarning(trail) || checkLine({ id: 'checked', title: checkedTitle(trail, isWhole), hasPassed: isWhole }, html`
     <p>${words('home.checked', places)}</p>
-    ${summary.patients.length > 1 ? html`<p>${words('check.linked')}</p>` : omitted}
+    ${hasUnproved ? html`<p>${words('check.linked')}</p>` : omitted}
     <p>${words('home.notChecked')} <a href="#seen">${words('page.seen')}</a></p>`);
-  return { groups, lines, checked: [misstatedCard(here, hidden) || omitted, line] };
+  return { groups, lines: newestLines(trail), checked: [misstatedCard(here, hidden) || omitted, line] };
 }

@@ -19,7 +19,7 @@ export async function fetchRecalls(me, patient, isForPatient) {
   if (!isForPatient) return get(me, '/v1/patient-recalls', { patient });
   const status = await get(me, '/v1/status');
   const { messages, unanswered } = await fetchMessages(me, status, patient);
-  const notices = await Promise.all(messages.filter((each) => each.kind === 'recall' && each.patient === patient).map((each) => detailsOf(me, status, each)));
+  const notices = await Promise.all(messages.filter((each) => each.kind === 'recall' && each.person === patient).map((each) => detailsOf(me, status, each)));
   return { recalls: notices.map(({ about = '', reference = '', ...rest }) => ({ ...rest, product: about, lot: reference })), unanswered };
 }
 
