@@ -117,6 +117,10 @@ class PatientMatches(Struct, kw_only=True):
     unanswered: list[str]
     deaths: Omittable[list[PatientDeath]] = UNSET
     contacts: Omittable[list[PatientContact]] = UNSET
+    visit_ended: Omittable[str] = UNSET
+    """The day on which the one patient's last visit ended, if it no longer lets the clinician read."""
+    cannot_answer: Omittable[bool] = UNSET
+    """Neither that patient nor a guardian has a key with which to answer a request for a consent."""
 
 
 class ForgottenName(Struct, kw_only=True):

@@ -9,5 +9,5 @@ carry out their requests. ``staff_roles`` has the registration desk and the priv
 the ledger which records were received.
 
 ``batch_reads`` reads records in one step. ``search_candidates`` lists what a search must decrypt in one chart, and
-``person_search`` in all charts of a person.
+``person_search`` in all charts of a person. ``lapsed_visits`` explains a refusal after a discharge.
 """

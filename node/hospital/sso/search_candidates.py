@@ -25,6 +25,7 @@ from node.hospital.records.search.record_search import (
 )
 from node.hospital.records.search.snapshot import has_records_above, version_at
 from node.hospital.services import NodeServices, add_custodian_fields
+from node.hospital.sso.lapsed_visits import find_lapsed_visit
 from node.hospital.sso.schemas import (
     SOON_S,
     Candidate,
@@ -61,6 +62,10 @@ async def list_search_candidates(services: NodeServices, user: LoggedInPerson, a
         )
     treatment = PractitionerChartRights(state, user.did, user.person, patient, services.wall_ms())
     if not treatment.is_under_way:
+        if day := await in_thread(find_lapsed_visit, services, user.did, patient, reads_only=True):
+            detail = f"the patient's last visit here ended on {day}, and no longer permits reads"
+            hint = "have a follow-up visit registered in the EHR"
+            raise SsoRequestError(FailureKind.NOT_PERMITTED, "http.not_yours", detail, hint=hint)
         detail = "only the people concerned and the node's operator can request this"
         raise SsoRequestError(FailureKind.NOT_PERMITTED, "http.not_yours", detail)
 

@@ -55,9 +55,11 @@ from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.corrections.misfiled import MrnMover, MrnMoveRequest
 from node.hospital.records.ingest.service import demographics_mismatch_error
 from node.hospital.services import NodeServices
+from node.hospital.sso.lapsed_visits import find_lapsed_visit
 from node.ledger.contracts.emergency import emergency_opener_refusal_code
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
 from node.ledger.contracts.signers import is_unclaimed_patient
+from node.ledger.views.people import show_delegations
 from node.ledger.views.rendering import format_time_ms, walk_linked_list
 from node.servers.api import authorization
 from node.servers.api.record import RECORDS_MAX
@@ -655,7 +657,19 @@ class PatientNameRoutes:
         if context is None:
             shown += await self._named_by_match({*dids} - {each.did for each in found if each.did})
         died = [PatientDeath(patient=encode_did(did), member=member, day=day or None) for did, member, day in deaths]
-        return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET, contacts=contacts or UNSET)
+        matches = PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET, contacts=contacts or UNSET)
+        if wanted.details and len(dids) == 1 and found and context and self._is_own_clinician(context):
+            await self._explain_refusal(matches, context, dids[0])
+        return matches
+
+    async def _explain_refusal(self, matches: PatientMatches, context: AuthorizationContext, chart: bytes) -> None:
+        """Add what a clinician who may not read a chart needs for their next step."""
+        if context.treatment(chart):
+            return
+        if day := await in_thread(find_lapsed_visit, self._services, context.caller.did, chart, reads_only=True):
+            matches.visit_ended = day.isoformat()
+        if is_unclaimed_patient(context.state, chart):
+            matches.cannot_answer = not show_delegations(context.state, chart, context.time_ms // 1000) or UNSET
 
     async def _deaths(self, charts: list[bytes], clinician: bytes) -> list[tuple[bytes, str, str]]:
         """Return the deaths in some charts. A banner asks for one chart, and also gets those of its matches."""

@@ -86,14 +86,14 @@ class ProblemError(Exception):
         self.retry_after_s = retry_after_s
         self.facts = dict(facts or {})
         self._field = field
-        self._hint = hint
+        self.hint = hint
         self._transaction = transaction
 
     def response(self, path: str = "") -> Response:
         """Return the response for a path: under ``/fhir``, clients expect an OperationOutcome."""
         headers = {} if self.retry_after_s is None else {"retry-after": str(self.retry_after_s)}
         if f"{FHIR_PATH}/" in f"{path}/":
-            message = "; ".join(filter(None, (self.detail, self._hint)))
+            message = "; ".join(filter(None, (self.detail, self.hint)))
             outcome = operation_outcome(self.status, self.code, message_for_code(self.code), message, self._field)
             return Response(msgspec.json.encode(outcome), self.status, headers, FHIR_MEDIA_TYPE)
         problem = Problem(
@@ -103,7 +103,7 @@ class ProblemError(Exception):
             detail=self.detail,
             code=self.code,
             field=self._field or UNSET,
-            hint=self._hint or UNSET,
+            hint=self.hint or UNSET,
             transaction=self._transaction or UNSET,
         )
         return Response(

@@ -134,6 +134,9 @@ def _refused_as(request: FhirRequest, code: str) -> Iterator[None]:
     except ProblemError as problem:
         if problem.code != "http.not_yours":
             raise
+        if problem.hint:
+            # The node knows the cause.
+            raise ProblemError(403, code, str(problem), hint=f"{problem.hint}, or {_how_to_ask(request)}") from None
         raise no_consent_error(request, code) from None
 
 

@@ -4,7 +4,7 @@ import { get, nowS, post } from '../js/node.js';
 import { splitByChart } from './matched_charts.js';
 import { canAsk, requestsOf } from '../js/requests.js';
 import { isTestNetwork, testPerson } from '../js/testpeople.js';
-import { day, time, words } from '../words/words.js';
+import { birthday, day, time, words } from '../words/words.js';
 import { details } from './chart/banner.js';
 import { Chart } from './chart/chart.js';
 import { codeField, didIn } from './codes.js';
@@ -120,9 +120,9 @@ async function recordsOf(here, patient, isFromEhr) {
     // Not let in, or a code with a mistake in it.
     const { kind } = await get(me, `/v1/people/${patient}`, { keys: true });
     if (kind !== 'patient') throw new Trouble('identity.not_patient', 'a practitioner');
-    const question = await asking(here, patient);
-    return [heading(), h('div', { class: 'stack' }, h('section', { class: 'card stack', id: 'not-let-in' },
-      h('h2', {}, words('patient.notLetIn')), question), offer)];
+    const refusal = h('section', { class: 'card stack', id: 'not-let-in' }, h('h2', {}, words('patient.notLetIn')), await asking(here, patient));
+    explainRefusal(me, patient, refusal);
+    return [heading(), h('div', { class: 'stack' }, refusal, offer)];
   }
   if (!emergency && !me.mayNotOpenEmergency) access.prepend(h('a', { class: 'no-print', id: 'break-glass', href: glass }, words('banner.breakGlass')));
   const others = emergency && get(me, `/v1/cases/${emergency.case}/linked`)
@@ -135,6 +135,16 @@ async function recordsOf(here, patient, isFromEhr) {
     !emergency && file.overview.scope && await scopeLine(here, patient, file.overview.scope),
     ...records,
   ];
+}
+
+/** Says when the visit ended, and that nobody can answer a request. Break-glass access must not wait for this. */
+async function explainRefusal(me, patient, place) {
+  // The banner reports a failure of the same request.
+  const found = await post(me, '/v1/patient-names/show', { patients: [patient], details: true }).catch(() => ({}));
+  if (found.cannot_answer) place.querySelector('#ask-patient')?.replaceWith(words('patient.cannotAnswer'));
+  if (found.visit_ended) {
+    place.querySelector('h2').replaceWith(h('h2', {}, words('patient.visitEnded', { day: birthday(found.visit_ended) })), h('p', {}, words('patient.followUp')));
+  }
 }
 
 /** Whether an overview has all that an emergency could open of a linked chart. A treatment does not open a protected one. */

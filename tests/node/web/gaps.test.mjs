@@ -54,7 +54,7 @@ test('a reader of an outdated copy is offered the correction that arrives, altho
   const kinds = [{ category: 'allergy', count: 1 }];
   const page = drawn(arrivingRecords(here, PIA, { kinds, newest: 'r-old', incomplete: [gap('outdated')] }, ({ newest }) => [newest]));
   document.body.append(page);
-  page.lastChild.click();
+  page.lastChild.previousSibling.click();
   answer({ kinds, newest: 'r-new' });
 
   context.mock.timers.tick(1000);

@@ -51,6 +51,7 @@ async function seen(sample, { answers = {}, nodeAheadMs = 0, deviceAheadMs = nod
       groups: summarized(accesses.map((line) => ({ ...line, ...names(line.actor), origin: 'ledger' })).reverse()),
       complete: true, patients: [patient], logs: [], time: new Date(status.time_ms).toISOString(),
     }),
+    '/v1/patient-files/own': { charts: [] },
     '/v1/requests': { requests: [] }, '/v1/records': { records: [] }, '/v1/treatments': { treatments: [] },
     [`/v1/research/${patient}`]: { studies: [] }, '/v1/patient-names/show': { patients: [], unanswered: [] },
     [`/v1/audit/patients/${patient}/proof`]: (query) => new Response(unhex(pages[query.get('before') ?? ''])),
