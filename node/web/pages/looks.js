@@ -171,7 +171,9 @@ export function staffMember(names, { member, actor, actor_name: name, actor_role
     return { name: words('who.somebody', { hospital }), about: known ? words('who.roleAt', { role: known, hospital }) : '', initials: initials(hospital) };
   }
   // A node that has not learned another hospital's name notes that member's id.
-  if (!role && source?.endsWith('caretrace-offices') && names.hasHospital(name)) return { name: names.hospital(name), about: hospital };
+  if (!role && source?.endsWith('caretrace-offices') && names.hasHospital(name)) {
+    return { name: names.hospital(name), about: hospital, initials: initials(names.hospital(name)) };
+  }
   if (name) return { name, about: known ? words('who.roleAt', { role: known, hospital }) : hospital };
   return { name: words(known ? 'who.role' : 'who.somebody', { role: known, hospital }), about: words('who.code', { end: actor.slice(0, 6) }) };
 }
