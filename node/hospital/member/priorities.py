@@ -4,16 +4,17 @@ A node's threads share one interpreter, so each runs slower for every other one.
 next call of ``in_thread`` begins. Only threads count: a reader who waits for the network holds nobody up.
 """
 
-import math
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from enum import IntEnum
+from typing import NamedTuple
 
 import trio
 
-WRITERS_AT_ONCE = 2
-"""The threads of feeds, and those of backfills: one computes while the other waits for the disk."""
+TURN_S = 0.03
+"""Feeds run one call at a time, and so do backfills: two threads would pass the interpreter back and forth for each
+row. After this time the next call begins too, so that a large document or a slow disk holds nobody up."""
 WAIT_S_MAX = 0.25
 """After this, a call begins anyway. So nothing starves, and a thread that hangs stops nobody else."""
 
@@ -45,13 +46,33 @@ def current_priority(default: Priority) -> Priority:
     return default if priority is None else priority
 
 
+class _Turn(NamedTuple):
+    """The call that has begun last."""
+
+    deadline: float
+    ended: trio.Event
+
+
 class _Queue:
     """The calls of one priority that run or wait."""
 
-    def __init__(self, priority: Priority) -> None:
+    def __init__(self) -> None:
         self.count = 0
         self.emptied = trio.Event()
-        self.places = trio.CapacityLimiter(math.inf if priority is Priority.READER else WRITERS_AT_ONCE)
+        self.entrance = trio.Lock()
+        self.turn: _Turn | None = None
+
+    async def wait_for_turn(self, ahead: Sequence["_Queue"]) -> None:
+        """Wait until the turn before is over, and the more urgent queues ``ahead`` are empty."""
+        if self.count == 1 and not any(each.count for each in ahead):
+            return
+        with trio.move_on_after(WAIT_S_MAX):
+            async with self.entrance:
+                if self.turn:
+                    with trio.move_on_at(self.turn.deadline):
+                        await self.turn.ended.wait()
+                while busy := [each for each in ahead if each.count]:
+                    await busy[0].emptied.wait()
 
 
 _queues: trio.lowlevel.RunVar[list[_Queue]] = trio.lowlevel.RunVar("priority queues")
@@ -61,7 +82,7 @@ def _queues_of_this_run() -> list[_Queue]:
     try:
         return _queues.get()
     except LookupError:
-        _queues.set([*map(_Queue, Priority)])
+        _queues.set([_Queue() for _ in Priority])
         return _queues.get()
 
 
@@ -72,22 +93,15 @@ async def thread_turn() -> AsyncIterator[None]:
         yield
         return
     *ahead, own = _queues_of_this_run()[: priority + 1]
-    has_place = False
+    ended = trio.Event()
     own.count += 1
     try:
-        if own.places.available_tokens and not any(each.count for each in ahead):
-            own.places.acquire_nowait()
-            has_place = True
-        else:
-            with trio.move_on_after(WAIT_S_MAX):
-                await own.places.acquire()
-                has_place = True
-                while busy := [each for each in ahead if each.count]:
-                    await busy[0].emptied.wait()
+        if priority is not Priority.READER:
+            await own.wait_for_turn(ahead)
+            own.turn = _Turn(trio.current_time() + TURN_S, ended)
         yield
     finally:
-        if has_place:
-            own.places.release()
+        ended.set()
         own.count -= 1
         if not own.count:
             own.emptied.set()

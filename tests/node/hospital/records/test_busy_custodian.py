@@ -139,6 +139,28 @@ async def test_readers_go_before_feeds_and_feeds_before_backfills_but_not_foreve
     assert ended == expected
 
 
+@pytest.mark.parametrize(("turn_s", "expected"), [(600, ["document", "result"]), (0, ["result", "document"])])
+async def test_a_feed_runs_one_call_at_a_time_unless_one_outlasts_its_turn(monkeypatch, turn_s, expected):
+    monkeypatch.setattr(priorities, "WAIT_S_MAX", 600)
+    monkeypatch.setattr(priorities, "TURN_S", turn_s)
+    may_end = trio.Event()
+    ended = []
+
+    async def call(name, work):
+        with at_priority(Priority.FEED):
+            async with priorities.thread_turn():
+                await work()
+                ended.append(name)
+
+    async with trio.open_nursery() as nursery:
+        for name, work in (("document", may_end.wait), ("result", trio.lowlevel.checkpoint)):
+            nursery.start_soon(call, name, work)
+            await trio.testing.wait_all_tasks_blocked()
+        may_end.set()
+
+    assert ended == expected
+
+
 async def test_the_facts_of_a_long_chart_leave_the_memory_and_still_find_a_correction(town, monkeypatch):
     monkeypatch.setattr(fact_store, "LOADED_VERSIONS_MAX", 4)
     monkeypatch.setattr(identity_index, "UNSAVED_MAX", 2)
