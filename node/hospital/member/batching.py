@@ -73,6 +73,7 @@ class SubmissionBarrier:
             self._preparing += 1
         if not ready.is_set():
             self._release()
+            await trio.lowlevel.checkpoint()  # Otherwise this task would be a step ahead of those that it has woken.
 
     def _mark_ready(self) -> None:
         self._preparing -= 1

@@ -53,7 +53,7 @@ class DisclosureService:
         self._context = context
         self._releases = releases
         self._pending_state = pending_state
-        self._under_way: set[bytes] = set()
+        self._under_way: dict[bytes, Transaction] = {}
         self._gathering = SubmissionBarrier()
 
     @DISCLOSE_SERVICE.handler
@@ -85,12 +85,12 @@ class DisclosureService:
         is_committed = self._context.ledger.is_replay(transaction.id, transaction.body.not_after_s)
         if is_committed or transaction.id in self._under_way:
             raise ReleaseRefusedError("tx.replayed", "this disclosure was requested before; sign a new one")
-        self._under_way.add(transaction.id)
+        self._under_way[transaction.id] = transaction
         try:
             shares = math.ceil(len(transaction.arguments.records) / READS_MAX)
             return await self._commit_and_release(peer, transaction, shares * room_bytes)
         finally:
-            self._under_way.remove(transaction.id)
+            del self._under_way[transaction.id]
 
     def _countersign(self, peer: str, request: DisclosureRequest) -> Transaction:
         """Return the transaction with both signatures. It must not leave this node before its records are checked."""
@@ -128,12 +128,17 @@ class DisclosureService:
             if opened.withheld:
                 return _withhold({records[access]: error for access, error in opened.withheld.items()})
             if event.case is None and not is_full:
-                await self._gathering.wait(len(records))
+                await self._gathering.wait(self._count_requested_by(transaction.body.signers[0]))
         outcome = await self._releases.servings.commit_envelope(transaction.envelope)
         if (committed := load_disclosure(context.ledger, transaction.id)) is None:
             return self._explain_refusal(transaction, outcome.code)
         opened = await self._releases.opener.check_again(peer, opened, committed.permit_writes())
         return self._release(committed, records, opened)
+
+    def _count_requested_by(self, reader_key: bytes) -> int:
+        """Count the records that a reader waits for. A chart's only allergy belongs into the block of its results."""
+        own = (each for each in self._under_way.values() if each.body.signers[0] == reader_key)
+        return sum(len(each.arguments.records) for each in own)
 
     def _explain_refusal(self, transaction: Transaction, code: str) -> DisclosureResponse:
         """Name all records that the ledger refuses, because its outcome names only the first.
