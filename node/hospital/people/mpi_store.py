@@ -105,9 +105,10 @@ class MpiStore:
             report = self._death_report_in(event)
             if report or isinstance(event, MrnRelationReported):
                 self.settle_deaths(mrns, is_expected=bool(report and report.states_death))
-            before = {mrn: self.load(mrn) for mrn in mrns}
-            if isinstance(event, DemographicsReceived):
-                event = self._with_stored_facts(before[event.mrn], event)
+            with self.cached_reads():
+                before = {mrn: self.load(mrn) for mrn in mrns}
+                if isinstance(event, DemographicsReceived):
+                    event = self._with_stored_facts(before[event.mrn], event)
             entries, effects = apply_mpi_event(before, event)
             for entry in entries:
                 self._save(before[entry.mrn], entry)
@@ -217,7 +218,8 @@ class MpiStore:
 
     def is_held(self, chart: bytes) -> bool:
         """Tell whether one of a chart's MRNs seems overlaid with another person."""
-        return any(state and state.hold for state in map(self.state_of, self.mrn_index.mrns_of(chart)))
+        with self.cached_reads():
+            return any(state and state.hold for state in map(self.state_of, self.mrn_index.mrns_of(chart)))
 
     def entries_with_tasks(self) -> Iterator[MpiEntry]:
         """Yield the entries that may have a hold or a review."""
