@@ -1,7 +1,7 @@
 """What a patient summary contains. The pages' chart, ``$summary`` and the EHR's default searches are derived from it.
 
-The browser decrypts, so it must summarise by itself. ``scripts/docs`` copies these tables for it, and both
-implementations pass the vectors in ``tests/cases/current_facts.json``.
+The browser decrypts, so it must summarise by itself. ``scripts/docs`` copies these tables for it, so each pattern
+must mean the same in JavaScript. ``tests/node/formats/test_both_summaries.py`` compares the two implementations.
 """
 
 from typing import Literal, NamedTuple
@@ -93,21 +93,70 @@ PLANNED_STATUSES = ("draft", "intended", "preparation")
 PROPOSED_INTENTS = ("proposal", "plan", "option")
 WARD_ORDER_DAYS = 30
 """A ward order whose stay is unknown counts as current for so long."""
-SINGLE_DOSE_DAYS = 7
-"""A single dose counts as current for so long after it was due. It may be given late."""
 SINGLE_DOSE_NAMES = (
     *("once", "once only", "one time", "one-time", "onetime", "one time only", "single dose"),
     *("x1", "einmalig"),
 )
 """The codes and names of a schedule with one dose, in lower case. Not ``1x``, which also means once a day."""
-OPEN_ENDED_PATTERN = (
-    r"\b(prn|needed|required|necessary|if|in case|bei|auto-?injector"
-    r"|repeat\w*|then|every|twice|(a|per|each) (day|night|week|month|year)|days|weeks|months|morning|evening|bedtime"
-    r"|(dai|night|week|month|quarter|year|annual)ly|[btq]id|bd|od|tds|q ?\d+ ?[hdwm]\w*|q(d|ds|day|od|am|pm|hs|week)"
-    r"|\d-\d-\d|alle|jede[nr]?|pro|tgl|(täg|wöchent|monat|jähr)lich|morgens|abends"
-    r"|depot?|implant|intrauterine|long.acting|(extended|prolonged).release|(un)?decanoate|palmitate)\b"
+SALTS = (
+    *("hydrochloride", "hcl", "sodium", "potassium", "calcium", "sulfate", "maleate", "tartrate", "succinate"),
+    *("besylate", "mesylate", "fumarate", "citrate", "acetate", "phosphate"),
 )
-"""With such a word, a single dose may be kept ready, as for anaphylaxis, be repeated, or act for months."""
+APPLICATION_SITES = {
+    "skin": "cream|creme|ointment|salbe|topical|lotion|transdermal",
+    "eye": r"ophthalmic|\beye|augen",
+    "nose": "nasal|nasen",
+    "lung": "inhal",
+    "ear": r"\botic|ohren",
+}
+"""A substance that is used at two of these sites is not taken twice."""
+PRODUCT_FAMILIES = (
+    *("insulin", "vitamin", "vitamine", "sodium", "natrium", "potassium", "kalium", "calcium", "magnesium"),
+    *("acid", "acide", "human", "product", "oral", "unknown", "other"),
+)
+"""Many unrelated products begin with one of these."""
+
+GENERAL_CODE_PATTERN = (
+    "^(UNK|OTH|NI|NA|NAV|ASKU|NASK|UNC|MSK|unknown|other|unsupported|not-applicable|as-text|416098002|414285001"
+    "|419199007|419511003|418038007|420134006|105590001|261665006|74964007|1964[0-9]1000000[0-9]{3}|8716-3|19146-0)$"
+)
+"""These say that something has no code, or only of which kind it is: "drug allergy", "vital signs"."""
+SEMANTIC_TAGS = (
+    *("disorder", "finding", "situation", "person", "procedure", "regime/therapy", "event", "substance", "organism"),
+    *("product", "physical object", "qualifier value", "medicinal product", "clinical drug", "occupation"),
+    "social concept",
+)
+"""SNOMED CT writes the kind of a concept behind its name: "Migraine (disorder)"."""
+DENIAL_CODES = (
+    *("716186003", "160244002", "409137002", "428607008", "429625007", "428197003", "716184000", "1003774007"),
+    *("787481004", "160245001", "no-known-allergies", "no-known-medication-allergies", "no-known-food-allergies"),
+    *("no-known-environmental-allergies", "no-known-medications", "no-known-problems"),
+)
+"""The codes for "none known" in SNOMED CT and in the International Patient Summary."""
+DENIAL_PATTERN = (
+    r"^(n\.?k\.?([def]\.?)?a|none( known)?|nil known"
+    r"|(no known|(patient )?denies) (\w+ ){0,3}allerg(y|ies)( or intolerances?)?"
+    r"( \((nk[def]?a|(other|all|any)( types?)?|drugs?|medications?|food|environmental)\))?"
+    r"|no (known |current |active )*(allerg(y|ies)|medications|problems)( known)?"
+    r"|keine( bekannten?)?( \w*allergien?)?( bekannt)?)\.?$"
+)
+NOT_ASKED_CODES = ("no-allergy-info", "1631000175102")
+ALLERGY_NAME_PATTERN = (
+    r"allerg(y|ies|ien?)\b|allergic (to|reaction)|anaphyla|hypersensitivity|überempfindlich|unverträglich"
+)
+ALLERGY_CODE_PATTERN = r"^(Z88|Z91\.?0|T78\.?[0-24]|T88\.?6)"
+"""In ICD-10: an allergy in the history, and anaphylaxis."""
+ALLERGEN_AFFIXES = (
+    "^(allergy|intolerance|hypersensitivity|allergic reaction) (to|caused by) |^allergie gegen "
+    "|[ -]?(allergy|allergie|intolerance|hypersensitivity)$"
+)
+NO_FINDING_PATTERN = (
+    r"^((culture|results?) )?(pending|in progress|to follow|no growth)"
+    r"( (so far|to date|yet|(at|after) [0-9]+ \w+))?\.?$"
+)
+"""Any other preliminary text may name a germ that the final message does not repeat."""
+LOCAL_TIME_NOTE = r"^At (\d\d:\d\d)[:\d]*; the sender gave no time zone\.$"
+"""FHIR has no time without a zone, so stored records have it in this note, which is no clinical remark."""
 
 CHART_TYPES = tuple(each.name for each in TYPES if each.copy == "expected")
 """The types that readers expect in every chart. Another type that is not copied is a gap only in a search for it."""

@@ -1,5 +1,6 @@
 """Builds the sections of ``$summary``, an International Patient Summary (IPS), by ``node.summary_definition``.
 
-``sections`` sorts the ``entries``. ``medicines`` decides which are current, ``repeats`` finds those that say the same,
-and ``narrative`` writes their text. ``node/web/pages/summary`` has the same rules for the pages.
+``sections`` sorts the ``entries``, ``repeats`` finds those that say the same, and ``reports`` keeps a report's order.
+``medicine_states`` decides which medicines are current. ``medicines`` and ``conflicts`` compare the senders,
+and ``narrative`` writes the text. ``node/web/pages/summary`` has the same rules for the pages.
 """

@@ -1,15 +1,23 @@
 """The entries of a summary, with their dates, senders and stays."""
 
+import re
 from contextlib import suppress
 from dataclasses import dataclass, field
+from enum import Enum
 from math import inf
 from typing import Any, NamedTuple, Self
 
 from node.formats.fhir.elements import R4_TYPES, FhirError, parse_span_ms, values_at
-from node.formats.fhir.extensions import EXCERPT_SYSTEM, SENDER_SYSTEM
-from node.summary_definition import STAY_CLASSES
+from node.formats.fhir.extensions import DERIVED_SYSTEM, EXCERPT_SYSTEM, SENDER_SYSTEM
+from node.summary_definition import GENERAL_CODE_PATTERN, ONGOING_STAY_STATUSES, STAY_CLASSES
 
 Json = dict[str, Any]
+
+
+def name_concept(concept: Json) -> str:
+    """Return a CodeableConcept's text, or else the name of a code, or else the code."""
+    names = (each for path in ("text", "coding.display", "coding.code") for each in values_at(concept, path))
+    return str(next(names, ""))
 
 
 class StatedDate(NamedTuple):
@@ -73,14 +81,49 @@ class SummaryEntry(NamedTuple):
         return self._code("category.coding", EXCERPT_SYSTEM)
 
     @property
+    def is_derived(self) -> bool:
+        """Whether it was converted from a document or a message."""
+        return bool(self._code("meta.tag", DERIVED_SYSTEM))
+
+    @property
+    def is_refuted(self) -> bool:
+        """Whether it is an allergy or a diagnosis that was ruled out."""
+        return "refuted" in self.texts("verificationStatus.coding.code")
+
+    @property
+    def holds(self) -> bool:
+        """Whether it is neither refuted nor, like an ended alert, inactive."""
+        return not self.is_refuted and "inactive" not in self.texts("status")
+
+    @property
+    def is_susceptibility(self) -> bool:
+        """Whether its flag says how an organism responds to an antibiotic."""
+        return bool(self.texts("interpretation.coding.code") & {"S", "I", "R"})
+
+    @property
     def is_stay(self) -> bool:
         """Whether it is a stay in hospital that has begun."""
         classes = {each.upper() for each in self.texts("class.code", "class.display")}
         return not classes.isdisjoint(STAY_CLASSES) and not self.texts("status") & {"planned", "cancelled"}
 
+    @property
+    def is_emergency(self) -> bool:
+        """Whether it is a stay in an emergency department."""
+        return any(STAY_CLASSES.get(each.upper()) == "EMER" for each in self.texts("class.code", "class.display"))
+
+    @property
+    def end(self) -> StatedDate:
+        """The end of a stay."""
+        return StatedDate.read(self.resource, "period.end")
+
+    @property
+    def goes_on(self) -> bool:
+        """Whether a stay's status says that the patient is still there."""
+        return self.resource.get("status") in ONGOING_STAY_STATUSES
+
     def has_ended(self, now_ms: int) -> bool:
         """Tell whether a stay is over."""
-        return "finished" in self.texts("status") or StatedDate.read(self.resource, "period.end").last_ms < now_ms
+        return "finished" in self.texts("status") or self.end.last_ms < now_ms
 
     def texts(self, *paths: str) -> set[str]:
         """Return the values at some paths."""
@@ -89,6 +132,19 @@ class SummaryEntry(NamedTuple):
     def objects(self, *paths: str) -> list[Json]:
         """Return the complex values at some paths."""
         return [each for path in paths for each in values_at(self.resource, path) if isinstance(each, dict)]
+
+    def specific_codes(self, *paths: str) -> set[str]:
+        """Return the codings at some paths that say what something is, each as ``system|code``."""
+        return {
+            f"{each.get('system')}|{each['code']}"
+            for each in self.objects(*paths)
+            if "code" in each and not re.match(GENERAL_CODE_PATTERN, str(each["code"]), re.IGNORECASE)
+            if not re.search("NullFlavor|data-absent-reason", str(each.get("system")))
+        }
+
+    def about(self, other: "SummaryEntry", sentence: str) -> str:
+        """Return a sentence about a related entry, with that entry's name if this one has another."""
+        return sentence if other.title.lower() == self.title.lower() else f"{other.title}: {sentence}"
 
     def extension(self, url: str) -> Json | None:
         """Return the parts of an extension by their names; None if neither the resource nor its ``meta`` has it."""
@@ -107,14 +163,34 @@ class SummaryEntry(NamedTuple):
         return next((str(each.get("code")) for each in self.objects(path) if each.get("system") == system), "")
 
 
-@dataclass(slots=True)
-class SummaryRow:
-    """Entries that say the same. The first stands for all.
+class RowGroup(Enum):
+    """The tables of a section, each with its heading.
 
     A row that is not current is only in the narrative, because viewers show each entry of a section as current.
     """
 
+    CURRENT = ""
+    ORDERED_ONCE = "Ordered once"
+    NOT_CURRENT = "Not current"
+
+
+@dataclass(slots=True, eq=False)
+class SummaryRow:
+    """Entries that say the same. The first stands for all.
+
+    Attributes:
+        warnings: what speaks against it. The pages mark such a line with "Check".
+        is_blank: it is an empty line of a report's text.
+    """
+
     entries: list[SummaryEntry]
-    is_current: bool = True
+    group: RowGroup = RowGroup.CURRENT
+    warnings: list[str] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
     date: str = ""
+    is_blank: bool = False
+
+    def set_aside(self, reason: str) -> None:
+        """Say why it is not current."""
+        self.group = RowGroup.NOT_CURRENT
+        self.remarks.append(reason)

@@ -1,137 +1,12 @@
-"""Decides which medicines are current, by their lists and stays. Absence from a list never invents a stop."""
+"""Compares the medicines of all senders: a row for each medicine and dose, with what speaks against it."""
 
-import re
 from collections import defaultdict
-from collections.abc import Hashable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Hashable, Iterator, Sequence
 
-from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import LIST, OMITTED
-from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
-from node.formats.summary.repeats import comparable, regimen_of
-from node.formats.summary.single_doses import is_past_single_dose
-from node.summary_definition import (
-    ONGOING_STAY_STATUSES,
-    PLANNED_STATUSES,
-    PROPOSED_INTENTS,
-    STOPPED_STATUSES,
-    WARD_ORDER_DAYS,
-)
-
-_DAY_MS = 86_400_000
-_FROM_STRENGTH = re.compile(r"\s\d.*")
-_UNLISTED = "Not on the"
-_PLANNED = "Only planned or proposed"
-
-
-class _List(NamedTuple):
-    kind: str
-    date: StatedDate
-    is_complete: bool
-    sender: tuple[str, str]
-
-    @property
-    def name(self) -> str:
-        return f"{'discharge list' if self.kind == 'discharge' else 'list'} of {self.date.day} ({self.sender[0]})"
-
-
-def _read_list(entry: SummaryEntry, url: str) -> _List | None:
-    if (parts := entry.extension(url)) is None:
-        return None
-    kind = str(next(values_at(parts, "kind.valueCode"), ""))
-    is_complete = url == OMITTED or True in values_at(parts, "complete.valueBoolean")
-    return _List(kind, StatedDate.read(parts, "date.valueDateTime"), is_complete, entry.sender)
-
-
-class _Medicine:
-    """An entry in the context of its list or stay. Its ``date`` is that of the last list that has confirmed it."""
-
-    def __init__(
-        self, entry: SummaryEntry, lists: Mapping[tuple[str, str], _List], stays: Sequence[SummaryEntry], now_ms: int
-    ) -> None:
-        self.entry = entry
-        self._now_ms = now_ms
-        dosages = entry.objects("dosageInstruction", "dosage")
-        self.regimen = tuple(map(regimen_of, dosages))
-        bounds: list[Json] = [next(values_at(each, "timing.repeat.boundsPeriod"), {}) for each in dosages]
-        self._periods = entry.objects("effectivePeriod") or bounds
-        ends = (StatedDate.read(each, "end") for each in self._periods)
-        self.end = max(ends, key=lambda each: each.last_ms, default=StatedDate())
-        self.first_list = _read_list(entry, LIST)
-        self.is_inpatient = "inpatient" in entry.texts("category.coding.code")
-        self.is_forbidden = entry.resource.get("doNotPerform") is True
-        self.is_stopped = not entry.texts("status").isdisjoint(STOPPED_STATUSES)
-        self.why_not_current = "" if self.is_forbidden else self._why_not_current(stays)
-        self.date = StatedDate.read(entry.resource, "dateAsserted", "authoredOn", "effective[x]")
-        self.is_listed = bool(self.first_list) and not self.is_inpatient and self.why_not_current in ("", _PLANNED)
-        if self.first_list and self.is_listed:
-            newest = lists.get(entry.sender, self.first_list)
-            self.date = max(self.first_list.date, newest.date, key=lambda each: each.first_ms)
-        codings = entry.objects("medicationCodeableConcept.coding", "contained.code.coding")
-        codes = {f"{each.get('system')}|{each['code']}" for each in codings if "code" in each}
-        self.products = {each for each in codes if "NullFlavor" not in each and "data-absent-reason" not in each}
-        self.products |= {entry.title.lower()} - {entry.kind.lower()}
-
-    def _why_not_current(self, stays: Sequence[SummaryEntry]) -> str:
-        resource = self.entry.resource
-        if self.is_stopped:
-            return "Stopped"
-        if self.is_inpatient and (reason := self._why_past_ward_order(stays)):
-            return reason
-        if resource.get("status") == "completed" or self.end.last_ms < self._now_ms:
-            return "Ended"
-        # US Core writes a medicine that the patient reports taking as a reported plan.
-        is_reported = resource.get("reportedBoolean") is True or "reportedReference" in resource
-        is_proposed = resource.get("intent") in PROPOSED_INTENTS and not (resource["intent"] == "plan" and is_reported)
-        if is_proposed or resource.get("status") in PLANNED_STATUSES:
-            return _PLANNED
-        if self.entry.extension(OMITTED) is not None:
-            return "No longer listed"
-        if is_past_single_dose(self.entry, self._now_ms):
-            return "A single dose that was due earlier"
-        return "Taken on admission" if self.first_list and self.first_list.kind == "admission" else ""
-
-    def _why_past_ward_order(self, stays: Sequence[SummaryEntry]) -> str:
-        entry = self.entry
-        stay = next(filter(entry.names_stay, stays), None) or next(filter(self._is_during, stays), None)
-        if stay and stay.has_ended(self._now_ms):
-            return f"During the stay of {stay.date.day or '…'} to {_end_of(stay).day or '…'}"
-        is_stale = not (stay and _goes_on(stay)) and entry.date.last_ms < self._now_ms - WARD_ORDER_DAYS * _DAY_MS
-        is_administered = self.first_list and self.first_list.kind == "administered"
-        return "Ordered or given in hospital" if is_stale or is_administered else ""
-
-    def _is_during(self, stay: SummaryEntry) -> bool:
-        date = self.entry.date
-        end = _end_of(stay)
-        is_dated = bool(date.text and stay.date.text and (end.text or _goes_on(stay)))
-        is_outside = date.is_before(stay.date) or end.is_before(date)
-        return stay.hospital == self.entry.hospital and is_dated and not is_outside
-
-    @property
-    def content(self) -> Hashable:
-        """What the entries of one row have in common."""
-        resource = self.entry.resource
-        if self.why_not_current or not self.products:
-            return str(resource["id"])
-        has_begun = all(StatedDate.read(each, "start").first_ms <= self._now_ms for each in self._periods)
-        periods = self.end.text if has_begun and len(self._periods) <= 1 else comparable(self._periods)
-        names = {each.lower() for each in self.entry.texts("medicationCodeableConcept.coding.display")}
-        others = [resource.get(name) for name in ("status", "modifierExtension")]
-        notes = sorted(each for each in self.entry.texts("note.text") if not each.endswith("gave no time zone."))
-        product = self.entry.objects("contained.form", "contained.ingredient")
-        return (
-            frozenset({self.entry.title.lower(), *names}),
-            self.regimen,
-            comparable([periods, self.is_inpatient, self.is_forbidden, others, notes, product]),
-        )
-
-
-def _end_of(stay: SummaryEntry) -> StatedDate:
-    return StatedDate.read(stay.resource, "period.end")
-
-
-def _goes_on(stay: SummaryEntry) -> bool:
-    return stay.resource.get("status") in ONGOING_STAY_STATUSES
+from node.formats.summary.entries import RowGroup, SummaryEntry, SummaryRow
+from node.formats.summary.medicine_states import MedicationList, MedicineEntry, MedicineState, read_list
+from node.formats.summary.stays import format_stay, stays_in
 
 
 def build_medicine_rows(
@@ -141,76 +16,123 @@ def build_medicine_rows(
 
     If some medicines could not be read (``is_partial``), no list is said to lack one.
     """
-    stating = (*entries, *(each for each in chart if each.excerpt == "medicines"))
-    marks = filter(None, (_read_list(each, url) for each in stating for url in (LIST, OMITTED)))
-    complete = [each for each in marks if each.is_complete and each.date.text]
+    complete = [each for each in _find_lists(entries, chart) if each.is_complete and each.date.text]
     lists = {each.sender: each for each in sorted(complete, key=lambda each: (each.date.first_ms, each.kind))}
-    stays = sorted((each for each in chart if each.is_stay), key=lambda each: -each.date.first_ms)
-    medicines = [_Medicine(each, lists, stays, now_ms) for each in entries]
-    by_content = defaultdict[Hashable, list[_Medicine]](list)
-    by_product = defaultdict[str, list[_Medicine]](list)
-    for medicine in sorted(medicines, key=lambda each: -each.date.first_ms):
+    stays = stays_in(chart)
+    medicines = [MedicineEntry(each, lists, stays, now_ms) for each in entries]
+    medicines.sort(key=lambda each: -each.since.first_ms)
+    comparison = _MedicineComparison(medicines, [] if is_partial else [*lists.values()])
+    by_content = defaultdict[Hashable, list[MedicineEntry]](list)
+    for medicine in medicines:
         by_content[medicine.content].append(medicine)
-        for product in medicine.products:
-            by_product[product].append(medicine)
+    rows = [_build_row(same, comparison) for same in by_content.values()]
+    return sorted(rows, key=lambda row: (bool(row.warnings or row.remarks), row.entries[0].title.lower()))
 
-    rows = []
-    for same in by_content.values():
+
+def describe_missing_list(entries: Sequence[SummaryEntry], chart: Sequence[SummaryEntry], now_ms: int) -> list[str]:
+    """Say that the last stay has left no list. A hospital that sends FHIR keeps its prescriptions current instead."""
+    stay = next((each for each in stays_in(chart) if each.has_ended(now_ms) and not each.is_emergency), None)
+    if not stay or not stay.is_derived:
+        return []
+    lists = (each for each in _find_lists(entries, chart) if each.kind not in ("admission", "administered"))
+    has_list = any(not each.date.is_before(stay.date) for each in lists)
+    if has_list or any(each.hospital == stay.hospital and not each.is_derived for each in entries):
+        return []
+    return [f"No medication list was found for {format_stay(stay)} ({stay.hospital}). Read the discharge summary."]
+
+
+def _find_lists(entries: Sequence[SummaryEntry], chart: Sequence[SummaryEntry]) -> Iterator[MedicationList]:
+    stating = (*entries, *(each for each in chart if each.excerpt == "medicines"))
+    return filter(None, (read_list(each, url) for each in stating for url in (LIST, OMITTED)))
+
+
+def _build_row(same: Sequence[MedicineEntry], comparison: "_MedicineComparison") -> SummaryRow:
+    newest = same[0]
+    row = SummaryRow([each.entry for each in same], date=newest.row_date.text)
+    if newest.state in (MedicineState.CURRENT, MedicineState.SINGLE):
+        row.group = RowGroup.ORDERED_ONCE if newest.state is MedicineState.SINGLE else RowGroup.CURRENT
+        row.remarks = ["Ward order"] if newest.is_inpatient else []
+        row.warnings = [*dict.fromkeys(filter(None, comparison.find_warnings(same)))]
+    elif newest.state is MedicineState.WARD and newest.stay:
+        row.set_aside(f"During {format_stay(newest.stay)}")
+    elif newest.state is not MedicineState.FORBIDDEN:
+        row.set_aside(newest.state.value)
+    return row
+
+
+class _MedicineComparison:
+    """Finds what other entries and newer lists say against a medicine."""
+
+    def __init__(self, medicines: Sequence[MedicineEntry], lists: Sequence[MedicationList]) -> None:
+        self._halts = [each for each in medicines if each.is_halt]
+        self._by_substance = defaultdict[str, list[MedicineEntry]](list)
+        listed = defaultdict[tuple[str, str], set[str]](set)
+        for medicine in medicines:
+            for substance in medicine.substances:
+                self._by_substance[substance].append(medicine)
+            if medicine.is_listed:
+                listed[medicine.entry.sender] |= medicine.products
+        self._lists_without = defaultdict[MedicineEntry, list[MedicationList]](list)
+        for medicine in medicines:
+            if medicine.state is MedicineState.CURRENT and medicine.products and not medicine.is_inpatient:
+                newer = (each for each in lists if medicine.stated.is_before(each.date))
+                self._lists_without[medicine] = [each for each in newer if not medicine.products & listed[each.sender]]
+
+    def find_warnings(self, same: Sequence[MedicineEntry]) -> Iterator[str]:
+        """Yield the warnings for the entries of one row. Some are empty or repeated."""
         newest = same[0]
-        row = SummaryRow([each.entry for each in same], is_current=not newest.why_not_current, date=newest.date.text)
-        if newest.why_not_current:
-            row.remarks = [newest.why_not_current]
-        elif not newest.is_forbidden:
-            related = [each for product in sorted(newest.products) for each in by_product[product]]
-            related = [each for each in related if not _is_restarted(each, same)]
-            row.remarks = [*dict.fromkeys(_doubts(newest, related, [] if is_partial else [*lists.values()]))]
-        rows.append(row)
-    _mark_other_strengths(rows)
-    return sorted(rows, key=lambda row: (bool(row.remarks), row.entries[0].title.lower()))
+        substances = sorted({substance for each in same for substance in each.substances})
+        related = [each for substance in substances for each in self._by_substance[substance]]
+        related += [each for each in self._halts if each.names.may_concern(newest.names)]
+        for newer in self._lists_without[newest]:
+            if instead := sorted({each.entry.title for each in related if each.is_on(newer)}):
+                yield f"The {newer.name} has instead: {', '.join(instead)}"
+            else:
+                # An exclusion may hide it from that list. The words are the same without one, or they would reveal it.
+                yield f"Not on the {newer.name}, as far as it is shared"
+        for other in dict.fromkeys(related):
+            if other.is_halt and _halt_applies(other, _find_restart(other, same) or newest):
+                yield newest.entry.about(other.entry, _describe_halt(other))
+            elif newest.state is MedicineState.CURRENT:
+                yield self._describe_difference(newest, other)
 
-
-def _is_restarted(stop: _Medicine, current: Sequence[_Medicine]) -> bool:
-    """Tell whether a hospital has a later current entry than its own stop, for which it gave no reason."""
-    later = {each.entry.hospital for each in current if stop.date.is_before(each.date)}
-    return stop.is_stopped and stop.entry.hospital in later and not stop.entry.texts("statusReason", "note")
-
-
-def _mark_other_strengths(rows: Sequence[SummaryRow]) -> None:
-    """Let current medicines name each other if their names agree up to the strength.
-
-    One that a newer list lacks casts no doubt on the others, but names them: the list may only spell it differently.
-    """
-    by_substance = defaultdict[str, list[SummaryRow]](list)
-    for row in rows:
-        entry = row.entries[0]
-        if row.is_current and not entry.resource.get("doNotPerform"):
-            by_substance[_FROM_STRENGTH.sub("", entry.title.lower())].append(row)
-    for same in by_substance.values():
-        listed = (row for row in same if not any(each.startswith(_UNLISTED) for each in row.remarks))
-        titles = sorted({row.entries[0].title.lower() for row in listed})
-        for row in same:
-            row.remarks += [f"Also current: {each}" for each in titles if each != row.entries[0].title.lower()]
-
-
-def _doubts(medicine: _Medicine, same_product: Sequence[_Medicine], lists: Sequence[_List]) -> Iterator[str]:
-    """Yield what speaks against a current medicine."""
-    if medicine.is_inpatient:
-        yield "Ward order"
-    elif medicine.products:
-        listing = {each.entry.sender for each in same_product if each.is_listed}
-        newer = (each for each in lists if medicine.date.is_before(each.date))
-        # An exclusion may hide it from that list. The words are the same without one, or they would reveal it.
-        yield from (f"{_UNLISTED} {each.name}, as far as it is shared" for each in newer if each.sender not in listing)
-    for other in same_product:
+    def _describe_difference(self, medicine: MedicineEntry, other: MedicineEntry) -> str:
         hospital = other.entry.hospital
-        is_elsewhere = hospital != medicine.entry.hospital
-        is_after_list = medicine.first_list and not other.first_list and not other.date.is_before(medicine.date)
-        if other.is_forbidden:
-            yield f"Must not be given, according to {hospital}"
-        elif not other.why_not_current:
-            if other.regimen != medicine.regimen:
-                yield f"Also current in another dose ({hospital})"
-        elif other.is_stopped and (is_elsewhere or is_after_list or medicine.date.is_before(other.date)):
-            yield f"Stopped at {hospital}"
-        elif is_elsewhere and not other.is_inpatient and medicine.date.is_before(other.end):
-            yield f"Ended {other.end.day} at {hospital}"
+        has_ended_since = other.state is MedicineState.ENDED and medicine.since.is_before(other.past_end)
+        if has_ended_since and not other.is_inpatient and hospital != medicine.entry.hospital:
+            return medicine.entry.about(other.entry, f"Ended {other.end.day} at {hospital}")
+        if other.state is not MedicineState.CURRENT:
+            return ""
+        # The row of the older entry says what the newer list has instead.
+        if any(map(medicine.is_on, self._lists_without[other])) or any(map(other.is_on, self._lists_without[medicine])):
+            return ""
+        if other.entry.title.lower() != medicine.entry.title.lower():
+            return f"Also current: {other.entry.title} ({hospital})"
+        return "" if other.regimen == medicine.regimen else f"Also current in another dose ({hospital})"
+
+
+def _find_restart(halt: MedicineEntry, same: Sequence[MedicineEntry]) -> MedicineEntry | None:
+    """A hospital that shares a row may have started the medicine again after its stop."""
+    own = (each for each in same if each.entry.hospital == halt.entry.hospital)
+    return next((each for each in own if halt.since.is_before(each.since)), None)
+
+
+def _halt_applies(halt: MedicineEntry, medicine: MedicineEntry) -> bool:
+    """A hospital's own earlier stop is only history."""
+    if halt.state is MedicineState.CURRENT:
+        return medicine.status != "on-hold"
+    if halt.state is MedicineState.FORBIDDEN or halt.entry.hospital != medicine.entry.hospital:
+        return True
+    is_later = medicine.since.is_before(halt.stated)
+    is_after_list = medicine.first_list and not halt.first_list and not halt.stated.is_before(medicine.since)
+    may_be_later = halt.notes and not halt.stopped_by.is_before(medicine.since)
+    return halt.state is MedicineState.STOPPED and bool(is_later or is_after_list or may_be_later)
+
+
+def _describe_halt(halt: MedicineEntry) -> str:
+    hospital = halt.entry.hospital
+    if halt.state is MedicineState.FORBIDDEN:
+        text = f"Must not be given, according to {hospital}"
+    else:
+        text = f"{'On hold' if halt.status == 'on-hold' else halt.state.value} at {hospital}"
+    return f"{text}: {', '.join(halt.notes)}" if halt.notes else text

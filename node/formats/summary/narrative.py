@@ -6,7 +6,7 @@ from html import escape
 from typing import Any
 
 from node.formats.fhir.elements import R4_TYPES, values_at
-from node.formats.summary.entries import Json, SummaryEntry, SummaryRow
+from node.formats.summary.entries import Json, RowGroup, SummaryEntry, SummaryRow, name_concept
 from node.formats.text_extraction import from_base64
 
 _COLUMNS = ("Entry", "Details", "Status", "Date", "Hospital")
@@ -32,10 +32,12 @@ def _escape(text: str) -> str:
 
 
 def format_rows(rows: Sequence[SummaryRow]) -> str:
-    """Return a table of the current rows, and one of the others."""
-    current = _format_table([each for each in rows if each.is_current])
-    others = _format_table([each for each in rows if not each.is_current])
-    return f"{current}<p><b>Not current</b></p>{others}" if others else current
+    """Return a table for each group of rows."""
+    markup = ""
+    for group in RowGroup:
+        table = _format_table([each for each in rows if each.group is group])
+        markup += f"<p><b>{group.value}</b></p>{table}" if table and group.value else table
+    return markup
 
 
 def format_excerpt(excerpt: SummaryEntry) -> str:
@@ -48,16 +50,22 @@ def format_excerpt(excerpt: SummaryEntry) -> str:
 
 def _format_table(rows: Sequence[SummaryRow]) -> str:
     lines = ["".join(f"<th>{each}</th>" for each in _COLUMNS)]
-    lines += ["".join(f"<td>{_escape(cell)}</td>" for cell in _format_cells(each)) for each in rows]
+    lines += [
+        "".join(f"<td>{'<br/>'.join(map(_escape, cell.splitlines()))}</td>" for cell in _format_cells(each))
+        for each in rows
+    ]
     return f"<table>{''.join(f'<tr>{line}</tr>' for line in lines)}</table>" if rows else ""
 
 
 def _format_cells(row: SummaryRow) -> tuple[str, ...]:
     entry = row.entries[0]
+    if row.is_blank:
+        return (entry.title, *[""] * len(_COLUMNS[1:]))
     resource = entry.resource
     elements = R4_TYPES[entry.kind]
     dosages = (*values_at(resource, "dosageInstruction"), *values_at(resource, "dosage"))
-    details = [*row.remarks, *map(_format_dosage, dosages), _format_values(resource, *_DETAILS)]
+    details = [f"Check: {each}" for each in dict.fromkeys(row.warnings)]
+    details += [*row.remarks, *map(_format_dosage, dosages), _format_values(resource, *_DETAILS)]
     details += [f"criticality {each}" for each in values_at(resource, "criticality")]
     wordings = ("dosageInstruction.text", "dosage.text")
     for other in row.entries[1:]:
@@ -117,6 +125,4 @@ def _format_value(value: Any) -> str:
     for first, between, last in (("start", "to", "end"), ("low", "to", "high"), ("numerator", ":", "denominator")):
         if first in value or last in value:
             return f"{_format_values(value, first) or '…'} {between} {_format_values(value, last) or '…'}"
-    return next(
-        (str(each) for path in ("text", "coding.display", "coding.code") for each in values_at(value, path)), ""
-    )
+    return name_concept(value)

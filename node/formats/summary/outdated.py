@@ -3,30 +3,17 @@
 import re
 from collections.abc import Iterator, Sequence
 
-from node.formats.summary.entries import StatedDate, SummaryEntry
+from node.formats.summary.entries import SummaryEntry
+from node.summary_definition import NO_FINDING_PATTERN
 
-_DENIED_CATEGORIES = {
-    **dict.fromkeys(("716186003", "160244002", "no-known-allergies"), ""),
-    **dict.fromkeys(("409137002", "no-known-medication-allergies"), "medication"),
-    **dict.fromkeys(("429625007", "no-known-food-allergies"), "food"),
-    **dict.fromkeys(("428607008", "no-known-environmental-allergies"), "environment"),
-    **dict.fromkeys(("nka", "no known allergies", "no known allergy"), ""),
-    **dict.fromkeys(("nkda", "no known drug allergies", "no known drug allergy"), "medication"),
-}
-"""By the codes of SNOMED CT and of the International Patient Summary, or by name. An empty category means all."""
-_NO_FINDING = re.compile(
-    r"((culture|results?) )?(pending|in progress|to follow|no growth)"
-    r"( (so far|to date|yet|(at|after) [0-9]+ \w+))?\.?",
-    re.IGNORECASE,
-)
-"""Any other text may name a germ that the final message does not repeat."""
+_NO_FINDING = re.compile(NO_FINDING_PATTERN, re.IGNORECASE)
 
 
 def without_outdated_stays(entries: Sequence[SummaryEntry]) -> list[SummaryEntry]:
     """Omit each open stay that another record ends. After a merge, admission and discharge are in two charts."""
     stays = [each for each in entries if each.is_stay and all(each.sender)]
     ends = {
-        _identify_visit(each): StatedDate.read(each.resource, "period.end")
+        _identify_visit(each): each.end
         for each in stays
         if "finished" in each.texts("status") and each.texts("identifier.value")
     }
@@ -71,20 +58,3 @@ def find_replaced_results(entries: Sequence[SummaryEntry]) -> Iterator[str]:
 
 def _identify_test(result: SummaryEntry) -> tuple[str, ...]:
     return *result.sender, result.title, result.date.text, *sorted(result.texts("identifier.value"))
-
-
-def find_contradicted_denials(entries: Sequence[SummaryEntry]) -> Iterator[str]:
-    """Yield each "no known allergy" that may cover a current allergy."""
-    denials = dict[str, str]()
-    categories = set[str]()
-    for entry in (each for each in entries if each.kind == "AllergyIntolerance"):
-        codes = entry.texts("code.coding.code") | {entry.title.casefold().rstrip(".")}
-        denied = [_DENIED_CATEGORIES[each] for each in codes & _DENIED_CATEGORIES.keys()]
-        statuses = entry.texts("clinicalStatus.coding.code", "verificationStatus.coding.code")
-        if denied and not entry.objects("reaction"):
-            denials[entry.reference] = min(denied)
-        elif statuses.isdisjoint(("inactive", "resolved", "refuted")):
-            categories |= entry.texts("category") or {""}
-    for reference, category in denials.items():
-        if categories and (not category or categories & {category, ""}):
-            yield reference

@@ -1,12 +1,13 @@
 """Finds the entries that state one fact, such as a result that came by message, in a letter, and from the EHR."""
 
 import re
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterator, Sequence
 from typing import Any
 
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import CHANGED, ISOLATE
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
+from node.formats.summary.reports import locate_report_lines
 
 LOINC = "http://loinc.org"
 # These say who recorded a fact, when and where. All other elements must agree, also unknown ones.
@@ -21,12 +22,13 @@ _BY_MOUTH = re.compile(r"oral( route( of administration)?)?|by mouth|po|c38288",
 _DEPTH_MAX = 12
 
 
-def merge_repeats(entries: Iterable[SummaryEntry]) -> list[SummaryRow]:
+def merge_repeats(entries: Sequence[SummaryEntry]) -> list[SummaryRow]:
     """Return a row for each fact, the newest first. A date without a time fits each time of its day."""
     rows: list[SummaryRow] = []
     known: dict[Hashable, SummaryRow] = {}
+    places = locate_report_lines(entries)
     for entry in sorted(entries, key=_detail, reverse=True):
-        content = _content_of(entry)
+        content = _content_of(entry), places.get(entry.reference)
         date = entry.date if entry.kind in _EVENT_TYPES else StatedDate()
         may_repeat = entry.kind in _LASTING_TYPES or bool(date.text)
         row = known.get((content, date.first_ms if "T" in date.text else date.day))
@@ -40,7 +42,7 @@ def merge_repeats(entries: Iterable[SummaryEntry]) -> list[SummaryRow]:
 
 def redirect_reports(entries: Sequence[SummaryEntry]) -> Iterator[SummaryEntry]:
     """Yield the entries. A report or a panel with a repeated result refers to the one that the summary has instead."""
-    rows = merge_repeats(each for each in entries if each.kind == "Observation")
+    rows = merge_repeats([each for each in entries if each.kind in ("Observation", "DiagnosticReport")])
     kept = {each.reference: {"reference": row.entries[0].reference} for row in rows for each in row.entries[1:]}
     for entry in entries:
         redirected = {
@@ -74,8 +76,7 @@ def _content_of(entry: SummaryEntry) -> Hashable:
     content["result"] = frozenset(entry.texts("result.reference"))
     content["type"] = sorted(entry.texts("type") - {"allergy"})
     loinc = [each.get("code") for each in entry.objects("code.coding") if each.get("system") == LOINC]
-    is_susceptibility = entry.extension(ISOLATE) or entry.texts("interpretation.coding.code") & {"S", "I", "R"}
-    if is_susceptibility or entry.title == entry.kind:
+    if entry.extension(ISOLATE) or entry.is_susceptibility or entry.title == entry.kind:
         content["id"] = entry.resource["id"]  # It may be about another organism, or another thing without a name.
     elif loinc and "valueQuantity" in content:
         content["code"] = loinc

@@ -1,26 +1,30 @@
 """Sorts a patient's resources into the sections of an International Patient Summary."""
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from math import inf
 from typing import NamedTuple
 
 from node.formats.fhir.elements import make_codeable_concept, values_at
+from node.formats.fhir.extensions import CONTRADICTION, DISPUTED_VALUE, RANK
 from node.formats.fhir.relevance import clinical_relevance_of
-from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
-from node.formats.summary.medicines import build_medicine_rows
+from node.formats.summary.conflicts import is_over, mark_conflicts, set_denials_aside
+from node.formats.summary.entries import Json, RowGroup, SummaryEntry, SummaryRow, name_concept
+from node.formats.summary.medicines import build_medicine_rows, describe_missing_list
 from node.formats.summary.narrative import build_narrative, format_excerpt, format_rows
-from node.formats.summary.outdated import (
-    find_contradicted_denials,
-    find_replaced_results,
-    without_outdated_stays,
-    without_repeated_stays,
-)
+from node.formats.summary.outdated import find_replaced_results, without_outdated_stays, without_repeated_stays
 from node.formats.summary.repeats import LOINC, merge_repeats
+from node.formats.summary.reports import arrange_reports, find_late_results
+from node.formats.summary.stays import stays_in
 from node.summary_definition import DISPOSITION_CODE, DISPOSITION_NAMES, DISPOSITION_SYSTEMS, LIST_SECTIONS, TYPES
 
 SUMMARY_TYPES = tuple(each.name for each in TYPES if each.is_in_ips)
 _EMPTY_REASONS = "http://terminology.hl7.org/CodeSystem/list-empty-reason"
 _NOTHING = "Nothing current was found in the records that you may read. This does not mean that there is nothing."
 _STAY_TITLES = {"IMP": "Inpatient stay", "EMER": "Emergency care"}
+_CUSTODIAN_WARNINGS = {
+    CONTRADICTION: "Its document's text does not confirm it",
+    DISPUTED_VALUE: "Its sender has reported another value too",
+}
 _PREGNANCY_CODES = frozenset({"82810-3", "11778-8", "11779-6", "11780-4"})
 
 
@@ -42,11 +46,6 @@ def _is_directive(entry: SummaryEntry) -> bool:
     return clinical_relevance_of(entry.resource) == "lasting"
 
 
-def _is_past(entry: SummaryEntry) -> bool:
-    statuses = entry.texts("clinicalStatus.coding.code")
-    return bool(statuses & {"inactive", "resolved"}) and not statuses & {"active", "recurrence", "relapse"}
-
-
 def _is_vital_sign(entry: SummaryEntry) -> bool:
     return "vital-signs" in entry.texts("category.coding.code")
 
@@ -63,9 +62,9 @@ def _is_result(entry: SummaryEntry) -> bool:
     return entry.kind != "Observation" or not (_is_vital_sign(entry) or _is_social(entry) or _is_pregnancy(entry))
 
 
-_PAST_PROBLEMS = _IpsSection("History of past problems", "11348-0", "problems", _is_past)
-_PROBLEMS = _IpsSection("Problem list", "11450-4", "problems", lambda each: not _is_past(each))
-_STAY_DIAGNOSES = _PROBLEMS._replace(title="Diagnoses of past stays", code="11535-2")
+_PAST_PROBLEMS = _IpsSection("History of past problems", "11348-0", "problems")
+_PROBLEMS = _IpsSection("Problem list", "11450-4", "problems")
+_STAY_DIAGNOSES = _IpsSection("Diagnoses of past stays and visits", "11535-2", "problems")
 _SECTIONS = (
     _IpsSection("Alerts", "104605-1", "alerts", only_types=("Flag",)),
     _IpsSection("Allergies and intolerances", "48765-2", "allergies"),
@@ -87,34 +86,39 @@ _SECTIONS = (
 
 
 def build_sections(
-    entries: Sequence[SummaryEntry], notices: Mapping[str, str], now_ms: int, unread: Collection[str] = ()
+    entries: Sequence[SummaryEntry],
+    notices: Mapping[str, str],
+    now_ms: int,
+    unread: Collection[str] = (),
+    incomplete: Collection[str] = (),
 ) -> Iterator[Json]:
     """Yield the sections of the Composition. An empty one never states "none known": records may be excluded.
 
-    ``notices`` say, by resource type, what a section may lack. Some records of the types in ``unread`` were refused.
+    ``notices`` say, by resource type, what a section may lack. Some records of the types in ``unread`` were refused,
+    and the types in ``incomplete`` have a gap of any kind.
     """
     entries = without_repeated_stays(without_outdated_stays(entries))
-    past_stays = [each for each in entries if each.is_stay and each.has_ended(now_ms)]
+    problems = _sort_problems(entries, now_ms)
     for section in _SECTIONS:
         kinds = section.kinds
         own = [each for each in entries if each.kind in kinds and section.takes(each)]
+        remarks = list(dict.fromkeys(notices[kind] for kind in kinds if kind in notices))
         if section.part_of == "medicines":
             rows = build_medicine_rows(own, entries, now_ms, is_partial=any(each in unread for each in kinds))
+            remarks += describe_missing_list(own, entries, now_ms)
         else:
-            rows = _build_rows(own, entries)
-        if section is _PROBLEMS:
-            rows = [row for row in rows if not _is_only_of_stays(row, past_stays)]
-        elif section is _STAY_DIAGNOSES:
-            rows = [row for row in rows if _is_only_of_stays(row, past_stays)]
-            if not rows:
-                continue
+            rows = problems[section] if section in problems else _build_rows(own, entries, now_ms)
+        if section is _STAY_DIAGNOSES and not rows:
+            continue
+        _add_custodian_warnings(rows)
         is_list = section.part_of in LIST_SECTIONS and section not in (_PAST_PROBLEMS, _STAY_DIAGNOSES)
+        if is_list:
+            set_denials_aside(rows, entries, has_gap=any(each in incomplete for each in kinds))
         markup = format_rows(rows)
         if is_list:
             markup += "".join(map(format_excerpt, _newest_narratives(section.part_of, entries)))
-        remarks = list(dict.fromkeys(notices[kind] for kind in kinds if kind in notices))
         head = {"title": section.title, "code": make_codeable_concept(LOINC, section.code)}
-        if current := [row.entries[0] for row in rows if row.is_current]:
+        if current := [row.entries[0] for row in rows if row.group is not RowGroup.NOT_CURRENT]:
             references = [{"reference": each.reference} for each in current]
             yield head | {"text": build_narrative(remarks, markup), "entry": references}
         elif is_list or remarks or rows:
@@ -122,17 +126,52 @@ def build_sections(
             yield head | {"text": build_narrative(remarks or [_NOTHING], markup), "emptyReason": reason}
 
 
-def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry]) -> list[SummaryRow]:
-    rows = merge_repeats(own)
-    diagnoses = [each for each in chart if each.kind == "Condition" and _holds(each)]
-    outdated = dict.fromkeys(find_replaced_results(own), "Replaced by the final report")
-    outdated |= dict.fromkeys(find_contradicted_denials(own), "Another entry names an allergy")
+def _add_custodian_warnings(rows: Sequence[SummaryRow]) -> None:
+    for row in rows:
+        row.warnings += [text for url, text in _CUSTODIAN_WARNINGS.items() if row.entries[0].extension(url) is not None]
+
+
+def _sort_problems(chart: Sequence[SummaryEntry], now_ms: int) -> dict[_IpsSection, list[SummaryRow]]:
+    visits = [each for each in chart if each.kind == "Encounter" and (each.has_ended(now_ms) or not each.is_stay)]
+    sections: dict[_IpsSection, list[SummaryRow]] = {_PROBLEMS: [], _STAY_DIAGNOSES: [], _PAST_PROBLEMS: []}
+    for row in _build_rows(_diagnoses_in(chart), chart, now_ms):
+        if is_over(row.entries[0], now_ms):
+            sections[_PAST_PROBLEMS].append(row)
+        elif all(_is_only_of_visit(each, visits) for each in row.entries):
+            sections[_STAY_DIAGNOSES].append(row)
+        else:
+            sections[_PROBLEMS].append(row)
+    return sections
+
+
+def _diagnoses_in(chart: Sequence[SummaryEntry]) -> list[SummaryEntry]:
+    """Return the Conditions, those of one message in its order."""
+    return sorted((each for each in chart if each.kind == "Condition"), key=_rank_of)
+
+
+def _rank_of(diagnosis: SummaryEntry) -> float:
+    marks = (each for each in diagnosis.objects("extension", "meta.extension") if each.get("url") == RANK)
+    return next((each["valuePositiveInt"] for each in marks if isinstance(each.get("valuePositiveInt"), int)), inf)
+
+
+def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry], now_ms: int) -> list[SummaryRow]:
+    if not own:
+        return []
+    rows = arrange_reports(merge_repeats(own))
+    if own[0].kind in ("AllergyIntolerance", "Condition"):
+        mark_conflicts(rows, own, now_ms)
+    diagnoses = [each for each in _diagnoses_in(chart) if each.holds]
+    replaced = {*find_replaced_results(own)}
+    late = {*find_late_results(own, stays_in(chart))}
     for row in rows:
         first = row.entries[0]
-        row.is_current = _holds(first)
-        if all(each.reference in outdated for each in row.entries):
-            row.is_current = False
-            row.remarks = [outdated[first.reference]]
+        references = {each.reference for each in row.entries}
+        if not first.holds:
+            row.group = RowGroup.NOT_CURRENT
+        if references <= replaced:
+            row.set_aside("Replaced by the final report")
+        if references & late:
+            row.remarks.append("Reported after the discharge")
         if first.is_stay:
             row.entries[0] = first._replace(title=_STAY_TITLES.get(first.title, first.title))
             row.remarks = [*dict.fromkeys(_name_diagnosis(each) for each in diagnoses if each.names_stay(first))]
@@ -143,7 +182,7 @@ def _build_rows(own: Sequence[SummaryEntry], chart: Sequence[SummaryEntry]) -> l
 def _describe_disposition(stay: SummaryEntry, chart: Sequence[SummaryEntry]) -> list[str]:
     """Say where the patient went. A converted disposition without a visit number has the time of its stay's end."""
     concepts = stay.objects("hospitalization.dischargeDisposition")
-    end = StatedDate.read(stay.resource, "period.end").text
+    end = stay.end.text
     for each in chart:
         if each.kind == "Observation" and DISPOSITION_CODE in each.texts("code.coding.code"):
             is_at_end = each.hospital == stay.hospital and end in each.texts("effectiveDateTime")
@@ -155,15 +194,10 @@ def _describe_disposition(stay: SummaryEntry, chart: Sequence[SummaryEntry]) -> 
 
 
 def _name_disposition(concept: Json) -> str:
-    name = _name_concept(concept)
+    name = name_concept(concept)
     codings = (each for each in values_at(concept, "coding") if isinstance(each, dict))
     is_bare_code = any(each.get("code") == name and each.get("system") in DISPOSITION_SYSTEMS for each in codings)
     return DISPOSITION_NAMES.get(name, name) if is_bare_code else name
-
-
-def _name_concept(concept: Json) -> str:
-    names = (each for path in ("text", "coding.display", "coding.code") for each in values_at(concept, path))
-    return str(next(names, ""))
 
 
 def _name_diagnosis(entry: SummaryEntry) -> str:
@@ -173,18 +207,12 @@ def _name_diagnosis(entry: SummaryEntry) -> str:
     return f"{entry.title} (provisional)" if "provisional" in statuses else entry.title
 
 
-def _is_only_of_stays(row: SummaryRow, stays: Sequence[SummaryEntry]) -> bool:
-    """Tell whether nobody says if a diagnosis goes on after its stay: it may be a sepsis, or a diabetes."""
-    return all(
-        "encounter-diagnosis" in each.texts("category.coding.code")
-        and not each.texts("clinicalStatus.coding.code")
-        and any(map(each.names_stay, stays))
-        for each in row.entries
-    )
-
-
-def _holds(entry: SummaryEntry) -> bool:
-    return not entry.texts("status", "verificationStatus.coding.code") & {"inactive", "refuted"}
+def _is_only_of_visit(diagnosis: SummaryEntry, past_visits: Sequence[SummaryEntry]) -> bool:
+    """Tell whether nobody says if a diagnosis goes on after its stay or visit: it may be a sepsis, or a diabetes."""
+    if "encounter-diagnosis" not in diagnosis.texts("category.coding.code"):
+        return False
+    is_past = not diagnosis.objects("encounter") or any(map(diagnosis.names_stay, past_visits))
+    return is_past and not diagnosis.texts("clinicalStatus.coding.code")
 
 
 def _newest_narratives(section: str, entries: Sequence[SummaryEntry]) -> list[SummaryEntry]:

@@ -1,26 +1,23 @@
-"""Recognises a single dose that was due some time ago. Its order often stays active, and says nothing of its giving."""
-
-import re
+"""Recognises an order for one dose. It says neither whether that was given, nor how long it acts."""
 
 from node.formats.fhir.elements import values_at
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry
-from node.summary_definition import OPEN_ENDED_PATTERN, SINGLE_DOSE_DAYS, SINGLE_DOSE_NAMES
-
-_DAY_MS = 86_400_000
-_NAMES = ("medicationCodeableConcept.text", "medicationCodeableConcept.coding.display", "medicationReference.display")
+from node.summary_definition import SINGLE_DOSE_NAMES
 
 
-def is_past_single_dose(entry: SummaryEntry, now_ms: int) -> bool:
-    """Tell whether a medicine has one dose, which was due more than ``SINGLE_DOSE_DAYS`` ago."""
+def is_single_dose(entry: SummaryEntry) -> bool:
+    """Tell whether a medicine has one dose, which is neither on hold nor kept ready for a need."""
     dosages = entry.objects("dosageInstruction", "dosage")
     if len(dosages) != 1 or _is_long_term(entry) or "on-hold" in entry.texts("status"):
         return False
-    (dosage,) = dosages
-    due = StatedDate.read(dosage, "timing.repeat.boundsPeriod.end", "timing.event", "timing.repeat.boundsPeriod")
-    if not due.text:
-        due = StatedDate.read(entry.resource, "effectivePeriod.end", "effective[x]", "authoredOn")
-    is_past = due.last_ms < now_ms - SINGLE_DOSE_DAYS * _DAY_MS
-    return is_past and _is_once(dosage) and not _is_open_ended(entry, dosage)
+    return _is_once(dosages[0]) and not any(_values(dosages[0], "asNeededBoolean", "asNeededCodeableConcept"))
+
+
+def due_date_of(entry: SummaryEntry) -> StatedDate:
+    """Return when a single dose was due, or else ordered."""
+    (dosage,) = entry.objects("dosageInstruction", "dosage")
+    due = StatedDate.read(dosage, "timing.event", "timing.repeat.boundsPeriod")
+    return due if due.text else StatedDate.read(entry.resource, "effective[x]", "authoredOn", "dateAsserted")
 
 
 def _is_long_term(entry: SummaryEntry) -> bool:
@@ -45,10 +42,3 @@ def _is_once(dosage: Json) -> bool:
     if names := _values(dosage, "timing.code.text", "timing.code.coding.code", "timing.code.coding.display"):
         return any(str(each).lower() in SINGLE_DOSE_NAMES for each in names)
     return bool(counts) and not _values(dosage, "timing.repeat.when", "timing.repeat.timeOfDay")
-
-
-def _is_open_ended(entry: SummaryEntry, dosage: Json) -> bool:
-    texts = _values(dosage, "text", "patientInstruction", "additionalInstruction.text", "timing.code.text")
-    texts += _values(entry.resource, "note.text", *_NAMES)
-    is_as_needed = any(_values(dosage, "asNeededBoolean", "asNeededCodeableConcept"))
-    return is_as_needed or bool(re.search(OPEN_ENDED_PATTERN, " ".join(map(str, texts)), re.IGNORECASE))

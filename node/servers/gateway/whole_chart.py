@@ -254,7 +254,8 @@ def _build_summary(
     }
     found = {each.reference: each for each in redirect_reports([*found.values()])}
     unread = {kind for kind, page in pages if page.gaps.has_unread}
-    sections = list(build_sections([*found.values(), *narratives], notices, request.now_ms, unread))
+    incomplete = {kind for kind, page in pages if page.gaps.issues()}
+    sections = list(build_sections([*found.values(), *narratives], notices, request.now_ms, unread, incomplete))
     listed = dict.fromkeys(values_at({"section": sections}, "section.entry.reference"))
     entries = [{"fullUrl": f"{request.base}/{name}", "resource": found[name].resource} for name in listed]
     if issues := [issue for _, page in pages for issue in page.gaps.issues()]:

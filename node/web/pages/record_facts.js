@@ -179,7 +179,7 @@ export function factsOf(entry, find) {
       }
     }
     const own = [...found].filter(([, texts]) => texts.length);
-    return [...own.map(([label, texts]) => ({ label: words(`fact.${label}`), texts: ['text', 'file'].includes(label) ? texts : unique(texts), parts: [] })), ...parts];
+    return [...own.map(([label, texts]) => ({ label: words(`fact.${label}`), texts: ['text', 'file', 'members'].includes(label) ? texts : unique(texts), parts: [] })), ...parts];
   }
 
   return { facts: factsIn(entry.resource, 0), unsaid };

@@ -74,10 +74,13 @@ function rowOf(entry, find, now) {
 
 /**
  * A medicine that the summary doubts, or does not count as current, is not called current in a list either.
+ * A line of a report says that it is out of its place.
  * @param {ReturnType<typeof rowOf>} row
  * @param {import('./summary/verdicts.js').Verdict[]} verdicts Those of its record.
  */
 function withVerdicts(row, verdicts) {
+  const part = words('chart.partOfReport');
+  if (row.type === 'Observation' && verdictWords(verdicts).includes(part)) return { ...row, notes: [...row.notes, part] };
   if (!MEDICINES.includes(row.type) || !row.status.startsWith(statusWords('active'))) return row;
   const remarks = verdictWords(verdicts.filter(({ name }) => name.toLowerCase().startsWith(row.title.toLowerCase())))
     .filter((remark) => !remark.endsWith(row.status));

@@ -70,6 +70,28 @@ test('an omitted medicine stands under its list, and a ward order under its stay
   assert.match(text, /Not on the list of 17 Dec 2026 \(North\) .* Warfarin .* During the stay at North, 10 Dec 2026 to 17 Dec 2026 .* Heparin .* ended \(1\)/);
 });
 
+test('the patient is told to ask about the medicines that a list lacks, each with its reason', async () => {
+  const omitted = listed('Digoxin', BEFORE, { status: 'unknown', extension: [mark('omitted', DISCHARGE)] });
+  const { text, entries } = await seen([south(listed('Warfarin', BEFORE)), north(omitted), north(listed('Apixaban', DISCHARGE))], { isPlain: true });
+  assert.deepEqual(entries.map(({ name, group }) => [name, group]), [['Apixaban', 'current'], ['Warfarin', 'unlisted'], ['Digoxin', 'unlisted']]);
+  assert.match(text, /Ask your doctor or pharmacist today .* Warfarin .* Not on the list .* Digoxin .* Not on the list/);
+});
+
+test('the search repeats the warning of a medicine, and does not call it current', async () => {
+  const { page } = await openChart([south(listed('Warfarin', BEFORE)), north(listed('Apixaban', DISCHARGE))]);
+  Object.assign(page.all('input')[0], { value: 'warfarin' }).happens('input');
+  const { wording } = page.all('[id=matches]')[0];
+  assert.match(wording, /Not on the list/);
+  assert.doesNotMatch(wording, /current/);
+});
+
+test('the diagnosis of a visit is no current problem', async () => {
+  const checkUp = { resourceType: 'Condition', code: { text: 'Check-up' }, category: [coded('encounter-diagnosis')] };
+  for (const records of [[checkUp], [{ ...STAY, class: { code: 'AMB' } }, { ...checkUp, encounter: VISIT }]]) {
+    assert.match((await seen(records.map(north))).text, /past stays and visits Check-up/);
+  }
+});
+
 test('a dose is said once, and only a small number without a unit counts tablets', async () => {
   const dosed = (name, doseQuantity, text) => north(listed(name, BEFORE, { dosageInstruction: [{ text, doseAndRate: [{ doseQuantity }] }] }));
   const { entries } = await seen([dosed('A Tablet', { value: 1 }), dosed('B Tablet', { value: 500 }), dosed('B2 0.5 MG Tablet', { value: 0.5 }),
@@ -137,7 +159,7 @@ test('a second strength is new, and does not replace the one that goes on', asyn
 test('the diagnosis of a past stay is in sight, after the current problems', async () => {
   const sepsis = { resourceType: 'Condition', code: { text: 'Sepsis' }, category: [coded('encounter-diagnosis')], encounter: VISIT };
   const { text } = await seen([STAY, sepsis, { resourceType: 'Condition', code: { text: 'Asthma' } }].map(north));
-  assert.match(text, /Asthma .* Diagnoses of past stays Sepsis/);
+  assert.match(text, /Asthma .* Diagnoses of past stays and visits Sepsis/);
 });
 
 test('a dose that is a row of a table loses only the cells that the line repeats', async () => {

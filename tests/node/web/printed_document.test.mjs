@@ -61,6 +61,17 @@ test('a report does not repeat the value of a withdrawn result', async () => {
   assert.match(main, /Potassium: withdrawn/);
 });
 
+test('a line of a report is never printed without a pointer to the whole', async () => {
+  const lines = ['E. coli', 'Gentamicin S', 'Klebsiella', 'Gentamicin S']
+    .map((valueString, place) => ({ resourceType: 'Observation', id: `l${place}`, code: { text: 'Culture' }, valueString }));
+  const report = { resourceType: 'DiagnosticReport', result: lines.map(({ id }) => ({ reference: `Observation/${id}` })) };
+  const { summary, main } = await print(...[report, ...lines].reverse().map((each) => north(each)));
+
+  assert.match(summary, /E\. coli Gentamicin S Klebsiella Gentamicin S/);
+  assert.equal(main.match(/one line of a report/g).length, 4);
+  assert.match(main, /KlebsiellaCulture: Gentamicin S/);
+});
+
 test('an old ward order and a refuted allergy say so before their active status', async () => {
   const { main } = await print(
     north({ resourceType: 'AllergyIntolerance', clinicalStatus: coded('active'), verificationStatus: coded('refuted'), code: { text: 'Latex' } }),

@@ -223,6 +223,16 @@ function troublesOf({ file, summary: { warning } }, retry) {
 }
 
 /**
+ * A medicine that a newer list lacks is a question for the patient to ask, and never advice to stop.
+ * @param {import('./contents.js').Line} line
+ */
+function asQuestion(line) {
+  if (!line.isUnlisted && line.group !== 'omitted') return line;
+  const reason = line.heading ? [line.heading] : [];
+  return { ...line, group: 'unlisted', heading: words('plain.askToday'), notes: [...reason, ...line.notes], stressed: [...reason, ...line.stressed] };
+}
+
+/**
  * A section for a patient, to whom the answers of a questionnaire are no test results.
  * @param {Contents} contents
  * @param {string} id
@@ -230,12 +240,16 @@ function troublesOf({ file, summary: { warning } }, retry) {
 function plainSection(contents, id) {
   if (id === 'questionnaires') return { id, leftOut: [], lines: contents.section('results').lines.filter(({ group }) => group === 'history').map((line) => ({ ...line, group: '' })) };
   const section = contents.section(id);
+  if (id === 'medicines') return { ...section, lines: section.lines.map(asQuestion) };
   return { ...section, lines: section.lines.filter(({ group }) => id !== 'results' || group !== 'history') };
 }
 
 /** @param {Contents} contents */
 export function summaryOf(contents) {
-  if (contents.isPlain) return html`<div class="column">${PLAIN_ORDER.map((id) => sectionOf(contents, plainSection(contents, id)))}${sourcesOf(contents)}</div>`;
+  if (contents.isPlain) {
+    const sections = PLAIN_ORDER.map((id) => [sectionOf(contents, plainSection(contents, id)), contents.isOnPaper && id === 'medicines' ? lastStayPanel(contents) : omitted]);
+    return html`<div class="column">${sections}${sourcesOf(contents)}</div>`;
+  }
   // The banner has the blood group.
   const [medicines, results, others] = COLUMNS.map((ids) => ids.map((id) => contents.section(id))
     .map((section) => sectionOf(contents, { ...section, lines: section.lines.filter(({ isBloodGroup }) => !isBloodGroup) })));

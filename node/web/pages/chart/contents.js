@@ -59,7 +59,7 @@ export class Contents {
     /** @type {import('./annotations.js').Recalls} */
     this.recalls = file.recalls ?? { recalls: [], unanswered: [] };
     this.hasSeveralSources = this.hospitals.length > 1 || file.failed.size > 0 || this.gaps.length > 0;
-    /** @type {{ warning: string, stays: Line[], lastStayOutside: (hospital: string) => Line | undefined, documents: { record: string, category: string, unconverted?: string[] }[], sections: Section[] }} */
+    /** @type {{ warning: string, missingList: string, stays: Line[], lastStay: (isWanted: (stay: import('../summary/stays.js').Stay) => boolean) => Line | undefined, documents: { record: string, category: string, unconverted?: string[] }[], sections: Section[] }} */
     this.summary = summarise(this.records, now);
   }
 

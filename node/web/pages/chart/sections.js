@@ -88,9 +88,10 @@ export function sectionOf(contents, section) {
     narrativeLinks(contents, section)}${restOf(contents, section)}${olderOf(contents, lacks, id === 'alerts' ? 'chart.olderAlerts' : 'chart.older')}`;
   if (!contents.isPlain || contents.isOnPaper || !globalThis.matchMedia?.('(max-width: 40rem)').matches) return html`<section class="panel" data-section=${id}><h2>${title}</h2>${body}</section>`;
   // On a phone, a patient's sections are a menu. What is dangerous or recalled stays in sight.
-  const count = lines.filter(({ group, isDenial }) => !['stopped', 'omitted', 'single', 'ward', 'admission', 'pastStay'].includes(group) && !isDenial).length;
+  const count = lines.filter(({ group, isDenial }) => !['stopped', 'unlisted', 'planned', 'given', 'single', 'ward', 'admission', 'pastStay'].includes(group) && !isDenial).length;
   const urgent = [...lines.filter(({ mark }) => mark === 'danger').map((line) => line.title), ...id === 'medicines' ? contents.recalls.recalls.map(formatRecall) : []];
-  return html`<details class="panel group menu-item" data-section=${id}><summary><h2>${title}</h2><span class="note">${count || ''}${count && lacks.older ? '+' : ''}</span>${
+  const hasQuestion = lines.some(({ group }) => group === 'unlisted');
+  return html`<details class="panel group menu-item" data-section=${id} ?open=${hasQuestion}><summary><h2>${title}</h2><span class="note">${count || ''}${count && lacks.older ? '+' : ''}</span>${
     urgent.length ? html`<small>${[...new Set(urgent)].join(' · ')}</small>` : omitted}</summary>${body}</details>`;
 }
 
@@ -115,6 +116,8 @@ function remarksOf(contents, { id }) {
   if (id === 'notes' && contents.summary.documents.length) return [html`<p class="note" id="not-summarised">${words('chart.notSummarised')}</p>`];
   if (id !== 'medicines') return [];
   const { unanswered } = contents.recalls;
+  const missingList = contents.phase === 'loaded' && contents.isShared('medication') && contents.summary.missingList;
   return [...contents.otherRecalls.map((recall) => html`<p class="stressed">${formatRecall(recall)}</p>`),
+    ...missingList ? [html`<p id="no-list">${missingList}</p>`] : [],
     ...unanswered.length ? [html`<p class="note">${words('chart.noRecalls', { hospitals: contents.file.here.names.hospitals(unanswered) })}</p>`] : []];
 }

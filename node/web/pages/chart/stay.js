@@ -24,7 +24,8 @@ function courseOf(text) {
 /** @param {Contents} contents */
 export function lastStayPanel(contents) {
   const { me, names } = contents.file.here;
-  const stay = contents.summary.lastStayOutside(names.hospital(me.member));
+  // Nobody knows at which hospital a document will be read.
+  const stay = contents.summary.lastStay(({ hospital, isOver }) => (contents.isOnPaper ? isOver : hospital !== names.hospital(me.member)));
   if (!stay) return omitted;
   const changes = KINDS.flatMap((kind) => {
     /** @type {Change[]} */

@@ -1,4 +1,5 @@
 // Allergies and intolerances: the highest risk first, past ones last.
+import { ALLERGEN_AFFIXES, ALLERGY_CODE_PATTERN, ALLERGY_NAME_PATTERN, NOT_ASKED_CODES } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { isBefore } from './dates.js';
 import { denialLines, isDenial, saysOnlyNone } from './denials.js';
@@ -8,17 +9,14 @@ import {
   Section, specificCodes, string, unique,
 } from './entries.js';
 
-const NOT_ASKED = ['no-allergy-info', '1631000175102'];
 const PAST_RANK = 10;
-const ALLERGY_WORDS = /allerg(y|ies|ien?)\b|allergic (to|reaction)|anaphyla|hypersensitivity|überempfindlich|unverträglich/i;
-// ICD-10: an allergy in the history, and anaphylaxis.
-const ALLERGY_CODES = /^(Z88|Z91\.?0|T78\.?[0-24]|T88\.?6)/;
+const ALLERGY_WORDS = new RegExp(ALLERGY_NAME_PATTERN, 'i');
+const ALLERGY_CODES = new RegExp(ALLERGY_CODE_PATTERN);
 
-export const allergen = (name) => name.toLowerCase().replace(/^(allergy|intolerance|hypersensitivity|allergic reaction) (to|caused by) /, '')
-  .replace(/^allergie gegen /, '').replace(/[ -]?(allergy|allergie|intolerance|hypersensitivity)$/, '').replace(/s$/, '');
+export const allergen = (name) => name.toLowerCase().replace(new RegExp(ALLERGEN_AFFIXES, 'g'), '').replace(/s$/, '');
 const endOf = ({ resource }) => endAmong(resource, 'resolved', 'inactive');
 const saysNone = ({ resource }) => isDenial(resource.code) && !list(resource.reaction).some((each) => named(each?.substance));
-const isNotAsked = ({ resource }) => hasCode(resource.code, ...NOT_ASKED);
+const isNotAsked = ({ resource }) => hasCode(resource.code, ...NOT_ASKED_CODES);
 
 export function allergies(entries) {
   const section = new Section('allergies');

@@ -1,16 +1,14 @@
 // Entries that say that there is nothing, such as "no known allergy". The page shows one only if its section is complete.
+import { DENIAL_CODES, DENIAL_PATTERN } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { alike, dayWords, hasCode, line, named, notesOf, string, unique } from './entries.js';
 
 /** @typedef {import('./contents.js').Entry & {title: string, signs?: string, isHigh?: boolean}} Denial */
 
-// SNOMED CT, and the International Patient Summary.
-const CODES = ['716186003', '160244002', '409137002', '428607008', '429625007', '428197003', '716184000', '1003774007', '787481004', '160245001',
-  'no-known-allergies', 'no-known-medication-allergies', 'no-known-environmental-allergies', 'no-known-food-allergies', 'no-known-medications', 'no-known-problems'];
-const WORDS = /^(n\.?k\.?([def]\.?)?a|none( known)?|nil known|(no known|(patient )?denies) (\w+ ){0,3}allerg(y|ies)( or intolerances?)?( \((nk[def]?a|(other|all|any)( types?)?|drugs?|medications?|food|environmental)\))?|no (known |current |active )*(allerg(y|ies)|medications|problems)( known)?|keine( bekannten?)?( \w*allergien?)?( bekannt)?)\.?$/i;
+const WORDS = new RegExp(DENIAL_PATTERN, 'i');
 
 /** @param {unknown} concept */
-export const isDenial = (concept) => hasCode(concept, ...CODES) || WORDS.test(named(concept));
+export const isDenial = (concept) => hasCode(concept, ...DENIAL_CODES) || WORDS.test(named(concept));
 
 /** @type {(entry: Denial) => string[]} */
 const remarksOf = ({ signs, isHigh, resource }) => unique([signs, isHigh && words('chart.highRisk'), ...notesOf(resource)]);

@@ -1,4 +1,5 @@
 // Reads what a custodian writes into the records that it derives from C-CDA and HL7 v2 (docs/spec/conversion.md).
+import { LOCAL_TIME_NOTE } from '../../js/summary_definition.js';
 import { dated } from './dates.js';
 import { codings, list, notesOf, string } from './entries.js';
 
@@ -6,8 +7,7 @@ import { codings, list, notesOf, string } from './entries.js';
 /** @typedef {import('./elements.js').Fhir} Fhir */
 /** @typedef {import('./dates.js').Dated & { kind: string, isComplete: boolean, isRelisted: boolean, sender: string, hospital: string }} ListMark */
 
-// FHIR has no time without a zone, so the custodian puts it into a note.
-const LOCAL_TIME = /^At (\d\d:\d\d)[:\d]*; the sender gave no time zone\.$/;
+const LOCAL_TIME = new RegExp(LOCAL_TIME_NOTE);
 
 /** @type {(resource: Fhir) => string | undefined} */
 export const localTimeOf = (resource) => notesOf(resource).map((note) => note.match(LOCAL_TIME)?.[1]).find(Boolean);
@@ -41,6 +41,9 @@ export const contradictsNarrative = ({ resource }) => extensionsOf(resource, 'co
 
 /** @type {(entry: Entry) => boolean} Its sender has stated another value too, and nothing shows which is right. */
 export const isDisputed = ({ resource }) => extensionsOf(resource, 'disputed').length > 0;
+
+/** @type {(entry: Entry) => number} The position of a diagnosis in its message. */
+export const rankOf = ({ resource }) => Number([resource, resource.meta].flatMap((each) => extensionsOf(each, 'rank'))[0]?.valuePositiveInt) || Number.MAX_SAFE_INTEGER;
 
 /** @type {(entry: Entry) => boolean} */
 export const isMessage = ({ text = '' }) => /^(MSH|FHS|BHS)\W/.test(text);

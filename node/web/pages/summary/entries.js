@@ -2,13 +2,13 @@
 // Files come from many systems, so nothing here relies on a field being there, or of its kind.
 import { list, readable } from '../../js/fhir.js';
 import { plainText } from '../../js/note_text.js';
+import { GENERAL_CODE_PATTERN, SEMANTIC_TAGS } from '../../js/summary_definition.js';
 import { hasWords, stated, words } from '../../words/words.js';
 import { newestFirst } from './dates.js';
 
 export { list };
 const UNCLEAR_RANK = 20;
-// These say that something has no code, or only of which kind it is: "drug allergy", "degraded drug allergy", "vital signs".
-const GENERAL = /^(UNK|OTH|NI|NA|NAV|ASKU|NASK|UNC|MSK|unknown|other|unsupported|not-applicable|as-text|416098002|414285001|419199007|419511003|418038007|420134006|105590001|261665006|74964007|1964[0-9]1000000[0-9]{3}|8716-3|19146-0)$/i;
+const GENERAL = new RegExp(GENERAL_CODE_PATTERN, 'i');
 
 export const string = (value) => (typeof value === 'string' ? value.trim() : '');
 // JavaScript takes null and "" for 0, and no result may come of nothing.
@@ -31,10 +31,7 @@ export const writtenName = (concept) => string(concept?.text)
 /** Some systems send vital signs and routes as bare codes. */
 const knownName = (concept) => codes(concept).map((code) => `chart.codeName.${code}`).filter((key) => hasWords(key)).map((key) => words(key))[0];
 export const rawName = (concept) => writtenName(concept) || knownName(concept) || codes(concept)[0] || '';
-// SNOMED CT writes the kind of a concept behind its name: "Migraine (disorder)".
-const TAGS = ['disorder', 'finding', 'situation', 'person', 'procedure', 'regime/therapy', 'event', 'substance', 'organism', 'product',
-  'physical object', 'qualifier value', 'medicinal product', 'clinical drug', 'occupation', 'social concept'];
-export const TAG = new RegExp(` \\((${TAGS.join('|')})\\)$`);
+export const TAG = new RegExp(` \\((${SEMANTIC_TAGS.join('|')})\\)$`);
 export const named = (concept) => rawName(concept).replace(TAG, '');
 /** The codes that say what something is, each as `system|code`. */
 export const specificCodes = (concept) => unique(codings(concept).filter(isSpecific).map(({ system, code }) => `${string(system)}|${code}`)).sort();

@@ -1,11 +1,11 @@
 // A laboratory sends "no growth so far", and later the organisms under other sub-ids. It never takes the first back.
+import { NO_FINDING_PATTERN } from '../../js/summary_definition.js';
 import { senderOf } from './derived.js';
 import { list, named, string } from './entries.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 
-// Any other text may name a germ that the final message does not repeat.
-const NO_FINDING = /^((culture|results?) )?(pending|in progress|to follow|no growth)( (so far|to date|yet|(at|after) \d+ \w+))?\.?$/i;
+const NO_FINDING = new RegExp(NO_FINDING_PATTERN, 'i');
 
 /** @type {(result: Entry) => boolean} */
 const isEmpty = ({ resource }) => NO_FINDING.test(string(resource.valueString ?? resource.valueCodeableConcept?.text));

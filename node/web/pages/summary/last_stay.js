@@ -1,6 +1,6 @@
 // What happened at a stay: why the patient was there, its letter, and what became of the medicines.
 import { isBefore } from './dates.js';
-import { excerptOf, extensionsOf, originalOf } from './derived.js';
+import { excerptOf, extensionsOf, originalOf, rankOf } from './derived.js';
 import { dosagesIn, regimenOf } from './dosage.js';
 import { grouped, inOrderOfAge, isRefuted, isWithdrawn, line, list, named, relating, string, unique } from './entries.js';
 import { stoppedBy } from './medicines.js';
@@ -99,10 +99,12 @@ export function reasonsOf(stay, entries, find) {
   const references = [...list(reasonReference), ...list(diagnosis).map((each) => each?.condition)];
   const referred = references.map((each) => find(stay, each));
   const diagnoses = entries.filter((each) => each.type === 'Condition' && (referred.includes(each.resource) || namesStay(each, stay, find)));
+  /** @type {(a: Entry, b: Entry) => number} */
+  const inOrder = (a, b) => rankOf(a) - rankOf(b) || inOrderOfAge(a, b);
   return unique([
     ...list(reasonCode).map(named),
     ...references.filter((each) => !find(stay, each)).map((each) => string(each?.display)),
-    ...diagnoses.filter((each) => !isWithdrawn(each) && !isRefuted(each)).sort(inOrderOfAge).map(diagnosisName),
+    ...diagnoses.filter((each) => !isWithdrawn(each) && !isRefuted(each)).sort(inOrder).map(diagnosisName),
   ]);
 }
 

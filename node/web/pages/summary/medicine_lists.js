@@ -1,13 +1,12 @@
 // A medicine belongs to a dated list or to a stay. That decides whether it is current. Absence from a list never invents a stop.
-// node/formats/summary/medicines.py has the same rules.
+// node/formats/summary/medicine_states.py has the same rules.
 import { WARD_ORDER_DAYS } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { dated, isBefore, yearsOld } from './dates.js';
-import { firstListOf, omissionOf, senderOf } from './derived.js';
+import { extensionsOf, firstListOf, isDerived, omissionOf, senderOf } from './derived.js';
 import { dosagesIn } from './dosage.js';
 import { dayAndHospital, hasCode, list, string } from './entries.js';
-import { isPastSingleDose } from './single_doses.js';
-import { stayOf } from './stays.js';
+import { stayDates, stayOf } from './stays.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {import('./derived.js').ListMark} ListMark */
@@ -53,16 +52,16 @@ function stateInContext(medicine) {
   if (state === 'forbidden' || (state === 'stopped' && (resource.statusReason || resource.note))) return state;
   if (isInpatient) {
     const isStale = !stay?.goesOn && yearsOld(medicine, now) * 365.25 > WARD_ORDER_DAYS;
-    if (stay?.isOver || isStale || firstList?.kind === 'administered') return 'ward';
+    const isDischarged = stay?.isOver || extensionsOf(resource, 'discharged').length > 0;
+    if (isDischarged || isStale || firstList?.kind === 'administered') return 'ward';
   }
-  if (state !== 'current') return state;
+  if (!['current', 'single'].includes(state)) return state;
   if (omission) return omission.isRelisted ? 'replaced' : 'omitted';
-  if (isPastSingleDose(resource, now)) return 'single';
   return firstList?.kind === 'admission' ? 'admission' : state;
 }
 
 /** @type {(medicine: Medicine, list: ListMark) => boolean} */
-export const isOnList = ({ state, firstList, isInpatient, sender }, list) => sender === list.sender && firstList && !isInpatient && ['current', 'planned'].includes(state);
+export const isOnList = ({ state, firstList, isInpatient, sender }, list) => sender === list.sender && firstList && !isInpatient && ['current', 'single', 'planned'].includes(state);
 
 /**
  * Return the newer lists of other senders that lack a current medicine. While records are not open, nobody can tell.
@@ -73,6 +72,20 @@ export const isOnList = ({ state, firstList, isInpatient, sender }, list) => sen
 export function listsWithout(medicine, sameProduct, lists) {
   if (medicine.state !== 'current' || medicine.isInpatient || medicine.lacksCurrent || !medicine.name) return [];
   return [...lists.values()].filter((each) => isBefore(medicine.lastList ?? medicine.firstStated, each) && !sameProduct.some((other) => isOnList(other, each)));
+}
+
+/**
+ * Say that the last stay has left no list; else empty. A hospital that sends FHIR keeps its prescriptions current instead.
+ * @param {Entry[]} entries The medicines and their narratives.
+ * @param {import('./stays.js').Stay[]} stays
+ */
+export function missingListWords(entries, stays) {
+  const stay = stays.find(({ isOver, isEmergency }) => isOver && !isEmergency);
+  if (!stay || !isDerived(stay.resource)) return '';
+  const lists = entries.flatMap((each) => [firstListOf(each), omissionOf(each)]);
+  const hasList = lists.some((each) => each && !['admission', 'administered'].includes(each.kind) && !isBefore(each, stay));
+  if (hasList || entries.some(({ hospital, resource }) => hospital === stay.hospital && !isDerived(resource))) return '';
+  return words('chart.noList', { hospital: stay.hospital, dates: stayDates(stay) });
 }
 
 /** @type {(list: ListMark) => string} "discharge list of 27 Dec 2026 (North)". */

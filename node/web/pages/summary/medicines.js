@@ -1,5 +1,7 @@
 // Medicines: a line for each name and dose, with its hospitals. Recent stops stay in sight, and a line names what contradicts it.
-import { PLANNED_STATUSES as PLANNED, PROPOSED_INTENTS as PROPOSED, SECTIONS, STOPPED_STATUSES as STOPPED } from '../../js/summary_definition.js';
+import {
+  APPLICATION_SITES, PLANNED_STATUSES as PLANNED, PRODUCT_FAMILIES, PROPOSED_INTENTS as PROPOSED, SALTS, SECTIONS, STOPPED_STATUSES as STOPPED,
+} from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
@@ -11,6 +13,7 @@ import {
   unique, wordsIn, writtenName,
 } from './entries.js';
 import { isOnList, listName, listsWithout, periodsOf, withContext } from './medicine_lists.js';
+import { dueDateOf, isSingleDose } from './single_doses.js';
 import { stayDates } from './stays.js';
 import { periodWords, phaseOf } from './timing.js';
 
@@ -25,26 +28,21 @@ const GROUPS = {
   forbidden: '', current: '', omitted: 'omitted', single: 'single',
   stopped: 'stopped', lapsed: 'stopped', completed: 'stopped', admission: 'admission', ward: 'ward', given: 'given', planned: 'planned',
 };
-const SALTS = /(?<=\S) (hydrochloride|hcl|sodium|potassium|calcium|sulfate|maleate|tartrate|succinate|besylate|mesylate|fumarate|citrate|acetate|phosphate)$/;
-const PLACES = Object.entries({
-  skin: /cream|creme|ointment|salbe|topical|lotion|transdermal/i, eye: /ophthalmic|\beye|augen/i, nose: /nasal|nasen/i, lung: /inhal/i, ear: /\botic|ohren/i,
-});
+const SALT = new RegExp(`(?<=\\S) (${SALTS.join('|')})$`);
+const PLACES = Object.entries(APPLICATION_SITES).map(([site, pattern]) => [site, new RegExp(pattern, 'i')]);
 
 /** "propranolol hydrochloride 40 MG Oral Tablet" is related to propranolol. A product of two substances is neither, and B12 is not B6. */
 function substance(name) {
   const place = PLACES.find(([, pattern]) => pattern.test(name))?.[0] ?? '';
   const parts = name.toLowerCase().replace(/^\d+ hr /, '').split(' / ')
-    .map((part) => part.replace(/(\s\d|[[(,]|(?<=[a-z]{4})\d).*$/, '').trim().replace(SALTS, ''));
+    .map((part) => part.replace(/(\s\d|[[(,]|(?<=[a-z]{4})\d).*$/, '').trim().replace(SALT, ''));
   return parts[0] ? `${parts.sort().join('+')}@${place}` : '';
 }
-
-// Many unrelated products begin with one of these.
-const FAMILIES = /^(insulin|vitamine?|sodium|natrium|potassium|kalium|calcium|magnesium|acide?|human|product|oral|unknown|other)$/;
 
 /** The first word of each of a medicine's names, and all their words. */
 function spelling(names) {
   const all = names.map((name) => wordsIn(name).filter((word) => /^\p{L}{4}/u.test(word)));
-  return { heads: all.map(([head]) => head).filter((head) => head && !FAMILIES.test(head)), all: all.flat() };
+  return { heads: all.map(([head]) => head).filter((head) => head && !PRODUCT_FAMILIES.includes(head)), all: all.flat() };
 }
 
 /** A stop of apixaban also concerns "Eliquis (apixaban)", "Apixaban tablets", and a product of two substances. */
@@ -68,6 +66,7 @@ function stateOf({ resource, type, when }, now) {
     return last.isFuture || yearsOld(last, now) < COURSE_YEARS ? 'completed' : 'ended';
   }
   if (PLANNED.includes(resource.status) || isProposed(resource)) return 'planned';
+  if (isSingleDose(resource)) return 'single';
   return periods.length > 0 && periods.every((period) => phaseOf(period, now) < 0) ? 'lapsed' : 'current';
 }
 
@@ -105,6 +104,7 @@ export function medicineFacts(entry, find, now) {
   const said = state === 'forbidden' ? [words('chart.forbidden'), proposed, resource.status && !isActive && status]
     : isDone && type === 'MedicationAdministration' ? [words('chart.given')]
     : isDone && type === 'MedicationDispense' ? [words('chart.handedOut')]
+    : state === 'single' && isActive ? [words('chart.once')]
     : state === 'lapsed' ? [words('chart.endedByDates', { status })]
     : [proposed, !(proposed && isActive) && (resource.status === 'on-hold' ? words('chart.onHold') : status)];
   const period = Elements.read(resource.effectivePeriod, [], periodWords);
@@ -155,7 +155,7 @@ export function medicines(entries, find, now) {
   section.lines.push(...denialLines(all.filter((each) => each.isDenial)));
   const sameSubstance = relating(all, ({ keys }) => keys);
   const stops = all.filter(isHalt).sort(inOrderOfAge);
-  const related = (entry) => (entry.state === 'current' ? [...sameSubstance(entry), ...stops.filter((stop) => mayConcern(stop, entry))] : []);
+  const related = (entry) => (['current', 'single'].includes(entry.state) ? [...sameSubstance(entry), ...stops.filter((stop) => mayConcern(stop, entry))] : []);
   const isReplaced = (entry) => entry.state === 'replaced' || (['admission', 'omitted'].includes(entry.state)
     && sameSubstance(entry).some((other) => other.lastList && other.sender === entry.sender && other.title === entry.title));
   const standing = section.without('chart.left.replaced', all.filter((each) => !each.isDenial), isReplaced, ({ title, dosage }) => unique([title, dosage]).join(', '));
@@ -167,19 +167,22 @@ export function medicines(entries, find, now) {
 /** Hospitals share a line only if they agree that the medicine is current. */
 function lineKey(entry) {
   const { name, record, form, contents, regimen, state, facts, said, hospital, resource, isInpatient } = entry;
-  return [name.toLowerCase() || record, form, contents, regimen, state, facts.state, said, state === 'current' || hospital, isReported(resource), isInpatient, headingOf(entry)];
+  return [name.toLowerCase() || record, form, contents, regimen, state, facts.state, said, state === 'current' || hospital, isReported(resource), isInpatient, headingOf(entry),
+    state === 'single' && dueDateOf(entry)];
 }
 
 /** What another entry says against a current one; else empty. A hospital's own earlier stop is only history. */
 function conflictWords(entry, other) {
   const { state, facts, hospital } = other;
-  const isAfterList = entry.firstList && !other.firstList && !isBefore(other, entry);
-  const isOwnStop = isBefore(entry, other) || isAfterList || (other.said.length > 0 && !isBefore(stoppedBy(other), entry));
+  const stated = dated(string(other.resource.dateAsserted) || other.when, other.now);
+  const isAfterList = entry.firstList && !other.firstList && !isBefore(stated, entry);
+  const isOwnStop = isBefore(entry, stated) || isAfterList || (other.said.length > 0 && !isBefore(stoppedBy(other), entry));
   const applies = state === 'current' ? entry.resource.status !== 'on-hold' : state === 'forbidden' || hospital !== entry.hospital || (['stopped', 'ward'].includes(state) && isOwnStop);
   if (isHalt(other) && applies) {
     const reason = [...other.said, state === 'forbidden' && facts.reason].filter(Boolean).join('; ');
     return aboutOther(entry, other, words(reason ? 'chart.conflictBecause' : 'chart.conflict', { state: facts.state, hospital, reason }));
   }
+  if (entry.state === 'single') return '';
   if (['completed', 'ended', 'lapsed'].includes(state) && !other.isInpatient && !SINGLE_EVENTS.includes(other.type) && hospital !== entry.hospital && isBefore(entry, other.end)) {
     return aboutOther(entry, other, words('chart.endedAt', { day: dayWords(other.end.when), hospital }));
   }
@@ -203,7 +206,7 @@ function medicineLine(same, related, find, now) {
   const years = Math.floor(yearsOld(resource.dateAsserted && !entry.lastList ? dated(string(resource.dateAsserted), now) : entry, now));
   // A hospital that shares the line may have started the medicine again after its stop.
   const answering = (other) => (isHalt(other) && same.find((each) => each.hospital === other.hospital && isBefore(other, each))) || entry;
-  const doubts = state !== 'current' ? [] : unique([...missingFrom.map((each) => omissionWords(each, related)), ...related.map((other) => conflictWords(answering(other), other))]);
+  const doubts = unique([...missingFrom.map((each) => omissionWords(each, related)), ...related.map((other) => conflictWords(answering(other), other))]);
   // Most long-term prescriptions are old, so their age gets no colour.
   const age = state === 'current' && years > 0 && words(entry.lastList ? 'chart.lastListed' : 'chart.stillTaken', { count: years });
   const isStop = GROUPS[state] === 'stopped';
@@ -213,11 +216,11 @@ function medicineLine(same, related, find, now) {
   const startDay = dayWords(start.when);
   // After "stopped" or "on hold", a mere "from" reads as the day of that.
   const startWords = words(facts.isPlain ? 'dose.from' : 'chart.startDate', { start: startDay });
-  const since = start.when && ![entry.dosage, facts.state, dayWords(entry.when)].some((each) => each.includes(startDay)) && startWords;
+  const since = start.when && state !== 'single' && ![entry.dosage, facts.state, dayWords(entry.when)].some((each) => each.includes(startDay)) && startWords;
   const ownWordings = dosagesIn(resource).map((each) => string(each?.text));
   const otherWordings = same.flatMap((other) => dosagesIn(other.resource).map((each) => string(each?.text))
     .filter((text) => !ownWordings.includes(text) && !entry.dosage.toLowerCase().includes(text.toLowerCase())).map((text) => `${other.hospital}: ${text}`));
-  const isSaidByHeading = state === 'completed' && !resource.effectivePeriod && yearsOld(entry.end, now) > 0;
+  const isSaidByHeading = !resource.effectivePeriod && (state === 'single' ? resource.status === 'active' : state === 'completed' && yearsOld(entry.end, now) > 0);
   const status = !facts.isPlain && !isSaidByHeading && !['omitted', 'admission'].includes(state) && facts.state;
   return line(same, {
     title,
@@ -229,8 +232,8 @@ function medicineLine(same, related, find, now) {
     isUnlisted: missingFrom.length > 0,
     mark: state === 'forbidden' ? 'danger' : doubts.length || !entry.name || isContradicted ? 'check' : '',
     // Without this word, the day of the order reads as the day of the stop.
-    date: isStop && !isDatedByStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
-    notes: [entry.form, entry.contents, status, state === 'current' && entry.isInpatient && words('chart.wardOrder'), isReported(resource) && words('chart.reported'),
+    date: state === 'single' ? dayWords(dueDateOf(entry)) : isStop && !isDatedByStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
+    notes: [entry.form, entry.contents, status, ['current', 'single'].includes(state) && entry.isInpatient && words('chart.wardOrder'), isReported(resource) && words('chart.reported'),
       ...same.map((each) => each.facts.reason), ...said, ...doubts, ...otherWordings, age, since, prescriber],
     stressed: [!['given', 'ward', 'single'].includes(state) && !(entry.lastList && resource.status === 'unknown') && facts.state,
       ...(isStop && state !== 'lapsed') || isContradicted ? said : [], ...doubts],

@@ -1,13 +1,14 @@
 // Current problems, each under the name that its hospital wrote. Disorders come before findings and circumstances.
 import { words } from '../../words/words.js';
 import { namesAllergy } from './allergies.js';
-import { dated, isBefore, yearsOld } from './dates.js';
+import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
+import { contradictsNarrative, rankOf } from './derived.js';
 import {
   aboutOther, alike, codedAs, codes, codings, day, dayAndHospital, dayWords, endAmong, hasCode, isRefuted, line, list, named, narrativeOf, notesOf, qualifiersOf,
   rawName, refutationWords, relating, Section, specificCodes, string, TAG, unique,
 } from './entries.js';
-import { namesStay, stayDates } from './stays.js';
+import { namesStay, stayClass, stayDates } from './stays.js';
 
 // These two come first, because they change what is done in the next minute.
 export const forbidsResuscitation = (concept) => codes(concept).some((code) => /^(304253006|Z66)/.test(code))
@@ -48,10 +49,12 @@ const remarksOf = (entry) => unique([
   string(entry.resource.abatementString) && words('chart.endInWords', { text: string(entry.resource.abatementString) }),
 ]);
 
-export function problems(entries, stays, find, now) {
+export function problems(entries, stays, encounters, find, now) {
+  const visits = encounters.filter(({ resource }) => !stayClass(resource));
   const section = new Section('problems');
   const all = section.valid(entries).map((entry) => ({
     ...entry, title: named(entry.resource.code) || words('chart.unnamedProblem'), stay: stays.find((stay) => namesStay(entry, stay, find)),
+    isOfVisit: !entry.resource.encounter || visits.some((visit) => namesStay(entry, visit, find)),
   }));
   const related = relating(all, ({ resource }) => [...specificCodes(resource.code), named(resource.code).toLowerCase()]);
   const titleOf = ({ title }) => title;
@@ -62,7 +65,7 @@ export function problems(entries, stays, find, now) {
   section.lines.push(...denialLines(current.filter(saysNone)));
   const wordsOf = (entry) => [named(entry.resource.code).toLowerCase() || entry.record, remarksOf(entry)];
   for (const same of alike(current.filter((each) => !saysNone(each)), wordsOf)) section.lines.push(problemLine(same, unique(same.flatMap(related)), now));
-  return section.done();
+  return section.done((a, b) => newestFirst(a, b) || a.position - b.position);
 }
 
 /** What another entry says against a current problem; else empty. An end before the problem came back is only history. */
@@ -76,7 +79,7 @@ function conflictWords(entry, other) {
 }
 
 /** Nobody says whether it goes on: it may be a sepsis, or a diabetes. */
-const isOfPastStay = ({ stay, resource }) => stay?.isOver && !codes(resource.clinicalStatus).length
+const isOfPastStay = ({ stay, isOfVisit, resource }) => (stay ? stay.isOver : isOfVisit) && !codes(resource.clinicalStatus).length
   && list(resource.category).some((each) => hasCode(each, 'encounter-diagnosis'));
 
 function problemLine(same, related, now) {
@@ -96,12 +99,13 @@ function problemLine(same, related, now) {
     group: !isWarning && same.every(isOfPastStay) ? 'pastStay' : '',
     rank: isOrder ? -1 : isPregnancy && !isStale ? 0 : (same.every(({ resource }) => isFinding(resource.code)) ? 2 : 1) + (endOf(newest) || isStale ? 2 : 0),
     title: newest.title,
+    position: rankOf(newest),
     // The day of an entry is not the day on which an illness began.
     value: since || recorded ? words(since ? 'chart.since' : 'chart.recorded', { day: dayWords(since || recorded) }) : undated,
     stressed: [words('chart.suspected'), words('chart.provisional'), words('chart.resolved'), words('chart.inactive'), ...qualifiersOf(newest.resource.code), ...doubts],
     isWarning,
     isAllergy: namesAllergy(newest.resource.code),
-    mark: isOrder ? 'danger' : doubts.length ? 'check' : '',
+    mark: isOrder ? 'danger' : doubts.length || contradictsNarrative(newest) ? 'check' : '',
     notes: [...remarksOf(newest), ...doubts],
   });
 }

@@ -1,13 +1,10 @@
-// A single dose that was due some time ago. Its order often stays active, and says nothing of its giving.
+// An order for one dose. It says neither whether that was given, nor how long it acts.
 // node/formats/summary/single_doses.py has the same rules.
-import { OPEN_ENDED_PATTERN, SINGLE_DOSE_DAYS, SINGLE_DOSE_NAMES } from '../../js/summary_definition.js';
-import { dated, yearsOld } from './dates.js';
+import { SINGLE_DOSE_NAMES } from '../../js/summary_definition.js';
 import { dosagesIn } from './dosage.js';
 import { hasCode, list, numeric, string } from './entries.js';
 
 /** @typedef {import('./elements.js').Fhir} Fhir */
-
-const OPEN_ENDED = new RegExp(OPEN_ENDED_PATTERN, 'i');
 
 /** @param {Fhir} dosage */
 function isOnce({ timing }) {
@@ -28,28 +25,15 @@ function isLongTerm({ dispenseRequest, courseOfTherapyType }) {
   return dispenseRequest?.numberOfRepeatsAllowed > 0 || hasSupply || hasCode(courseOfTherapyType, 'continuous');
 }
 
-/**
- * @param {Fhir} resource
- * @param {Fhir} dosage
- */
-function isOpenEnded({ note, medicationCodeableConcept: product, medicationReference }, dosage) {
-  const withText = [dosage, ...list(dosage.additionalInstruction), dosage.timing.code, ...list(note), product];
-  const withDisplay = [...list(product?.coding), medicationReference];
-  const texts = [dosage.patientInstruction, ...withText.map((each) => each?.text), ...withDisplay.map((each) => each?.display)];
-  return Boolean(dosage.asNeededBoolean || dosage.asNeededCodeableConcept) || OPEN_ENDED.test(texts.map(string).join(' '));
-}
-
-/**
- * Whether a medicine has one dose, which was due more than `SINGLE_DOSE_DAYS` ago.
- * @param {Fhir} resource
- * @param {string} now
- */
-export function isPastSingleDose(resource, now) {
+/** @type {(resource: Fhir) => boolean} Whether a medicine has one dose, which is neither on hold nor kept ready for a need. */
+export function isSingleDose(resource) {
   const [dosage, ...others] = dosagesIn(resource);
   if (!dosage?.timing || others.length || isLongTerm(resource) || resource.status === 'on-hold') return false;
-  const bounds = dosage.timing.repeat?.boundsPeriod;
-  const { effectivePeriod, effectiveDateTime, authoredOn } = resource;
-  const times = [bounds?.end, ...list(dosage.timing.event), bounds?.start, effectivePeriod?.end, effectiveDateTime, effectivePeriod?.start, authoredOn];
-  const due = dated(times.map(string).find(Boolean) ?? '', now);
-  return yearsOld(due, now) * 365.25 > SINGLE_DOSE_DAYS && isOnce(dosage) && !isOpenEnded(resource, dosage);
+  return isOnce(dosage) && !dosage.asNeededBoolean && !dosage.asNeededCodeableConcept;
+}
+
+/** @type {(entry: import('./contents.js').Entry) => string} When a single dose was due, or else ordered. */
+export function dueDateOf({ resource, when }) {
+  const [{ timing }] = dosagesIn(resource);
+  return string(list(timing.event)[0]) || string(timing.repeat?.boundsPeriod?.start) || when;
 }

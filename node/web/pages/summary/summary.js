@@ -17,6 +17,7 @@ import { entriesOf } from './contents.js';
 import { excerptOf, isConvertedMessage, isDerived, newestLists, originalOf } from './derived.js';
 import { dayWords, finder, grouped, isWithdrawn, list, Section, string, unique } from './entries.js';
 import { describeStay } from './last_stay.js';
+import { missingListWords } from './medicine_lists.js';
 import { medicines, readMedicines } from './medicines.js';
 import { narrativesOf } from './narratives.js';
 import { notes } from './notes.js';
@@ -49,13 +50,14 @@ export function summarise(records, now) {
   const inSection = (id) => of(...SECTIONS[id].types);
   const valid = all.filter((entry) => !isWithdrawn(entry));
   const stays = staysOf(inSection('stays'));
-  const lists = newestLists(valid.filter((entry) => SECTIONS.medicines.types.includes(entry.type) || excerptOf(entry) === 'medicines'));
+  const listing = valid.filter((entry) => SECTIONS.medicines.types.includes(entry.type) || excerptOf(entry) === 'medicines');
+  const lists = newestLists(listing);
   const allMedicines = readMedicines(inSection('medicines'), lists, stays, find);
   const observations = of('Observation').filter((entry) => !stays.some((stay) => isDispositionOf(entry, stay, find)));
   const documents = valid.filter(({ type }) => type === 'DocumentReference');
   const sections = [
     alerts(inSection('alerts')), allergies(inSection('allergies')), medicines(allMedicines, find, now),
-    problems(inSection('problems'), stays, find, now), results(observations, reports.filter((entry) => !isWithdrawn(entry)), find, documents, stays),
+    problems(inSection('problems'), stays, inSection('stays'), find, now), results(observations, reports.filter((entry) => !isWithdrawn(entry)), find, documents, stays),
     devices(inSection('devices'), inSection('procedures'), find), procedures(inSection('procedures')), immunisations(inSection('immunisations')),
   ];
   // The excerpt of an open document, or one that a section shows, would only be repeated by a note.
@@ -82,8 +84,9 @@ export function summarise(records, now) {
   return {
     warning: births.length > 1 ? words('chart.twoBirths', { days: births.map(dayWords).join(', ') }) : '',
     stays: currentStays(stays),
-    lastStayOutside(hospital) {
-      const stay = stays.find((each) => each.hospital !== hospital && !Number.isNaN(each.at));
+    missingList: missingListWords(listing, stays),
+    lastStay(isWanted) {
+      const stay = stays.find((each) => isWanted(each) && !Number.isNaN(each.at));
       return stay && describeStay(stay, { entries: all, medicines: allMedicines.filter((entry) => !isWithdrawn(entry)), notes: letters.lines, find });
     },
     documents: [...grouped(all.filter((entry) => DOCUMENTS.test(entry.type) && !isWithdrawn(entry) && !isSource(entry)), ({ record }) => record).values()].map(([first]) => first),

@@ -9,8 +9,10 @@ import { grouped, unique } from './entries.js';
 const REASONS = ['chart.left.replaced', 'chart.left.refuted', 'chart.left.ended', 'chart.left.denial'];
 
 /** @type {(line: Line) => string[]} */
-function remarksOf({ group, heading, title, stressed, isDenial, isQuiet }) {
-  const hasHeading = group && !['usual', 'history'].includes(group);
+function remarksOf({ group, heading, title, stressed, isDenial, isQuiet, isJoined }) {
+  if (isJoined) return [words('chart.partOfReport')];
+  const saysItsEnd = group === 'stopped' && stressed.length > 0;
+  const hasHeading = group && !saysItsEnd && !['usual', 'history'].includes(group);
   return unique([hasHeading && (heading || words(`chart.group.${group}`)), isDenial && isQuiet && title, ...stressed]);
 }
 

@@ -80,7 +80,7 @@ export function joinLines(report, lines) {
   const gravest = lines.find(({ mark }) => mark === 'danger') ?? lines.find(({ mark }) => mark) ?? lines.find(({ group }) => !group) ?? lines[0];
   return {
     ...gravest, title: report.title, value: textOfReport(report), flag: report.parts.length > 1 ? '' : gravest.flag,
-    isProse: true, test: '', codes: [], history: undefined, moment: lines[0].moment, date: lines[0].date,
+    isJoined: report.parts.length > 1, isProse: true, test: '', codes: [], history: undefined, moment: lines[0].moment, date: lines[0].date,
     notes: all('notes'), stressed: all('stressed'), hospitals: all('hospitals').sort(), records: all('records'), ownRecords: all('ownRecords'),
   };
 }

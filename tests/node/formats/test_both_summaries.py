@@ -1,0 +1,354 @@
+"""The pages and ``$summary`` agree on what is current, and on what has a warning. Each seed is a pair of entries."""
+
+import json
+from datetime import datetime
+from random import Random
+
+import pytest
+
+from node.formats.analysis.identity_keys import title_of
+from node.formats.conversion.datatypes import Hl7Time, build_extension
+from node.formats.fhir.extensions import CONTRADICTION, DERIVED_SYSTEM, DISCHARGED, DISPUTED_VALUE, LIST, OMITTED, RANK
+from node.formats.summary.entries import SummaryEntry
+from node.formats.summary.sections import build_sections
+from node.summary_definition import LIST_SECTIONS
+from tests.support.summaries import SECTION_CODES, narrative_rows, summarise_in_pages
+
+NOW = "2026-12-26T10:00:00Z"
+NOW_MS = int(datetime.fromisoformat(NOW).timestamp() * 1000)
+DATES = ("2024-03-01", "2026-09-01", "2026-12-12", "2026-12-12T09:00:00Z", "2026-12-20")
+VISIT = {"identifier": {"value": "V1"}}
+DERIVED = {"tag": [{"system": DERIVED_SYSTEM, "code": "hl7v2"}]}
+STAY = {
+    "resourceType": "Encounter",
+    "meta": DERIVED,
+    "status": "finished",
+    "class": {"code": "IMP"},
+    "identifier": [VISIT["identifier"]],
+    "period": {"start": "2026-12-10", "end": "2026-12-17"},
+}
+
+
+def coded(code, text=None):
+    return {"coding": [{"code": code}]} | ({"text": text} if text else {})
+
+
+def named(*texts):
+    return tuple({"text": each} for each in texts)
+
+
+def allergy(text, **more):
+    return {"resourceType": "AllergyIntolerance", "code": {"text": text}} | more
+
+
+def problem(text, **more):
+    return {"resourceType": "Condition", "code": {"text": text}} | more
+
+
+def medicine(text, **more):
+    return {"resourceType": "MedicationRequest", "status": "active", "medicationCodeableConcept": {"text": text}} | more
+
+
+DELIBERATE_DIFFERENCES = {
+    "a past allergy is a quiet line, and an entry whose status says so": [
+        allergy("Latex", clinicalStatus=coded("resolved"))
+    ],
+    "the banner keeps a past anaphylaxis, for which $summary has the past problems": [
+        problem("Anaphylaxis", clinicalStatus=coded("resolved"))
+    ],
+    "the banner keeps an allergy that is a visit's diagnosis, for which $summary has a section": [
+        problem("Allergy to latex", category=[coded("encounter-diagnosis")])
+    ],
+    "only the pages must say why an old pregnancy is not in the banner": [
+        problem("", code=coded("77386006", "Pregnancy"), recordedDate="2020-01-01")
+    ],
+    "the pages doubt a denial beside any line in sight, and $summary beside any entry": [
+        medicine("No known medications"),
+        medicine("Warfarin", status="stopped"),
+    ],
+    "a client may understand a modifier that the pages do not": [medicine("Warfarin", implicitRules="urn:rules")],
+    "a client may know a medicine that has no name": [medicine("")],
+    "only the pages fold by age, and so must doubt a future date": [medicine("Warfarin", authoredOn="2030-01-01")],
+}
+
+
+# --- Pairs of entries ---
+
+MEDICINES = (
+    (coded("855332", "warfarin sodium 5 MG Oral Tablet"), coded("855332", "Coumadin"), *named("Warfarin 2.5 mg")),
+    named("Apixaban 5 mg", "APIXABAN 5 MG", "Eliquis (apixaban)"),
+    named("Metoprolol tartrate 50 mg", "24 HR metoprolol succinate 25 MG", "hydrochlorothiazide / metoprolol"),
+    named("Timolol eye drops", "Timolol 10 mg"),
+    (coded("UNK", "Insulin glargine"), coded("UNK", "Insulin lispro")),
+)
+ALLERGIES = (
+    named("Penicillin", "Allergy to penicillins", "Latex"),
+    (*named("Peanut", "NKDA", "No Known Medication Allergies"), coded("716186003", "No known allergy")),
+)
+PROBLEMS = ((coded("J45", "Asthma"), coded("J45", "Bronchial asthma"), *named("asthma", "Gout")),)
+DOSAGES = (
+    {"text": "as directed"},
+    {"timing": {"repeat": {"frequency": 2, "period": 1, "periodUnit": "d"}}},
+    {"timing": {"repeat": {"period": 12, "periodUnit": "h"}}},
+    {"timing": {"repeat": {"period": 1, "periodUnit": "d", "boundsPeriod": {"end": "2026-12-15"}}}},
+    {"timing": {"repeat": {"period": 12, "periodUnit": "h", "boundsPeriod": {"end": "2027-02-01"}}}},
+    {"timing": {"repeat": {"count": 1}}},
+    {"timing": {"code": {"text": "Once"}}, "asNeededBoolean": True},
+)
+CONTRADICTED = {"url": CONTRADICTION, "valueCode": "status"}
+
+
+def some_of(random, chance, **elements):
+    return {name: value for name, value in elements.items() if random.random() < chance}
+
+
+def list_mark(url, kind, date):
+    return build_extension(url, kind=("Code", kind), date=("DateTime", date), complete=("Boolean", kind != "admission"))
+
+
+def draw_medicine(random, name):
+    pick = random.choice
+    status = pick(("active",) * 6 + ("unknown", "stopped", "stopped", "on-hold", "completed", "cancelled", "draft"))
+    resource = medicine("", medicationCodeableConcept=name, status=status)
+    if random.random() < 0.7:
+        resource |= some_of(random, 0.8, authoredOn=pick(DATES), dosageInstruction=[pick(DOSAGES)])
+        resource |= some_of(random, 0.05, doNotPerform=True, intent="proposal")
+    else:
+        resource["resourceType"] = "MedicationStatement"
+        began, asserted = sorted(random.choices(DATES, k=2))
+        resource |= some_of(random, 0.7, effectiveDateTime=began, dateAsserted=asserted, dosage=[pick(DOSAGES)])
+    listed = list_mark(LIST, pick(("current", "discharge", "discharge", "admission")), pick(DATES))
+    marks = (list_mark(OMITTED, "current", DATES[-1]), {"url": DISCHARGED}, CONTRADICTED)
+    note = pick(named("Bleeding", Hl7Time(clock="09:00").note))
+    resource |= some_of(random, 0.3, meta={"extension": [listed]})
+    resource |= some_of(random, 0.15, category=[coded("inpatient")], note=[note], extension=[pick(marks)])
+    return resource | some_of(random, 0.1, statusReason={"text": "Rash"})
+
+
+def draw_allergy(random, name):
+    resource = allergy("", code=name) | some_of(random, 0.8, recordedDate=random.choice(DATES))
+    certainty = coded(random.choice(("refuted", "unconfirmed")))
+    category = random.choice(("food", "medication"))
+    return resource | some_of(random, 0.4, verificationStatus=certainty, category=[category])
+
+
+def draw_problem(random, name):
+    pick = random.choice
+    status = coded(pick(("active", "active", "resolved", "inactive", "remission")))
+    resource = problem("", code=name) | some_of(random, 0.7, clinicalStatus=status, recordedDate=pick(DATES))
+    resource |= some_of(random, 0.3, category=[coded("encounter-diagnosis")], encounter=VISIT, onsetDateTime=DATES[0])
+    return resource | some_of(random, 0.15, verificationStatus=coded("refuted"), abatementDateTime=pick(DATES))
+
+
+def draw_pair(seed):
+    random = Random(seed)
+    kinds = [(draw_medicine, MEDICINES)] * 4 + [(draw_allergy, ALLERGIES), (draw_problem, PROBLEMS)]
+    draw, families = random.choice(kinds)
+    names = random.choice(families)
+    pair = [(random.choice(("North", "South")), draw(random, random.choice(names))) for _ in range(2)]
+    return [*pair, ("North", STAY)]
+
+
+# --- What each summary says ---
+
+
+def gateway_sections(chart, **options):
+    entries = [
+        SummaryEntry({"id": str(place)} | resource, title_of(resource), hospital)
+        for place, (hospital, resource) in enumerate(chart)
+    ]
+    return {each["code"]["coding"][0]["code"]: each for each in build_sections(entries, {}, NOW_MS, **options)}
+
+
+def screens_of(charts):
+    def records_of(chart):
+        return [
+            {"record": f"r-{place}", "custodian": hospital, "content": json.dumps(resource)}
+            for place, (hospital, resource) in enumerate(chart)
+        ]
+
+    return summarise_in_pages([*map(records_of, charts)], NOW)
+
+
+def verdicts_of(section, title, hospitals, heading, has_warning):
+    """A problem counts by its name: a line may stand for entries that are not alike enough to be one in FHIR."""
+    holders = ["any"] if section == "problems" else hospitals
+    verdicts = [heading, "Check"] if has_warning else [heading]
+    return {(title.lower(), holder, verdict) for holder in holders for verdict in verdicts}
+
+
+def verdicts_of_gateway(chart):
+    sections = gateway_sections(chart)
+    found = set()
+    for name in LIST_SECTIONS:
+        for row in narrative_rows(sections[SECTION_CODES[name]]):
+            title = row.title.removeprefix("Do not give or perform: ")
+            has_warning = row.has_warning or title != row.title
+            if row.heading != "Not current":
+                found |= verdicts_of(name, title, row.hospitals.split(", "), row.heading, has_warning)
+    return found
+
+
+def verdicts_of_screen(screen):
+    headings = {"": "", "single": "Ordered once"}
+    found = set()
+    for name in LIST_SECTIONS:
+        for line in screen[name]:
+            if line["group"] in headings and not line.get("isQuiet"):
+                found |= verdicts_of(name, line["title"], line["hospitals"], headings[line["group"]], line["mark"])
+    return found
+
+
+@pytest.mark.parametrize(
+    "count", [pytest.param(300, marks=pytest.mark.slow), pytest.param(10_000, marks=pytest.mark.long)]
+)
+def test_both_summaries_judge_each_pair_alike(count, pytestconfig):
+    seed = pytestconfig.getoption("--seed")
+    pairs = {each: draw_pair(each) for each in (range(count) if seed is None else [seed])}
+
+    differences = [
+        f"seed {seed}: screen {verdicts_of_screen(screen)}, $summary {verdicts_of_gateway(pair)}: {pair[:2]}"
+        for (seed, pair), screen in zip(pairs.items(), screens_of(pairs.values()), strict=True)
+        if verdicts_of_screen(screen) != verdicts_of_gateway(pair)
+    ]
+
+    assert not differences, "\n".join([f"{len(differences)} differ", *differences[:10]])
+
+
+# --- Examples ---
+
+
+def at_north(*resources):
+    return [("North", each) for each in resources]
+
+
+def report(name, values, *, codes=None, day="2026-12-12", **more):
+    """A report and its results, the last line first."""
+    lines = []
+    for place, value in enumerate(values):
+        code = coded(codes[place] if codes else "WND", "Culture")
+        line = {"resourceType": "Observation", "id": f"{name}{place}", "code": code, "effectiveDateTime": day}
+        lines.append(line | ({"valueString": value} if value else {"dataAbsentReason": coded("unknown")}))
+    head = {"resourceType": "DiagnosticReport", "code": {"text": "Culture"}, "effectiveDateTime": day}
+    head["result"] = [{"reference": f"Observation/{each['id']}"} for each in lines]
+    return at_north(*reversed(lines), head | more)
+
+
+def disputed_potassium(value, flag):
+    return {
+        "resourceType": "Observation",
+        "extension": [{"url": DISPUTED_VALUE}],
+        "code": coded("2823-3", "Potassium"),
+        "effectiveDateTime": "2026-12-12",
+        "valueQuantity": {"value": value},
+        "interpretation": [coded(flag)],
+    }
+
+
+def diagnosis(text, rank):
+    return problem(text, encounter=VISIT, meta={"extension": [{"url": RANK, "valuePositiveInt": rank}]})
+
+
+CULTURE = ["S. aureus", "Ciprofloxacin R", "Gentamicin S", "", "P. aeruginosa", "Ciprofloxacin S", "Gentamicin S"]
+ONCE = [{"timing": {"code": {"text": "ONCE"}, "event": ["2026-09-03"]}}]
+EXAMPLES = {name: at_north(*resources) for name, resources in DELIBERATE_DIFFERENCES.items()} | {
+    "lines of one code": report("a", CULTURE),
+    "lines with their own codes": report("a", CULTURE, codes="7654321"),
+    "a newer culture": report("a", CULTURE) + report("b", ["Sterile", "Final"], day="2026-12-20"),
+    "a missing organism": [each for each in report("a", CULTURE) if each[1].get("id") != "a4"],
+    "late": report("a", ["S. aureus"], issued="2026-12-19T08:00:00Z") + at_north(STAY),
+    "in time": report("a", ["S. aureus"], issued="2026-12-17T08:00:00Z") + at_north(STAY),
+    "dispute": at_north(disputed_potassium(4.1, "N"), disputed_potassium(6.8, "HH")),
+    "once": at_north(medicine("Denosumab", authoredOn="2026-09-01", dosageInstruction=ONCE)),
+    "bleeding": [
+        ("South", medicine("Warfarin 5 mg")),
+        ("North", medicine("Warfarin 2.5 mg", status="stopped", statusReason={"text": "Bleeding"})),
+    ],
+    "diagnoses": at_north(STAY, diagnosis("Anaemia", 2), diagnosis("Stroke", 1)),
+    "ward orders": at_north(STAY, medicine("Heparin", meta=DERIVED, category=[coded("inpatient")])),
+    "prescriptions": at_north(STAY, medicine("Edoxaban")),
+    "list": at_north(STAY, medicine("Edoxaban", meta=DERIVED | {"extension": [list_mark(LIST, "current", DATES[-1])]})),
+}
+
+
+@pytest.fixture(scope="module")
+def screens():
+    return dict(zip(EXAMPLES, screens_of(EXAMPLES.values()), strict=True))
+
+
+def rows_of(example, section):
+    return narrative_rows(gateway_sections(EXAMPLES[example])[SECTION_CODES[section]])
+
+
+@pytest.mark.parametrize("name", DELIBERATE_DIFFERENCES)
+def test_each_deliberate_difference_still_exists(screens, name):
+    assert verdicts_of_screen(screens[name]) != verdicts_of_gateway(EXAMPLES[name])
+
+
+@pytest.mark.parametrize("name", ["lines of one code", "lines with their own codes", "a newer culture"])
+def test_a_report_keeps_all_its_lines_in_their_order(screens, name):
+    assert CULTURE in [line["value"].split("\n") for line in screens[name]["results"]]
+    assert [row.details for row in rows_of(name, "results")][-len(CULTURE) :] == CULTURE
+
+
+def test_a_missing_line_of_a_report_is_marked(screens):
+    name = "a missing organism"
+
+    assert screens[name]["results"][0]["value"].endswith("[…]\nCiprofloxacin S\nGentamicin S")
+    assert rows_of(name, "results")[-2].details == "Check: The line before this one is missing; Ciprofloxacin S"
+
+
+@pytest.mark.parametrize(("name", "is_said"), [("late", True), ("in time", False)])
+def test_a_report_says_that_it_came_after_the_discharge(screens, name, is_said):
+    assert ("reported after the discharge" in screens[name]["results"][0]["stressed"]) == is_said
+    assert ("Reported after the discharge" in rows_of(name, "results")[-1].details) == is_said
+
+
+def test_both_values_of_a_dispute_are_marked(screens):
+    lines = [(line["value"], line["mark"], line["group"]) for line in screens["dispute"]["results"]]
+
+    assert lines == [("6.8", "danger", ""), ("4.1", "check", "")]
+    assert [row.has_warning for row in rows_of("dispute", "results")] == [True, True]
+
+
+def test_a_single_dose_keeps_its_status_and_has_the_day_on_which_it_was_due(screens):
+    (line,) = screens["once"]["medicines"]
+    (row,) = rows_of("once", "medicines")
+
+    assert (line["group"], line["date"][:5]) == ("single", "3 Sep")
+    assert (row.heading, row.status, row.date) == ("Ordered once", "active", "2026-09-03")
+
+
+def test_the_stop_of_another_strength_is_a_warning_with_its_reason(screens):
+    assert screens["bleeding"]["medicines"][0]["stressed"] == ["Warfarin 2.5 mg: stopped at North: Bleeding"]
+    assert rows_of("bleeding", "medicines")[0].details == "Check: Warfarin 2.5 mg: Stopped at North: Bleeding"
+
+
+def test_a_stay_has_its_diagnoses_in_the_senders_order(screens):
+    assert screens["diagnoses"]["lastStay"]["value"] == "Stroke; Anaemia"
+    assert narrative_rows(gateway_sections(EXAMPLES["diagnoses"])["46240-8"])[0].details == "Stroke; Anaemia"
+
+
+@pytest.mark.parametrize(("name", "is_said"), [("ward orders", True), ("prescriptions", False), ("list", False)])
+def test_the_medicines_say_that_a_stay_has_left_no_list(screens, name, is_said):
+    text = gateway_sections(EXAMPLES[name])[SECTION_CODES["medicines"]]["text"]["div"]
+
+    assert ("No medication list" in screens[name]["missingList"]) == is_said
+    assert ("No medication list" in text) == is_said
+
+
+@pytest.mark.parametrize(
+    ("others", "incomplete", "is_entry"),
+    [([], ["Observation"], True), ([], ["AllergyIntolerance"], False), ([problem("Allergy to latex")], [], False)],
+)
+def test_a_denial_is_no_entry_while_an_allergy_may_be_elsewhere(others, incomplete, is_entry):
+    section = gateway_sections(at_north(allergy("NKDA"), *others), incomplete=incomplete)[SECTION_CODES["allergies"]]
+
+    assert ("entry" in section) == is_entry
+    assert "NKDA" in section["text"]["div"]
+
+
+def test_no_known_medication_is_no_entry_beside_a_medicine():
+    sections = gateway_sections(at_north(medicine("No known medications"), medicine("Warfarin")))
+
+    assert sections[SECTION_CODES["medicines"]]["entry"] == [{"reference": "MedicationRequest/1"}]
