@@ -1,31 +1,29 @@
-"""Whichever way a history arrives, searches, ``$summary`` and the pages give its true chart.
+"""Whichever way a history arrives, searches, ``$summary``, the screen and the printed document give its true chart.
 
+The first history of a network is read twice: during its last stay at north, and after a correction and the discharge.
 By the routes ``gateway``, ``ehr`` and ``hl7``, north sends all earlier visits. In the ``pilot``, south has had some.
 Each reading is reduced to lists of facts, so a fact that appears twice is a difference too.
 """
 
 import json
-import subprocess
 from collections import Counter
-from datetime import UTC, datetime
-from xml.etree.ElementTree import fromstring
+from datetime import UTC, datetime, timedelta
 
 import pytest
+from msgspec.structs import replace
 
+from testnet.histories import codes
 from testnet.histories.generator import generate_history
-from testnet.histories.model import NORTH, SOUTH, ZONE, Culture, ImagingReport, Panel
+from testnet.histories.model import NORTH, SOUTH, ZONE, Culture, ImagingReport, Panel, WardOrder
 from testnet.histories.rosa import rosa_history
 from tests.simulation.whole.steady_trio import run_steadily
 from tests.support.history_routes import history_route
 from tests.support.required_programs import require_nodejs
-from tests.support.source_tree import ROOT
+from tests.support.summaries import SECTION_CODES, narrative_rows, summarise_in_pages
 
 ROUTES = ("gateway", "ehr", "hl7", "pilot")
-KINDS = (
-    *("AllergyIntolerance", "Condition", "DiagnosticReport", "Encounter", "Flag"),
-    *("MedicationRequest", "MedicationStatement", "Observation"),
-)
-DOUBTS = ("Not on the", "Also current", "Stopped at", "Ended ")
+KINDS = ("AllergyIntolerance", "Condition", "DiagnosticReport", "Encounter", "Flag", "Observation")
+MEDICINES = ("MedicationRequest", "MedicationStatement")
 RESULTS = ("measurements", "organisms", "susceptibilities", "texts")
 RESULTS_IN_A_SUMMARY = 50
 HISTORIES_IN_A_NETWORK = 10
@@ -41,7 +39,8 @@ def test_rosa_has_her_true_chart(tmp_path):
 def test_each_route_gives_the_true_chart(tmp_path, route, pytestconfig):
     """With ``--seed``, this replays one history of the long test."""
     seed = pytestconfig.getoption("--seed")
-    check_generated(tmp_path, route, range(2) if seed is None else [seed])
+    count = 2 if route == "pilot" else 1
+    check_generated(tmp_path, route, range(count) if seed is None else [seed])
 
 
 @pytest.mark.long
@@ -58,6 +57,24 @@ def check_generated(folder, route, seeds):
     check(folder, histories, "hl7" if route == "pilot" else route)
 
 
+def split_at_last_stay(history):
+    """Return a history as it is during its last stay at north, and as it ends, with a corrected result of that stay."""
+    visits = history.visits
+    place = max(place for place, each in enumerate(visits) if each.hospital == NORTH and each.is_inpatient)
+    stay = visits[place]
+    # South's admission lets its physician read. While both stays are open, a drug of both would be a conflict.
+    at_south = {each.drug for each in visits[-1].ward_orders}
+    drugs = (each for each in (codes.ENOXAPARIN, codes.MEROPENEM, codes.FUROSEMIDE) if each not in at_south)
+    stay = replace(stay, ward_orders=tuple(WardOrder(each, 40, 24, codes.INTRAVENOUS, stay.start) for each in drugs))
+    panel = [each for each in stay.newest_reports if isinstance(each, Panel)][-1]
+    wrong, *others = panel.results
+    right = wrong._replace(value=round(wrong.analyte.high * 2, 1), is_critical=True)
+    correction = replace(panel, status="corrected", issued=stay.end - timedelta(minutes=1), results=(right, *others))
+    during = (*visits[:place], replace(stay, end=None, summary=None), visits[-1])
+    after = (*visits[:place], replace(stay, reports=(*stay.reports, correction)), *visits[place + 1 :])
+    return history._replace(visits=during), history._replace(visits=after)
+
+
 async def send_and_read(folder, histories, route):
     """The patients share a network, so a fact in the wrong chart is a difference too."""
     responses = {}
@@ -66,6 +83,7 @@ async def send_and_read(folder, histories, route):
         for name, history in histories.items():
             await routed.send(history)
             found = [each for kind in KINDS for each in await routed.search(kind)]
+            found += [each for kind in MEDICINES for each in await routed.search(kind, status="active")]
             responses[name] = (found, await routed.summary())
             charts.append(await routed.records_of_the_pages())
     return responses, charts
@@ -73,18 +91,28 @@ async def send_and_read(folder, histories, route):
 
 def check(folder, histories, route):
     require_nodejs()
+    first = next(iter(histories))
+    during, after = split_at_last_stay(histories[first])
+    histories = {f"{first} during the stay": during} | histories | {first: after}
     # Without threads, a run is much faster, and no timeout depends on the machine.
     responses, charts = run_steadily(0, lambda: send_and_read(folder, histories, route))
+    pages = summarise_in_pages(charts, datetime.now(UTC).isoformat(), is_printed=True)
     differences = [
         f"{name}, {difference}"
-        for name, sections in zip(histories, summarise_in_pages(charts), strict=True)
+        for name, sections in zip(histories, pages, strict=True)
         for difference in find_differences(histories[name], route, *responses[name], sections)
     ]
     assert not differences, "\n".join(differences)
 
 
 def find_differences(history, route, found, summary, sections):
-    readings = {"searches": read_searches(found), "$summary": read_summary(summary), "pages": read_pages(sections)}
+    readings = {
+        "searches": read_searches(found),
+        "$summary": read_summary(summary),
+        "screen": read_screen(sections),
+        "printed summary": read_printed_summary(sections["paper"]["summary"]),
+        "printed records": read_printed_records(sections["paper"]["records"]),
+    }
     expected = stated_chart(history, route)
     optional = optional_facts(history)
     is_cut = len(of_kind(found, "Observation")) > RESULTS_IN_A_SUMMARY
@@ -127,6 +155,8 @@ def stated_chart(history, route):
             (each.analyte.test.code, instant(panel.collected), each.value) for panel in panels for each in panel.results
         ],
         "newest measurements": list(newest.items()),
+        "newest values": list(newest.values()),
+        "values": {each.value for panel in panels for each in panel.results},
         "organisms": [each.organism.name for each in cultures],
         "susceptibilities": [(each.test.code, each.flag) for culture in cultures for each in culture.susceptibilities],
         "antibiograms": [(each.organism.name, len(each.susceptibilities)) for each in cultures],
@@ -172,17 +202,8 @@ def instant(moment):
 
 
 def read_searches(found):
-    """A search has one match for each sender of a fact, and leaves it to the client to look at a ward order's stay."""
-    finished = [each["identifier"][0]["value"] for each in of_kind(found, "Encounter") if each["status"] == "finished"]
-
-    def is_current(resource):
-        if "medicationCodeableConcept" not in resource:
-            return True
-        is_ward_order = '"inpatient"' in json.dumps(resource.get("category"))
-        stay = resource.get("encounter", {}).get("identifier", {}).get("value")
-        return resource["status"] == "active" and not (is_ward_order and stay in finished)
-
-    reading = read_resources(list(filter(is_current, found)))
+    """A search has one match for each sender of a fact."""
+    reading = read_resources(found)
     from_two_senders = {each: set(reading[each]) for each in ("allergies", "problems", "medicines", "measurements")}
     issues = [issue for each in of_kind(found, "OperationOutcome") for issue in each["issue"]]
     gaps = [json.dumps(each) for each in issues if each["severity"] != "information"]
@@ -193,8 +214,8 @@ def read_summary(resources):
     by_address = {f"{each['resourceType']}/{each.get('id')}": each for each in resources}
     sections = {each["code"]["coding"][0]["code"]: each for each in resources[0]["section"]}
     listed = [by_address[entry["reference"]] for each in sections.values() for entry in each.get("entry", ())]
-    _, *rows = fromstring(sections["10160-0"]["text"]["div"]).find("{*}table")  # noqa: S314 - our own gateway's
-    undoubted = [name.text for name, details, *_ in rows if not any(each in details.text for each in DOUBTS)]
+    rows = narrative_rows(sections[SECTION_CODES["medicines"]])
+    undoubted = [row.title for row in rows if not row.heading and not row.has_warning]
     return read_resources(listed) | {"undoubted medicines": undoubted}
 
 
@@ -202,7 +223,7 @@ def read_resources(resources):
     observations = of_kind(resources, "Observation")
     quantities = [each for each in observations if "valueQuantity" in each]
     susceptibilities = [each for each in quantities if "comparator" in each["valueQuantity"]]
-    medicines = of_kind(resources, "MedicationRequest", "MedicationStatement")
+    medicines = of_kind(resources, *MEDICINES)
     periods = [each["period"] for each in of_kind(resources, "Encounter") if each["class"]["code"] == "IMP"]
     texts = [each.get("valueString") or each.get("conclusion") for each in resources]
     return {
@@ -222,14 +243,7 @@ def read_resources(resources):
     }
 
 
-def summarise_in_pages(charts):
-    command = [require_nodejs(), ROOT / "tests/node/web/summarise_records.mjs"]
-    done = subprocess.run(command, input=json.dumps(charts), capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout)
-
-
-def read_pages(sections):
+def read_screen(sections):
     current = {
         name: [line for line in sections.get(name, ()) if not line["group"]]
         for name in ("alerts", "allergies", "problems", "medicines")
@@ -240,10 +254,31 @@ def read_pages(sections):
     newest = [line for line in numeric if not any(note.startswith("newer") for note in line["notes"])]
     return {name: [line["title"] for line in lines] for name, lines in current.items()} | {
         "undoubted medicines": [line["title"] for line in current["medicines"] if not line["mark"]],
-        "reason of the last stay": [sections.get("lastStay", {}).get("value", "")],
+        "reason of the last stay": [sections.get("lastStay", {}).get("value", "").removesuffix(" (provisional)")],
         "newest measurements": [(line["codes"][0].split("|")[-1], float(line["value"].split()[0])) for line in newest],
         "antibiograms": [(line["value"], len(line["antibiogram"])) for line in cultures],
         "texts": [" ".join(line["value"].split()) for line in sections["results"] if line not in cultures + numeric],
+    }
+
+
+def read_printed_summary(entries):
+    current = [each for each in entries if each.get("group") in (None, "current")]
+    medicines = [each for each in entries if each["section"] == "medicines"]
+    numeric = [each for each in entries if each["section"] == "results" and each["amount"][0].isdigit()]
+    lists = ("alerts", "allergies", "problems")
+    return {name: [each["name"] for each in current if each["section"] == name] for name in lists} | {
+        "undoubted medicines": [each["name"] for each in medicines if each in current and not each["mark"]],
+        "newest values": [float(each["amount"].split()[0]) for each in numeric if "newer:" not in each["text"]],
+    }
+
+
+def read_printed_records(records):
+    """A sheet may be read alone, so each medicine without a caution must be a true one."""
+    plain = [each["facts"] for each in records if not each["cautions"]]
+    results = [each["facts"]["Result"] for each in records if "Reference range" in each["facts"]]
+    return {
+        "undoubted medicines": {each["Medicine"] for each in plain if "Medicine" in each},
+        "values": {float(each.split()[0]) for each in results},
     }
 
 

@@ -24,6 +24,7 @@ class HistoryRoute:
     def __init__(self, region, route):
         self.region = region
         self.history = None
+        self._sent = []
         self.sites = {NORTH: region.north, SOUTH: region.south}
         self.routes = {NORTH: route, SOUTH: "ehr"}
         self.gateway = None
@@ -46,12 +47,17 @@ class HistoryRoute:
         return f"{SOUTH.mrn_system}|{self.history.person.mrns[SOUTH]}"
 
     async def send(self, history):
-        """Send a history. The other methods then read that patient's chart."""
+        """Send what is new in a history. The other methods then read that patient's chart."""
         self.history = history
         senders = {"gateway": self._send_to_gateway, "ehr": self._put_into_ehr, "hl7": self._send_hl7_and_ccda}
-        for visit in self.history.visits:
+        for visit in self._unsent(history.visits):
             await senders[self.routes[visit.hospital]](self.sites[visit.hospital], visit)
             await self.region.settle()
+
+    def _unsent(self, items):
+        new = [each for each in items if each not in self._sent]
+        self._sent += new
+        return new
 
     async def _log_in_laboratory(self, site):
         gateway = await site.gateway()
@@ -68,7 +74,7 @@ class HistoryRoute:
         gateway = await self._log_in_laboratory(site)
         updates = list(visit_updates(self.history, visit))
         patient = updates[0].pop(0)
-        for resources in updates:
+        for resources in self._unsent(updates):
             await gateway.ask(LABORATORY, "POST", "", json=transaction_bundle([patient, *resources]))
 
     async def _put_into_ehr(self, site, visit):
@@ -79,6 +85,8 @@ class HistoryRoute:
     async def _send_hl7_and_ccda(self, site, visit):
         person = self.history.person
         await self._send_messages(site, map(without_offsets, visit_messages(person, visit)))
+        if not visit.summary:
+            return
         gateway = await self._log_in_laboratory(site)
         query = {"identifier": f"{site.system}|{person.mrns[visit.hospital]}"}
         (patient,) = (await gateway.ask(LABORATORY, "GET", "/Patient", params=query))["entry"]
@@ -87,14 +95,14 @@ class HistoryRoute:
         await self.conversions.step()
 
     async def _send_messages(self, site, messages):
-        for message in messages:
+        for message in self._unsent(messages):
             ack = await site.node.ehr.admissions.handle_message(message.encode())
             assert b"MSA|AA" in ack, ack
             await self.conversions.step()
 
-    async def search(self, kind):
+    async def search(self, kind, **parameters):
         """The matches of a search, and its OperationOutcomes."""
-        query = {"patient.identifier": self.mrn, "_count": 1000}
+        query = {"patient.identifier": self.mrn, "_count": 1000} | parameters
         bundle = await self.gateway.ask("ito", "GET", f"/{kind}", params=query)
         return [each["resource"] for each in bundle.get("entry", ())]
 
