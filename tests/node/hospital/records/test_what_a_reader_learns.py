@@ -359,6 +359,23 @@ async def test_every_way_tells_a_reader_just_what_is_left_open(north, south, clo
     assert after == {way: TELLS[way] & in_emergency for way in TELLS}
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("close", "code"), [(freeze, "file.frozen"), (protect, "record.not_released")])
+@in_region
+async def test_a_chart_that_closes_during_a_read_stops_that_read(north, south, close, code, monkeypatch):
+    case = await transfer(north, south, "north")
+    servings = north.node.key_release.servings
+    commit = servings.commit_envelope
+
+    async def close_and_commit(envelope):
+        await close(case)
+        return await commit(envelope)
+
+    monkeypatch.setattr(servings, "commit_envelope", close_and_commit)
+
+    assert await south.see(MRNS["south"]) == ["Latex", code]
+
+
 @in_region
 async def test_each_route_and_peer_request_is_in_the_table_or_has_a_reason_not_to_be(north):
     about_patients = (DisclosureLevel.IDENTITY, DisclosureLevel.RECORDS, DisclosureLevel.CONTENT)
