@@ -19,9 +19,9 @@ from caretrace.operations.members import REMOVAL_EFFECT, OneMember
 from caretrace.operations.node import STATUS
 from caretrace.protocol.block import majority, quorum
 from cli.addresses import find_peer_at, is_port_open, is_port_taken
+from cli.conditions import conditions_of
 from cli.prompts import print_status
 from cli.session import CliNodeLocator, find_running_settings
-from cli.status_phrases import StatusPhrase, find_status_message
 from cli.summary import format_count, format_list
 from node.settings.config import Config, ConfigError, parse_config, parse_multiaddr
 from node.settings.home import Home
@@ -130,14 +130,15 @@ def find_quorum_risks(status: Status, member: str) -> Iterator[Risk]:
 
 def find_rekey_risks(status: Status, member: str, *, is_home_running: bool) -> Iterator[Risk]:
     """Yield what new keys in a member's home would break. ``status`` may come from another member's node."""
+    conditions = conditions_of(status)
     if status.name == member:
         is_connected = True
-        phrases = list[str]((StatusPhrase.DUPLICATE_NODE, StatusPhrase.DUPLICATE_REPORTED))
+        twins = [each for each in conditions if each.code in ("key_used_elsewhere", "key_reported_elsewhere")]
     else:
         is_connected = any(each.name == member and each.connected for each in status.peers)
-        phrases = [f"{StatusPhrase.DUPLICATE_PEER} {member}:"]
-    if message := find_status_message(status, phrases):
-        yield rekey_while_running_risk(member, message)
+        twins = [each for each in conditions if each.code == "member_key_used_twice" and each.subject == member]
+    if twins:
+        yield rekey_while_running_risk(member, twins[0].text)
     elif is_connected and not is_home_running:
         yield rekey_while_running_risk(member, "it runs in another home")
     yield from find_quorum_risks(status, member)

@@ -6,6 +6,8 @@ x-service: &service
   restart: unless-stopped
   init: true
   stop_grace_period: 30s
+  # A core dump would contain keys and patients' data.
+  ulimits: {core: 0}
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 

@@ -14,6 +14,8 @@ from storage.files import make_folder
 DAMAGED = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_TOOBIG}
 """No value that we store is near SQLite's limit of 1 GB, so one that is too big has a damaged length."""
 BUSY_S = 30.0
+OLDEST_VERSION = (3, 35)
+"""Earlier versions of SQLite reject ``ON CONFLICT DO UPDATE`` without a conflict target."""
 
 
 class FileDamagedError(sqlite3.DatabaseError):

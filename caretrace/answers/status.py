@@ -7,6 +7,11 @@ from msgspec import UNSET, Struct
 
 from caretrace.answers.fields import Hex, Omittable, Time
 
+LOSSES = ("records_missing", "files_damaged", "mrns_lost")
+"""The kinds of operator alerts that say that data is lost."""
+STORAGE_FAULTS = ("disk_missing", "disk_unwritable", "vault_down")
+"""The codes of the conditions that say that a folder or the vault cannot be used."""
+
 
 class Peer(Struct, kw_only=True):
     """Another member's node. ``why`` says why it is not connected directly, and ``via`` which member relays."""
@@ -70,6 +75,17 @@ class NodeCondition(Struct, frozen=True):
         """Report another member's trouble, or what may become a fault."""
         return cls("warning", code, subject, text, remedy)
 
+    @classmethod
+    def of_alert(cls, alert: "Duty") -> Self:
+        """Report an operator alert. Lost data cannot be read, so that is a fault."""
+        return cls("fault" if alert.kind in LOSSES else "warning", alert.kind, "duty", alert.what, alert.do)
+
+    @classmethod
+    def of_unsupported_upgrade(cls, version: int, at: Time, remedy: str) -> Self:
+        """Report that a node will stop at an upgrade."""
+        text = f"the network moves to protocol version {version} at {at}, which this node does not support"
+        return cls.fault("program_too_old", "protocol", text, f"{remedy}: docs/upgrading.md")
+
 
 class Duty(Struct, frozen=True):
     """An operator alert. ``kind`` is a stable code, ``what`` describes the problem, and ``do`` the remedy."""
@@ -100,8 +116,9 @@ class Reopening(Struct, kw_only=True):
 class Status(Struct, kw_only=True):
     """How a node is doing. ``why_not`` has the reasons why it is not ``ready``.
 
-    Only the operator gets ``duties`` and ``older_programs``. ``history_from`` is the lowest stored block, if that is
-    above 1. ``zone`` is the hospital's time zone, if its settings name one.
+    ``conditions`` has all that is wrong; ``why_not``, ``warnings`` and ``duties`` are parts of it in older forms.
+    Only the operator gets ``conditions``, ``duties`` and ``older_programs``. ``history_from`` is the lowest stored
+    block, if that is above 1. ``zone`` is the hospital's time zone, if its settings name one.
     """
 
     name: str
@@ -138,6 +155,7 @@ class Status(Struct, kw_only=True):
     state_unchecked_percent: Omittable[int] = UNSET
     recovery: Omittable[Reopening] = UNSET
     zone: Omittable[str] = UNSET
+    conditions: Omittable[list[NodeCondition]] = UNSET
 
     @property
     def protocol_version(self) -> int:

@@ -19,8 +19,9 @@ from typing import Literal
 from urllib.parse import urlsplit
 
 import click
+from msgspec import UNSET
 
-from caretrace.answers.status import Peer, ProtocolVersions, Status
+from caretrace.answers.status import STORAGE_FAULTS, NodeCondition, Peer, Status
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, convert_response
 from caretrace.client.session import Session
@@ -32,8 +33,9 @@ from caretrace.operations.node import STATUS
 from caretrace.protocol.versions import FIRST_PROGRAMS, how_to_support
 from cli.addresses import DIAL_S, find_peer_at, is_port_open, load_peer_addresses
 from cli.command import CliCommand, CommandResult, user_name_of_uid
+from cli.conditions import conditions_of
 from cli.diagnostics.bundle import write_support_bundle
-from cli.diagnostics.finding import DiagnosticFinding
+from cli.diagnostics.finding import DiagnosticFinding, without_overruled
 from cli.diagnostics.purpose import diagnose_purpose
 from cli.environment import describe_unknown_variables
 from cli.home import RETENTION_UNSET, SET_RETENTION, format_home_option, running_pid
@@ -42,14 +44,13 @@ from cli.options import FILE, with_read_only_session
 from cli.running import check_membership, last_node_failure
 from cli.service import home_and_service
 from cli.session import find_running_settings, home_of_node, load_config_in_force
-from cli.status_phrases import StatusPhrase, is_refused_by_members
 from cli.summary import StatusMark, format_count, format_size
 from node.hospital.access_log.entries import GAP_CAUSES, Sources, SourceState
 from node.hospital.access_log.ingest import SOURCES
 from node.hospital.mail.messages import MailError, SmtpMailSender
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.folder import why_not_writable
-from node.hospital.vault.mounts import mount_guards, required_writable_folders
+from node.hospital.vault.mounts import MOUNT_REMEDY, UNWRITABLE_REMEDY, mount_guards, required_writable_folders
 from node.hospital.vault.store_files import StoreFiles, StorePaths, is_store_unused, translate_store_errors
 from node.proxy import ConnectTunnel, Proxy, ProxyError, ProxyTargetError, configured_proxy
 from node.settings.config import (
@@ -64,40 +65,12 @@ from node.settings.home import Home, load_config, load_http_certificate
 
 _FREE_BYTES_MIN = 1 << 30
 _FSYNC_MS_MAX = 50.0
-# Validators reject blocks whose time is further ahead than this (docs/spec/block.md).
-_CLOCK_BEHIND_S_MAX = 5.0
 _SYNCS = 40
 _FILES_MEASURED_MAX = 50_000
 _PROXY = "check the proxy and its settings: docs/operating/network.md"
 _FIREWALLS = "ask that hospital whether its node runs. If so, check the firewalls: docs/operating/network.md"
 _MAIL_S = 15.0
-_REKEY = "caretrace members rekey --key {name}-organisation.key {home}"
-_RESTART = f"restart it; if that does not help: {_REKEY}, then restart it again"
-_WARNING_ADVICE = {
-    StatusPhrase.ADOPTED_BACKUP: "see docs/guide/merger.md",
-    StatusPhrase.NO_SPARE_VALIDATOR: "work continues; stop no other validator until all vote again",
-}
-_CORRECT_IN_TIME = "correct this before it stops the node or its users"
-_RECOVERS_ITSELF = "the node continues by itself once this is repaired"
-_MOUNT_IT = (
-    "mount it; the node then continues by itself. If it is lost: docs/operating/repair.md, A disk that is not mounted"
-)
-_REPAIR_DISK = "make a backup now, then repair the disk: docs/operating/repair.md, A disk that takes no writes"
-_ADVICE = {
-    StatusPhrase.DUPLICATE_NODE: "if that machine is not yours, the key is stolen: "
-    "docs/operating/keys.md, Two machines with one key",
-    StatusPhrase.DISK_READ_ONLY: _REPAIR_DISK,
-    StatusPhrase.VOTE_LOG_LOST: f"{_REKEY}, then restart it",
-    StatusPhrase.REOPENING: "complete it: caretrace members recover apply; if it was given up: "
-    f"{_REKEY}, then restart it",
-    StatusPhrase.DISK_MISSING: _MOUNT_IT,
-    StatusPhrase.NOT_ADMITTED: "the node continues by itself once the members have admitted it",
-    StatusPhrase.REMOVED: "its name cannot be used again: join with another one, caretrace init",
-    StatusPhrase.NODE_KEY_REPLACED: _RESTART,
-    StatusPhrase.KEYS_REPLACED: _RESTART,
-    StatusPhrase.KEY_REFUSED: "ask another member for caretrace members show {name}; if new keys are appointed: "
-    "caretrace members rekey --appointed",
-}
+_CAUSED_BY_OLD_KEYS = ("key_refused", "keys_replaced", "no_quorum", "not_voting", "reopening", "stalled", "starting")
 
 
 @click.command(
@@ -108,18 +81,20 @@ _ADVICE = {
 def run_diagnostics(session: Session, bundle: Path | None) -> CommandResult:
     """Check settings, keys, disk, clock, ports and connections to other members, and show what is wrong.
 
+    A running node reports its own conditions. Whatever stops this hospital's staff, reads or feed is a fault.
     For a node that is ready, it also checks sharing for treatment, the HL7 feed, the EHR's permissions and the backup.
 
     A support bundle is JSON with versions, settings, status, findings and the end of the logs. It names members and
     this node's addresses. It has no secrets and no patient data: messages lose all values that were put into them.
 
-    The command changes nothing, and the node need not be running. Exit code 8 if it finds a problem.
+    The command changes nothing, and the node need not be running. Exit code 8 if it finds a fault.
     """
     home = home_of_node(session)
     findings = list(diagnose_node(home, lambda: session.node.get(STATUS.path(), Json)))
     if any(each.subject == "node" and each.state == "good" for each in findings):
         findings += (DiagnosticFinding("access log", *each) for each in diagnose_log_sources(session))
         findings += diagnose_purpose(session)
+    findings = without_overruled(findings)
     is_well = all(finding.state != "bad" for finding in findings)
     labels = {"duty": "alert"} if is_brief() else {}
     rows = [
@@ -167,29 +142,34 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Diagno
     yield from _variables(home)
     yield _retention(config, running.text if running else home.config_text())
     yield from _owners(home, config)
+    pid = running_pid(home)
+    if pid is None:
+        yield from _machine(home, config, None)
+        yield from _ports(config, is_running=False)
+        yield from _dial_peers(home, config)
+        yield _stopped(home)
+        yield from _missed_upgrade(home, config)
+    else:
+        yield from without_overruled(_running(home, config, pid, ask_status))
+
+
+def _machine(home: Home, config: Config, reported: Sequence[NodeCondition] | None) -> Iterator[DiagnosticFinding]:
+    """Check what a node needs. If it has ``reported`` its conditions, do not probe again what it watches itself."""
     yield _keys(home, config)
-    yield from _disk(home, config)
+    if reported is None:
+        yield from _storage(home, config)
+    elif not any(each.code in (*STORAGE_FAULTS, "disk_full", "disk_hangs") for each in reported):
+        if isinstance(config.vault, BucketSettings):
+            yield DiagnosticFinding("vault", "good", f"{config.vault.url} answers")
+        yield from _store(StorePaths.of(home, config))
+        yield from (_measure_disk(*each) for each in _measured_folders(home, config).items())
     yield _disk_use(home, config)
     if config.http_certificate:
         yield _certificate(home, config)
     if config.gateway.url:
-        yield _gateway(home, config)
+        yield _gateway(home, config, asks_provider=reported is None)
     if config.mail.server:
         yield _mail(home, config)
-    pid = running_pid(home)
-    yield from _ports(config, is_running=pid is not None)
-    if pid:
-        yield from _announced_addresses(home, config)
-    peers = _peers(ask_status) if pid else None
-    if peers is None:
-        yield from _dial_peers(home, config)
-    else:
-        yield from map(_connection, peers)
-    if pid is None:
-        yield _stopped(home)
-        yield from _missed_upgrade(home, config)
-    else:
-        yield from _running(home, pid, ask_status)
 
 
 def _variables(home: Home) -> Iterator[DiagnosticFinding]:
@@ -264,38 +244,45 @@ def _certificate(home: Home, config: Config) -> DiagnosticFinding:
     return DiagnosticFinding("certificate", *check_certificate(certificate, host))
 
 
-def _disk(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
-    places = [("data", home.resolve(config.data))]
+def _measured_folders(home: Home, config: Config) -> dict[str, Path]:
+    places = {"data": home.resolve(config.data)}
     if isinstance(config.vault, str):
-        places.append(("vault", home.resolve(config.vault)))
-    else:
+        places["vault"] = home.resolve(config.vault)
+    return {name: path if path.is_dir() else home.path for name, path in places.items()}
+
+
+def _storage(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
+    if isinstance(config.vault, BucketSettings):
         yield _object_store(home, config.vault)
     missing = {name: mount.problem for name, mount in mount_guards(home, config).items() if mount.problem}
-    yield from (DiagnosticFinding(name, "bad", problem, _MOUNT_IT) for name, problem in missing.items())
+    yield from (DiagnosticFinding(name, "bad", problem, MOUNT_REMEDY) for name, problem in missing.items())
     if not missing:
         yield from _store(StorePaths.of(home, config))
-    folders = {name: path if path.is_dir() else home.path for name, path in places}
+    folders = _measured_folders(home, config)
     unwritable = {
         name: problem
         for name, path in (required_writable_folders(home, config) | folders).items()
         if name not in missing and (problem := why_not_writable(path))
     }
-    yield from (DiagnosticFinding(name, "bad", problem, _REPAIR_DISK) for name, problem in unwritable.items())
+    yield from (DiagnosticFinding(name, "bad", problem, UNWRITABLE_REMEDY) for name, problem in unwritable.items())
     for name, folder in folders.items():
-        if name in missing or name in unwritable:
-            continue
-        free_bytes = shutil.disk_usage(folder).free
-        if free_bytes < _FREE_BYTES_MIN:
-            yield DiagnosticFinding(
-                name, "bad", f"{free_bytes >> 20} MiB are free", "free some space: a full disk stops the node"
-            )
-            continue
+        if name not in missing and name not in unwritable:
+            yield _measure_disk(name, folder)
+
+
+def _measure_disk(name: str, folder: Path) -> DiagnosticFinding:
+    free_bytes = shutil.disk_usage(folder).free
+    if free_bytes < _FREE_BYTES_MIN:
+        found = f"{free_bytes >> 20} MiB are free"
+        return DiagnosticFinding(name, "bad", found, "free some space: a full disk stops the node")
+    try:
         sync_ms = measure_fsync_ms(folder)
-        found = f"{free_bytes >> 30} GiB are free, an fsync takes {sync_ms:.1f} ms"
-        if sync_ms > _FSYNC_MS_MAX:
-            yield DiagnosticFinding(name, "doubtful", found, "every block waits for two fsyncs: use a faster disk")
-        else:
-            yield DiagnosticFinding(name, "good", found)
+    except OSError as error:
+        return DiagnosticFinding(name, "bad", f"{folder} takes no writes: {error.strerror}", UNWRITABLE_REMEDY)
+    found = f"{free_bytes >> 30} GiB are free, an fsync takes {sync_ms:.1f} ms"
+    if sync_ms > _FSYNC_MS_MAX:
+        return DiagnosticFinding(name, "doubtful", found, "every block waits for two fsyncs: use a faster disk")
+    return DiagnosticFinding(name, "good", found)
 
 
 def _disk_use(home: Home, config: Config) -> DiagnosticFinding:
@@ -363,11 +350,11 @@ def _object_store(home: Home, settings: BucketSettings) -> DiagnosticFinding:
     return DiagnosticFinding("vault", "good", f"{settings.url} answers")
 
 
-def _gateway(home: Home, config: Config) -> DiagnosticFinding:
+def _gateway(home: Home, config: Config, *, asks_provider: bool) -> DiagnosticFinding:
     # Imported late: only this check needs the library that reads tokens.
     from node.runtime import login_checks
 
-    return DiagnosticFinding(*login_checks.check_gateway_authentication(home, config))
+    return DiagnosticFinding(*login_checks.check_gateway_authentication(home, config, asks_provider=asks_provider))
 
 
 def _mail(home: Home, config: Config) -> DiagnosticFinding:
@@ -418,28 +405,9 @@ def _announced_addresses(home: Home, config: Config) -> Iterator[DiagnosticFindi
             )
 
 
-def _peers(ask_status: Callable[[], Json]) -> list[Peer] | None:
-    """Return what the node says about its connections to the other members; None if it does not say."""
-    with suppress(CareTraceError):
-        status = convert_response(ask_status(), Status)
-        return [] if is_refused_by_members(status) else status.peers
-    return None
-
-
 def _connection(peer: Peer) -> DiagnosticFinding:
-    name = peer.name
-    why = peer.why or "not connected"
-    if not peer.connected:
-        return DiagnosticFinding(name, "doubtful", f"no record can be exchanged with it: {why}", _advice(why))
-    if peer.via:
-        return DiagnosticFinding(
-            name, "good", f"connected through {peer.via}, because the direct connection fails: {why}"
-        )
-    return DiagnosticFinding(name, "good", "connected")
-
-
-def _advice(why: str) -> str:
-    return _PROXY if "proxy" in why else _FIREWALLS
+    relay = f"connected through {peer.via}, because the direct connection fails: {peer.why or 'not connected'}"
+    return DiagnosticFinding(peer.name, "good", relay if peer.via else "connected")
 
 
 def _dial_peers(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
@@ -468,7 +436,7 @@ def _port_of(proxy: Proxy | None, member: str, addresses: Sequence[str]) -> Diag
                 return DiagnosticFinding(member, "good", "its port answers")
         except ProxyError as error:
             found = str(error)
-    return DiagnosticFinding(member, "doubtful", found, _advice(found))
+    return DiagnosticFinding(member, "doubtful", found, _FIREWALLS if proxy is None else _PROXY)
 
 
 def _tunnels(proxy: Proxy, host: str, port: int) -> bool:
@@ -518,59 +486,45 @@ def _uses_old_keys(home: Home, status: Status) -> bool:
     return False
 
 
-def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[DiagnosticFinding]:
+def _running(home: Home, config: Config, pid: int, ask_status: Callable[[], Json]) -> Iterator[DiagnosticFinding]:
     try:
         status = convert_response(ask_status(), Status)
     except CareTraceError as error:
+        yield from _machine(home, config, None)
+        yield from _ports(config, is_running=True)
+        yield from _dial_peers(home, config)
         yield DiagnosticFinding("node", "bad", f"process {pid} runs, and {error}", "see its log")
         return
+    yield from _machine(home, config, None if status.conditions is UNSET else status.conditions)
+    yield from _ports(config, is_running=True)
+    yield from _announced_addresses(home, config)
+    yield from (_connection(peer) for peer in status.peers if peer.connected)
     release = status.release or FIRST_PROGRAMS[0]
     installed = version_of("caretrace")
     if release != installed:
         found = f"the node still runs CareTrace {release}, and {installed} is installed"
         yield DiagnosticFinding("program", "doubtful", found, "restart the node")
-    reasons = status.why_not or []
-    for reason in reasons:
-        advice = next((advice for part, advice in _ADVICE.items() if part in reason), _RECOVERS_ITSELF)
-        # The others may have dropped the node before it got the block with its new keys.
-        if (advice == _RECOVERS_ITSELF or "members rekey" in advice) and _uses_old_keys(home, status):
-            advice = "restart it: its keys were replaced since it started"
-        elif advice == _RESTART and home.next_key_file.exists():
-            advice = "put the pending keys in place, then restart it: caretrace members rekey {home}"
-        advice = advice.format(name=status.name, home=format_home_option(home.path))
-        yield DiagnosticFinding("node", "bad", reason, advice)
-    if not reasons:
+    if status.ready:
         yield DiagnosticFinding("node", "good", f"process {pid} is ready at height {status.height}")
     if unchecked := status.state_unchecked_percent:
         yield DiagnosticFinding(
             "ledger", "good", f"the node is verifying its state after startup: {unchecked} % remaining"
         )
-    yield from map(_warning, status.warnings or [])
-    for alert in status.duties or []:
-        if alert.kind != "settings_invalid":  # The first check has reported it.
-            yield DiagnosticFinding("duty", "doubtful", alert.what, alert.do)
-    if status.protocol:
-        yield from _upgrade(status.protocol)
-    behind_s = status.time_ms / 1000 - time.time()
-    if behind_s > _CLOCK_BEHIND_S_MAX:
-        found = f"this machine's clock is {behind_s:.0f} s behind the newest block"
-        yield DiagnosticFinding("clock", "bad", found, "synchronise it with NTP")
+    for each in conditions_of(status):
+        if each.code != "settings_invalid":  # The first check has reported it.
+            state: Literal["bad", "doubtful"] = "bad" if each.severity == "fault" else "doubtful"
+            yield DiagnosticFinding(each.subject, state, each.text, _remedy(home, status, each), each.code)
 
 
-def _warning(warning: str) -> DiagnosticFinding:
-    if StatusPhrase.PORT_UNAVAILABLE in warning:
-        return DiagnosticFinding("listener", "bad", warning, "free that address, or correct the setting and restart")
-    advice = next((advice for part, advice in _WARNING_ADVICE.items() if part in warning), _CORRECT_IN_TIME)
-    return DiagnosticFinding("node", "doubtful", warning, advice)
-
-
-def _upgrade(protocol: ProtocolVersions) -> Iterator[DiagnosticFinding]:
-    """Check whether the node supports an upgrade that the members have accepted."""
-    upgrade = protocol.upgrade
-    if upgrade and upgrade.version > protocol.newest:
-        version = upgrade.version
-        found = f"the network moves to protocol version {version} at {upgrade.at}, which this node does not support"
-        yield DiagnosticFinding("protocol", "bad", found, f"{how_to_support(version)}: docs/upgrading.md")
+def _remedy(home: Home, status: Status, condition: NodeCondition) -> str:
+    """Return the node's remedy, unless its home has newer keys, of which it cannot know."""
+    # The others may have dropped the node before it got the block with its new keys.
+    if condition.code in _CAUSED_BY_OLD_KEYS and _uses_old_keys(home, status):
+        return "restart it: its keys were replaced since it started"
+    if condition.code == "keys_replaced" and home.next_key_file.exists():
+        command = f"caretrace members rekey {format_home_option(home.path)}"
+        return f"put the pending keys in place, then restart it: {command}"
+    return condition.remedy
 
 
 def _has_ipv6() -> bool:

@@ -5,10 +5,11 @@ from typing import Any
 import click
 import msgspec
 
+from caretrace.answers.status import LOSSES, NodeCondition
 from caretrace.client.errors import Exit
 from caretrace.client.session import Session
 from cli.command import CliCommand, CommandResult
-from cli.commands.status import LOSSES, fetch_node_status, format_operator_alert
+from cli.commands.status import fetch_node_status, format_condition
 from cli.layout import format_fields
 from cli.options import with_read_only_session
 from cli.summary import StatusMark, Summary, format_with_mark
@@ -39,9 +40,9 @@ def check_node_health(session: Session, only_ready: bool) -> CommandResult:
             losses = ", and has lost data"
         else:
             losses = ", and reports no loss"
-        body = "\n".join(
-            [*(format_with_mark(StatusMark.BAD, each) for each in reasons), *map(format_operator_alert, lost)]
-        )
+        lines = [format_with_mark(StatusMark.BAD, each) for each in reasons]
+        lines += [format_condition(NodeCondition.of_alert(each)) for each in lost]
+        body = "\n".join(lines)
         sentence = f"The node is {'not ready' if reasons else 'ready'}{losses}."
         return Summary(sentence, body=body, mark=StatusMark.BAD if body else StatusMark.GOOD)
 

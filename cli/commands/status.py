@@ -10,7 +10,7 @@ from typing import NoReturn
 import click
 
 from caretrace.answers.network import BlockSummary
-from caretrace.answers.status import Duty, Peer, Status
+from caretrace.answers.status import NodeCondition, Peer, Status
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json
 from caretrace.client.lookup import call_operation
@@ -19,18 +19,17 @@ from caretrace.operations.node import BLOCKS, STATUS, BlocksQuestion
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.command import CliCommand, CommandResult, escape_control_codes, print_result, render_result, wants_json
+from cli.conditions import conditions_of, is_refused_by_members
 from cli.layout import format_field_name, format_fields, format_table, is_brief, is_terminal
 from cli.options import with_read_only_session
 from cli.session import home_of_node
-from cli.status_phrases import is_refused_by_members
 from cli.summary import StatusMark, Summary, format_age, format_count, format_list, format_local_time, format_with_mark
 
-LOSSES = ("records_missing", "files_damaged", "mrns_lost")
 _WATCH_S = 1.0
 _SUMMARISED = {
     *("name", "member", "network", "chain_id", "engine", "epoch", "membership", "height", "time_ms", "block_hash"),
     *("state_root", "view", "primary", "validators", "voters", "peers", "quorum", "mempool", "ready", "release"),
-    *("protocol", "service_key", "encryption_key", "why_not", "warnings", "duties", "zone"),
+    *("protocol", "service_key", "encryption_key", "why_not", "warnings", "duties", "conditions", "zone"),
 }
 """The fields that the summary covers, or leaves to --verbose. It lists all others, so also those of a newer node."""
 
@@ -55,7 +54,7 @@ def fetch_node_status(session: Session) -> tuple[Status, Json]:
 
 
 def _status_output(found: Status, fields: Json) -> CommandResult:
-    told = {name: value for name, value in fields.items() if name not in ("peers", "duties")}
+    told = {name: value for name, value in fields.items() if name not in ("peers", "duties", "conditions")}
     told["cannot_exchange_records_with"] = found.cannot_exchange_records_with or None
     if protocol := found.protocol:
         told["protocol"] = f"version {protocol.version}; this node supports up to version {protocol.newest}"
@@ -83,12 +82,9 @@ def format_peer_table(peers: Sequence[Peer]) -> str:
 
 def _summary(session: Session, found: Status, fields: Json) -> Summary:
     upgrade = found.protocol and found.protocol.upgrade
-    lines = [
-        *(format_with_mark(StatusMark.BAD, each) for each in found.why_not or ()),
-        *(format_with_mark(StatusMark.WARNING, each) for each in (*(found.warnings or ()), *_unconnected(found))),
-        *map(format_operator_alert, found.duties or ()),
-    ]
-    if not found.ready:
+    conditions = conditions_of(found)
+    lines = list(map(format_condition, conditions))
+    if not found.ready or any(each.severity == "fault" for each in conditions):
         mark = StatusMark.BAD
     elif lines:
         mark = StatusMark.WARNING
@@ -137,18 +133,12 @@ def _votes(found: Status) -> str:
     return f"{voting}, and {have - need or 'none'} may fail."
 
 
-def format_operator_alert(alert: Duty) -> str:
-    """Format an operator alert with the action to take."""
+def format_condition(condition: NodeCondition) -> str:
+    """Format a condition with its beginning and its remedy."""
+    mark = StatusMark.BAD if condition.severity == "fault" else StatusMark.WARNING
+    since = f" (since {format_local_time(condition.since)})" if condition.since else ""
     # The second line is often a command, so it is not wrapped.
-    mark = StatusMark.BAD if alert.kind in LOSSES else StatusMark.WARNING
-    return f"{format_with_mark(mark, alert.what)}\n  do: {alert.do}"
-
-
-def _unconnected(found: Status) -> list[str]:
-    peers = [] if is_refused_by_members(found) else found.peers
-    return [
-        f"{each.name} is not connected{f': {each.why}' if each.why else ''}" for each in peers if not each.connected
-    ]
+    return f"{format_with_mark(mark, condition.text + since)}\n  do: {condition.remedy}"
 
 
 # --- Watching ---------------------------------------------------------------------------------------------------------

@@ -9,7 +9,8 @@ import platform
 import re
 import subprocess
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from importlib.metadata import distributions
 from pathlib import Path
 
@@ -18,8 +19,9 @@ import msgspec
 from caretrace.client.errors import CareTraceError
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.private_file import write_private
+from cli.addresses import load_peer_addresses
 from cli.diagnostics.finding import DiagnosticFinding
-from cli.diagnostics.redaction import HIDDEN, list_source_files, redact
+from cli.diagnostics.redaction import HIDDEN, list_source_files, redact, redact_network_message
 from cli.preflight import fetch_local_status
 from cli.service import GATEWAY, NODE, BackgroundProcess, home_and_service
 from cli.session import load_config_in_force
@@ -73,6 +75,9 @@ _PUBLIC_STATUS = frozenset(
 )
 _PUBLIC_PEER = ("name", "connected", "height", "latency_ms", "via", "release")
 _PUBLIC_FINDINGS = ("retention", "disk use", "port", "clock", "backup", "sharing", "feed", "ehr")
+_NETWORK_LOGGERS = ("caretrace.network", "caretrace.replication", "caretrace.catch_up", "caretrace.snapshot")
+_NETWORK_CONDITIONS = ("behind", "clock_wrong", "disk_full", "link_down", "no_quorum", "no_spare_validator", "stalled")
+_INCIDENT = re.compile(r"((?:fault|warning|ended) ([a-z_]+)(?: after \d+ s)?): (.*?)(?:; try: .*)?")
 _TEXT_LINE = re.compile(r"(\d{4}-\d\d-\d\dT[\d:.]{8,12}Z) (DEBUG|INFO|WARNING|ERROR|CRITICAL) +([\w.]+): (.*)")
 _FRAME = re.compile(r'[ |]*File "(.*)", line (\d{1,5}), in ')
 _LEVELS = {"2": "CRITICAL", "3": "ERROR", "4": "WARNING", "7": "DEBUG"}
@@ -84,12 +89,13 @@ def write_support_bundle(file: Path, home: Home, findings: Sequence[DiagnosticFi
     Raises:
         CareTraceError: the file exists.
     """
+    members = load_peer_addresses(home, own_name="").keys()
     if home_and_service(home.path)[1]:
-        logs = {"node": _read_journal(NODE), "gateway": _read_journal(GATEWAY)}
+        logs = {"node": _read_journal(NODE, members), "gateway": _read_journal(GATEWAY, members)}
     else:
         logs = {
-            "node": _read_log_file(BackgroundProcess.of_node(home).log),
-            "gateway": _read_log_file(BackgroundProcess.of_gateway(Home(home.path.absolute())).log),
+            "node": _read_log_file(BackgroundProcess.of_node(home).log, members),
+            "gateway": _read_log_file(BackgroundProcess.of_gateway(Home(home.path.absolute())).log, members),
         }
     content = {
         "schema": "caretrace.support-bundle/1",
@@ -99,7 +105,7 @@ def write_support_bundle(file: Path, home: Home, findings: Sequence[DiagnosticFi
         "packages": dict(sorted((str(each.name), each.version) for each in distributions())),
         "settings": _collect_settings(home),
         "status": _collect_status(home),
-        "findings": [*map(_redact_finding, findings)],
+        "findings": [_redact_finding(each, members) for each in findings],
         "logs": logs,
     }
     try:
@@ -108,10 +114,16 @@ def write_support_bundle(file: Path, home: Home, findings: Sequence[DiagnosticFi
         raise CareTraceError("file.exists", f"{file} exists", hint="choose another --bundle FILE") from None
 
 
-def _redact_finding(finding: DiagnosticFinding) -> DiagnosticFinding:
-    if finding.subject in _PUBLIC_FINDINGS:
+def _redact_finding(finding: DiagnosticFinding, members: Collection[str]) -> DiagnosticFinding:
+    # A condition may quote another system, such as the EHR.
+    if finding.subject in _PUBLIC_FINDINGS and not finding.code:
         return finding
-    return DiagnosticFinding(finding.subject, finding.state, redact(finding.detail), redact(finding.try_this))
+    detail = _redact_condition(finding.code, finding.detail, members)
+    return replace(finding, detail=detail, try_this=redact(finding.try_this))
+
+
+def _redact_condition(code: str, text: str, members: Collection[str]) -> str:
+    return redact_network_message(text, members) if code in _NETWORK_CONDITIONS else redact(text)
 
 
 def _collect_settings(home: Home) -> dict[str, object]:
@@ -146,33 +158,34 @@ def _collect_status(home: Home) -> dict[str, object]:
 # --- Logs -------------------------------------------------------------------------------------------------------------
 
 
-def _read_log_file(file: Path) -> list[str]:
+def _read_log_file(file: Path, members: Collection[str]) -> list[str]:
     try:
         with file.open("rb") as log:
             log.seek(max(0, log.seek(0, os.SEEK_END) - _LOG_BYTES_MAX))
             lines = log.read(_LOG_BYTES_MAX).decode(errors="replace").splitlines()
     except OSError as error:
         return [f"unavailable: {file.name}: {error.strerror}"]
-    return redact_log(lines[-LOG_LINES:])
+    return redact_log(lines[-LOG_LINES:], members)
 
 
-def _read_journal(unit: str) -> list[str]:
+def _read_journal(unit: str, members: Collection[str]) -> list[str]:
     command = ["journalctl", "--unit", unit, "--lines", str(LOG_LINES), "--output", "json", "--all", "--no-pager"]
     try:
         output = subprocess.run(command, capture_output=True, check=True, timeout=_JOURNAL_S).stdout
     except (OSError, subprocess.SubprocessError) as error:
         return [f"unavailable: journalctl: {type(error).__name__}"]
-    return redact_log(output.decode(errors="replace").splitlines()) or ["unavailable: no entry that this user may read"]
+    lines = output.decode(errors="replace").splitlines()
+    return redact_log(lines, members) or ["unavailable: no entry that this user may read"]
 
 
-def redact_log(lines: Sequence[str]) -> list[str]:
+def redact_log(lines: Sequence[str], members: Collection[str]) -> list[str]:
     """Redact a log in text or JSON, or the JSON of ``journalctl``. Security events are about people, and stay out."""
     redacted = []
     for line in (text for each in lines for text in _as_text(each)):
         if entry := _TEXT_LINE.match(line):
             moment, level, logger, message = entry.groups()
             if logger != "caretrace.security":
-                redacted.append(f"{moment} {level} {redact(message)}")
+                redacted.append(f"{moment} {level} {_redact_message(logger, message, members)}")
         elif frame := _FRAME.match(line):
             own = (name for name in list_source_files() if frame[1].endswith(f"/{name}"))
             redacted += [f"  at {name}:{frame[2]}" for name in own]
@@ -181,6 +194,13 @@ def redact_log(lines: Sequence[str]) -> list[str]:
         elif not line.startswith(" "):
             redacted.append(redact(line))
     return redacted
+
+
+def _redact_message(logger: str, message: str, members: Collection[str]) -> str:
+    if logger == "caretrace.conditions" and (incident := _INCIDENT.fullmatch(message)):
+        heading, code, text = incident.groups()
+        return f"{heading}: {_redact_condition(code, text, members)}"
+    return redact_network_message(message, members) if logger in _NETWORK_LOGGERS else redact(message)
 
 
 def _as_text(line: str) -> list[str]:

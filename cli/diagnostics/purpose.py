@@ -3,9 +3,7 @@
 What is missing here is a warning and no fault, because a hospital may have chosen it.
 """
 
-import time
 from collections.abc import Iterator, Sequence
-from datetime import datetime
 
 from caretrace.answers.members import Proposal
 from caretrace.answers.source import SourceStatus
@@ -24,9 +22,6 @@ from node.settings.config import Config
 from node.settings.home import Home
 from node.summary_definition import TYPES
 
-FEED_SILENT_HOURS = 2
-"""As in the Prometheus alert for a silent feed."""
-
 
 def diagnose_purpose(session: Session) -> Iterator[DiagnosticFinding]:
     """Yield the findings about backup, sharing, HL7 feed and EHR."""
@@ -39,7 +34,7 @@ def diagnose_purpose(session: Session) -> Iterator[DiagnosticFinding]:
             yield from check_sharing(config, fetch_sharing_proposal(session), hospitals)
         if config.source.mllp != "off" or config.source.fhir:
             source = call_operation(session, SOURCE, NoQuestion())[0]
-            yield from check_feed(source, time.time())
+            yield from check_feed(source)
             yield from check_ehr_types(config, source)
     except CareTraceError as error:
         yield DiagnosticFinding("node", "doubtful", f"some checks did not finish: {error}", "see the node's log")
@@ -101,17 +96,13 @@ def _find_feed_obstacles(config: Config) -> Iterator[tuple[str, str]]:
         yield f"source.mllp_national_authority is not set, {by_desk}, unless PID-3 names the system", setup
 
 
-def check_feed(source: SourceStatus, now_s: float) -> Iterator[DiagnosticFinding]:
-    """Check that an HL7 v2 feed still sends."""
+def check_feed(source: SourceStatus) -> Iterator[DiagnosticFinding]:
+    """Check that an HL7 v2 feed has begun to send. The node reports one that falls silent."""
     if source.mllp is None:
         return
     advice = f"check that the integration engine sends to {source.mllp}, and: caretrace source problems"
     if source.last_message is None:
         yield DiagnosticFinding("feed", "doubtful", "no HL7 message has come since the node started", advice)
-        return
-    hours = int(now_s - datetime.fromisoformat(source.last_message).timestamp()) // 3600
-    if hours >= FEED_SILENT_HOURS:
-        yield DiagnosticFinding("feed", "doubtful", f"no HL7 message has come for {hours} hours", advice)
     else:
         yield DiagnosticFinding("feed", "good", f"the last HL7 message came at {source.last_message}")
 

@@ -1,12 +1,13 @@
 """Reduces a message to the words that stand in CareTrace's own source code.
 
 No pattern recognises every name or MRN. So nothing is copied from a message: it only selects one of the program's
-texts, and each value that was put into that text becomes an ellipsis.
+texts, and each value that was put into that text becomes an ellipsis. Only messages about the network, which
+knows no patients, keep their figures and the members' names.
 """
 
 import ast
 import re
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import cache
 from pathlib import Path
 
@@ -14,6 +15,16 @@ HIDDEN = "…"
 _PACKAGES = ("caretrace", "cli", "consensus", "node", "storage")
 _CLINICAL = ("node/formats/", "caretrace/protocol/codes.py")
 """Their texts include the names of diagnoses, medicines and sensitive topics."""
+_OF_NETWORK = (
+    "consensus/",
+    "node/ledger/network/",
+    "node/ledger/replication/",
+    "node/proxy.py",
+    "node/runtime/conditions.py",
+    "node/runtime/readiness.py",
+)
+_WORD = re.compile(r"[^\s,;:()]+")
+_FIGURE = re.compile(r"[0-9]{1,9}(\.[0-9]{1,3})?")
 _PLACEHOLDER = re.compile(r"%[0-9.]*[sdrgf]|\{\w*\}")
 _WORDS_MIN = 2
 _SINGLE_WORDS = ("", "connected", "ready", "stopping")
@@ -38,6 +49,23 @@ def redact(message: str, depth: int = _DEPTH_MAX) -> str:
                 rest = (redact(value, depth - 1) + piece for value, piece in zip(values, pieces[1:], strict=True))
                 return pieces[0] + "".join(rest)
     return message if message in _SINGLE_WORDS else HIDDEN
+
+
+def redact_network_message(message: str, members: Collection[str]) -> str:
+    """Keep the members' names, figures, and the words of the network's own texts. Addresses and ids go."""
+
+    def redact_word(found: re.Match[str]) -> str:
+        word = found[0]
+        return word if word in members or word in _load_network_words() or _FIGURE.fullmatch(word) else HIDDEN
+
+    return _WORD.sub(redact_word, message)
+
+
+@cache
+def _load_network_words() -> set[str]:
+    files = (file for name, file in list_source_files().items() if name.startswith(_OF_NETWORK))
+    texts = (text for file in files for text in _find_texts(ast.parse(file.read_bytes())))
+    return {word for text in texts for word in _WORD.findall(text)}
 
 
 def _match(pieces: Template, message: str) -> list[str] | None:

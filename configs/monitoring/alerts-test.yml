@@ -2,6 +2,19 @@
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
+  - name: a fault of a ready node wakes somebody, and a warning does not
+    interval: 1m
+    input_series:
+      - {series: 'caretrace_condition{instance="north", severity="fault", code="clock_wrong", subject="clock"}', values: "1x10"}
+      - {series: 'caretrace_condition{instance="north", severity="warning", code="link_down", subject="east"}', values: "1x10"}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: CareTraceFault
+        exp_alerts:
+          - exp_labels: {severity: page, instance: north, code: clock_wrong, subject: clock}
+            exp_annotations:
+              summary: "north has the fault clock_wrong."
+              action: "caretrace status names the cause and the remedy."
   - name: a node that lost its quorum raises the alarms for it, and no others
     interval: 1m
     input_series:

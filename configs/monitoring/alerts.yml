@@ -16,6 +16,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot do its work."
           action: "caretrace status names the reasons."
+      - alert: CareTraceFault
+        # Readiness, operator alerts, upgrades, logins and the EHR have their own alarms.
+        expr: caretrace_condition{severity="fault", subject!~"node|duty|protocol|gateway|ehr"} > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has the fault {{ $labels.code }}."
+          action: "caretrace status names the cause and the remedy."
       - alert: CareTraceNoQuorum
         expr: caretrace_validators_voting < caretrace_validators_needed
         for: 2m

@@ -4,7 +4,8 @@
 * ``gateway``: the process of a FHIR gateway.
 * ``replica``: wires the components of consensus and replication. ``wiring`` adds custody and everything else.
 * ``ledger``: opens and verifies the ledger, and replaces a damaged one. ``ledger_upkeep`` checks and indexes it.
-* ``status``, ``alerts``, ``gauges``, ``last_hour``, ``logs``: what operators and Prometheus see of a node.
+* ``status``: the one list of conditions, from ``readiness``, ``conditions``, ``alerts`` and the monitors.
+* ``incidents``, ``gauges``, ``last_hour``, ``logs``: what operators and Prometheus see of a node.
 * ``supervision``: the lock of a home, the errors that stop a node, and the monitors of the vault and the disks.
 * ``home_watch``, ``store_watch``, ``login_watch``, ``disk_proof``: monitor files, the store, logins and the disk.
   ``file_check_schedule`` chooses the files to read.

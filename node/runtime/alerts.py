@@ -123,7 +123,7 @@ def data_loss_alerts(losses: Sequence[DataLoss]) -> Iterator[Duty]:
         final = f". If it is lost for good, add the line '{loss.line}' to {ACCEPTED} in the home" if loss.line else ""
         yield Duty("files_damaged", loss.what, loss.do + final)
     if rest := len(losses[NAMED_MAX:]):
-        yield Duty("files_damaged", f"{rest} more are missing or damaged", f"see {MISSING} in the home, and the log")
+        yield Duty("files_damaged", f"{rest} more are missing or damaged", f"see {MISSING} in the home")
 
 
 def overbroad_exclusion_alerts(with_lost_record: Sequence[bytes], with_lost_key: Sequence[bytes]) -> Iterator[Duty]:

@@ -12,6 +12,7 @@ from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 from typing_extensions import override
 
+from caretrace.answers.status import STORAGE_FAULTS, NodeCondition
 from node.hospital.member.threads import in_thread
 from node.ledger.contracts.protocol import version_in_force
 from node.runtime.status import NodeStatusReporter
@@ -31,6 +32,10 @@ class GaugeDefinition:
 GAUGES = {
     "info": GaugeDefinition(
         "The release, and the protocol version in force.", ("release", "protocol", "newest_protocol")
+    ),
+    "condition": GaugeDefinition(
+        "Conditions that the node has now, as in `status`. Severity is `fault` or `warning`.",
+        ("severity", "code", "subject"),
     ),
     "ready": GaugeDefinition("1 if the node can do its work, as /readyz says."),
     "validators_voting": GaugeDefinition("Validators that this node reaches and that vote."),
@@ -125,31 +130,33 @@ class GaugeCollector(Collector):
     @override
     def collect(self) -> Iterable[GaugeMetricFamily]:
         """Yield each gauge with its current value."""
-        values = self._single_values()
-        labelled = self._labelled_values()
+        conditions = self._node_status.conditions()
+        values = self._single_values(conditions)
+        labelled = self._labelled_values(conditions)
         for name, gauge in GAUGES.items():
             family = GaugeMetricFamily(f"caretrace_{name}", gauge.description, labels=gauge.labels)
             for labels, value in labelled[name] if gauge.labels else [((), values[name])]:
                 family.add_metric(labels, value)
             yield family
 
-    def _single_values(self) -> dict[str, float]:
+    def _single_values(self, conditions: list[NodeCondition]) -> dict[str, float]:
         node = self._node
         node_status = self._node_status
         watch = self._node_status.login_watch
+        codes = {each.code for each in conditions}
         alerts = Counter(alert.kind for alert in node_status.alerts())
         return {
             "ready": not node_status.why_not_ready(),
-            "validators_voting": len(node_status.voters()),
+            "validators_voting": len(node_status.readiness.voters()),
             "validators_needed": node.replica.opened.ledger.validators.quorum,
             "blocks_behind": node.replica.catch_up.blocks_behind,
             "stalled_seconds": node.replica.driver.stalled_s,
             "mempool_transactions": len(node.replica.mempool),
-            "program_too_old": node_status.upgrade_notice() != "",
+            "program_too_old": "program_too_old" in codes,
             "clock_ahead_seconds": (node.presences.clock_ahead_ms or 0) / 1000,
             "state_unchecked": node.replica.opened.ledger.state.unchecked_share,
-            "storage_usable": not node_status.storage_problems(),
-            "key_used_elsewhere": node_status.duplicate_node_warning() != "",
+            "storage_usable": codes.isdisjoint(STORAGE_FAULTS),
+            "key_used_elsewhere": "key_used_elsewhere" in codes,
             "votes_waiting": alerts["vote"],
             "proposals_about_us": alerts["proposal_about_us"],
             "backup_age_seconds": node_status.alert_monitor.backup_age_s(wall_ms()),
@@ -162,13 +169,13 @@ class GaugeCollector(Collector):
             "records_refused": sum(len(each.records) for each in node_status.alert_monitor.registrations.refused()),
             "older_programs": node_status.older_programs() if alerts["older_programs"] else 0,
             "enrolments_ending": node_status.enrolments_ending(),
-            "provider_down": watch.provider_problem != "",
-            "gateway_down": watch.is_gateway_silent,
+            "provider_down": "provider_down" in codes,
+            "gateway_down": "gateway_down" in codes,
             "certificate_left_seconds": min(watch.certificate_ends_s().values(), default=math.inf) - wall_ms() // 1000,
             "certificates_unreadable": len(watch.unreadable),
             "mail_waiting": node.hospital.mailer.waiting,
             "mail_delay_seconds": node.hospital.mailer.delay_s,
-            "source_down": bool(node.hospital.ehr.client.outage),
+            "source_down": "ehr_down" in codes,
             "source_delay_seconds": (source := node.hospital.ehr.metrics()).delay_s,
             "source_problems": source.problems,
             "inbox_waiting": (inbox := node.hospital.ehr.inbox.metrics()).waiting,
@@ -178,12 +185,13 @@ class GaugeCollector(Collector):
             "feed_silent_seconds": node.hospital.ehr.admissions.silence_s(),
         }
 
-    def _labelled_values(self) -> dict[str, list[tuple[tuple[str, ...], float]]]:
+    def _labelled_values(self, conditions: list[NodeCondition]) -> dict[str, list[tuple[tuple[str, ...], float]]]:
         node = self._node
         release = node.replica.programs.own
         in_force = version_in_force(node.replica.chain.ledger.state)
         return {
             "info": [((release.release, str(in_force), str(release.newest_version)), 1)],
+            "condition": [*Counter((each.severity, each.code, each.subject) for each in conditions).items()],
             "work_pending": [((each.name,), each.pending_count()) for each in node.hospital.workers],
             "work_delay_seconds": [((each.name,), each.delay_s()) for each in node.hospital.workers],
             "peer_connected": [((peer.name,), peer.connected) for peer in node.replica.network.statuses()],

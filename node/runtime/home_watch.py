@@ -5,7 +5,6 @@ It compares the files with their inventory every 15 seconds. At each start and o
 fixed pace, which continues after a restart.
 """
 
-import logging
 import re
 import shutil
 import sqlite3
@@ -32,8 +31,6 @@ from node.runtime.file_check_schedule import IntegrityCheckSchedule
 from node.runtime.store_watch import CHECK_EVERY_S, StoreIntegrityWatch
 from node.runtime.wiring import NodeComponents, wall_ms
 from node.settings.home import Home
-
-log = logging.getLogger("caretrace.custody")
 
 T = TypeVar("T")
 
@@ -129,7 +126,6 @@ class HomeIntegrityWatch:
         async with self._looking:
             losses = await in_thread(self._find_losses, reads_only=True)
         for loss in (each for each in losses if each not in self.losses):
-            log.error("%s; %s", loss.what, loss.do)
             if loss.line.startswith("row "):
                 self._node.hospital.chart_holds.on_store_damage()
         self.losses = losses

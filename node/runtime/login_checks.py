@@ -84,7 +84,7 @@ class DetectedLoginSettings(NamedTuple):
     is_by_person: bool = False
 
 
-def check_gateway_authentication(home: Home, config: Config) -> LoginCheck:
+def check_gateway_authentication(home: Home, config: Config, *, asks_provider: bool = True) -> LoginCheck:
     """Check whether people can log in, and service clients can authenticate."""
     settings = config.gateway
     try:
@@ -97,7 +97,8 @@ def check_gateway_authentication(home: Home, config: Config) -> LoginCheck:
     if not settings.issuer:
         return LoginCheck("gateway", "doubtful", "nobody can log in: the settings name no provider (issuer)", _PAGE)
     try:
-        fetch_provider_metadata(home, settings)
+        if asks_provider:
+            fetch_provider_metadata(home, settings)
     except ProviderError as error:
         is_ours = any(name in str(error) for name in ("gateway.ca", "gateway.id_token_secret"))
         return LoginCheck("gateway", "bad", str(error), _PAGE if is_ours else "ask the OpenID provider's administrator")

@@ -3,7 +3,6 @@
 None of them affects readiness, because the node can still vote and serve other hospitals.
 """
 
-import logging
 import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
@@ -12,17 +11,19 @@ from urllib.parse import urlsplit
 
 import trio
 
+from caretrace.answers.status import NodeCondition
 from caretrace.keys.certificates import CertificateError, first_end_s, read_certificates
 from caretrace.keys.server_certificate import ServerCertificate
 from node.hospital.sso.schemas import REPORT_EVERY_S, GatewayReport
 from node.ledger.views.rendering import format_time_ms
+from node.runtime.wiring import wall_ms
 from node.settings.config import BucketSettings, Config
 from node.settings.home import Home
 
 T = TypeVar("T")
-log = logging.getLogger("caretrace.runtime")
 
 CHECK_EVERY_S = 30.0
+RETRY_S = 5.0
 GATEWAY_SILENT_S = 4 * REPORT_EVERY_S
 CERTIFICATE_DAYS_MIN = 14
 _CONNECT_S = 5.0
@@ -30,12 +31,17 @@ _DAY_S = 86_400
 
 
 class SsoHealthMonitor:
-    """Polls the provider, reads certificates, and waits for the reports of the gateways."""
+    """Refreshes the provider's keys, reads certificates, and waits for the reports of the gateways."""
 
     def __init__(self, home: Home, config: Config) -> None:
         """Watch what the settings name."""
-        self.provider_problem = ""
-        """Why the provider cannot be used; empty if it can."""
+        self.provider = None
+        """The keys with which logins are checked, if the settings name a provider."""
+        if config.gateway.issuer:
+            # Imported late: only nodes with a provider need the library that reads its keys.
+            from node.hospital.sso.provider import create_provider_cache
+
+            self.provider = create_provider_cache(home, config.gateway, wall_ms)
         self.unreadable: dict[str, str] = {}
         """The certificates whose expiry is not known now, with the reason."""
         self._home = home
@@ -55,8 +61,7 @@ class SsoHealthMonitor:
         async with trio.open_nursery() as nursery:
             for check in checks:
                 nursery.start_soon(self._repeat, check)
-            if self._config.gateway.issuer:
-                nursery.start_soon(self._repeat, self._ask_provider)
+            nursery.start_soon(self._refresh_provider)
 
     def record_report(self, report: GatewayReport) -> None:
         """Record that a gateway runs. Several gateways may report certificates of the same name."""
@@ -76,18 +81,26 @@ class SsoHealthMonitor:
         # Of several expiry times with one name, the earliest comes last, and counts.
         return dict(sorted([*self._ends_s.items(), *own.items(), *self._recent_reports()], reverse=True))
 
-    def warnings(self, now_ms: int) -> Iterator[str]:
-        """Yield what keeps staff from working, or soon will."""
-        if self.provider_problem:
-            yield f"staff cannot log in at the OpenID provider: {self.provider_problem}"
+    def conditions(self, now_ms: int) -> Iterator[NodeCondition]:
+        """Report what keeps staff from working, or soon will."""
+        if self.provider and self.provider.problem:
+            text = f"staff cannot log in at the OpenID provider: {self.provider.problem}"
+            remedy = "ask its administrator, or see docs/operating/sso.md"
+            yield NodeCondition.fault("provider_down", "gateway", text, remedy)
         if self.is_gateway_silent:
-            yield "no gateway is connected, so staff and the hospital's software cannot reach this node: start it"
+            text = "no gateway is connected, so staff and the hospital's software cannot reach this node"
+            yield NodeCondition.fault("gateway_down", "gateway", text, "start it")
         for name, ends_s in sorted(self.certificate_ends_s().items()):
             if (left_s := ends_s - now_ms // 1000) < CERTIFICATE_DAYS_MIN * _DAY_S:
                 ends = "expires" if left_s > 0 else "expired"
-                yield f"the certificate {name} {ends} at {format_time_ms(ends_s * 1000)}: renew it"
+                text = f"the certificate {name} {ends} at {format_time_ms(ends_s * 1000)}"
+                # One that is only watched may be an unused authority in a bundle.
+                is_served = name not in self._ends_s
+                report = NodeCondition.fault if is_served and left_s <= 0 else NodeCondition.warning
+                yield report("certificate_ends", "certificate", text, "renew it")
         for name, reason in sorted(self.unreadable.items()):
-            yield f"the certificate {name} cannot be read: {reason}"
+            text = f"the certificate {name} cannot be read: {reason}"
+            yield NodeCondition.warning("certificate_unreadable", "certificate", text, "correct it, or its setting")
 
     def _recent_reports(self) -> dict[tuple[str, int], float]:
         return {key: at_s for key, at_s in self._reported.items() if trio.current_time() - at_s <= GATEWAY_SILENT_S}
@@ -100,21 +113,10 @@ class SsoHealthMonitor:
     async def _in_thread(self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)  # type: ignore[call-arg]  # The types are of an older trio.
 
-    async def _ask_provider(self) -> None:
-        # Imported late: only nodes with a provider need the library that reads its keys.
-        from node.hospital.sso.provider import ProviderError, fetch_provider_metadata
-
-        settings = self._config.gateway
-        problem = ""
-        try:
-            await self._in_thread(partial(fetch_provider_metadata, self._home, settings))
-        except ProviderError as error:
-            problem = str(error)
-        if problem and not self.provider_problem:
-            log.warning("staff cannot log in at the OpenID provider: %s", problem)
-        elif self.provider_problem and not problem:
-            log.info("the OpenID provider answers again")
-        self.provider_problem = problem
+    async def _refresh_provider(self) -> None:
+        while self.provider:
+            await self.provider.refresh()
+            await trio.sleep(RETRY_S if self.provider.problem else CHECK_EVERY_S)
 
     async def _read_certificate(self, name: str, place: str) -> None:
         read = partial(_served_at, place) if "://" in place else partial(read_certificates, self._home.resolve(place))

@@ -1,27 +1,40 @@
 """Opens the ports without which a node still votes and serves its records, such as those for metrics and HL7 v2."""
 
-import logging
+import errno
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 
 import trio
 
+from caretrace.answers.status import NodeCondition
 from node.servers.api.server import ListenError, listen_tcp
 
 RETRY_S = 5.0
 
-log = logging.getLogger("caretrace.runtime")
-
 
 class OptionalPorts:
-    """Waits for addresses that are not available yet, as after a boot or before a failover.
-
-    Attributes:
-        warnings: why a port is not open, by its setting.
-    """
+    """Waits for addresses that are not available yet, as after a boot or before a failover."""
 
     def __init__(self) -> None:
-        self.warnings = dict[str, str]()
+        self._failures = dict[str, str]()
+        self._hosts = dict[str, str]()
+
+    def conditions(self) -> Iterator[NodeCondition]:
+        """Report each port that is not open, or whose address this machine has lost."""
+        failures = dict(self._failures)
+        for setting, host in self._hosts.items():
+            if _is_lost(host):
+                failures[setting] = f"this machine no longer has the address {host}"
+        for setting, why in failures.items():
+            code = "feed_not_served" if setting == "source.mllp" else "port_not_served"
+            text = f"{setting} is not served, and the node keeps trying: {why}"
+            remedy = f"make that address available, or correct {setting} and restart"
+            yield NodeCondition.fault(code, "listener", text, remedy)
+
+    def watch(self, setting: str, listener: socket.socket) -> None:
+        """Watch the address of an open socket, which stays open without it."""
+        if listener.family != socket.AF_UNIX:
+            self._hosts[setting] = listener.getsockname()[0]
 
     async def serve(
         self,
@@ -42,11 +55,18 @@ class OptionalPorts:
         try:
             listener = listen_tcp(*address)
         except ListenError as error:
-            warning = f"{setting} is not served, and the node keeps trying: {error}"
-            if self.warnings.get(setting) != warning:
-                log.warning("%s", warning)
-            self.warnings[setting] = warning
+            self._failures[setting] = str(error)
             return None
-        if self.warnings.pop(setting, None):
-            log.info("%s is served now", setting)
+        self._failures.pop(setting, None)
+        self.watch(setting, listener)
         return listener
+
+
+def _is_lost(host: str) -> bool:
+    """Tell whether an IP address no longer belongs to this machine."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.bind((host, 0))
+    except OSError as error:
+        return error.errno == errno.EADDRNOTAVAIL
+    return False

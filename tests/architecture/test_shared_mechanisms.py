@@ -29,7 +29,7 @@ BELOW_THE_FEATURES = (
             # These watch the process, its disks and its duties. They owe no work.
             {
                 "node/servers/gateway/atna.py",
-                "node/runtime/process.py",
+                "node/runtime/incidents.py",
                 "node/runtime/alerts.py",
                 "node/runtime/supervision.py",
             },

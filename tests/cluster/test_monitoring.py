@@ -17,6 +17,8 @@ def test_alarms_and_board_use_figures_that_a_node_publishes(network: RunningNetw
     status, text = network.node("north").status_of("/metrics")
     lines = [line for line in text.decode().splitlines() if not line.startswith("#")]
     published = {re.split(r"[{ ]", line)[0] for line in lines}
+    # A gauge with labels may have no value now.
+    published.update(re.findall(r"# TYPE (\w+) gauge", text.decode()))
     alerts = (MONITORING / "alerts.yml").read_text()
     board = json.loads((MONITORING / "grafana-dashboard.json").read_text())
     queries = [target["expr"] for panel in board["panels"] for target in panel["targets"]]

@@ -14,6 +14,7 @@ from joserfc import jwt
 from joserfc.jwk import RSAKey
 
 from node.hospital.services import NodeServices
+from node.hospital.sso.provider import create_provider_cache
 from node.hospital.sso.schemas import TOKEN
 from node.metrics import Metrics
 from node.servers.api.app import create_app
@@ -53,8 +54,9 @@ async def letting_logins_in(
     config = Config(
         name="south", listen=("/ip4/127.0.0.1/tcp/1",), gateway=gateway_settings(provider, folder, **settings)
     )
+    keys = create_provider_cache(Home(folder), config.gateway, services.wall_ms) if config.gateway.issuer else None
     app, owed = create_token_socket_app(
-        Home(folder), config, services, metrics or Metrics(), create_app(services), lambda _: None
+        Home(folder), config, services, metrics or Metrics(), create_app(services), lambda _: None, keys
     )
     async with (
         served(app, folder / "gateway.sock"),

@@ -41,6 +41,7 @@ from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, load_file
 from caretrace.protocol.signatures import sign as sign_bytes
 from cli.command import CommandGroup, CommandResult, read_file_bounded
 from cli.commands.members.transactions import signing_officers_of
+from cli.conditions import conditions_of
 from cli.founding.draft import describe_fault_tolerance
 from cli.home import (
     MemberCard,
@@ -63,7 +64,6 @@ from cli.options import (
 )
 from cli.passphrases import CliPassphraseSource
 from cli.session import resolve_home
-from cli.status_phrases import StatusPhrase
 from cli.summary import format_count
 from node.settings.home import Home
 
@@ -78,7 +78,7 @@ _POLL_INTERVAL_S = 0.2
 def _lacks_vote(node: Status, named: Reopening) -> bool:
     """Return whether the node would be a validator with a key whose vote log it lost: then it cannot vote."""
     stays = node.member in {each.name for each in named.validators.validators} - {each.name for each in named.keys}
-    return stays and any(StatusPhrase.NON_VOTING in why for why in node.why_not or ())
+    return stays and any(each.code == "not_voting" for each in conditions_of(node))
 
 
 class QuorumRecoveryFile:

@@ -18,7 +18,7 @@ import click
 import msgspec
 
 from caretrace.answers.ledger import VaultReport
-from caretrace.answers.status import Status
+from caretrace.answers.status import LOSSES, Status
 from caretrace.answers.worklist import Worklist
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, NodeClient, convert_response, response_field
@@ -27,7 +27,6 @@ from caretrace.keys.private_file import write_private
 from caretrace.operations.node import STATUS
 from caretrace.operations.worklist import WORKLIST
 from cli.commands.restore.ownership import chown_home, find_service_owner
-from cli.commands.status import LOSSES
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import (
     Severity,

@@ -47,6 +47,8 @@ _PARTS = {
     "audit": configure_atna_sender,
     "backup": configure_backups,
 }
+_CAUSED_BY_SETTINGS = ("feed_not_served", "port_not_served", "provider_down")
+"""The conditions for which setup has failed. It only shows the others, such as a lost quorum."""
 _QUORUM_CHECKS = 30
 _QUORUM_CHECK_EVERY_S = 2.0
 _USUAL = ("address", "login", "ehr")
@@ -138,7 +140,7 @@ def run_setup_wizard(
 
     The command asks, tests the answers, and saves each part that works. Name one part to change only that. Enter keeps
     a value. At the end it restarts what needs it, and runs doctor. A renewed certificate needs no restart.
-    Exit code 8 if a check fails.
+    Exit code 8 if a check of this machine or its settings fails.
 
     With --unattended, it tries no login, and a repeat changes nothing. If the ledger would halt during a restart, it
     waits up to a minute for the other members, and then refuses.
@@ -242,16 +244,19 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
     findings = _start_node(run, arguments) if "node" in restarts else []
     findings += _start_gateway(run) if "gateway" in restarts else []
     findings += diagnose_node(home, lambda: session_for_home(home).node.get(STATUS.path(), Json))
-    is_well = all(each.state != "bad" for each in findings)
+    faults = [each for each in findings if each.state == "bad"]
+    has_failed = any(not each.code or each.code in _CAUSED_BY_SETTINGS for each in faults)
     found = "\n".join(
         f"{each.subject}: {each.detail}\n  try: {each.try_this}" for each in findings if each.state != "good"
     )
-    sentence = f"{name} runs, and its staff work at {url}." if url else f"{name} runs."
-    summary = (
-        Summary(sentence, body=found) if is_well else Summary(f"{name} has a problem.", body=found, mark=StatusMark.BAD)
-    )
+    if has_failed:
+        summary = Summary(f"{name} has a problem.", body=found, mark=StatusMark.BAD)
+    elif faults:
+        summary = Summary(f"{name} is set up, but has another problem.", body=found, mark=StatusMark.WARNING)
+    else:
+        summary = Summary(f"{name} runs, and its staff work at {url}." if url else f"{name} runs.", body=found)
     fields["findings"] = [*map(asdict, findings)]
-    return CommandResult(fields, summary.text(), exit_code=Exit.OK if is_well else Exit.UNHEALTHY)
+    return CommandResult(fields, summary.text(), exit_code=Exit.UNHEALTHY if has_failed else Exit.OK)
 
 
 def _needs_network(run: SetupWizard) -> bool:

@@ -1,11 +1,11 @@
 """Fetches and caches the OpenID provider's discovery document, its keys, and users' roles."""
 
-import logging
 import re
 import ssl
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from math import ceil
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,6 +18,7 @@ from urllib3 import BaseHTTPResponse
 
 from caretrace.keys.certificates import CertificateError, read_certificates
 from node import http_client
+from node.hospital.sso.presets import user_token_rules
 from node.hospital.sso.tokens import (
     BY_PERSON,
     TokenError,
@@ -30,9 +31,6 @@ from node.hospital.sso.tokens import (
 )
 from node.settings.config import GatewaySettings, is_https_or_loopback
 from node.settings.home import Home
-
-log = logging.getLogger("caretrace.logins")
-
 
 # --- Fetching the provider's keys -------------------------------------------------------------------------------------
 # These functions block. ``ProviderMetadataCache`` calls them in a thread.
@@ -255,7 +253,8 @@ class ProviderMetadataCache:
         self._wall_s = wall_s
         self._known: ProviderMetadata | None = None
         self._known_s = self._tried_s = -float("inf")
-        self._problem = ""
+        self.problem = ""
+        """Why the last fetch has failed; empty if it has not."""
         self._fetching = trio.Lock()
         # A provider that hangs must not occupy the threads that use the disks.
         self._threads = trio.CapacityLimiter(1)
@@ -321,21 +320,27 @@ class ProviderMetadataCache:
         async with self._fetching:
             if self._known is before and trio.current_time() - self._tried_s >= AGAIN_S:
                 self._tried_s = trio.current_time()
-                await self._try()
+                with trio.move_on_after(PATIENCE_S):
+                    await self.refresh()
         if self._known is None or trio.current_time() - self._known_s > KEYS_USABLE_S:
-            raise ProviderError(self._problem)
+            self.problem = self.problem or f"the OpenID provider did not answer within {PATIENCE_S:g} s"
+            raise ProviderError(self.problem)
         return self._known
 
-    async def _try(self) -> None:
-        self._problem = f"the OpenID provider did not answer within {PATIENCE_S:g} s"
+    async def refresh(self) -> None:
+        """Fetch the keys, however long that takes. Behind a slow nameserver, it takes longer than a login waits."""
         try:
-            with trio.move_on_after(PATIENCE_S):
-                self._known = await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
-                    self._fetch, limiter=self._threads, abandon_on_cancel=True
-                )
-                self._known_s = trio.current_time()
-                self._problem = ""
+            self._known = await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
+                self._fetch, limiter=self._threads, abandon_on_cancel=True
+            )
         except ProviderError as error:
-            self._problem = str(error)
-        if self._problem:
-            log.warning("new people cannot log in: %s", self._problem)
+            self.problem = str(error)
+        else:
+            self._known_s = trio.current_time()
+            self.problem = ""
+
+
+def create_provider_cache(home: Home, settings: GatewaySettings, wall_ms: Callable[[], int]) -> ProviderMetadataCache:
+    """Return an empty cache for the provider that the settings name."""
+    fetch = partial(fetch_provider_metadata, home, settings)
+    return ProviderMetadataCache(fetch, user_token_rules(settings), lambda: wall_ms() / 1000)

@@ -21,7 +21,7 @@ from node.ledger.network.requests import REQUEST_PROTOCOL, PeerRequester, PeerRe
 from node.ledger.network.tcp import ConnectError
 from node.ledger.network.transport import STREAM_ENDS, Libp2pTransport, ProtocolRefusedError, peer_id_of
 from node.ledger.network.watchdog import PingWatchdog
-from node.ledger.network.yamux import Muxer, MuxerStream
+from node.ledger.network.yamux import CLOSED_BY_PEER, Muxer, MuxerStream
 
 logger = logging.getLogger("caretrace.network")
 
@@ -30,6 +30,9 @@ logger = logging.getLogger("caretrace.network")
 _SIMULTANEOUS_S = 2.0
 # The peer with the lower name connects first, so that both rarely connect at once.
 _SECOND_DIALLER_WAITS_S = 0.3
+# After this time, a connection no longer counts as one of a series that keeps breaking.
+_STABLE_S = 300.0
+_REPLACED = "replaced by a newer connection"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -78,6 +81,7 @@ class PeerLink:
         self._is_up = False
         self._watchdog: PingWatchdog | None = None
         self._down_since_s: float | None = None
+        self._breaks = 0
         self._is_removed = False
         self._why = "not tried yet"
         # Why the last attempt to connect directly failed; empty if there was a direct connection since.
@@ -102,7 +106,11 @@ class PeerLink:
             host=self._host,
             via=muxer.via,
             is_answering=self.requester.is_receiving,
+            breaks=self._recent_breaks(),
         )
+
+    def _recent_breaks(self) -> int:
+        return self._breaks if trio.current_time() - self._muxer_since_s < _STABLE_S else 0
 
     @property
     def why(self) -> str:
@@ -270,7 +278,7 @@ class PeerLink:
                 lower_is_us = self._context.own_name < self.peer.name
                 if muxer.is_initiator != lower_is_us:
                     return False
-            self._muxer.abort("replaced by a newer connection")
+            self._muxer.abort(_REPLACED)
             await self._unconnected.wait()
         if not self.is_welcome:
             return False
@@ -314,6 +322,9 @@ class PeerLink:
         if self._is_up:
             logger.info("lost %s: %s", self.peer.name, muxer.close_reason)
             self._down_since_s = trio.current_time()
+            self._breaks = self._recent_breaks()
+            if muxer.close_reason not in (_REPLACED, CLOSED_BY_PEER):
+                self._breaks += 1
         # Two machines with the same key keep replacing each other's connection, so each time they wait longer.
         has_lasted = self._is_up and trio.current_time() - self._muxer_since_s > self._limits.redial_s_max
         self._redial_s = self._limits.redial_s_min if has_lasted else min(2 * self._redial_s, self._limits.redial_s_max)

@@ -53,6 +53,8 @@ class PeerStatus:
     """The member that relays the connection; empty if it is direct."""
     is_answering: bool = False
     """Whether a response of the peer has arrived in part."""
+    breaks: int = 0
+    """How many connections in a row have broken before the present one; 0 once that has proved stable."""
 
 
 class PeerFaultError(Exception):

@@ -260,6 +260,7 @@ _OUTGOING_SMALL_BYTES_MAX = 192 * 1024
 _UNREAD_ANSWERS_BYTES_MAX = 1024 * 1024
 # A peer that does not read delays the end of its connection by this much.
 _GO_AWAY_S_MAX = 0.2
+CLOSED_BY_PEER = "closed by the peer"
 _PEER_ERRORS = {PROTOCOL_ERROR: " after a protocol error", INTERNAL_ERROR: " after an internal error"}
 
 
@@ -475,7 +476,7 @@ class Muxer(IMuxedConn):
                 elif kind == PING:
                     self._on_ping(flags, length)
                 else:
-                    self.abort(f"closed by the peer{_PEER_ERRORS.get(length, '')}", None)
+                    self.abort(CLOSED_BY_PEER + _PEER_ERRORS.get(length, ""), None)
                     break
         return start
 

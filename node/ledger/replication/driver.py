@@ -427,7 +427,8 @@ class InFlightBlockProcessor:
         header = check.header
         wall_ms = self._wall_ms()
         if header.time_ms < wall_ms - parameters.clock_behind_ms_max:
-            return f"its time is {wall_ms - header.time_ms} ms behind this node's clock"
+            age_ms = wall_ms - header.time_ms
+            return f"its time is {age_ms} ms behind this node's clock: an outage has delayed it, or a clock is wrong"
         is_ahead = header.time_ms > wall_ms + parameters.clock_ahead_ms_max
         if is_ahead and header.time_ms != self._chain.head.header.time_ms + 1:
             return f"its time is {header.time_ms - wall_ms} ms ahead of this node's clock"

@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from statistics import median
+from statistics import median_high, median_low
 from typing import Annotated
 
 import msgspec
@@ -86,7 +86,9 @@ class PeerVotingAndClockMonitor:
     @property
     def clock_ahead_ms(self) -> int | None:
         """How far this machine's clock is ahead of the peers' clocks, as a median; None if nobody has answered."""
-        return round(median(self._ahead_ms.values())) if self._ahead_ms else None
+        offsets = self._ahead_ms.values()
+        # The mean of the two middle values would blame this clock for one wrong peer of two.
+        return min(median_low(offsets), median_high(offsets), key=abs) if offsets else None
 
     async def run(self) -> None:
         """Ask the connected peers regularly, and more often while a validator does not vote, until cancelled."""

@@ -180,7 +180,7 @@ class NodeRoutes:
         status = self._services.runtime.status()
         status.zone = hospital_time_zone_name(self._services.log_sources) or UNSET
         if caller_did(request) is not None:
-            status.duties = status.older_programs = UNSET
+            status.conditions = status.duties = status.older_programs = UNSET
         return status
 
     async def count_client_version(self, request: Request) -> None:

@@ -27,12 +27,11 @@ from node.hospital.sso.consent import ConsentRequester
 from node.hospital.sso.demographics import find_demographics
 from node.hospital.sso.emergency import BreakGlassService
 from node.hospital.sso.person_search import list_records_of_matched_charts
-from node.hospital.sso.presets import staff_pages_settings, user_token_rules
+from node.hospital.sso.presets import staff_pages_settings
 from node.hospital.sso.provider import (
     AGAIN_S,
     ProviderError,
     ProviderMetadataCache,
-    fetch_provider_metadata,
     read_provider_ca,
 )
 from node.hospital.sso.schemas import (
@@ -238,7 +237,7 @@ class TokenSocketRoutes:
         """Return the node's member, and where clients get tokens."""
         provider = self._logins.authentication.provider
         document = dict[str, Any]()
-        # ``ProviderMetadataCache`` logs the failure. Service clients need no provider.
+        # ``ProviderMetadataCache`` reports the failure. Service clients need no provider.
         with suppress(ProviderError):
             document = (await provider.get()).document if provider else document
         version = self._logins.protocol_version()
@@ -488,6 +487,7 @@ def create_token_socket_app(
     metrics: Metrics,
     for_operator: ASGIApp,
     on_report: Callable[[GatewayReport], None],
+    provider: ProviderMetadataCache | None,
 ) -> tuple[ASGIApp, TransactionOutbox]:
     """Build the token socket's app from the settings in ``[gateway]``, and its worker for pending transactions.
 
@@ -504,11 +504,6 @@ def create_token_socket_app(
         return services.wall_ms() / 1000
 
     about = _configuration(home, settings, services)
-    provider = None
-    if settings.issuer:
-        provider = ProviderMetadataCache(
-            partial(fetch_provider_metadata, home, settings), user_token_rules(settings), wall_s
-        )
     service_clients = ServiceTokenIssuer(load_service_clients(home, settings.programs), about.token_url, wall_s)
     folder = PrivateFolder(home.logins_folder)
     on_new = partial(alert_on_many_new_users, metrics, settings.new_people_per_day)

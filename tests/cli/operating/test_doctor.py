@@ -17,7 +17,7 @@ from caretrace.protocol.genesis import load_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.product_state import COMPANY_PREFIXES, CompanyPrefix
 from caretrace.protocol.versions import RELEASED
-from consensus.replica import LOG_LOST
+from cli.diagnostics.finding import DiagnosticFinding, without_overruled
 from node.hospital.backup.sets import read_backup_status
 from node.hospital.vault.mounts import MARKER, mount_guards
 from node.ledger.contracts.entries import PROPOSAL_LIST, PROPOSALS, ProposalEntry, ProposalIndex
@@ -200,85 +200,56 @@ def test_what_root_has_left_in_the_home_of_a_service_is_found(folder: Path) -> N
     assert found["try_this"] == f"chown -R {SERVICE}: north"
 
 
-def test_a_node_that_lost_its_vote_log_is_to_be_given_new_keys(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
-    status = {"name": "north", "why_not": [LOG_LOST]}
-
-    found = findings_if(folder, status)
-
-    assert found[-1].try_this.startswith("caretrace members rekey --key north-organisation.key")
+def reporting(code: str, subject: str = "node") -> dict[str, Any]:
+    condition = {"severity": "fault", "code": code, "subject": subject, "text": "", "remedy": "as the node says"}
+    return {"name": "north", "conditions": [condition]}
 
 
-def test_work_continues_while_one_of_four_validators_is_down(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
-    warning = "nothing can be committed if one more validator fails: west is not connected"
-
-    found = findings_if(folder, {"name": "north", "warnings": [warning]})
-
-    assert found[-1].try_this.startswith("work continues")
-
-
+@pytest.mark.parametrize(
+    ("code", "advice"),
+    [
+        ("not_voting", "restart it: its keys were replaced since it started"),
+        ("key_refused", "restart it: its keys were replaced since it started"),
+        ("no_quorum", "restart it: its keys were replaced since it started"),
+        ("disk_missing", "as the node says"),
+    ],
+)
 def test_a_node_whose_keys_were_just_replaced_is_only_to_be_restarted(
+    folder: Path, monkeypatch: pytest.MonkeyPatch, code: str, advice: str
+) -> None:
+    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
+
+    assert findings_if(folder, reporting(code) | {"service_key": "01" * 32})[-1].try_this == advice
+
+
+def test_the_provider_of_a_running_node_is_judged_by_that_node_alone(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
-    status = {"name": "north", "why_not": [LOG_LOST], "service_key": "00" * 32}
+    with OpenIdProvider() as provider:
+        with (folder / "north/config.toml").open("a") as settings:
+            settings.write(f'[gateway]\nurl = "http://localhost:1"\nissuer = "{provider.issuer}"\n')
+            settings.write('roles.Arzt = "physician"\n')
+        found = findings_if(folder, reporting("provider_down", "gateway"))
 
-    found = findings_if(folder, status)
-
-    assert found[-1].try_this.startswith("restart it: ")
-
-
-@pytest.mark.parametrize(
-    ("why", "advised"),
-    [
-        (
-            "it is non-voting in epoch 0: a recovery that ends it lies in its home",
-            ["members recover apply", "members rekey --key north-organisation.key"],
-        ),
-        (
-            "validator, but 3 of 3 members refuse its key: it may have been removed, or replaced",
-            ["caretrace members show north", "--appointed"],
-        ),
-    ],
-    ids=["it gave up its vote for a recovery", "all refuse it"],
-)
-def test_a_node_without_a_vote_is_told_how_to_get_it_back(
-    folder: Path, monkeypatch: pytest.MonkeyPatch, why: str, advised: list[str]
-) -> None:
-    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
-
-    found = findings_if(folder, {"name": "north", "why_not": [why]})
-
-    assert all(each in found[-1].try_this for each in advised)
-
-
-def test_a_node_that_still_uses_its_replaced_keys_is_to_be_restarted(
-    folder: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
-    replaced = "its node key is not the one that the ledger states, so it is non-voting, but 4 of 4 members refuse "
-
-    found = findings_if(folder, {"name": "north", "why_not": [replaced]})
-
-    assert found[-1].try_this.startswith("restart it; ")
+    assert ([each.state for each in found if each.subject == "gateway"], provider.asked) == (["bad"], [])
 
 
 @pytest.mark.parametrize(
-    "why",
+    ("subject", "code", "still_good"),
     [
-        "validator, but 3 of 3 members refuse its key: it may have been removed, or replaced",
-        "connected, but non-voting: north",
+        ("duty", "backup_failed", ["node", "feed"]),
+        ("listener", "feed_not_served", ["node", "backup"]),
+        ("feed", "feed_silent", ["node", "backup"]),
+        ("node", "other", ["node", "backup", "feed"]),
     ],
 )
-def test_a_node_that_has_missed_the_block_with_its_new_keys_is_to_be_restarted(
-    folder: Path, monkeypatch: pytest.MonkeyPatch, why: str
-) -> None:
-    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
+def test_a_subject_has_one_verdict(subject: str, code: str, still_good: list[str]) -> None:
+    passed = [DiagnosticFinding(each, "good", "") for each in ("node", "backup", "feed")]
 
-    found = findings_if(folder, {"name": "north", "why_not": [why], "service_key": "01" * 32})
+    findings = without_overruled([DiagnosticFinding(subject, "doubtful", "", code=code), *passed])
 
-    assert found[-1].try_this == "restart it: its keys were replaced since it started"
+    assert [each.subject for each in findings[1:]] == still_good
 
 
 def test_members_behind_a_firewall_are_waited_for_together(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -320,7 +291,7 @@ def test_each_member_with_whom_no_record_can_be_exchanged_is_named(
     found = {each.subject: (each.state, each.detail) for each in findings}
     assert found["east"] == ("good", "connected")
     assert found["south"] == ("good", "connected through east, because the direct connection fails: no answer")
-    assert found["newcomer"] == ("doubtful", "no record can be exchanged with it: connection refused")
+    assert found["newcomer"] == ("doubtful", "newcomer is not connected: connection refused")
 
 
 def test_the_members_of_a_stopped_node_are_looked_for_through_its_proxy(folder: Path, taken_port: int) -> None:

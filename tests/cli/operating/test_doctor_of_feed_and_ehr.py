@@ -17,15 +17,14 @@ from tests.support.mock_ehr import outcome
     ("last", "state", "detail"),
     [
         (None, "doubtful", "since the node started"),
-        ("1970-01-01T07:00:00.000Z", "doubtful", "for 3 hours"),
         ("1970-01-01T08:01:00.000Z", "good", "08:01"),
     ],
 )
-def test_a_feed_is_silent_after_two_hours(last, state, detail):
+def test_a_feed_is_good_once_it_has_sent(last, state, detail):
     counts = dict.fromkeys(("followed", "waiting", "delay_seconds", "problems"), 0)
     source = SourceStatus(fhir=None, outage=None, answered=None, mllp="127.0.0.1:2575", last_message=last, **counts)
 
-    (finding,) = check_feed(source, 10 * 3600)
+    (finding,) = check_feed(source)
 
     assert (finding.state, detail in finding.detail) == (state, True)
 

@@ -1,6 +1,5 @@
 """What commands find out before they disrupt anything, and whom that stops."""
 
-import ast
 import json
 import os
 import sys
@@ -17,10 +16,8 @@ from caretrace.keys.keyfile import create_key_file, new_secrets
 from cli.home import chown_new_files_to_owner
 from cli.preflight import Risk, Severity, find_quorum_risks, find_rekey_risks, warn_or_refuse_on_risks
 from cli.service import find_stored_passphrase
-from cli.status_phrases import StatusPhrase
 from node.settings.home import Home
 from tests.support.service_user_homes import SERVICE, not_of_service, only_for_root
-from tests.support.source_tree import ROOT
 from tests.support.statuses import status_with
 
 NAMES = ["east", "north", "south", "west"]
@@ -83,17 +80,6 @@ def test_a_script_is_refused_only_a_wrong_result(
     assert capsys.readouterr().err.splitlines() == [
         f"warning: {each.name}" for each in Severity if each.name not in refused
     ]
-
-
-def test_each_phrase_that_commands_search_for_is_in_a_message_of_the_node() -> None:
-    files = ["node/runtime/status.py", "node/runtime/adoptions.py", "node/hospital/vault/mounts.py"]
-    files += ["node/hospital/vault/folder.py", "consensus/replica.py", "caretrace/protocol/refusals.py"]
-    files += ["node/runtime/optional_ports.py"]
-    nodes = [node for file in files for node in ast.walk(ast.parse((ROOT / file).read_text()))]
-    docstrings = {node.value for node in nodes if isinstance(node, ast.Expr)}
-    texts = "\n".join(str(node.value) for node in nodes if isinstance(node, ast.Constant) and node not in docstrings)
-
-    assert [each for each in StatusPhrase if each not in texts] == []
 
 
 @pytest.mark.parametrize(

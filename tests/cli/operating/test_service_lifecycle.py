@@ -121,6 +121,14 @@ def test_setup_restarts_the_node_only_if_an_answer_differs(live: Machine) -> Non
     assert live.typed == ["systemctl enable caretrace", "node restarts"]
 
 
+def test_setup_fails_only_for_a_fault_of_what_it_sets_up(live: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    for code, exit_code in (("no_quorum", 0), ("feed_not_served", 8), ("", 8)):
+        findings = [setup.DiagnosticFinding("node", "bad", "", code=code)]
+        monkeypatch.setattr(setup, "diagnose_node", lambda *_, findings=findings: findings)
+
+        assert [each["code"] for each in live.ask(FEED, exit_code)["findings"]] == [code]
+
+
 def test_an_unattended_setup_does_not_halt_the_ledger(live: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(setup, "find_stop_risks", lambda _: [Risk("network.would_stop", Severity.DISRUPTION, "halts")])
     monkeypatch.setattr(setup, "_QUORUM_CHECK_EVERY_S", 0)

@@ -38,7 +38,24 @@ REDACTED = [f"{TIME} WARNING {MESSAGE}…", "  at node/settings/config.py:7", " 
 
 @pytest.mark.parametrize("form", LOGS)
 def test_a_log_keeps_its_times_texts_and_code_lines_and_loses_all_values(form):
-    assert redact_log(LOGS[form].splitlines()) == REDACTED
+    assert redact_log(LOGS[form].splitlines(), ["south"]) == REDACTED
+
+
+@pytest.mark.parametrize(
+    ("logger", "message", "hidden"),
+    [
+        ("network", "lost south: no answer to ping for 3 s", None),
+        ("network", "cannot connect to south: no DNS server answers for ct.south.example", "ct.south.example"),
+        ("conditions", "fault no_quorum: a quorum is 3 validators, and 2 are reachable; not reached: south", None),
+        ("conditions", "ended link_down after 160 s: south is not connected: no answer", None),
+        ("conditions", "fault ehr_down: the EHR cannot be read: 4711", "4711"),
+        ("source", f"{MESSAGE}south", "south"),
+    ],
+)
+def test_only_messages_about_the_network_keep_members_and_figures(logger, message, hidden):
+    expected = message.replace(hidden, "…") if hidden else message
+
+    assert redact_log([f"{TIME} INFO    caretrace.{logger}: {message}"], ["south"]) == [f"{TIME} INFO {expected}"]
 
 
 def test_a_message_inside_a_message_is_kept_without_its_values():
@@ -57,7 +74,9 @@ def test_the_bundle_of_a_stopped_node_has_no_person_and_no_secret_and_replaces_n
         settings.write('patient_notice = "https://localhost/?token=hunter2"\n')
     (tmp_path / "north/node.log").write_text(f"{LOGS['text']}\n{PERSON}\n{TIME} INFO    caretrace.security: {PERSON}")
     (alert,) = overbroad_exclusion_alerts([bytes(32)], [])
-    monkeypatch.setattr(doctor, "diagnose_node", lambda *_: [doctor.DiagnosticFinding("duty", "doubtful", alert.what)])
+    monkeypatch.setattr(
+        doctor, "diagnose_node", lambda *_: [doctor.DiagnosticFinding("ehr", "doubtful", alert.what, code="ehr_down")]
+    )
     command = ("doctor", "--home", "north", "--bundle", "support.json")
 
     assert [caretrace(*command, folder=tmp_path, more={"PATH": ""}).returncode for _ in range(2)] == [0, 1]

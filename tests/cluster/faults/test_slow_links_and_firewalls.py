@@ -118,7 +118,7 @@ def test_two_new_nodes_beside_two_of_0_5_0_exchange_a_record_once_a_third_can_re
         until(lambda: peer(new, "north", "south").get("why") == "no answer to the handshake")
         add_image(new, 1000)
         assert new.status("south")["cannot_exchange_records_with"] == ["north"]
-        assert finding(new, "south", "north").startswith("no record can be exchanged with it")
+        assert finding(new, "south", "north").startswith("north is not connected")
 
         new.restart("west")
         until(lambda: peer(new, "south", "north").get("via") == peer(new, "north", "south").get("via") == "west")

@@ -4,6 +4,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 import pytest
@@ -11,6 +12,7 @@ import trio
 import trio.testing
 
 from caretrace.keys.server_certificate import ServerCertificate
+from node.hospital.sso import provider as caching
 from node.hospital.sso.schemas import GatewayReport
 from node.runtime import login_watch
 from node.runtime.login_watch import GATEWAY_SILENT_S, SsoHealthMonitor
@@ -37,6 +39,10 @@ async def watching(
         nursery.cancel_scope.cancel()
 
 
+def texts(watch: SsoHealthMonitor, now_ms: int) -> list[str]:
+    return [each.text for each in watch.conditions(now_ms)]
+
+
 async def soon(is_so: Callable[[], object]) -> None:
     with trio.fail_after(PATIENCE_S):
         while not is_so():  # noqa: ASYNC110 - the watch has no event
@@ -46,6 +52,7 @@ async def soon(is_so: Callable[[], object]) -> None:
 @pytest.fixture
 def often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(login_watch, "CHECK_EVERY_S", 0.02)
+    monkeypatch.setattr(login_watch, "RETRY_S", 0.02)
 
 
 @pytest.mark.usefixtures("often")
@@ -53,12 +60,36 @@ async def test_a_provider_that_fails_is_named_until_it_works_again(tmp_path: Pat
     with OpenIdProvider() as provider:
         provider.answers["/jwks"] = b"<h1>Maintenance</h1>"
         async with watching(tmp_path, gateway=GatewaySettings(url=URL, issuer=provider.issuer)) as watch:
-            await soon(lambda: watch.provider_problem)
-            warnings = list(watch.warnings(0))
+            await soon(lambda: watch.provider.problem)
+            warnings = texts(watch, 0)
             provider.answers.clear()
-            await soon(lambda: not watch.provider_problem)
+            await soon(lambda: not watch.provider.problem)
 
     assert any(f"the keys of {provider.issuer}" in each for each in warnings)
+
+
+async def test_logins_work_once_a_fetch_ends_that_took_longer_than_they_wait(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    has_resolved = Event()
+
+    def fetch_slowly(_: Home, settings: GatewaySettings) -> caching.ProviderMetadata:
+        has_resolved.wait(PATIENCE_S)
+        return caching.discover_provider(settings.issuer)
+
+    monkeypatch.setattr(caching, "fetch_provider_metadata", fetch_slowly)
+    monkeypatch.setattr(caching, "PATIENCE_S", 0)
+    with OpenIdProvider() as provider:
+        async with watching(tmp_path, gateway=GatewaySettings(url=URL, issuer=provider.issuer)) as watch:
+            credential = caching.LoginCredential(provider.token("ito", f"{URL}/fhir"))
+            with pytest.raises(caching.ProviderError, match="did not answer"):
+                await watch.provider.check(credential)
+            assert [each.code for each in watch.conditions(0)] == ["provider_down"]
+
+            has_resolved.set()
+            await soon(lambda: not texts(watch, 0))
+
+            assert (await watch.provider.check(credential)).subject == "staff-ito"
 
 
 async def test_a_gateway_counts_as_down_only_after_its_silence_and_only_if_there_is_one(
@@ -67,7 +98,7 @@ async def test_a_gateway_counts_as_down_only_after_its_silence_and_only_if_there
     async with watching(tmp_path) as without, watching(tmp_path, gateway=GatewaySettings(url=URL)) as watch:
         at_start = watch.is_gateway_silent
         await trio.sleep(GATEWAY_SILENT_S + 1)
-        warnings = list(watch.warnings(0))
+        warnings = texts(watch, 0)
         watch.record_report(GatewayReport({}))
 
         assert (at_start, watch.is_gateway_silent, without.is_gateway_silent) == (False, False, False)
@@ -82,13 +113,13 @@ async def test_of_several_gateways_the_earliest_end_counts_until_it_is_renewed(
     async with watching(tmp_path, gateway=GatewaySettings(url=URL)) as watch:
         watch.record_report(ending)
         watch.record_report(renewed)
-        before = list(watch.warnings(0))
+        before = texts(watch, 0)
         await trio.sleep(GATEWAY_SILENT_S + 1)
         watch.record_report(renewed)
 
         assert ["atna.pem expires at 1970-01-14" in each for each in before] == [True]
-        assert list(watch.warnings(0)) == []
-        assert ["expired" in each for each in watch.warnings(16 * DAY_S * 1000)] == [True]
+        assert texts(watch, 0) == []
+        assert ["expired" in each for each in texts(watch, 16 * DAY_S * 1000)] == [True]
 
 
 @pytest.mark.usefixtures("often")
@@ -116,7 +147,7 @@ async def test_the_authority_of_the_ehr_is_watched_too(tmp_path: Path) -> None:
     async with watching(tmp_path, source=EhrSettings(ca="front.pem")) as watch:
         await soon(lambda: "source.ca" in watch.certificate_ends_s())
 
-        assert any("source.ca" in each for each in watch.warnings(time.time_ns() // 1_000_000))
+        assert any("source.ca" in each for each in texts(watch, time.time_ns() // 1_000_000))
 
 
 def test_a_server_states_the_end_of_the_certificate_that_it_serves(tmp_path: Path) -> None:

@@ -72,7 +72,7 @@ def node_status_of_west(folder: Path, genesis: Genesis) -> AbstractAsyncContextM
 
 @pytest.fixture
 def long_silence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.runtime.status.RECONNECT_S_MAX", 1e-9)
+    monkeypatch.setattr("node.runtime.readiness.RECONNECT_S_MAX", 1e-9)
 
 
 @pytest.mark.usefixtures("long_silence")
@@ -157,23 +157,6 @@ async def test_a_node_that_is_alone_in_its_view_is_not_ready_until_the_others_jo
     assert any("view left" in message and "refused the proposed block" in message for message in caplog.messages)
 
 
-async def test_a_network_that_waits_for_programs_names_the_members_that_lack_them(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # South is away, and west's program is an older one: each alone would leave a quorum.
-    monkeypatch.setattr("node.runtime.wiring.RELEASED", 0)
-    genesis = make_genesis(version=0)
-    others = [WiredNode(name, genesis, tmp_path / name) for name in ("east", "north")]
-    async with others[0].run(), others[1].run(), node_status_of_west(tmp_path / "west", genesis) as node_status:
-        await until(lambda: not node_status.why_not_ready())
-        monkeypatch.setattr("node.runtime.status.version_at", lambda *_: NEWEST)
-        (reason,) = node_status.why_not_ready()
-    for node in others:
-        node.close()
-
-    assert "do not support: west." in reason
-
-
 @pytest.mark.parametrize(("follows_drafts", "newest"), [(False, NEWEST - 1), (True, NEWEST)])
 async def test_a_node_supports_a_draft_only_if_its_settings_say_so(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, follows_drafts: bool, newest: int
@@ -202,7 +185,7 @@ async def test_without_its_vote_log_it_says_that_it_only_follows(tmp_path: Path)
 async def test_a_node_is_not_ready_while_one_of_the_quorum_that_it_reaches_only_follows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.runtime.status.STALLED_S_MAX", 0)
+    monkeypatch.setattr("node.runtime.readiness.STALLED_S_MAX", 0)
     genesis = make_genesis()
     WiredNode("east", genesis, tmp_path / "east").close()
     vote_log_file(tmp_path / "east", of_member("east", "node").key).unlink()
@@ -246,6 +229,10 @@ async def test_a_reached_validator_that_only_follows_does_not_count_for_the_quor
     assert of_east == {"have": 2, "need": 3}
 
 
+def unwritable(node_status: NodeStatusReporter) -> list[str]:
+    return [each.text for each in node_status.conditions() if each.code == "disk_unwritable"]
+
+
 @pytest.mark.parametrize(("folder", "code"), [("vault", errno.EROFS), ("datakeys", errno.ENOSPC), ("trade", errno.EIO)])
 async def test_a_node_is_not_ready_while_a_folder_takes_no_writes(
     folder: str, code: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -254,11 +241,11 @@ async def test_a_node_is_not_ready_while_a_folder_takes_no_writes(
     async with node_status_of_west(tmp_path, make_genesis()) as node_status, trio.open_nursery() as nursery:
         nursery.start_soon(node_status._node.write_watch.run)
         with refusing_writes(tmp_path / folder, code):
-            await until(lambda: bool(node_status.storage_problems()))
-            (problem,) = node_status.storage_problems()
+            await until(lambda: bool(unwritable(node_status)))
+            (problem,) = unwritable(node_status)
             assert problem.startswith(f"{tmp_path / folder} takes no writes")
             assert problem in node_status.why_not_ready()
-        await until(lambda: not node_status.storage_problems())
+        await until(lambda: not unwritable(node_status))
         nursery.cancel_scope.cancel()
 
 
@@ -269,7 +256,10 @@ async def test_registering_without_a_key_under_older_rules_is_a_warning(
     genesis = make_genesis(version=version)
     settings = {"register_without_key": is_on, "draft_protocol": True}
     async with node_status_of(tmp_path, genesis, "west", of_member("west", "node"), **settings) as node_status:
-        assert sum("register_without_key has no effect" in each for each in node_status.warnings()) == warnings
+        assert (
+            sum("register_without_key has no effect" in each for each in node_status.status().warnings or ())
+            == warnings
+        )
 
 
 @pytest.mark.usefixtures("long_silence")
@@ -277,8 +267,8 @@ async def test_one_report_of_a_second_machine_is_a_warning_and_two_end_readiness
     report = encode(DuplicateNodeRuns((NodeProcessIdentity(bytes(32), "10.0.4.7"),)))
     async with node_status_of_west(tmp_path, make_genesis()) as node_status:
         await node_status._node.twins._answer("east", report)
-        assert node_status.duplicate_node_warning() == ""
-        assert ["10.0.4.7" in warning for warning in node_status.warnings()] == [True]
+        assert node_status.readiness.duplicate_node_warning() == ""
+        assert ["10.0.4.7" in warning for warning in node_status.status().warnings or ()] == [True]
 
         await node_status._node.twins._answer("north", report)
         reasons = node_status.why_not_ready()
@@ -292,10 +282,10 @@ async def test_a_stranger_says_that_it_is_not_admitted_and_whom_it_has_found(tmp
     genesis = make_genesis()
     node = of_member("harbour", "node")
     async with node_status_of(tmp_path / "alone", genesis, "harbour", node) as alone:
-        unheard = alone.membership()
+        unheard = alone.readiness.membership()
     east = WiredNode("east", genesis, tmp_path / "east")
     async with east.run(), node_status_of(tmp_path / "h", genesis, "harbour", node) as node_status:
-        await until(lambda: node_status.membership().startswith("not admitted yet: 1 of 4 members are found"))
+        await until(lambda: node_status.readiness.membership().startswith("not admitted yet: 1 of 4 members are found"))
         reasons = node_status.why_not_ready()
     east.close()
     assert not any("members recover" in reason for reason in reasons)
@@ -308,8 +298,8 @@ async def test_a_member_whose_key_was_replaced_says_that_it_is_refused(tmp_path:
     genesis = make_genesis()
     east = WiredNode("east", genesis, tmp_path / "east")
     async with east.run(), node_status_of(tmp_path / "w", genesis, "west", Actor("another")) as node_status:
-        await until(lambda: "1 of 3 members refuse its key" in node_status.membership())
-        words = node_status.membership()
+        await until(lambda: "1 of 3 members refuse its key" in node_status.readiness.membership())
+        words = node_status.readiness.membership()
         reasons = node_status.why_not_ready()
     east.close()
 
@@ -324,8 +314,8 @@ async def test_a_validator_that_all_refuse_is_not_advised_to_recover_a_network_t
     # East knows west by another key already, and west's own ledger does not say so yet.
     east.network.set_peers([])
     async with east.run(), node_status_of_west(tmp_path / "w", genesis) as node_status:
-        await until(lambda: "members refuse its key" in node_status.membership())
-        words = node_status.membership()
+        await until(lambda: "members refuse its key" in node_status.readiness.membership())
+        words = node_status.readiness.membership()
         reasons = node_status.why_not_ready()
     east.close()
 

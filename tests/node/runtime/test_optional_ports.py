@@ -1,4 +1,7 @@
-"""A node waits for an address that its machine does not have yet."""
+"""A node names what its machine lacks: an address, for which it waits, or a recent SQLite."""
+
+import errno
+from unittest.mock import patch
 
 import httpx
 import pytest
@@ -11,9 +14,8 @@ from node.servers.api.server import ListenError, listen_tcp
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S
 
-pytestmark = pytest.mark.slow
 
-
+@pytest.mark.slow
 async def test_http_is_served_once_the_machine_has_its_address(monkeypatch):
     address = ("127.0.0.1", free_port())
     ports = optional_ports.OptionalPorts()
@@ -21,7 +23,7 @@ async def test_http_is_served_once_the_machine_has_its_address(monkeypatch):
     stop = trio.Event()
 
     def listen_after_the_warning(host, port):
-        if "http_tcp" not in ports.warnings:
+        if not any(ports.conditions()):
             raise ListenError("Cannot assign requested address")
         is_open.set()
         return listen_tcp(host, port)
@@ -39,4 +41,20 @@ async def test_http_is_served_once_the_machine_has_its_address(monkeypatch):
             response = await client.get(f"http://127.0.0.1:{address[1]}/")
         stop.set()
 
-    assert (response.text, ports.warnings) == ("served", {})
+    assert (response.text, [*ports.conditions()]) == ("served", [])
+
+
+def test_an_open_port_is_a_fault_while_the_machine_lacks_its_address():
+    ports = optional_ports.OptionalPorts()
+    with listen_tcp("127.0.0.1", 0) as listener:
+        ports.watch("source.mllp", listener)
+        with patch("socket.socket.bind", side_effect=OSError(errno.EADDRNOTAVAIL, "")):
+            (lost,) = ports.conditions()
+
+        assert (lost.code, lost.text.endswith("no longer has the address 127.0.0.1")) == ("feed_not_served", True)
+        assert [*ports.conditions()] == []
+
+
+def test_a_node_does_not_start_with_the_sqlite_of_rhel_9(tmp_path):
+    with patch("sqlite3.sqlite_version_info", (3, 34, 1)), pytest.raises(process.StartError, match=r"needs 3\.35"):
+        process.run(tmp_path, {})

@@ -13,6 +13,7 @@ import trio
 from msgspec.structs import replace
 from typing_extensions import override
 
+from caretrace.answers.status import NodeCondition
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import TreatmentDeclared, TreatmentEnded
@@ -300,8 +301,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         age = age_on(datetime.fromtimestamp(self._context.now_s(), UTC).date(), person.birth_date, at_most=True)
         return self._config.private_from_age <= age < ADULT_AGE and bool(DELEGATES.get(self._context.state, chart))
 
-    def warning(self) -> str:
-        """Name the hospitals that admissions cannot or do not ask; empty if there is none."""
+    def conditions(self) -> Iterator[NodeCondition]:
+        """Name the hospitals that admissions cannot or do not ask."""
         state = self._context.state
         member = self._context.member
         hospitals = {member, *other_treating_members(state, member)}
@@ -309,17 +310,20 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             each for each in self._config.discovery_partners if latest_successor_or_self(each, state) not in hospitals
         ]
         if unknown:
-            return f"discovery_partners names no member that treats patients: {', '.join(unknown)}"
+            text = f"discovery_partners names no member that treats patients: {', '.join(unknown)}"
+            yield NodeCondition.warning("partners_unknown", "sharing", text, "correct that setting")
         partners = self.partners()
         if outdated := ", ".join(sorted(partners & self._outdated)):
-            return f"admissions find no charts at these partners until they upgrade: {outdated}"
+            text = f"admissions find no charts at these partners until they upgrade: {outdated}"
+            yield NodeCondition.warning("partners_too_old", "sharing", text, "ask them to upgrade")
         if partners and self._config.expect_sharing and (others := sorted(hospitals - partners - {member})):
-            return (
-                f"admissions find no charts at {', '.join(others)}. To ask there too, which tells them whom you admit: "
+            text = f"admissions find no charts at {', '.join(others)}"
+            remedy = (
+                "to ask there too, which tells them whom you admit: "
                 f"caretrace members share-for-treatment --key {member}-organisation.key. "
                 "If you do not want that, set expect_sharing = false"
             )
-        return ""
+            yield NodeCondition.warning("members_not_asked", "sharing", text, remedy)
 
     def on_connected(self, _member: str) -> None:
         """Ask a hospital at once when it is back."""

@@ -67,6 +67,7 @@ CHUNK_PAUSE_S = 0.5
 
 ASK_ANOTHER = frozenset({"record.not_held", "record.damaged", "vault.unreachable"})
 """After these refusals, another holder may still have the record."""
+_WRONG_CLOCK = "its clock and this node's clock disagree, so it takes the request for expired or too early"
 
 
 class _ServedRead(Protocol):
@@ -127,7 +128,7 @@ class RecordFetcher:
         else:
             response = await self._disclosure_groups.ask(holder, request, partial(self._send_disclosures, holder))
         if isinstance(response, PeerRefusal):
-            raise ReleaseRefusedError(response.code, response.detail)
+            raise self._refusal(holder, response)
         answered = {each.record for each in response.contents} | {each.record for each in response.withheld}
         if not answered or not answered <= {*records} or (response.height is not None and answered != {*records}):
             raise self._unreachable(holder, "its response is about other records")
@@ -207,7 +208,7 @@ class RecordFetcher:
             except (PeerUnreachableError, DecodeError) as error:
                 raise self._unreachable(member, str(error)) from None
             if isinstance(response, PeerRefusal):
-                raise ReleaseRefusedError(response.code, response.detail)
+                raise self._refusal(member, response, access_id)
             await self._require_trace(member, response.height, access_id)
             return response
 
@@ -218,7 +219,7 @@ class RecordFetcher:
             return await self._own.key(self._context.member, request)
         response = await self._ask(custodian, KEY_SERVICE, request, attempts=1)
         if isinstance(response, PeerRefusal):
-            raise ReleaseRefusedError(response.code, response.detail)
+            raise self._refusal(custodian, response, request.access)
         await self._require_trace(custodian, response.height, request.access)
         return response
 
@@ -300,7 +301,10 @@ class RecordFetcher:
         if isinstance(response, CustodianUnreachableError):
             raise response
         if isinstance(response, PeerRefusal):
-            raise ReleaseRefusedError(response.code, response.detail)
+            raise self._refusal(custodian, response, request.accesses[0])
+        for each in response.withheld:
+            if each.access in request.accesses and self._is_due_to_clock(each.code, each.access):
+                raise self._unreachable(custodian, _WRONG_CLOCK)
         await self._require_block(custodian, response.height, request.accesses[0])
         for read in response.reads:
             if read.access not in request.accesses or self._permit(read.access)[0].served_height is None:
@@ -339,7 +343,7 @@ class RecordFetcher:
             return await self._own.content(self._context.member, request)
         response = await self._ask(custodian, CONTENT_SERVICE, request, CHUNK_ATTEMPTS)
         if isinstance(response, PeerRefusal):
-            raise ReleaseRefusedError(response.code, response.detail)
+            raise self._refusal(custodian, response, request.access)
         left_bytes = max(0, response.size_bytes - request.offset)
         if len(response.data) > left_bytes or (left_bytes and not response.data):
             raise self._unreachable(custodian, "it sent a chunk of the wrong length")
@@ -385,6 +389,19 @@ class RecordFetcher:
             self._silent_since_ms.pop(custodian, None)
             return response
         raise AssertionError("at least one attempt is made")
+
+    def _refusal(
+        self, custodian: str, refusal: PeerRefusal, access: bytes | None = None
+    ) -> ReleaseRefusedError | CustodianUnreachableError:
+        """A custodian's wrong clock is an outage, and says nothing about the reader's rights."""
+        if self._is_due_to_clock(refusal.code, access):
+            return self._unreachable(custodian, _WRONG_CLOCK)
+        return ReleaseRefusedError(refusal.code, refusal.detail)
+
+    def _is_due_to_clock(self, code: str, access: bytes | None) -> bool:
+        if code == "access.permit_ended" and access is not None:
+            return self._context.now_s() < self._permit(access)[0].until_ms // 1000
+        return code in ("tx.expired", "tx.too_far_future")
 
     def _unreachable(self, custodian: str, detail: str) -> CustodianUnreachableError:
         since_ms = self._silent_since_ms.setdefault(custodian, self._context.wall_ms())

@@ -108,8 +108,8 @@ function doctor(me) {
   /** @type {Examination} */
   let examination = {};
   let [examined, examinedAt, isRunning] = ['', 0, false];
-  return (/** @type {Status} */ { ready, voters, peers, duties, warnings }) => {
-    const troubles = JSON.stringify([ready, voters, peers.map(({ connected }) => connected), duties?.map(({ kind }) => kind), warnings?.length]);
+  return (/** @type {Status} */ { ready, voters, peers, conditions }) => {
+    const troubles = JSON.stringify([ready, voters, peers.map(({ connected }) => connected), conditions?.map(({ severity, code, subject }) => [severity, code, subject])]);
     if (troubles !== examined) examination = {};
     if (!isRunning && (troubles !== examined || performance.now() - examinedAt > (examination.error ? EVERY_MS : EXAMINE_EVERY_MS))) {
       [examined, examinedAt, isRunning] = [troubles, performance.now(), true];

@@ -24,9 +24,7 @@
  * @property {{ have: number, need: number }} quorum
  * @property {boolean} ready
  * @property {string} [release]
- * @property {string[]} [why_not]
- * @property {string[]} [warnings]
- * @property {{ kind: string }[]} [duties]
+ * @property {{ severity: string, code: string, subject: string, text: string }[]} [conditions]
  * @property {{ version: number }} protocol
  */
 

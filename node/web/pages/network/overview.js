@@ -34,13 +34,13 @@ const seats = ({ validators, quorum }) => html`<span class="net-seats" aria-hidd
  * @param {Status} status
  * @param {OverviewOptions} options
  */
-function verdict(status, { names, isOperator }) {
+function verdict(status, { names }) {
   const { kind, level, spare } = verdictOf(status);
   const places = { ...status.quorum, of: status.validators.length, count: spare, hospital: names.hospital(status.member) };
-  // Without a quorum, the node's reasons would repeat the verdict and the map.
-  const reasons = isOperator && kind === 'notReady' ? status.why_not ?? [] : [];
-  return { level, content: html`<strong>${words(`network.is.${kind}`, places)}</strong>
-    <span>${words('network.quorum', places)}</span>${reasons.map((why) => html`<span lang="en">${why}</span>`)}` };
+  // Only the operator gets conditions. That of a lost quorum would repeat the verdict and the map.
+  const faults = (status.conditions ?? []).filter(({ severity, code }) => severity === 'fault' && code !== 'no_quorum');
+  return { level: faults.length ? 'bad' : level, content: html`<strong>${words(`network.is.${kind}`, places)}</strong>
+    <span>${words('network.quorum', places)}</span>${faults.map(({ text }) => html`<span lang="en">${text}</span>`)}` };
 }
 
 /**

@@ -220,11 +220,11 @@ async def test_a_partner_with_an_older_release_is_a_gap_and_a_warning_until_it_c
     south.node.peers.request = as_older_release
     assert await south.see("901") == ["Contrast", "source.old_partner"]
     await south.region.settle()
-    assert "north" in discovery.warning()
+    assert "upgrade: north" in str([*discovery.conditions()])
 
     south.node.peers.request = request
     await south.see("901")
-    assert (await south.see("901"), discovery.warning()) == (BOTH, "")
+    assert (await south.see("901"), [*discovery.conditions()]) == (BOTH, [])
 
 
 @pytest.mark.parametrize("is_admitted_first", [False, True])

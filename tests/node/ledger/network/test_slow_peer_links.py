@@ -152,6 +152,20 @@ async def test_a_cut_cable_is_noticed_in_a_large_network_and_quickly_if_it_is_us
         assert south.status("north").why == "no answer to ping for 3 s"
 
 
+async def test_a_link_counts_its_breaks_until_a_connection_lasts(autojump_clock) -> None:
+    async with pair() as sites:
+        south = sites.nodes["south"]
+        for _ in range(3):
+            sites.line_to["south"].delay_s = sites.line_to["north"].delay_s = 1000
+            await within(20, lambda: not south.hears("north"))
+            sites.line_to["south"].delay_s = sites.line_to["north"].delay_s = 0
+            await within(60, lambda: south.hears("north"))
+
+        assert south.status("north").breaks == 3
+        await trio.sleep(300)
+        assert south.status("north").breaks == 0
+
+
 async def ask_in_vain(sites: Sites) -> None:
     with pytest.raises(PeerUnreachableError):
         await sites.nodes["south"].network.request("north", "never", b"", 60)

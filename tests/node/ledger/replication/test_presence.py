@@ -36,7 +36,9 @@ class Cable:
         return await self.services[peer](self.name, payload)
 
 
-@pytest.mark.parametrize(("clocks_ms", "ahead_ms"), [((0, 0, 0), 600_000), ((-1000, 0, 900_000), 600_000)])
+@pytest.mark.parametrize(
+    ("clocks_ms", "ahead_ms"), [((0, 0, 0), 600_000), ((-1000, 0, 900_000), 600_000), ((600_000, 0), 0)]
+)
 async def test_a_clock_is_compared_with_the_median_of_the_others(
     clocks_ms: tuple[int, ...], ahead_ms: int, autojump_clock: trio.abc.Clock
 ) -> None:
@@ -48,7 +50,7 @@ async def test_a_clock_is_compared_with_the_median_of_the_others(
             lambda: votes, clock, cast(PeerMessaging, Cable(name, services)), lambda: frozenset(services)
         )
 
-    others = [node(name, off_ms) for name, off_ms in zip(("east", "south", "west"), clocks_ms, strict=True)]
+    others = [node(name, off_ms) for name, off_ms in zip(("east", "south", "west"), clocks_ms, strict=False)]
     north = node("north", 600_000, votes=False)
     assert north.clock_ahead_ms is None
 

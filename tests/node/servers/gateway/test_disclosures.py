@@ -1,5 +1,6 @@
 """Under protocol version 6, the gateway reads with one transaction for a page, and no key leaves without it."""
 
+import dataclasses
 import json
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -228,6 +229,18 @@ async def test_a_reader_takes_no_key_whose_disclosure_is_not_on_the_ledger(
     codes = [code_of((await get(name)).json()) for name in names[:2]]
 
     assert codes == ["custodian.no_trace", "custodian.unreachable"]
+
+
+async def test_a_custodians_wrong_clock_is_an_outage_that_names_it(names, south, chain, nodes, monkeypatch) -> None:
+    chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
+    with monkeypatch.context() as patch:
+        ahead = dataclasses.replace(nodes["north"].context, wall_ms=lambda: chain.wall_ms() + 90_000)
+        patch.setattr(nodes["north"].disclosures, "_context", ahead)
+        response = await get(names[0])
+
+    assert (response.status_code, "north does not answer: its clock" in response.text) == (503, True)
+    assert (await get(names[0])).status_code == 200
 
 
 async def test_a_holder_of_a_copy_discloses_it_while_the_custodian_is_down(names, south, chain, nodes) -> None:

@@ -73,7 +73,7 @@ async def test_each_response_names_the_hospitals_that_are_no_partners_and_the_st
     assert (len(allergies["entry"]), [each["code"] for each in allergies["meta"]["tag"]]) == (1, ["east", "west"])
     assert sentence in str(summary)
     assert overview["not_asked"] == ["east", "west"]
-    assert "caretrace members share-for-treatment" in south.node.ehr.discovery.warning()
+    assert "caretrace members share-for-treatment" in next(south.node.ehr.discovery.conditions()).remedy
 
 
 @in_region
@@ -82,4 +82,4 @@ async def test_a_partner_is_not_asked_for_a_patient_who_is_not_admitted(north, s
     await north.admit("301", "Ada Berg")
     discovery = south.node.ehr.discovery
 
-    assert (discovery.hospitals_not_asked(north.chart("301")), discovery.warning()) == (["east", "west"], "")
+    assert (discovery.hospitals_not_asked(north.chart("301")), [*discovery.conditions()]) == (["east", "west"], [])

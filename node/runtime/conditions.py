@@ -1,0 +1,93 @@
+"""The conditions that leave a node ready: of its links, its clock, the other members and its background work."""
+
+from collections.abc import Iterator
+
+from caretrace.answers.status import NodeCondition
+from caretrace.protocol.versions import how_to_support
+from node.ledger.contracts.protocol import scheduled_upgrade
+from node.ledger.views.rendering import format_time_ms
+from node.runtime.readiness import NodeReadiness
+from node.runtime.wiring import NodeComponents, wall_ms
+
+CLOCK_OFF_MS_MAX = 2_000
+FLAPS_MIN = 3
+
+
+def link_conditions(node: NodeComponents, readiness: NodeReadiness) -> Iterator[NodeCondition]:
+    """Report each member whose link is down, or keeps breaking. Both are one condition, so it does not flap too."""
+    if readiness.why_shut_out():
+        return
+    obstacles = "the proxy and the firewalls" if node.config.proxy else "the firewalls"
+    remedy = f"ask that hospital whether its node runs. If so, check {obstacles}: docs/operating/network.md"
+    for peer in node.replica.network.statuses():
+        if not peer.connected:
+            text = f"{peer.name} is not connected: {peer.why}"
+            yield NodeCondition.warning("link_down", peer.name, text, remedy)
+        elif peer.breaks >= FLAPS_MIN:
+            text = f"the connection with {peer.name} has broken {peer.breaks} times in a row"
+            yield NodeCondition.warning("link_down", peer.name, text, remedy)
+
+
+def upgrade_conditions(node: NodeComponents) -> Iterator[NodeCondition]:
+    """Report an upgrade that the members have accepted, and that this release does not support."""
+    upgrade = scheduled_upgrade(node.replica.chain.ledger.state)
+    if upgrade is not None and upgrade.version > node.replica.programs.own.newest_version:
+        at = format_time_ms(upgrade.at_ms)
+        yield NodeCondition.of_unsupported_upgrade(upgrade.version, at, how_to_support(upgrade.version))
+
+
+def clock_conditions(node: NodeComponents) -> Iterator[NodeCondition]:
+    """Compare this machine's clock with those of the other members, and with the newest block.
+
+    It is a fault once the node and the others refuse each other's blocks.
+    """
+    remedy = "synchronise it with NTP"
+    limits = node.replica.genesis.parameters
+    ahead_ms = node.presences.clock_ahead_ms or 0
+    behind_block_ms = node.replica.chain.head.header.time_ms - wall_ms()
+    if abs(ahead_ms) > CLOCK_OFF_MS_MAX:
+        way = "ahead of" if ahead_ms > 0 else "behind"
+        text = f"this machine's clock is {abs(ahead_ms) / 1000:.0f} s {way} the other members' clocks"
+        is_tolerated = abs(ahead_ms) <= min(limits.clock_ahead_ms_max, limits.clock_behind_ms_max)
+        report = NodeCondition.warning if is_tolerated else NodeCondition.fault
+        yield report("clock_wrong", "clock", text, remedy)
+    elif behind_block_ms > limits.clock_ahead_ms_max:
+        text = f"this machine's clock is {behind_block_ms / 1000:.0f} s behind the newest block"
+        yield NodeCondition.fault("clock_wrong", "clock", text, remedy)
+
+
+def member_conditions(node: NodeComponents, readiness: NodeReadiness) -> Iterator[NodeCondition]:
+    """Report a quorum without a spare validator, and node keys that two machines use."""
+    validators = node.replica.opened.ledger.validators
+    voters = readiness.voters()
+    silent = sorted(validators.names - voters)
+    if silent and len(voters) == validators.quorum:
+        causes = (f"{each} {'does not vote' if each in readiness.reached() else 'is not connected'}" for each in silent)
+        text = f"nothing can be committed if one more validator fails: {', '.join(causes)}"
+        remedy = "work continues; stop no other validator until all vote again"
+        yield NodeCondition.warning("no_spare_validator", "quorum", text, remedy)
+    if not readiness.duplicate_node_warning():
+        for peer, host in sorted(node.twins.reports.items()):
+            text = f"{peer} reports another machine with this node's key, at {host}"
+            remedy = "see docs/operating/keys.md, Two machines with one key"
+            yield NodeCondition.warning("key_reported_elsewhere", "keys", text, remedy)
+    for peer in node.twins.doubled:
+        text = f"two machines use the node key of {peer}"
+        yield NodeCondition.warning("member_key_used_twice", peer, text, "call that hospital")
+
+
+def background_conditions(node: NodeComponents) -> Iterator[NodeCondition]:
+    """Report the hospital's components that describe their trouble in one sentence."""
+    hospital = node.hospital
+    if text := hospital.mailer.warning():
+        yield NodeCondition.warning("mail_late", "mail", text, "see docs/operating/mail.md")
+    if text := hospital.registrar.warning():
+        yield NodeCondition.warning("registration_off", "sharing", text, "caretrace members propose upgrade")
+    if text := hospital.migration.warning:
+        yield NodeCondition.warning("not_migrated", "store", text, "see the node's log")
+    if text := hospital.encryption.warning:
+        yield NodeCondition.warning("not_encrypted", "store", text, "check that file and its disk")
+    if text := hospital.older_holders.warning():
+        yield NodeCondition.warning("older_holders", "sharing", text, "ask these members to upgrade")
+    for text in hospital.adoptions.warnings.values():
+        yield NodeCondition.warning("backup_not_adopted", "merger", text, "see docs/guide/merger.md")

@@ -1,0 +1,250 @@
+"""Decides whether a node is ready: it is a member, votes, has a quorum and the newest blocks, and can use its disks.
+
+Supervisors restart on readiness, so no other condition affects it. Commands up to 0.9.0 search these texts for phrases.
+"""
+
+import shlex
+import shutil
+from collections.abc import Iterator
+
+from caretrace.answers.status import (
+    NodeCondition,
+)
+from caretrace.protocol.refusals import refusal_of
+from caretrace.protocol.versions import how_to_support
+from node.hospital.vault.mounts import MOUNT_REMEDY, UNWRITABLE_REMEDY
+from node.ledger.contracts.entries import MEMBERS
+from node.ledger.contracts.protocol import version_at
+from node.ledger.network.peers import REFUSED
+from node.runtime.wiring import BEHIND_BLOCKS_MAX, NodeComponents, wall_ms
+from node.servers.api.server import KEYS_REPLACED
+from node.settings.home import Home
+
+DISK_FREE_BYTES_MIN = 64 << 20
+STALLED_S_MAX = 30
+RECONNECT_S_MAX = 120
+"""A validator that has been silent for less may still be connecting, so nobody is advised to replace it."""
+_REKEY = "caretrace members rekey --key {name}-organisation.key --home {home}"
+_WAIT = "wait; the node continues by itself"
+_REMEDIES = {
+    "behind": _WAIT,
+    "disk_full": "free some space: a full disk stops the node",
+    "disk_hangs": "repair the disk, or move the node to another machine",
+    "disk_missing": MOUNT_REMEDY,
+    "disk_unwritable": UNWRITABLE_REMEDY,
+    "key_refused": "ask another member for caretrace members show {name}; if new keys are appointed: "
+    "caretrace members rekey --appointed",
+    "key_used_elsewhere": "if that machine is not yours, the key is stolen: "
+    "docs/operating/keys.md, Two machines with one key",
+    "keys_replaced": f"restart it; if that does not help: {_REKEY}, then restart it again",
+    "members_too_old": "call these members",
+    "no_quorum": "see docs/operating/repair.md, No quorum",
+    "not_admitted": "the node continues by itself once the members have admitted it",
+    "not_voting": f"{_REKEY}, then restart it",
+    "outside_view": "if this lasts, check this machine's clock, disk and connection",
+    "removed": "its name cannot be used again: join with another one, caretrace init",
+    "reopening": f"complete it: caretrace members recover apply; if it was given up: {_REKEY}, then restart it",
+    "reopening_refused": "see docs/operating/reopen.md",
+    "stalled": "compare caretrace status at several members",
+    "starting": _WAIT,
+    "vault_down": "repair its disk or object store; the ledger continues without it",
+}
+
+
+class NodeReadiness:
+    """Derives a node's role, its quorum and its readiness from its components."""
+
+    def __init__(self, node: NodeComponents, home: Home) -> None:
+        self._node = node
+        self._replica = node.replica
+        self._name = node.config.name
+        self._home = home
+        self._data = home.resolve(node.config.data)
+
+    def conditions(self) -> list[NodeCondition]:
+        """Return the faults for which this node cannot serve now; empty if it is ready."""
+        faults = [*self._consensus_faults(), *self._lag_faults()]
+        stalled_s = self._replica.driver.stalled_s
+        if not faults and stalled_s > STALLED_S_MAX:
+            # A non-voting node is also connected, and may not report that it does not vote.
+            stalled = f"no block committed for {stalled_s} s with transactions pending"
+            faults.append(self._fault("stalled", f"{stalled}; a connected validator may not be voting"))
+        if not faults and (refusal := self._node.why_out_of_service()):
+            code = "keys_replaced" if refusal == KEYS_REPLACED else "behind"
+            faults.append(self._fault(code, refusal_of(refusal).words))
+        faults += self._storage_faults()
+        if hanging := self._node.disk_proof.problem:
+            # Querying its free space could hang too.
+            return [self._fault("disk_hangs", hanging), *faults]
+        free = shutil.disk_usage(self._data).free
+        if free < DISK_FREE_BYTES_MIN:
+            faults.append(self._fault("disk_full", f"the disk has {free >> 20} MiB left"))
+        return faults
+
+    def _fault(self, code: str, text: str) -> NodeCondition:
+        remedy = _REMEDIES[code].format(name=self._name, home=shlex.quote(str(self._home.path)))
+        return NodeCondition.fault(code, "node", text, remedy)
+
+    def _consensus_faults(self) -> Iterator[NodeCondition]:
+        if twin := self.duplicate_node_warning():
+            yield self._fault("key_used_elsewhere", twin)
+        yield from self._voting_faults()
+        if shut_out := self.why_shut_out():
+            yield self._fault(shut_out, self.membership())
+        for why in filter(None, (self._replica.reopening_refused, self._replica.chain.left_out)):
+            yield self._fault("reopening_refused", why)
+        if too_old := self._waits_for_programs():
+            yield self._fault("members_too_old", too_old)
+        # If all members refuse this node, do not report that the network has lost its quorum.
+        if not shut_out:
+            for why in self._lacks_quorum(may_be_lost=self._node.validates() and not (too_old or twin)):
+                yield self._fault("no_quorum", why)
+
+    def _voting_faults(self) -> Iterator[NodeCondition]:
+        """Say why this node does not vote although it should."""
+        driver = self._replica.driver
+        if driver.halted is not None:
+            yield self._fault("not_voting", f"it is non-voting and only follows: {driver.halted}")
+        elif self._replica.is_sealed:
+            epoch = self._replica.opened.ledger.validators.epoch
+            text = f"it is non-voting in epoch {epoch}: a recovery that ends it lies in its home"
+            yield self._fault("reopening", text)
+        elif self._node.validates() and not driver.engine.may_vote and not self._refused():
+            yield self._fault("starting", "it waits until enough members have said which of its votes they hold")
+        elif self._node.validates() and driver.is_outside_view:
+            text = "it has left its view, and does not vote until the others join it; its log says why"
+            yield self._fault("outside_view", text)
+
+    def _lag_faults(self) -> Iterator[NodeCondition]:
+        if (progress := self._replica.state_fetch.progress) is not None:
+            yield self._fault("behind", "it is fetching a state snapshot: {} of {} chunks".format(*progress))
+        if (behind := self._replica.catch_up.blocks_behind) > BEHIND_BLOCKS_MAX:
+            yield self._fault("behind", f"it is {behind} blocks behind and catches up")
+
+    def _storage_faults(self) -> Iterator[NodeCondition]:
+        missing = self._node.mount_watch.problems
+        unwritable = self._node.write_watch.problems
+        for problem in missing:
+            yield self._fault("disk_missing", problem)
+        for problem in unwritable.values():
+            yield self._fault("disk_unwritable", problem)
+        vault = self._node.hospital.vault_watch.problem
+        if vault and vault not in (*missing, *unwritable.values()) and "vault" not in unwritable:
+            yield self._fault("vault_down", f"the vault cannot be used: {vault}")
+
+    def why_shut_out(self) -> str:
+        """Return the code of the fault for which the members refuse this node; empty if they do not."""
+        member = MEMBERS.get(self._replica.opened.ledger.state, self._name)
+        if member is None:
+            return "not_admitted"
+        if not member.roles:
+            return "removed"
+        if not self._refused():
+            return ""
+        return "key_refused" if member.node_key == self._node.node_key else "keys_replaced"
+
+    def membership(self) -> str:
+        """Describe the node's role in the network, as of its newest block, and what it is waiting for."""
+        member = MEMBERS.get(self._replica.opened.ledger.state, self._name)
+        behind = self._replica.catch_up.blocks_behind
+        lag = f", {behind} blocks behind" if behind > BEHIND_BLOCKS_MAX else ""
+        if member is None:
+            return self._not_admitted(lag)
+        if not member.roles:
+            return f"removed from the network{lag}"
+        lag += self._refused()
+        if member.node_key != self._node.node_key:
+            return f"its node key is not the one that the ledger states, so it is non-voting{lag}"
+        return f"{'validator' if self._node.validates() else self._observer()}{lag}"
+
+    def _observer(self) -> str:
+        """Distinguish a member that has lost its vote from one that never had one."""
+        epochs = self._replica.opened.ledger.epochs
+        name = self._name
+        for epoch in reversed(range(epochs.newest.epoch)):
+            if epochs.of(epoch).position(name) is not None:
+                return f"observer: it lost its vote with epoch {epoch + 1}"
+        return "admitted as observer"
+
+    def _refused(self) -> str:
+        """Say whether all members refuse this node's key. They may know newer blocks than this node."""
+        statuses = self._replica.network.statuses()
+        refused = sum(peer.why == REFUSED for peer in statuses)
+        if not refused or any(peer.connected for peer in statuses):
+            return ""
+        return f", but {refused} of {len(statuses)} members refuse its key: it may have been removed, or replaced"
+
+    def _not_admitted(self, lag: str) -> str:
+        statuses = self._replica.network.statuses()
+        if any(peer.connected for peer in statuses):
+            return f"not admitted as of its newest block{lag}"
+        refused = sum(peer.why == REFUSED for peer in statuses)
+        if refused:
+            # Members refuse connections from strangers, so only a member can say how the vote is going.
+            asked = "ask one how the vote stands: caretrace members proposals"
+            return f"not admitted yet: {refused} of {len(statuses)} members are found, and refuse its key; {asked}"
+        return f"not admitted yet, and none of {len(statuses)} members is reachable"
+
+    def duplicate_node_warning(self) -> str:
+        """Say where another machine uses this node's key; empty unless enough validators report one."""
+        validators = self._replica.opened.ledger.validators
+        reports = self._node.twins.reports
+        others = validators.names - {self._name}
+        # Attack: a faulty member reports a machine that does not exist, so that load balancers drop this node.
+        needed = min(len(validators.names) - validators.quorum + 1, len(others))
+        if not reports or len(others & reports.keys()) < needed:
+            return ""
+        hosts = ", ".join(sorted(set(reports.values())))
+        return f"another machine uses this node's key, at {hosts}: stop one of the two"
+
+    def _waits_for_programs(self) -> str:
+        """Say which validators need a newer release for the next block, if too few others vote; empty if enough do."""
+        version = version_at(self._replica.chain.ledger.state, wall_ms())
+        validators = self._replica.opened.ledger.validators
+        known = {each.name: self._replica.programs.of(each.name) for each in validators.validators}
+        known[self._name] = self._replica.programs.own
+        old = {name for name, release in known.items() if release and release.newest_version < version}
+        if not old or len(self.voters() - old) >= validators.quorum:
+            return ""
+        return (
+            f"the network now needs protocol version {version}, which these members do not support: "
+            f"{', '.join(sorted(old))}. To let it continue, {how_to_support(version)} there: docs/upgrading.md"
+        )
+
+    def voters(self) -> set[str]:
+        """Return the connected validators that vote, including this node."""
+        names = {validator.name for validator in self._replica.opened.ledger.validators.validators}
+        own = set() if self._node.votes() else {self._name}
+        return (names & self.reached()) - self._node.presences.non_voting - own
+
+    def is_connected(self) -> bool:
+        """Tell whether this node reaches a quorum of validators, and has the newest blocks."""
+        is_level = (
+            self._replica.state_fetch.progress is None and self._replica.catch_up.blocks_behind <= BEHIND_BLOCKS_MAX
+        )
+        return is_level and len(self.voters()) >= self._replica.opened.ledger.validators.quorum
+
+    def _lacks_quorum(self, *, may_be_lost: bool) -> list[str]:
+        """Say which validators are missing for a quorum; empty if enough of them vote."""
+        validators = self._replica.opened.ledger.validators
+        voters = self.voters()
+        if len(voters) >= validators.quorum:
+            return []
+        names = {each.name for each in validators.validators}
+        gone = sorted(names - self.reached())
+        followers = sorted((names & self.reached()) - voters)
+        vote = "vote" if followers else "are reachable"
+        reasons = [f"a quorum is {validators.quorum} validators, and {len(voters)} {vote}"]
+        if followers:
+            reasons.append(f"connected, but non-voting: {', '.join(followers)}")
+        if gone:
+            reasons.append(f"not reached: {', '.join(gone)}")
+        silences = [peer.silent_s or 0 for peer in self._replica.network.statuses() if peer.name in gone]
+        connecting = sum(silent_s < RECONNECT_S_MAX for silent_s in silences)
+        if may_be_lost and len(voters) + connecting < validators.quorum:
+            reasons[-1] += "; if too few can ever come back: members recover draft"
+        return reasons
+
+    def reached(self) -> set[str]:
+        """Return the connected members, including this one."""
+        return {peer.name for peer in self._replica.network.statuses() if peer.connected} | {self._name}
