@@ -2,7 +2,8 @@
 
 * ``process``: runs a node from start to stop. Read this first.
 * ``gateway``: the process of a FHIR gateway.
-* ``replica``: wires the components of consensus and replication. ``wiring`` adds custody and everything else.
+* ``replica``: wires consensus and replication. ``hospital`` wires what a member does off the ledger.
+  ``wiring`` joins both into a node.
 * ``ledger``: opens and verifies the ledger, and replaces a damaged one. ``ledger_upkeep`` checks and indexes it.
 * ``status``: the one list of conditions, from ``readiness``, ``conditions``, ``alerts`` and the monitors.
 * ``incidents``, ``gauges``, ``last_hour``, ``logs``: what operators and Prometheus see of a node.
