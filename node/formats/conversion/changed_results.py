@@ -39,7 +39,8 @@ def mark_disputed(result: Json, reported: str) -> Json:
         extension = {"url": DISPUTED_VALUE, "valueBoolean": True}
     note = f"Reported {_format_time(reported)}. Another report of this test differs, and neither replaces the other."
     if result["resourceType"] == "DocumentReference":
-        return result | {"extension": [extension], "description": note}
+        description = f"{result.get('description', '')} {note}".lstrip()
+        return result | {"extension": [extension], "description": description}
     return add_mark(result, extension, note)
 
 
