@@ -28,6 +28,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import PeerRpcMethod
+from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
@@ -106,6 +107,7 @@ GAPS_SERVICE: PeerRpcMethod[ChartCoverageRequest, ChartCoverageResponse] = PeerR
     Form(ChartCoverageResponse, 80 << 10),
     REQUEST_TIMEOUT_S,
     logger="caretrace.source",
+    priority=Priority.READER,
 )
 GAPS_SERVICE_V1: PeerRpcMethod[ChartCoverageRequestV1, ChartCoverageResponseV1] = PeerRpcMethod(
     "source.gaps",

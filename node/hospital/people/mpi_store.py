@@ -100,15 +100,14 @@ class MpiStore:
 
     def apply(self, event: IndexEvent) -> tuple[IndexEffect, ...]:
         """Store what an event changes, in one transaction. Return its effects."""
-        with self.names.transaction():
+        with self.names.transaction(), self.cached_reads():
             mrns = (event.mrn, event.other) if isinstance(event, MrnRelationReported) else (event.mrn,)
             report = self._death_report_in(event)
             if report or isinstance(event, MrnRelationReported):
                 self.settle_deaths(mrns, is_expected=bool(report and report.states_death))
-            with self.cached_reads():
-                before = {mrn: self.load(mrn) for mrn in mrns}
-                if isinstance(event, DemographicsReceived):
-                    event = self._with_stored_facts(before[event.mrn], event)
+            before = {mrn: self.load(mrn) for mrn in mrns}
+            if isinstance(event, DemographicsReceived):
+                event = self._with_stored_facts(before[event.mrn], event)
             entries, effects = apply_mpi_event(before, event)
             for entry in entries:
                 self._save(before[entry.mrn], entry)

@@ -3,7 +3,7 @@
 import sqlite3
 from collections.abc import Iterable
 
-from node.hospital.vault.rows import RowKeyFile, has_row, lookup_tag_range, row_kind
+from node.hospital.vault.rows import RowKeyFile, lookup_tag_range, row_kind, row_lookup_tag
 
 DERIVED_MARK = "derived-00"
 """The store has had derived records. Release 0.7.0 would serve the facts of excluded documents."""
@@ -23,7 +23,9 @@ _VERSION_BY_KIND = {INBOX: 2}
 
 def required_schema_version(database: sqlite3.Connection, keys: RowKeyFile) -> int:
     """Return the lowest schema version whose releases respect all rows. This decrypts none."""
-    versions = [version for name, version in _VERSION_BY_ROW.items() if has_row(database, keys, name)]
+    by_tag = {row_lookup_tag(keys.index_key, name): version for name, version in _VERSION_BY_ROW.items()}
+    query = f"SELECT tag FROM items WHERE tag IN ({', '.join('?' * len(by_tag))})"  # noqa: S608
+    versions = [by_tag[tag] for (tag,) in database.execute(query, [*by_tag])]
     for kind, version in _VERSION_BY_KIND.items():
         if database.execute("SELECT 1 FROM items WHERE tag > ? AND tag < ? LIMIT 1", lookup_tag_range(kind)).fetchall():
             versions.append(version)

@@ -217,17 +217,23 @@ class MrnRoutes:
             detail = "this member knows no such patient"
             hint = "store their MRNs: POST /v1/patient-numbers"
             raise ProblemError(404, "patient.unknown", detail, hint=hint)
-        index = self._services.ehr.index
-        if not patient and await in_thread(index.store.is_held, known.did):
+        is_held, is_matched, shown = await in_thread(self._read_links, known.did, reads_only=True)
+        if is_held and not patient:
             detail = "the EHR has reported another person under this MRN"
             hint = "ask the registration desk"
             raise ProblemError(409, "patient.unconfirmed", detail, field="number", hint=hint)
         found = PatientIdentifiers(patient=encode_did(known.did), id=known.id, numbers=list(known.mrns))
-        if not await in_thread(self._services.ehr.matches.known_matches, known.did, reads_only=True):
+        if not is_matched:
             return found
-        shown = await in_thread(index.find_shown_did, known.did, reads_only=True)
         is_service_client = not getattr(request.scope.get("login"), "subject", "")
         return replace(found, shown_did=encode_did(shown) if shown else UNSET, is_matched=is_service_client or UNSET)
+
+    def _read_links(self, chart: bytes) -> tuple[bool, bool, bytes | None]:
+        """Return whether a chart is on hold, whether it has a match, and the DID that its patient has shown."""
+        ehr = self._services.ehr
+        with ehr.index.store.cached_reads():
+            is_matched = bool(ehr.matches.known_matches(chart))
+            return ehr.index.store.is_held(chart), is_matched, ehr.index.find_shown_did(chart)
 
     async def _log_look_up(self, request: Request, typed: str, found: bytes | None) -> None:
         """Log who asks with a token. Service clients have no limit, and neither have clinicians for their patients."""

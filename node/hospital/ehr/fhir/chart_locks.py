@@ -48,9 +48,7 @@ class ChartLocks:
         """Lock a chart, and store its index afterwards. Unmerged EHR patients are removed from ``person``."""
         async with self._locks.setdefault(patient, trio.Lock()):
             stored = await self._progress.copies(patient)
-            mrns = await self.mrns_of(patient)
-            copies = self._current(patient, stored, mrns)
-            await in_thread(self._former.add_to, patient, copies)
+            copies = await in_thread(self._load_current, patient, stored)
             labels = {each: person.mrn_of(each, self._index_store.system) for each in person.ids}
             copies.patients |= labels
             person = person.without({each for each, mrn in labels.items() if mrn in copies.separated})
@@ -73,6 +71,12 @@ class ChartLocks:
         """Return another chart of this hospital with one of these MRNs, or ``NO_FILE``."""
         owners = await in_thread(lambda: [*map(self._index_store.mrn_index.owner, mrns)], reads_only=True)
         return next((each for each in owners if each and each != target.patient), NO_FILE)
+
+    def _load_current(self, patient: bytes, stored: SyncedResourceIndex) -> SyncedResourceIndex:
+        with self._index_store.cached_reads():
+            copies = self._current(patient, stored, self._index_store.mrns_of(patient))
+            self._former.add_to(patient, copies)
+        return copies
 
     def _current(self, patient: bytes, stored: SyncedResourceIndex, mrns: tuple[str, ...]) -> SyncedResourceIndex:
         """Return a mutable copy of the index, without the data that new MRNs or a new consent have invalidated."""
