@@ -202,7 +202,8 @@ class VisitTracker:
             return
         if not is_admission:
             chart = await self._index.chart_of(*subject.mrns)
-            if (chart and treatments.current(chart)) or await in_thread(self._registrar.is_forgotten, subject.mrns):
+            is_treated = chart is not None and treatments.current(chart) is not None
+            if is_treated or await in_thread(self._registrar.is_forgotten, subject.mrns):
                 return
         aliases = [each for each in subject.mrns[1:] if not await self._index.chart_of(each)]
         reason = current[-1].reason
