@@ -70,8 +70,8 @@ async function card(here, message, details) {
  * @param {any} here
  * @param {string} member
  */
-const contactOf = ({ names }, member) => (names.contact(member)
-  ? html`<p class="soft">${withPhoneLinks(words('messages.contact', { hospital: names.hospital(member), contact: names.contact(member) }))}</p>` : omitted);
+const contactOf = ({ names }, member, key = 'messages.contact') => (names.contact(member)
+  ? html`<p class="soft">${withPhoneLinks(words(key, { hospital: names.hospital(member), contact: names.contact(member) }))}</p>` : omitted);
 
 /**
  * @param {any} here
@@ -86,7 +86,8 @@ function noticeParts(here, { kind, hospital }, { about = '', reference, time: mo
       <p>${words(isUncertain ? 'recall.possibly' : 'recall.got', { hospital: name })}</p>
       ${reasons.map((reason) => html`<p class="reason">${words(`recallReason.${reason}`)}</p>`)}
       ${level ? html`<p>${words(`recall.level.${level}`)}</p>` : omitted}
-      <ol class="steps"><li>${words('recall.call', { hospital: name, lot: reference })}</li><li>${words('recall.doNotStop')}</li><li>${words('recall.unwell')}</li></ol>`;
+      <ol class="steps"><li>${words('recall.call', { hospital: name, lot: reference })}</li><li>${words('recall.doNotStop')}</li><li>${words('recall.unwell')}</li></ol>
+      ${contactOf(here, hospital, 'recall.contact')}`;
   }
   if (kind === 'recall-undone') return html`<p>${words('recall.undone', { product: about, lot: reference })}</p>`;
   if (kind === 'other-file') return html`<p>${words('notice.otherFile', { hospital: names.hospital(about) })}</p>${contactOf(here, about)}`;

@@ -48,6 +48,7 @@ export default {
   'recall.call': 'Call {hospital} or your doctor today, and tell them the batch number, {lot}.',
   'recall.doNotStop': 'Ask before you use more of it, and before you stop a medicine that you need.',
   'recall.unwell': 'If you feel unwell, get medical help at once.',
+  'recall.contact': 'If you have no number of your ward or pharmacy at {hospital}, ask for one: {contact}',
   'recall.undone': 'The notice that {product}, batch {lot}, is recalled was a mistake.',
   'notice.unjustified': '{hospital} has checked an access to your data on {time}, and found that it was not justified.',
   'notice.otherFile': '{hospital} has a health record with your name and birth date that is not joined to your account. Ask at its desk whether it is yours, and bring an identity document. There you can take it over, or object to its sharing.',

@@ -4,8 +4,10 @@ from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 
 import pytest
+from msgspec.structs import replace
 
 from caretrace.keys.did import parse_did
+from node.hospital.people.linked_charts import ChartLink
 from tests.support.deaths import record_death
 from tests.support.fixtures.claiming_charts_fixtures import Desk
 from tests.support.operated_nodes import operated
@@ -76,5 +78,25 @@ def test_nobody_claims_a_dead_patients_chart_until_the_death_is_corrected(desk: 
     record_death(north, parse_did(una), "yes")
     assert desk.refusal(claim, 4) == "claim.patient_died"
 
-    record_death(north, parse_did(una), "no")
+    (task,) = desk("patient worklist --patient 7")["tasks"]
+    desk(f"patient worklist --patient 7 --end {task['task']}")
     assert desk(claim)["did"] == una
+
+
+def test_a_guardianship_and_an_opt_out_say_which_chart_they_do_not_cover(desk: Desk) -> None:
+    desk.new_key("there")
+    desk("patient register --as there", "south")
+    match = ChartLink(chart=parse_did(desk.network.ask("key", "show", "there")["did"]), grade="match")
+    ward = desk.register(8)
+    desk.network.nodes["north"].relation_store.change(parse_did(ward), lambda old: replace(old, graded=(match,)))
+    terms = "--scope consent --until 9d --seen court-order --checked-by Carla --yes"
+
+    for command, uncovered in (
+        (f"patient appoint-guardian {ward} --guardian paul {terms}", "chart at south"),
+        (f"consent grant --patient {ward} --as paul --to east --purpose TREAT", "chart at another hospital"),
+        (f"patient end-guardianship --patient {ward} --guardian paul", "chart at south"),
+        ("patient object 8", "chart at south"),
+        ("patient object 8 --withdraw", "chart at south"),
+    ):
+        done = desk.network.run(*command.split(), "--node", "north")
+        assert (done.exit_code, uncovered in done.stderr) == (0, True), done.output

@@ -341,7 +341,7 @@ test('the list says that "no known allergy" is contradicted', () => {
 test('the banner does not say "none" about a kind of records that the reader may not read', async () => {
   const { summary } = await pageOf([result({})], 0, { scope: ['laboratory'] });
   assert.match(summary.textContent, /AlertsNot covered by the consent.*Implants and devicesNot covered by the consent/);
-  assert.match(summary.textContent, /Blood groupNone in shared records/);
+  assert.doesNotMatch(summary.textContent, /Blood group/);
 });
 
 test('the alerts name a hospital that copies none, in a plain note', async () => {

@@ -84,15 +84,15 @@ export function drawWarnings(contents, place) {
   const [allergies, flags] = [contents.section('allergies'), contents.section('alerts')];
   const others = ['medicines', 'problems', 'results'].flatMap((id) => contents.section(id).lines).filter(({ isWarning }) => isWarning);
   const alerts = [...flags.lines.map((line) => tagOf(contents, line)), ...others.map((line) => tagOf(contents, line, [...line.stressed, line.moment && dateOf(line), ...sourceOf(contents, line)].filter(Boolean)))];
-  const groups = contents.section('results').lines.filter(({ isBloodGroup }) => isBloodGroup);
+  const bloodGroups = contents.section('results').lines.filter(({ isBloodGroup }) => isBloodGroup)
+    .map((line) => tagOf(contents, line, [line.flag, ...line.stressed, dateOf(line), ...line.hospitals].filter(Boolean)));
   const ofAlerts = contents.lacks('alerts');
   const { stays } = contents.summary;
   render([
     stays.length ? html`<section id="stays"><ul>${stays.map((line) => tagOf(contents, line, line.notes))}</ul></section>` : omitted,
     groupOf('allergies', gapsOf(contents, allergies), allergies.lines.map((line) => tagOf(contents, line)), [narrativeLinks(contents, allergies), restOf(contents, allergies), olderOf(contents, contents.lacks('allergies'))]),
     groupOf('alerts', gapsOf(contents, flags), alerts, [alerts.length || ofAlerts.needsNotice || !ofAlerts.isShared ? olderOf(contents, ofAlerts) : absenceOf(contents, 'document'), uncopiedAlertsOf(contents), restOf(contents, flags)]),
-    groupOf('bloodGroup', omitted, groups.map((line) => tagOf(contents, line, [line.flag, ...line.stressed, dateOf(line), ...line.hospitals].filter(Boolean))),
-      groups.length ? omitted : absenceOf(contents, 'laboratory')),
+    bloodGroups.length ? groupOf('bloodGroup', omitted, bloodGroups, omitted) : omitted,
   ], place);
   place.classList.toggle('long', (place.textContent ?? '').length > STAYING_LETTERS_MAX);
 }

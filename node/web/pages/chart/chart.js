@@ -205,7 +205,7 @@ export class Chart {
       html`<button data-view=${view} aria-pressed=${view === shown} @click=${() => this.#update({ view, query: '' })}>${words(`chart.view.${view}`)}</button>`)}</div>${
       this.#progress}${isOpening || this.#loaded ? omitted : this.#button()}<input type="search" id="search-records" autocomplete="off" spellcheck="false" maxlength="200"
       aria-label=${words('matches.search')} placeholder=${words('matches.search')} .value=${query} @input=${search}><button id="print-chart"
-      @click=${() => print()}>${words('chart.print')}</button></div>`;
+      ?hidden=${this.#contents.isPlain} @click=${() => print()}>${words('chart.print')}</button></div>`;
   }
 }
 

@@ -3,6 +3,7 @@
 import pytest
 
 from caretrace.keys.did import encode_did
+from node.hospital.messages.store import PrivateMessageDetails, StoredMessage
 from tests.support.api_server import services_of
 from tests.support.deaths import record_death
 from tests.support.signing_clients import letting_people_in, signature
@@ -64,3 +65,15 @@ async def test_the_matching_of_charts_is_not_searched_for_snooping(north, south)
 
     north.node.chart_notices.log_discovery(north.chart("101"), "south", ELI.key)
     assert (await north.desk("/v1/officer/cases", from_ms=2))["visits"] == 1
+
+
+@in_region
+async def test_a_complaint_from_her_other_chart_has_her_name_and_the_officers_own_mrn(north, south):
+    await transfer(north, south)
+    chart = north.chart("101")
+    complaint = StoredMessage(id=bytes(16), kind="complaint", time_ms=1, details=PrivateMessageDetails(), author=chart)
+    await south.node.messaging.store.add(chart, complaint)
+
+    (request,) = (await south.desk("/v1/officer/requests", by="Ruth"))["requests"]
+
+    assert [request["patient"][each] for each in ("name", "number", "did")] == ["Ada Berg", "901", encode_did(chart)]
