@@ -134,6 +134,8 @@ def _certificates(config: Config) -> dict[str, str]:
     named = {
         "gateway.ca": config.gateway.ca,
         "source.ca": config.source.ca,
+        "source.mllp_certificate": config.source.mllp_certificate,
+        "source.mllp_clients": config.source.mllp_clients,
         "mail.ca": config.mail.ca,
         "vault.ca": vault,
     }

@@ -151,6 +151,8 @@ _Search = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}(\?[!-\"$-~
 ProtectionPolicy = Literal["closed", "emergency", "open"]
 
 
+OVER_TLS = "tls://"
+"""Begins the address of an encrypted feed. Release 0.9.0 refuses that, while it would ignore an unknown variable."""
 CONVERTED_MESSAGES = {
     "ORU": ("Observation", "DiagnosticReport", "DocumentReference"),
     "ADT": ("AllergyIntolerance", "Condition", "Procedure", "Observation"),
@@ -172,6 +174,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     ``mllp`` is ``HOST:PORT`` for HL7 version 2 from ``mllp_senders``, or ``off``. ``mllp_authority`` is the assigning
     authority of the hospital's MRNs. ``mllp_number_types`` are their types. An admission declares a treatment of
     ``treatment_days``; none with 0. ``mllp_store`` are the message types whose clinical content becomes records.
+    At ``tls://HOST:PORT``, the node shows ``mllp_certificate``, and trusts the senders that ``mllp_clients`` certify.
     ``mllp_ack`` says whether AA means that the ledger has a message, or that the inbox has.
     ``protected_patients`` says what permits access to the records of patients whom the EHR protects.
     """
@@ -189,6 +192,9 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     fresh_seconds: Annotated[int, msgspec.Meta(ge=1, le=604_800)] = 3
     mllp: str = "off"
     mllp_senders: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
+    mllp_certificate: str = ""
+    mllp_key: str = ""
+    mllp_clients: str = ""
     mllp_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""
     mllp_national_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""
     placeholder_names: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
@@ -203,6 +209,16 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     protected_patients: ProtectionPolicy = "closed"
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
     follow_up_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 0
+
+    @property
+    def mllp_place(self) -> tuple[str, int] | None:
+        """The host and the port of the feed; None without one."""
+        return parse_host_port(self.mllp.removeprefix(OVER_TLS))
+
+    @property
+    def is_mllp_encrypted(self) -> bool:
+        """Whether the feed requires TLS."""
+        return self.mllp.startswith(OVER_TLS)
 
 
 LogColumn = Literal["time", "patient", "who", "name", "role", "act", "what", "purpose", "outcome"]
@@ -528,7 +544,7 @@ def _check_mail(mail: MailSettings, file_name: str) -> None:
 
 def _check_ehr(config: Config, file_name: str) -> None:
     ehr = config.source
-    place = parse_host_port(config.source.mllp)
+    place = ehr.mllp_place
     is_public = {
         name: url and not is_https_or_loopback(url) for name, url in (("fhir", ehr.fhir), ("token_url", ehr.token_url))
     }
@@ -539,12 +555,12 @@ def _check_ehr(config: Config, file_name: str) -> None:
         **{
             f"source.{name}": wrong and "use https:// unless it is on this machine" for name, wrong in is_public.items()
         },
-        "source.mllp": ehr.mllp != "off" and place is None and "write HOST:PORT, such as 10.0.0.5:2575, or off",
+        "source.mllp": _find_address_problem(ehr),
         "source.mllp_senders": (
             not all(map(_is_network, ehr.mllp_senders))
             or (place and not is_loopback(place[0]) and not ehr.mllp_senders)
         )
-        and "MLLP has no login, so list the IP addresses or networks that may send, such as 10.0.0.7",
+        and "a sender can write to any chart, so list the IP addresses or networks that may send, such as 10.0.0.7",
         "source.time_zone": ehr.time_zone and not _is_zone(ehr.time_zone) and _UNKNOWN_ZONE,
         "source.sender_categories": _find_unknown_value(ehr.sender_categories, _RESULT_CATEGORIES),
         "source.sensitive_tests": _find_unknown_value(ehr.sensitive_tests, (*SENSITIVITIES, "genetics")),
@@ -555,6 +571,18 @@ def _check_ehr(config: Config, file_name: str) -> None:
     for field, problem in problems.items():
         if problem:
             raise ConfigError("config.invalid", f"{file_name}: {field}: {problem}", field)
+
+
+def _find_address_problem(ehr: EhrSettings) -> str:
+    if ehr.mllp == "off":
+        return ""
+    if ehr.mllp_place is None:
+        return f"write HOST:PORT, such as 10.0.0.5:2575, or {OVER_TLS}HOST:PORT, or off"
+    if ehr.is_mllp_encrypted and not (ehr.mllp_certificate and ehr.mllp_clients):
+        return "TLS requires mllp_certificate and mllp_clients"
+    if not ehr.is_mllp_encrypted and (ehr.mllp_certificate or ehr.mllp_key or ehr.mllp_clients):
+        return f"write {OVER_TLS}{ehr.mllp} to use the feed's certificates, or remove their settings"
+    return ""
 
 
 def _find_unknown_value(table: Mapping[str, str], known: tuple[str, ...]) -> str:

@@ -217,13 +217,25 @@ def load_http_certificate(home: Home, config: Config) -> "ServerCertificate | No
     """
     if not config.http_certificate:
         return None
+    return _load_certificate(home, "http_certificate", config.http_certificate, config.http_key)
+
+
+def load_mllp_certificate(home: Home, config: Config) -> "ServerCertificate | None":
+    """Do the same for the HL7 v2 feed, with the authorities of its senders."""
+    feed = config.source
+    if not feed.is_mllp_encrypted:
+        return None
+    return _load_certificate(home, "source.mllp_certificate", feed.mllp_certificate, feed.mllp_key, feed.mllp_clients)
+
+
+def _load_certificate(home: Home, setting: str, certificate: str, key: str, clients: str = "") -> "ServerCertificate":
     # Imported late: it loads ssl, which most commands do not need.
     from caretrace.keys.certificates import CertificateError
     from caretrace.keys.server_certificate import ServerCertificate
 
     try:
         return ServerCertificate(
-            home.resolve(config.http_certificate), home.resolve(config.http_key) if config.http_key else None
+            home.resolve(certificate), home.resolve(key) if key else None, home.resolve(clients) if clients else None
         )
     except CertificateError as error:
-        raise ConfigError("config.invalid", f"http_certificate: {error}", "http_certificate") from None
+        raise ConfigError("config.invalid", f"{setting}: {error}", setting) from None

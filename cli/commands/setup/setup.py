@@ -94,6 +94,10 @@ _OPTIONS = {
     "hl7": (
         ("--mllp", "HOST:PORT", "Where the node receives HL7 v2, or none."),
         ("--mllp-senders", "ADDRESSES", "The IP addresses that may send, with commas; none for this machine."),
+        ("--mllp-certificate", "FILE", "Encrypt the feed with this certificate, as PEM or PFX; or none."),
+        ("--mllp-key", "FILE", "Its private key, if that is in another file."),
+        ("--mllp-key-password-file", "FILE", "File with the password of that key."),
+        ("--mllp-clients", "FILE", "The senders' certificates, or that of their CA."),
         ("--mllp-authority", "NAME", "The assigning authority of your MRNs in PID-3, or none."),
         ("--national-authority", "NAME", "That of the national patient identifier, or none."),
         ("--mllp-store", "TYPES", "The message types that become records, with commas, or none."),

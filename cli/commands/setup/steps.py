@@ -24,7 +24,7 @@ from cli.commands.source import check_ehr_searches, ensure_ehr_client_keys
 from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_yes_or_no, print_status
 from cli.settings_file import write_if_changed
-from node.settings.config import CONVERTED_MESSAGES, GatewaySettings, parse_host_port, without_default_port
+from node.settings.config import CONVERTED_MESSAGES, OVER_TLS, GatewaySettings, parse_host_port, without_default_port
 from node.settings.gateway_config import BEHIND_PROXY
 from node.settings.home import Home
 
@@ -88,7 +88,7 @@ def configure_gateway_address(setup: SetupWizard) -> str:
     question = f"Its certificate, as PEM or PFX ({NONE} if a proxy on this machine serves TLS)"
     usual = gateway.config.certificate or (NONE if setup.config.gateway.url else None)
     file = setup.ask(question, "--certificate", usual) if parts.scheme == "https" else ""
-    pem, found = _certificate(setup, Path(file).expanduser(), parts.hostname) if file else (b"", "")
+    pem, found = _certificate(setup, file, parts.hostname, "--key", gateway.config.key) if file else (b"", "")
     try:
         own_port = f"{_ALL_ADDRESSES if file else '127.0.0.1'}:{parts.port or (443 if file else 80)}"
     except ValueError:
@@ -106,12 +106,13 @@ def configure_gateway_address(setup: SetupWizard) -> str:
     return f"Staff reach the gateway at {url}. It listens on {listen}{found}."
 
 
-def _certificate(setup: SetupWizard, file: Path, host: str | None) -> tuple[bytes, str]:
+def _certificate(setup: SetupWizard, name: str, host: str | None, key_option: str, key: str) -> tuple[bytes, str]:
     """Return a certificate with its chain and key as PEM, and what was found about it."""
+    file = Path(name).expanduser()
     pem = read_with_key(
         file,
-        lambda: Path(setup.ask("File with its private key", "--key", setup.gateway.config.key or None)).expanduser(),
-        lambda: _password(setup, file),
+        lambda: Path(setup.ask("File with its private key", key_option, key or None)).expanduser(),
+        lambda: _password(setup, file, f"{key_option}-password-file"),
     )
     with TemporaryDirectory() as folder:
         write_private(trial := Path(folder, "trial.pem"), pem, replace=False, is_durable=False)
@@ -123,11 +124,11 @@ def _certificate(setup: SetupWizard, file: Path, host: str | None) -> tuple[byte
     return pem, detail.replace(str(trial), ", with a certificate that") if state == "good" else ""
 
 
-def _password(setup: SetupWizard, file: Path) -> bytes:
+def _password(setup: SetupWizard, file: Path, option: str) -> bytes:
     def read(given: Path) -> str:
         return os.fsdecode(CliPassphraseSource(given).of(str(file)))
 
-    return os.fsencode(setup.ask_secret(f"Password for the key of {file.name}", "--key-password-file", read))
+    return os.fsencode(setup.ask_secret(f"Password for the key of {file.name}", option, read))
 
 
 # --- Logins -----------------------------------------------------------------------------------------------------------
@@ -325,7 +326,7 @@ def configure_hl7(setup: SetupWizard) -> str:
     if address in ("", "off"):
         setup.save(_in("source", mllp="off"))
         return "The node receives no HL7 v2."
-    print_status("MLLP has no login and no encryption. Let only your integration engine send.")
+    print_status("A sender can write to any chart. Let only your integration engine send.")
     senders = setup.ask("Its IP addresses", "--mllp-senders", ",".join(old.mllp_senders) or NONE)
     system = _ask_for_mrn_system(setup)
     authority = setup.ask(
@@ -336,7 +337,6 @@ def configure_hl7(setup: SetupWizard) -> str:
     stored = (*setup.ask("Message types that become records", "--mllp-store", usual).upper().replace(",", " ").split(),)
     changes = _in(
         "source",
-        mllp=address,
         mllp_senders=(*senders.replace(",", " ").split(),),
         mllp_authority=authority,
         mllp_store=stored,
@@ -351,8 +351,34 @@ def configure_hl7(setup: SetupWizard) -> str:
         national = setup.ask(question, "--national-authority", old.mllp_national_authority or NONE)
         changes |= _in("source", mllp_national_authority=national)
     changes |= _ask_about_conversion(setup, has_results=bool(stored))
-    setup.save(changes)
-    return f"The node receives HL7 v2 at {address}, and stores {', '.join(stored) or 'no'} messages."
+    setup.save(changes | _ask_about_encryption(setup, address))
+    return f"The node receives HL7 v2 at {setup.config.source.mllp}, and stores {', '.join(stored) or 'no'} messages."
+
+
+def _ask_about_encryption(setup: SetupWizard, address: str) -> Changes:
+    """Return the feed's address and certificates. An encrypted feed stays so, unless its certificate is ``none``."""
+    old = setup.config.source
+    certificate, key, clients = (
+        each and str(setup.home.resolve(each)) for each in (old.mllp_certificate, old.mllp_key, old.mllp_clients)
+    )
+    place = address.removeprefix(OVER_TLS)
+    wants_tls = place != address or setup.is_given("--mllp-clients")
+    question = f"Certificate that encrypts the feed, as PEM or PFX ({NONE} for plain MLLP)"
+    file = setup.ask(question, "--mllp-certificate", certificate or (None if wants_tls else NONE))
+    if not file:
+        print_status("! The feed has no login and no encryption. To change that, give --mllp-certificate.")
+        return _in("source", mllp=place, mllp_certificate="", mllp_key="", mllp_clients="")
+    pem, _ = _certificate(setup, file, None, "--mllp-key", key)
+    clients = setup.ask("File with the senders' certificates, or that of their CA", "--mllp-clients", clients or None)
+    if not clients:
+        raise usage_error("an encrypted feed requires the senders' certificates")
+    return _in(
+        "source",
+        mllp=OVER_TLS + place,
+        mllp_clients=setup.keep_authority("mllp-clients.pem", str(Path(clients).expanduser())),
+        mllp_certificate=setup.gateway.store_file("mllp-tls.pem", pem, is_secret=True, reader=setup.service),
+        mllp_key="",
+    )
 
 
 def _ask_about_conversion(setup: SetupWizard, *, has_results: bool) -> Changes:

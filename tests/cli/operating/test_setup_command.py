@@ -166,6 +166,21 @@ def test_a_hospital_without_fhir_stores_all_message_types_unless_it_names_some(f
     )
 
 
+def test_an_encrypted_feed_stays_encrypted_until_its_certificate_is_removed(folder: Path) -> None:
+    feed = f"hl7 --unattended --mllp 127.0.0.1:2575 --number-system {SYSTEM}"
+    certificate = "--mllp-certificate front.pem --mllp-key front.key"
+    assert "--mllp-clients" in setup(folder, f"{feed} {certificate}").stderr
+    assert "--mllp-certificate" in setup(folder, f"{feed} --mllp-clients front.pem").stderr
+
+    for options, address in (
+        (f"{certificate} --mllp-clients front.pem", "tls://127.0.0.1:2575"),
+        ("", "tls://127.0.0.1:2575"),
+        ("--mllp-certificate none", "127.0.0.1:2575"),
+    ):
+        done = setup(folder, f"{feed} {options}")
+        assert (done.returncode, saved(folder)["source"]["mllp"]) == (0, address), done.stderr
+
+
 def test_the_time_zone_the_senders_categories_and_sensitive_tests_are_saved_if_they_are_known(folder: Path) -> None:
     feed = f"hl7 --mllp 127.0.0.1:2575 --number-system {SYSTEM}"
     refused = setup(folder, f"{feed} --sender-categories RIS=radiology")

@@ -1,11 +1,13 @@
 """Receives HL7 v2 messages over MLLP, and sends their acknowledgements.
 
-MLLP has no authentication or encryption, and an admission lets clinicians read. So only the listed senders may connect.
+An admission lets clinicians read, and MLLP has no authentication. So only the listed senders may connect, and over TLS
+only with a trusted certificate.
 """
 
 import ipaddress
 import math
 import socket
+import ssl
 from codecs import BOM_UTF8
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
@@ -14,12 +16,14 @@ from typing import NamedTuple
 import trio
 
 from caretrace.answers.status import NodeCondition
+from caretrace.keys.server_certificate import ServerCertificate
 
 START = b"\x0b"
 END = b"\x1c\r"
 MESSAGE_BYTES_MAX = 16 << 20
 HEAD_BYTES = 64 << 10
 CONNECTIONS_MAX = 16
+HANDSHAKE_S = 10.0
 MESSAGE_S = 60.0
 """How long the rest of a message may take. Between two messages, a sender may be silent for any time."""
 DISCONNECT_KEPT_MS = 300_000
@@ -62,6 +66,7 @@ class MllpListener:
         self._senders = [ipaddress.ip_network(each, strict=False) for each in senders or ("127.0.0.0/8", "::1")]
         self._handle_message = handle_message
         self._wall_ms = wall_ms
+        self._certificate: ServerCertificate | None = None
         # When each connection began to wait for a message; infinite while the node works on one.
         self._idle_since_s: dict[trio.CancelScope, float] = {}
         self._disconnects: dict[str, Disconnect] = {}
@@ -79,8 +84,14 @@ class MllpListener:
             else:
                 yield NodeCondition.warning("sender_unknown", "feed", text, "if it is your engine: caretrace setup hl7")
 
-    async def run(self, listener: socket.socket, sustain: Callable[..., Awaitable[None]]) -> None:
-        """Accept connections until cancelled. ``sustain`` starts that again after an internal error."""
+    async def run(
+        self,
+        listener: socket.socket,
+        sustain: Callable[..., Awaitable[None]],
+        certificate: ServerCertificate | None = None,
+    ) -> None:
+        """Accept connections, over TLS if there is a ``certificate``. ``sustain`` starts that again after a bug."""
+        self._certificate = certificate
         with listener:
             await sustain(self._accept, listener)
 
@@ -95,9 +106,11 @@ class MllpListener:
             except DisconnectError as error:
                 self._record_disconnect(sender, str(error))
 
-    async def _converse(self, stream: trio.SocketStream, sender: str) -> None:
+    async def _converse(self, plain: trio.SocketStream, sender: str) -> None:
         if not self._is_listed(sender):
             raise DisconnectError("the sender is not in source.mllp_senders")
+        # Only a client that has shown its certificate may take another one's place.
+        stream = await _accept_tls(plain, self._certificate) if self._certificate else plain
         if len(self._idle_since_s) == CONNECTIONS_MAX:
             self._close_longest_idle()
         with trio.CancelScope() as connection:
@@ -138,6 +151,34 @@ class MllpListener:
             del self._disconnects[min(self._disconnects, key=self._is_listed)]
 
 
+async def _accept_tls(plain: trio.SocketStream, certificate: ServerCertificate) -> trio.abc.Stream:
+    """Do the handshake. Raise ``DisconnectError`` if it fails, unless the client has only checked the port."""
+    # Many senders close the connection without ending TLS first. MLLP's end byte shows that a message is whole.
+    stream = trio.SSLStream(plain, certificate.context(), server_side=True, https_compatible=True)
+    try:
+        with trio.fail_after(HANDSHAKE_S):
+            await stream.do_handshake()
+    except trio.TooSlowError:
+        raise DisconnectError(f"it has not finished the TLS handshake in {HANDSHAKE_S:.0f} s") from None
+    except trio.BrokenResourceError as error:
+        cause = error.__cause__
+        if not isinstance(cause, ssl.SSLError) or isinstance(cause, ssl.SSLEOFError | ssl.SSLSyscallError):
+            raise
+        raise DisconnectError(_describe_tls_failure(cause)) from None
+    return stream
+
+
+def _describe_tls_failure(error: ssl.SSLError) -> str:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"source.mllp_clients does not trust its certificate: {error.verify_message}"
+    reasons = {
+        "PEER_DID_NOT_RETURN_A_CERTIFICATE": "it has shown no client certificate",
+        "WRONG_VERSION_NUMBER": "it sends without TLS, which source.mllp requires",
+        "TLSV1_ALERT_UNKNOWN_CA": "it does not trust source.mllp_certificate",
+    }
+    return reasons.get(error.reason, f"the TLS handshake has failed: {error.reason}")
+
+
 async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[MllpFrame, None]:
     """Yield the messages of a connection until it ends.
 
@@ -154,7 +195,9 @@ async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Mll
             waiting = waiting.lstrip(b"\r\n\0 " + BOM_UTF8)
             deadline = trio.current_time() + MESSAGE_S
         if waiting and not waiting.startswith(START):
-            raise DisconnectError("a message does not begin with the byte 0x0b of MLLP; TLS is not supported here")
+            raise DisconnectError(
+                "a message does not begin with the byte 0x0b of MLLP; for TLS, see: caretrace setup --help"
+            )
         if (end := waiting.find(END[:1], searched)) >= 0:
             yield MllpFrame(bytes(waiting[1:end]), too_large if end - 1 > MESSAGE_BYTES_MAX else fault)
             waiting = waiting[end + 1 :]
