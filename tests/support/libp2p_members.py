@@ -90,8 +90,8 @@ def make_node(
         proxy=proxy,
     )
     node = Node(member, network)
-    network.on_message(VOTE, lambda peer, message: node.messaging.append((peer, message)), drop_oldest=True)
-    network.on_message(BULK, lambda peer, message: node.messaging.append((peer, message)))
+    network.on_message(VOTE, lambda peer, message: node.messages.append((peer, message)), drop_oldest=True)
+    network.on_message(BULK, lambda peer, message: node.messages.append((peer, message)))
     network.on_gossip(TOPIC, lambda publisher, data: node.gossip.append((publisher, data)))
     network.on_connected(node.connected.append)
 
