@@ -69,7 +69,8 @@ def _times_of(fact: ClinicalFact, conversion: Conversion) -> tuple[int, int]:
 
 def _is_changed(old: ClinicalFact, new: ClinicalFact) -> bool:
     """A stay goes on with each message, and a result that only becomes final is still right."""
-    if old.stay or not new.has_content or new.stage < old.stage:
+    is_late_preliminary = new.stage == ClinicalFactStatus.PRELIMINARY and old.stage > new.stage
+    if old.stay or not new.has_content or is_late_preliminary:
         return False
     is_confirmation = old.stage == ClinicalFactStatus.PRELIMINARY and new.stage < ClinicalFactStatus.CORRECTED
     ignored = dict.fromkeys(("issued", "status", "docStatus") if is_confirmation else ("issued",))

@@ -34,7 +34,7 @@ from node.hospital.ehr.progress import SyncStateStore, make_sync_problem
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
-from node.hospital.people.unclaimed import OBJECTED, PatientRegistrationError
+from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.planner import UNREADABLE, fact_id_scope
 from node.hospital.records.conversion.retractor import FactRetractor
@@ -205,7 +205,7 @@ class Hl7MessageStore:
         if obstacle == FROZEN or (not obstacle and await in_thread(self._index.store.is_held, chart)):
             detail = "the patient's identity is in doubt; the message waits for the registration desk"
             raise Hl7MessageError("patient.unconfirmed", detail)
-        if obstacle == OBJECTED and await self._may_open_later({*mrns}):
+        if obstacle and not await self._is_gone(chart, mrns):
             await self._retract(clinical, chart)
         if bool(obstacle) or await in_thread(self._is_erased, chart, clinical.name):
             return "withheld"
@@ -224,8 +224,13 @@ class Hl7MessageStore:
             await in_thread(self._repeats.reset, chart)
         return "stored" if is_new else "repeated"
 
+    async def _is_gone(self, chart: bytes, mrns: Sequence[str]) -> bool:
+        """Tell whether a patient is forgotten, or has closed her chart. Then not even a retraction is stored."""
+        registrar = self._index.store.registrar
+        return await in_thread(registrar.is_forgotten, mrns) or await registrar.is_closed(chart)
+
     async def _retract(self, clinical: _ClinicalMessage, chart: bytes) -> None:
-        """Apply what a withheld message takes back. Otherwise that would be served again after the opt-out."""
+        """Apply what a withheld message takes back. An opt-out, or the end of a consent, stops only additions."""
         await in_thread(self._repeats.reset, chart)
         with _translate_conversion_errors():
             for conversion in clinical.conversions:

@@ -4,6 +4,8 @@ from functools import partial
 
 import pytest
 
+from caretrace.protocol.consent import Grant, Revoke
+from caretrace.protocol.transaction import derived_id
 from node.formats.conversion.retractions import OUTDATED_NOTE
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.store.derivation_table import iter_chart_versions
@@ -11,6 +13,8 @@ from node.settings.config import CONVERTED_MESSAGES
 from tests.support.clinical_files import hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.mock_ehr import SYSTEM
+from tests.support.provisions import provision
+from tests.support.small_ledger import Actor
 
 FEED = {"mllp": "127.0.0.1:2575", "mllp_store": (*CONVERTED_MESSAGES,), "registers": True}
 IDA = "9123||Holm^Ida||19800101"
@@ -111,3 +115,29 @@ async def test_retractions_apply_without_their_values_and_outlast_a_restart_and_
 
         facts, has_gap = await read_chart(town, chart)
         assert (describe(facts), has_gap) == ({name: each[1] for name, each in SHOWN.items()}, False)
+
+
+@pytest.mark.slow
+async def test_a_hospital_that_may_add_no_more_records_still_retracts_its_own(tmp_path):
+    async with converting_town(tmp_path, **FEED) as town:
+        town.chain.register(ida := Actor("ida"), "south")
+        await town.north.mrn_index.link(ida.key, [MRN])
+
+        def grant(member, action):
+            root = provision("permit", members=(member,), actions=(action,), purposes=("TREAT",))
+            return derived_id(town.chain.do("consent.grant", Grant(root, None), [ida], "south").id)
+
+        grant("south", "read")
+        adding = grant("north", "correct")
+        await send(town, BEFORE[1:3])
+        assert town.chain.do("consent.revoke", Revoke(adding), [ida], "south").code == "ok"
+
+        await send(town, DURING[1:3])
+
+        shown = describe((await read_chart(town, ida.key))[0])
+        assert [shown[each] for each in ("K", "Fe", "Ca", "Warfarin")] == [
+            None,
+            None,
+            "3.1 unknown outdated",
+            "stopped",
+        ]
