@@ -211,7 +211,8 @@ def _is_only_of_visit(diagnosis: SummaryEntry, past_visits: Sequence[SummaryEntr
     """Tell whether nobody says if a diagnosis goes on after its stay or visit: it may be a sepsis, or a diabetes."""
     if "encounter-diagnosis" not in diagnosis.texts("category.coding.code"):
         return False
-    is_past = not diagnosis.objects("encounter") or any(map(diagnosis.names_stay, past_visits))
+    names_visit = diagnosis.texts("encounter.reference", "encounter.identifier")
+    is_past = not names_visit or any(map(diagnosis.names_stay, past_visits))
     return is_past and not diagnosis.texts("clinicalStatus.coding.code")
 
 

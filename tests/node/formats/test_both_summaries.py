@@ -251,6 +251,7 @@ def diagnosis(text, rank):
 
 CULTURE = ["S. aureus", "Ciprofloxacin R", "Gentamicin S", "", "P. aeruginosa", "Ciprofloxacin S", "Gentamicin S"]
 ONCE = [{"timing": {"code": {"text": "ONCE"}, "event": ["2026-09-03"]}}]
+CHECK_UP = problem("Check-up", category=[coded("encounter-diagnosis")])
 EXAMPLES = {name: at_north(*resources) for name, resources in DELIBERATE_DIFFERENCES.items()} | {
     "lines of one code": report("a", CULTURE),
     "lines with their own codes": report("a", CULTURE, codes="7654321"),
@@ -265,6 +266,8 @@ EXAMPLES = {name: at_north(*resources) for name, resources in DELIBERATE_DIFFERE
         ("North", medicine("Warfarin 2.5 mg", status="stopped", statusReason={"text": "Bleeding"})),
     ],
     "diagnoses": at_north(STAY, diagnosis("Anaemia", 2), diagnosis("Stroke", 1)),
+    "a numbered visit": at_north(STAY | {"class": {"code": "AMB"}}, CHECK_UP | {"encounter": VISIT}),
+    "a document's visit": at_north(CHECK_UP | {"encounter": {"display": "Visit of 2026-09-01"}}),
     "ward orders": at_north(STAY, medicine("Heparin", meta=DERIVED, category=[coded("inpatient")])),
     "prescriptions": at_north(STAY, medicine("Edoxaban")),
     "list": at_north(STAY, medicine("Edoxaban", meta=DERIVED | {"extension": [list_mark(LIST, "current", DATES[-1])]})),
@@ -322,6 +325,12 @@ def test_a_single_dose_keeps_its_status_and_has_the_day_on_which_it_was_due(scre
 def test_the_stop_of_another_strength_is_a_warning_with_its_reason(screens):
     assert screens["bleeding"]["medicines"][0]["stressed"] == ["Warfarin 2.5 mg: stopped at North: Bleeding"]
     assert rows_of("bleeding", "medicines")[0].details == "Check: Warfarin 2.5 mg: Stopped at North: Bleeding"
+
+
+@pytest.mark.parametrize("name", ["a numbered visit", "a document's visit"])
+def test_the_diagnosis_of_a_visit_is_no_current_problem(screens, name):
+    assert [line["group"] for line in screens[name]["problems"]] == ["pastStay"]
+    assert [row.title for row in narrative_rows(gateway_sections(EXAMPLES[name])["11535-2"])] == ["Check-up"]
 
 
 def test_a_stay_has_its_diagnoses_in_the_senders_order(screens):

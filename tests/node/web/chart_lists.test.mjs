@@ -85,11 +85,9 @@ test('the search repeats the warning of a medicine, and does not call it current
   assert.doesNotMatch(wording, /current/);
 });
 
-test('the diagnosis of a visit is no current problem', async () => {
-  const checkUp = { resourceType: 'Condition', code: { text: 'Check-up' }, category: [coded('encounter-diagnosis')] };
-  for (const records of [[checkUp], [{ ...STAY, class: { code: 'AMB' } }, { ...checkUp, encounter: VISIT }]]) {
-    assert.match((await seen(records.map(north))).text, /past stays and visits Check-up/);
-  }
+test('a file that another report of its test contradicts says so', async () => {
+  const file = { resourceType: 'DocumentReference', type: { text: 'CT' }, extension: [{ url: 'urn:caretrace:disputed' }], description: 'Another report differs.' };
+  assert.match((await seen([north(file)])).text, /Check CT · Another report differs/);
 });
 
 test('a dose is said once, and only a small number without a unit counts tablets', async () => {

@@ -2,8 +2,8 @@
 import { flatten } from '../../js/markup.js';
 import { blocksOfFile } from '../../js/note_text.js';
 import { words } from '../../words/words.js';
-import { isMessage } from './derived.js';
-import { alike, byWhom, line, list, named, Section, string, TAG } from './entries.js';
+import { isDisputed, isMessage } from './derived.js';
+import { alike, byWhom, line, list, named, Section, string, TAG, unique } from './entries.js';
 import { sectionBlocks, sectionsOf } from './passages.js';
 
 const OPENING_MAX = 90;
@@ -47,9 +47,11 @@ export function notes(entries, find) {
   section.lines.push(...alike(withoutEnvelopes(standing).map(written), ({ text, record, hospital }) => [text || record, hospital]).map((same) => {
     const [newest] = same;
     const { resource, title, text, fileType } = newest;
+    const dispute = isDisputed(newest) && string(resource.description);
     return line(same, {
-      title, text, blocks: newest.blocks, attachedTo: resource, value: opening(text) === title || isMessage(newest) || resource.section ? '' : opening(text), stressed: [words('chart.outdated')],
-      notes: [byWhom(find, newest, resource.author, resource.performer, resource.assessor), resource.docStatus === 'preliminary' && words('chart.preliminary'),
+      mark: dispute ? 'check' : '',
+      title, text, blocks: newest.blocks, attachedTo: resource, value: opening(text) === title || isMessage(newest) || resource.section ? '' : opening(text), stressed: unique([words('chart.outdated'), dispute]),
+      notes: [dispute, byWhom(find, newest, resource.author, resource.performer, resource.assessor), resource.docStatus === 'preliminary' && words('chart.preliminary'),
         newest.isOutdated && words('chart.outdated'), !text && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],
     });
   }));

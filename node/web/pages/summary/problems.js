@@ -54,7 +54,7 @@ export function problems(entries, stays, encounters, find, now) {
   const section = new Section('problems');
   const all = section.valid(entries).map((entry) => ({
     ...entry, title: named(entry.resource.code) || words('chart.unnamedProblem'), stay: stays.find((stay) => namesStay(entry, stay, find)),
-    isOfVisit: !entry.resource.encounter || visits.some((visit) => namesStay(entry, visit, find)),
+    isOfVisit: !(entry.resource.encounter?.reference || entry.resource.encounter?.identifier) || visits.some((visit) => namesStay(entry, visit, find)),
   }));
   const related = relating(all, ({ resource }) => [...specificCodes(resource.code), named(resource.code).toLowerCase()]);
   const titleOf = ({ title }) => title;
