@@ -63,7 +63,7 @@ def configure_pilot(cluster: Cluster, *, has_patients: bool) -> None:
     """Write the settings of a new network, before its nodes start."""
     for hospital in (NORTH, SOUTH):
         home = Home(cluster.place(hospital.name).home)
-        save_sharing_settings(home, (NORTH.name, SOUTH.name))
+        save_sharing_settings(home, (each.name for each in cluster.places))
         file = home.config_file
         file.write_text(with_settings(file.read_text("utf-8"), pilot_settings(cluster, hospital)), encoding="utf-8")
     _pending_file(cluster).write_bytes(msgspec.json.encode(_PendingSetup(datetime.now(ZONE).date(), has_patients)))

@@ -64,8 +64,8 @@ def test_north_has_the_settings_that_setup_writes(tmp_path):
     home.config_file.write_text(untouched)
     answers = (
         f"--mllp {north.mllp} --number-system {NORTH.mrn_system} --mllp-authority NORTH --without-key yes "
-        f"--partners south --national-system {NATIONAL_SYSTEM} --national-authority NHS --time-zone {ZONE} "
-        "--sender-categories LAB=laboratory,RIS=imaging"
+        f"--partners east,south,west --national-system {NATIONAL_SYSTEM} --national-authority NHS "
+        f"--time-zone {ZONE} --sender-categories LAB=laboratory,RIS=imaging"
     )
 
     RunningNetwork(cluster.folder).ask("setup", "hl7", "--home", str(north.home), *answers.split())
