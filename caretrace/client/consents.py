@@ -74,6 +74,8 @@ def prepare_grant(
         error = usage_error("--with-names is only for studies", "--to s-... --purpose HRESCH")
         raise error.with_library_message("with_names= is only for studies", 'to="s-...", purposes="HRESCH"')
     notes = (note,) if note else ()
+    if "TREAT" in provision.purposes and any(each.effect == "deny" and each.tags for each in provision.provisions):
+        session.feedback.note(f"an exception also binds reads during a stay; {_CLOSES_ALL_TOPICS}")
 
     def result(receipt: Receipt) -> NewConsent:
         return NewConsent(IdKind.CONSENT.id(receipt.event(ConsentGranted).consent), _end_of(receipt), receipt)

@@ -7,7 +7,9 @@ and gaps all follow from what is left. Nothing here reads the disk: ``ReleasePol
 
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
-from typing import Literal, NamedTuple
+from typing import Literal
+
+import msgspec
 
 from caretrace.protocol.codes import EMERGENCY_PURPOSE
 from node.hospital.member.context import MemberContext
@@ -27,7 +29,7 @@ _Access = tuple[Ground, str]
 """A ground, and a purpose for which it permits reads."""
 
 
-class ChartRestrictions(NamedTuple):
+class ChartRestrictions(msgspec.Struct, frozen=True, kw_only=True):
     """What a hospital knows about a chart, and the ledger does not.
 
     Attributes:
@@ -180,11 +182,13 @@ RightsLoader = Callable[[bytes, bytes], ReaderRights]
 
 def visible_matches(context: MemberContext, reader: bytes, chart: bytes, matches: Sequence[bytes]) -> list[bytes]:
     """Return those of a person's other charts that a practitioner may learn of. Each shows a hospital that she uses."""
+    blocking = tuple(each for each in {chart, *matches} if ReaderRights(context, reader, each).is_blocked)
+    if not blocking:
+        return [*matches]
 
     def is_visible(match: bytes) -> bool:
         # As in ``person``, only a chart that began without a key is under the exclusions of its matches.
-        binding = (chart, *matches) if was_registered_without_key(context.state, match) else ()
-        related = RelatedCharts(possible=tuple(each for each in binding if each != match))
+        related = RelatedCharts(possible=blocking if was_registered_without_key(context.state, match) else ())
         rights = ReaderRights(context, reader, match, ChartRestrictions(related_charts=related))
         if rights.may_read or not rights.is_blocked:
             return True

@@ -584,19 +584,21 @@ class PractitionerChartRights:
         """The purposes for which consents let the practitioner read something."""
         return sorted(purpose for purpose in self._purposes if not (self.forbids(purpose) or self._excepts(purpose)))
 
-    @cached_property
-    def _widened(self) -> dict[bytes, ConsentEntry]:
-        return {name: replace(each, provision=_for_any_record(each.provision)) for name, each in self._consents}
-
     def _excepts(self, purpose: str) -> bool:
-        """Tell whether the grants leave the practitioner out altogether, as in "south, except Ben"."""
-        grants = [(name, self._widened[name]) for name, each in self._consents if not each.is_exclusion]
-        return evaluate_consents(grants, replace(self._asked, purpose=purpose)).reason == "narrowed"
+        """Tell whether each grant for a purpose leaves the practitioner out, as in "south, except Ben"."""
+        request = replace(self._asked, purpose=purpose)
+        for name, grant in self._consents:
+            root = grant.provision
+            if root in self._grants and purpose in root.purposes:
+                widened = _for_any_record(_without_record_criteria(root) if root.effect == "permit" else root)
+                if evaluate_consents([(name, replace(grant, provision=widened))], request).reason != "narrowed":
+                    return False
+        return True
 
     def forbids(self, purpose: str, *, is_emergency: bool = False) -> bool:
         """Tell whether an exclusion forbids the practitioner everything, not only some records."""
         exclusions = [
-            (name, self._widened[name])
+            (name, replace(each, provision=_for_any_record(each.provision)))
             for name, each in self._consents
             if each.is_exclusion and (each.emergency or not is_emergency)
         ]
@@ -645,9 +647,13 @@ class PractitionerChartRights:
         ).is_permitted
 
 
+def _without_record_criteria(provision: Provision) -> Provision:
+    return replace(provision, categories=(), tags=(), records=(), days=ALWAYS)
+
+
 def _for_any_record(provision: Provision, *, is_partial: bool = False) -> Provision:
     """Turn each part that concerns only some records into a permit for all. What is still denied, is denied for all."""
-    whole = replace(provision, categories=(), tags=(), records=(), days=ALWAYS)
+    whole = _without_record_criteria(provision)
     is_partial = is_partial or whole != provision
     nested = tuple(_for_any_record(each, is_partial=is_partial) for each in provision.provisions)
     return replace(whole, effect="permit" if is_partial else provision.effect, provisions=nested)

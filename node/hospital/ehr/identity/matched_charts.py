@@ -77,7 +77,7 @@ class MatchedChartFinder:
         for member in sorted({each.member for each in gaps if each.cause == LINKED} - {context.member}):
             if is_hospital_of_chart(context.state, member, chart):
                 named = await MATCHES_SERVICE.try_request(context.peers, member, request)
-                if named and all(sponsor_of_chart(context.state, each) for each in named):
+                if named is not None and all(sponsor_of_chart(context.state, each) for each in named):
                     found[member] = [each for each in named if each != chart]
         visible = visible_matches(context, reader, chart, [each for some in found.values() for each in some])
         return {member: [each for each in some if each in visible] for member, some in found.items()}

@@ -442,7 +442,7 @@ class RequestPolicies:
         restrictions = self._of_chart(chart)
         related = restrictions.related_charts
         return (
-            restrictions._replace(related_charts=RelatedCharts()) != UNRESTRICTED
+            replace(restrictions, related_charts=RelatedCharts()) != UNRESTRICTED
             or bool(related.unanswered)
             or any(each.effect == "deny" for each in self._provisions_in(related.possible))
             # Other denials of the person's own charts are certain, and so are silent.

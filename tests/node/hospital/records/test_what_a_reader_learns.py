@@ -13,7 +13,7 @@ import pytest
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode
-from caretrace.protocol.consent import Exclude, Provision
+from caretrace.protocol.consent import CLOSING, Exclude, Provision
 from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import derived_id
@@ -125,6 +125,10 @@ async def block_except_allergies(case: Case) -> None:
     case.exclude(Provision(effect="permit", categories=("allergy",)), in_emergencies=True)
 
 
+async def close_the_chart(case: Case) -> None:
+    assert case.north.region.chain.do("consent.exclude", Exclude(CLOSING, True), [case.account], case.home).code == "ok"
+
+
 async def leave_out_of_a_consent(case: Case) -> None:
     case.consent(Provision(effect="deny", practitioners=case.physicians))
 
@@ -144,6 +148,7 @@ TABLE = [
     (block_in_emergencies_too, "north", NOTHING, NOTHING),
     (block_in_emergencies_too, "south", NOTHING, NOTHING),
     (block_except_allergies, "north", ALL | {"discovery"}, ALL | {"discovery"}),
+    (close_the_chart, "north", NOTHING, NOTHING),
     (leave_out_of_a_consent, "north", NOTHING, ALL),
 ]
 

@@ -310,6 +310,9 @@ async def test_telephone_numbers_are_told_only_to_who_treats_the_patient(hospita
     kin = [wife | {"telecom": [{"system": "phone", "value": "tel:555-0101"}]}, "malformed"]
     async with hospitals.desk() as desk:
         await desk.file("http://north.example/mrn|4712", OTTO, name=[{"family": "Weiß"}], telecom=own, contact=kin)
+    not_ben = (provision("deny", practitioners=(BEN.key,)),)
+    labs = provision(members=("south",), purposes=("TREAT",), categories=("laboratory",), provisions=not_ben)
+    hospitals.chain.grant(OTTO, labs)
     before = await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)], details=True)
     hospitals.chain.grant(OTTO, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
     after = await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)], details=True)
