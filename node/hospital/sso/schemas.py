@@ -130,6 +130,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     ``TOKEN``. ``provider`` is the discovery document of the OpenID provider at ``issuer``. ``protocol_version`` is the
     ledger's, by its newest block, and ``record_bytes_max`` the size of the largest body of ``POST /v1/records``.
     ``pages`` is None if the gateway serves no pages for staff. A node that ``classifies`` takes the category ``auto``.
+    ``mrn_system`` is the identifier system of the hospital's MRNs, if it is set.
     """
 
     member: str
@@ -143,6 +144,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     record_bytes_max: int = 0
     classifies: bool = False
     pages: PagesSettings | None = None
+    mrn_system: str = ""
 
     @property
     def reads_together(self) -> int:

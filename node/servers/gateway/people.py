@@ -495,6 +495,9 @@ async def read_patient(request: FhirRequest) -> Response:
 async def search_patients(request: FhirRequest) -> Response:
     """Find patients by their MRNs, or by the ids of the resources."""
     identifiers = request.search.any_of("identifier")
+    if system := request.configuration.mrn_system:
+        # Only here is a bare MRN taken for this hospital's, because the response shows who has it.
+        identifiers = [each if "|" in each or is_did(each) else f"{system}|{each}" for each in identifiers]
     ids = request.search.any_of("_id")
     if not identifiers and not ids:
         raise ProblemError(400, "fhir.not_enforced", "give an identifier: patients are not listed", field="identifier")

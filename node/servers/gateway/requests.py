@@ -276,10 +276,12 @@ def untyped_record_references(value: Any) -> Iterator[str]:
 
 
 # --- Searches ---------------------------------------------------------------------------------------------------------
-# Unsupported parameters are refused, never ignored.
+# A filter that is not supported is refused, never ignored.
 
 FORM = "application/x-www-form-urlencoded"
 _FORMATS = frozenset({"json", "application/json", "application/fhir+json"})
+_IGNORED = frozenset({"_elements", "_totalMethod"})
+"""They select no resources. FHIR lets a server return more elements, and fhirpy sends the second one to count."""
 _TOTALS = frozenset({"", "none", "estimate", "accurate"})
 _SUMMARIES = frozenset({"", "false", "data", "true", "count"})
 # The elements that R4 includes in summaries, and required ones, so that the resource stays valid.
@@ -385,6 +387,7 @@ def parse_search(kind: str, query: str, form: bytes = b"") -> FhirSearch:
             pair
             for text in (query, form.decode("ascii"))
             for pair in parse_qsl(text, keep_blank_values=True, max_num_fields=100, errors="strict")
+            if pair[0] not in _IGNORED
         ]
     except ValueError as error:
         raise ProblemError(400, "request.invalid", f"the parameters cannot be read: {error}") from None

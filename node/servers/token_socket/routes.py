@@ -555,5 +555,6 @@ def _configuration(home: Home, settings: GatewaySettings, services: NodeServices
         provider={},
         record_bytes_max=services.record_bytes_max,
         classifies=True,
+        mrn_system=services.ehr.system,
         pages=staff_pages_settings(settings, ca) if settings.client_id else None,
     )
