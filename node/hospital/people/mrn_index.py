@@ -19,7 +19,8 @@ import msgspec
 from msgspec.structs import replace
 
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id
-from node.formats.fhir.patient_matching import IdentityTraits, is_placeholder_identifier, traits_of
+from node.formats.fhir.patient_matching import IdentityTraits, is_placeholder_identifier
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
@@ -98,9 +99,10 @@ class MrnIndex:
 
     Attributes:
         on_move: called after a confirmation has taken an MRN from another patient.
-        check_document: returns the traits in which a Patient differs from a chart's, under some MRNs. It blocks. It
-            compares digests, until the master patient index puts its own check here.
+        check_document: returns the traits in which a Patient differs from a chart's, under some MRNs. It blocks.
     """
+
+    check_document = RequiredHook[Callable[[bytes, Sequence[str], dict[str, Any]], list[str]]]()
 
     def __init__(self, data_keys: DataKeyStore, own_system: str = "", systems: Collection[str] = ()) -> None:
         """Store everything with the data keys, so that every backup has it.
@@ -121,9 +123,6 @@ class MrnIndex:
         self._moved = MRN_MOVES.open(data_keys)
         self._move_count = 0
         self.on_move: Callable[[], None] = lambda: None
-        self.check_document: Callable[[bytes, Sequence[str], dict[str, Any]], list[str]] = lambda chart, mrns, person: (
-            self.unfamiliar_traits(chart, mrns, traits_of([person]))
-        )
 
     def may_identify(self, mrn: str) -> bool:
         """Tell whether an MRN can identify a patient. Ids and the MRNs that people have typed always can."""

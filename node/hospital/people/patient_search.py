@@ -19,6 +19,7 @@ from node.formats.fhir.patient_matching import (
     sanitise_text,
 )
 from node.hospital.member.context import MemberContext
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import DemographicsStore, PatientWithDemographics
 from node.hospital.people.name_requests import (
@@ -63,6 +64,9 @@ class EmergencyChartRegistrar(Protocol):
 class PatientSearch:
     """Searches this hospital's patients, asks other hospitals, and answers them."""
 
+    on_emergency = RequiredHook[Callable[[PatientQuery, bytes, Sequence[MatchedPatient]], Awaitable[None]]]()
+    """Gets an emergency's search, its practitioner, and this hospital's matches, before they are shown."""
+
     def __init__(
         self,
         context: MemberContext,
@@ -83,8 +87,6 @@ class PatientSearch:
         """Stores the names of the EHR's patients who fit an emergency's search, and tells whether it has finished."""
         self.on_move: Callable[[bytes], None] = lambda _: None
         """Called with a chart that has got another one's MRN, and so its name."""
-        self.on_emergency: Callable[[PatientQuery, bytes, Sequence[MatchedPatient]], Awaitable[None]] | None = None
-        """Gets an emergency's search, its practitioner, and this hospital's matches, before they are shown."""
         self._found: dict[tuple[bytes, bytes], tuple[int, MatchedPatient]] = {}
         self.quotas = SearchQuotas(context.wall_ms)
 
@@ -154,8 +156,7 @@ class PatientSearch:
         else:
             matches = await in_thread(self._own_matches, query, who)
         found, is_finished = await self._registrar.for_emergency(matches)
-        if self.on_emergency:
-            await self.on_emergency(query, who, found)
+        await self.on_emergency(query, who, found)
         # An EHR that is down must not hide a patient whom the node knows.
         return found, is_finished and (is_looked_up or any(each.is_exact for each in found))
 

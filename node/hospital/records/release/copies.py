@@ -35,6 +35,7 @@ from node.hospital.member.custodian import (
     SealedKey,
     to_peer_refusal,
 )
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.records.release.key_release import KeyReleaseService
@@ -207,6 +208,9 @@ class _PartialCopy:
 class RecordCopyService:
     """Sends copies to members that may have one, and fetches the copies that this member should hold."""
 
+    on_kept = RequiredHook[list[Callable[[bytes], None]]]()
+    """Callbacks for each record whose copy is complete."""
+
     def __init__(
         self,
         context: MemberContext,
@@ -221,8 +225,6 @@ class RecordCopyService:
         self._vault = vault
         self._data_keys = data_keys
         self.wholes = wholes
-        self.on_kept: list[Callable[[bytes], None]] = []
-        """Callbacks for each record whose copy is complete."""
         self._fetching = trio.Lock()
         self._arrivals: dict[bytes, _PartialCopy] = {}
         # By record: the members that sent wrong content, with the error.
