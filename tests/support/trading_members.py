@@ -62,7 +62,7 @@ class Traders:
         async def main() -> T:
             async with trio.open_nursery() as nursery:
                 for house in self.houses.values():
-                    for follower in house.followers:
+                    for follower in house.workers:
                         nursery.start_soon(follower.run)
                 done = await work()
                 nursery.cancel_scope.cancel()

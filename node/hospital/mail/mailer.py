@@ -743,7 +743,7 @@ class Mailer:
         """Connect the components; nothing is read or sent before the workers in ``followers`` run."""
         self._context = context
         sending = _Dispatch(context, self.send)
-        self.followers = (_NewsSearch(context, self._collect), sending) if server.is_set_up else ()
+        self.workers = (_NewsSearch(context, self._collect), sending) if server.is_set_up else ()
         self.subscriptions = MailSubscriptions(context, store, limits, sending.rescan, is_on=server.is_set_up)
         self.pages = ""
         self.waiting = 0

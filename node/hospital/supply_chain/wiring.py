@@ -117,7 +117,7 @@ class SupplyChainComponents:
             finder.local,
         )
         self.recalls = RecallDispatcher(context, self.stock_store, self.implants.on_recall)
-        self.followers = (self.lists, self.deliveries, self.reports, self.recalls, self.handovers, self.outbox)
+        self.workers = (self.lists, self.deliveries, self.reports, self.recalls, self.handovers, self.outbox)
 
     def recall_news(self) -> RecallNews:
         """Return what the patients must be told. Nothing is retracted while a recall in force may be missing."""

@@ -174,7 +174,7 @@ class RecordRoutes:
         listing: ListingFilter,
     ) -> tuple[list[ChartCompleteness], ConversionStatus]:
         """Ask for the gaps of some charts, an overview's converted originals and the ``listing``, in one round trip."""
-        catalogue = self._services.record_search
+        record_search = self._services.record_search
         before = PEOPLE.get(self._ledger.state, patient)
 
         async def find_gaps() -> list[ChartCompleteness]:
@@ -184,13 +184,15 @@ class RecordRoutes:
             if not overview:
                 await listing.ask_custodians()
                 return ConversionStatus()
-            status, _ = await run_both(partial(catalogue.conversions, patient, practitioner), listing.ask_custodians)
+            status, _ = await run_both(
+                partial(record_search.conversions, patient, practitioner), listing.ask_custodians
+            )
             return status
 
         if not reader and overview in ("", "counts"):
             return await find_gaps(), ConversionStatus()
         if not reader:
-            return await find_gaps(), await catalogue.local_conversions(patient)
+            return await find_gaps(), await record_search.local_conversions(patient)
         gaps, conversions = await run_both(find_gaps, partial(ask_custodians, reader))
         # Asking for the gaps may have brought new records.
         is_unchanged = PEOPLE.get(self._ledger.state, patient) == before

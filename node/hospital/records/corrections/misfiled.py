@@ -249,7 +249,7 @@ class IngestMistakeReviewer:
     def __init__(self, components: IngestComponents) -> None:
         self._components = components
         self._storing = IngestExecutor(components)
-        self._filing = IngestService(components)
+        self._ingest_service = IngestService(components)
 
     async def find(self, patient: bytes) -> list[IngestMistake]:
         """Return a patient's mixups."""
@@ -266,7 +266,7 @@ class IngestMistakeReviewer:
                 is_sure=True,
             )
             for each in chart_records.documents()
-            if self._filing.content_with_medicine(chart_records, each.record)
+            if self._ingest_service.content_with_medicine(chart_records, each.record)
         ]
         doubtful = _find_doubtful(self._components.fact_store, chart_records)
         return [
@@ -331,7 +331,7 @@ class IngestMistakeReviewer:
             if mistake.kind == "moved":
                 await self._withdraw(chart_records, mistake)
             else:
-                await self._filing.inline_medication(chart_records.patient, mistake.record)
+                await self._ingest_service.inline_medication(chart_records.patient, mistake.record)
             await self._storing.newest(chart_records, mistake.record)
             return len(chart_records.ids(mistake.record)) > count
         if mistake.kind == "labels":
@@ -502,7 +502,7 @@ class MrnMover:
         self._components = components
         self._mrn_index = components.mrn_index
         self._relation_store = ChartRelationStore(components.fact_store.data_keys)
-        self._filing = IngestService(components)
+        self._ingest_service = IngestService(components)
 
     async def move(self, request: MrnMoveRequest, target: bytes, cause: ChangeAttribution) -> MoveProgress:
         """Give MRNs to the patient ``target``, and move records for a while. Return what was done and what is left.
@@ -709,7 +709,7 @@ class MrnMover:
         version = await in_thread(self._moving_version, record)
         content = await in_thread(self._rewritten, version, target)
         await in_thread(self._components.provenance.keep_record_move, record, RecordMove(version))
-        made = (await self._filing.move(version, target, content)).deposited
+        made = (await self._ingest_service.move(version, target, content)).deposited
         assert made is not None, "ingestion refuses a record that it does not add"
         await in_thread(self._keep_former_ids, target, record, made.record)
         await self._components.provenance.record_delivery([made.record], mrns)

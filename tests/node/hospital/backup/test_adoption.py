@@ -247,7 +247,7 @@ async def test_the_successor_reports_the_recalled_packs_that_it_adopts(merger: M
     merger.vote()
 
     async with trio.open_nursery() as nursery:
-        for follower in east.followers:
+        for follower in east.workers:
             nursery.start_soon(follower.run)
         await until(lambda: east.stock_store.recalls.answered_ms is not None)
         assert await merger.take_in() == []

@@ -299,7 +299,7 @@ async def test_a_silent_server_delays_neither_requests_nor_the_end_of_the_node(t
     town.smtp.may_answer.clear()
     town.break_glass()
     async with trio.open_nursery() as nursery:
-        for follower in town.mailer.followers:
+        for follower in town.mailer.workers:
             nursery.start_soon(follower.run)
         await until(town.smtp.is_called.is_set)
         assert (await town.mail.turn_off(PIA.key)).confirmed is None

@@ -342,7 +342,7 @@ async def mail(world, trial):
     def followers_of(node):
         world.node = node
         world.restart()
-        return world.mailer.followers
+        return world.mailer.workers
 
     trial.closing.callback(world.smtp.stop)
     await world.subscribe()

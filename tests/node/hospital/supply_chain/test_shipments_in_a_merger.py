@@ -38,12 +38,12 @@ def test_the_successor_receives_it(traders: Traders, was_announced: bool) -> Non
 
     shipment = traders.run(ship)
     traders.leave("south")
-    chain.followers = [each for each in chain.followers if each not in south.supply_chain.followers]
+    chain.followers = [each for each in chain.followers if each not in south.supply_chain.workers]
     chain.is_holding = False
     chain.order_held()
     merge(chain, "south", "west")
     traders.houses["west"].close()
-    chain.followers = [each for each in chain.followers if each not in traders.houses["west"].followers]
+    chain.followers = [each for each in chain.followers if each not in traders.houses["west"].workers]
     west = traders.houses["west"] = traders.nodes["west"].with_key_of(south).supply_chain
     west.stock_store.adopt(south.folder / "trade" / "book.db")
 
