@@ -34,6 +34,7 @@ _PREFIXED = re.compile(r"([A-Za-z]+)[1-9][0-9]*-\1[0][0-9]+")
 """``B23-B001`` is no range: if its end has leading zeros, its beginning would have them too."""
 _SUFFIX = re.compile(r"[0-9]{1,3}|[0-9]{1,2}[./-][0-9]{2}|\(.*\)")
 """What follows a lot as its second part, a count or a date."""
+_DATE_IN_BRACKETS = re.compile(r"\([0-9]{1,4}[./-][0-9./-]{2,7}\)")
 _FORMATTED = re.compile(r"[0-9]+[.,]00?|[0-9]{1,3}(?:[.,'\s][0-9]{3})+")
 
 
@@ -122,8 +123,8 @@ def _read_text(text: str, gtin: str, *, is_saved: bool) -> LotList:
 
 def _is_unknown_header(line: str) -> bool:
     """Tell whether a line is a title such as "Recalled Lot". It is not skipped: it may say "All lots except"."""
-    words = line.split()
-    return all(word.isalpha() and not word.isupper() for word in words) and "lot" in map(column_meaning, words)
+    words = line.rstrip(":").split()
+    return all(map(str.isalpha, words)) and "lot" in map(column_meaning, words)
 
 
 def _table(text: str) -> list[list[str]] | None:
@@ -192,7 +193,7 @@ def _lots_in(text: str, *, is_cell: bool) -> Iterator[str]:
             if _RANGE.fullmatch(lot) and not _PREFIXED.fullmatch(lot):
                 raise LotListError("lots.not_a_lot", lot)
             yield lot
-        if any(_may_belong_together(*pair) for pair in pairwise(words)):
+        if _DATE_IN_BRACKETS.search(part) or any(_may_belong_together(*pair) for pair in pairwise(words)):
             raise LotListError("lots.ambiguous", part.strip())
 
 
