@@ -1,9 +1,10 @@
 """Marks a result for which its sender has reported several final values, so that a reader sees them all."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from hashlib import blake2b
 
-from node.formats.conversion.datatypes import add_mark, build_extension, concept_name
+from node.formats.conversion.datatypes import add_mark, build_extension, concept_key, concept_name
 from node.formats.conversion.facts import ClinicalFact, Json
 from node.formats.fhir.extensions import CHANGED, DISPUTED_VALUE
 
@@ -28,7 +29,8 @@ def mark_changed(result: Json, earlier: Sequence[ClinicalFact], *, has_only_grow
             CHANGED, value=("String", value), flag=("String", flag), reported=("DateTime", fact.reported)
         )
         flagged = f"{value} ({flag})" if flag else value
-        result = add_mark(result, extension, f"Changed. Reported {_format_time(fact.reported)} as: {flagged}")
+        note = f"Replaces the earlier value {flagged}, reported {_format_time(fact.reported)}."
+        result = add_mark(result, extension, note)
     return result
 
 
@@ -44,8 +46,25 @@ def mark_disputed(result: Json, reported: str) -> Json:
     return add_mark(result, extension, note)
 
 
-def build_second_result(disputed: ClinicalFact) -> ClinicalFact:
-    """Return a disputed value as a fact of its own. As an excerpt, it is withheld whenever the first result is."""
+def build_second_results(facts: Sequence[ClinicalFact], disputed: Sequence[ClinicalFact]) -> list[ClinicalFact]:
+    """Return the disputed values among a message's facts as facts of their own.
+
+    A line of text means nothing out of its place, so it comes with all lines of its test, and a report for their order.
+    """
+    seconds = {each: _copy_as_disputed(each) for each in disputed}
+    reports = list[ClinicalFact]()
+    allowed = {*facts}
+    for report in facts:
+        texts = (each for each in report.results if each in seconds and "valueQuantity" not in each.resource)
+        tests = {concept_key(each.concept) for each in texts}
+        if lines := [each for each in report.results if each in allowed and concept_key(each.concept) in tests]:
+            results = tuple(seconds.setdefault(each, _copy_as_disputed(each)) for each in lines)
+            reports.append(replace(report, key=(), results=results, is_excerpt=True, quotes=(report,)))
+    return [*seconds.values(), *reports]
+
+
+def _copy_as_disputed(disputed: ClinicalFact) -> ClinicalFact:
+    """As an excerpt, the copy is withheld whenever the first result is."""
     return ClinicalFact(
         mark_disputed(disputed.resource, disputed.reported),
         (),

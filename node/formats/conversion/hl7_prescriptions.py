@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 from copy import deepcopy
+from datetime import datetime
 
 from node.formats.conversion.datatypes import (
     Hl7Time,
@@ -114,12 +115,18 @@ def apply_halt(prescription: Json, halt: OrderHalt) -> Json:
     (dosage,) = halted.setdefault("dosageInstruction", [{}])
     period = dosage.setdefault("timing", {"repeat": {}})["repeat"].setdefault("boundsPeriod", {})
     notes = halt.notes
-    if period.get("start", "")[:10] < halt.end[:10] < period.get("end", "9999")[:10]:
+    if halt.end and _is_before(period.get("start", ""), halt.end) and _is_before(halt.end, period.get("end", "9999")):
         period["end"] = halt.end
     else:
         notes = (*notes, halt.report_day)
     halted["note"] = [*build_notes(notes), *halted.get("note", ())]
     return drop_empty(halted)
+
+
+def _is_before(one: str, other: str) -> bool:
+    if "T" in one and "T" in other:
+        return datetime.fromisoformat(one) < datetime.fromisoformat(other)
+    return one[:10] < other[:10]
 
 
 def _read_halt(order: Sequence[Hl7Segment], status: str, sent: Hl7Time) -> OrderHalt:

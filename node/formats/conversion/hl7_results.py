@@ -83,7 +83,6 @@ def map_results(segments: Sequence[Hl7Segment], conversion: Conversion, settings
         visit=find_segment(segments, "PV1").value(19),
         comment=read_general_comment(segments),
         sender_category=settings.category_of_sender(segments[0].value(3) or segments[0].value(3, 2)),
-        parent_tests={each.value(26).partition("&")[0] for each in segments if each.name == "OBR" and each.text(26)},
     )
     for group in group_segments(segments, "OBR"):
         _OrderMapper(group, conversion, settings, message).map()
@@ -136,18 +135,12 @@ def _media_type(data: bytes) -> str:
 
 @dataclass(kw_only=True)
 class _MessageContext:
-    """What the orders of one message share.
-
-    Attributes:
-        parent_tests: the tests to whose results another order refers, as a susceptibility does to its organism.
-        organisms: the values that are mapped so far, by test and sub-id.
-    """
+    """What the orders of one message share. ``organisms`` has the values mapped so far, by test and sub-id."""
 
     sent: Hl7Time
     visit: str
     comment: str
     sender_category: str
-    parent_tests: set[str]
     organisms: dict[tuple[str, str], str] = field(default_factory=dict)
 
 
@@ -203,33 +196,17 @@ class _OrderMapper:
     def _results(self) -> list[list[Hl7Segment]]:
         """Return the segments of each result: those with the same test, sub-id and time, in their order."""
         results = dict[tuple[object, ...], list[Hl7Segment]]()
-        segments = [each for each in self._group if each.name == "OBX"]
-        texts = dict[str, list[Hl7Segment]]()
-        for each in segments:
-            if each.code(2) in (*TEXT_TYPES, "ST"):
-                texts.setdefault(each.text(3), []).append(each)
-        # Some senders count the lines of a text in OBX-4.
-        lines = {line for each in texts.values() if self._is_one_text(each) for line in each}
-        for each in segments:
+        is_written_report = concept_key(self._category(self._test)) in ("imaging", "procedure")
+        for each in (each for each in self._group if each.name == "OBX"):
+            # Some senders count the lines of a text in OBX-4. A laboratory's stay apart, and their report keeps their
+            # order: it numbers its organisms there too, and may correct or withdraw one alone.
+            is_line = is_written_report and each.code(2) in (*TEXT_TYPES, "ST")
             form = "value" if each.code(2) in (*_PLAIN_TYPES, *_CODED_TYPES) else each.code(2)
             status = each.code(11) or self._default_status
             removal = status if status in ("D", "W", "X") else ""
-            key = (each.text(3), None if each in lines else each.text(4), each.time(14).key, form, removal)
+            key = (each.text(3), None if is_line else each.text(4), each.time(14).key, form, removal)
             results.setdefault(key, []).append(each)
         return [*results.values()]
-
-    def _is_one_text(self, lines: Sequence[Hl7Segment]) -> bool:
-        """Tell the lines of one test's text from a laboratory's separate findings, which OBX-4 numbers too."""
-        if concept_key(self._category(self._test)) in ("imaging", "procedure"):
-            return True
-        has_own_details = len({each.text(8) for each in lines}) > 1 or any(each.comments for each in lines[:-1])
-        # A number with its remark, or an organism with its count, has one sub-id.
-        has_values = lines[0].text(3) in self._tests_with_values
-        return not (has_own_details or has_values or lines[0].value(3) in self._message.parent_tests)
-
-    @cached_property
-    def _tests_with_values(self) -> set[str]:
-        return {each.text(3) for each in self._group if each.name == "OBX" and each.code(2) not in TEXT_TYPES}
 
     def _read_status(self, lines: Sequence[Hl7Segment]) -> tuple[str, ClinicalFactStatus]:
         """One corrected line corrects the whole result. Otherwise it is as final as its least final line."""

@@ -800,13 +800,6 @@ def test_a_comment_on_the_patient_reaches_her_report_and_her_prescription():
     assert (report["conclusion"], order["note"][-1]["text"]) == ("Phoned\nNot fasting", "On dialysis")
 
 
-@pytest.mark.parametrize("more", ["|||A", "\rNTE|1||MRSA"])
-def test_a_finding_with_its_own_flag_or_comment_is_no_line_of_a_text(more):
-    found = convert(hl7_message("ORU^R01", f"OBX|1|TX|Culture|1|S. aureus{more}", "OBX|2|TX|Culture|2|Skin flora"))
-
-    assert [each["valueString"] for each in found] == ["S. aureus", "Skin flora"]
-
-
 def test_no_known_medications_is_an_empty_list_also_without_a_negation():
     assert convert(ccd((MEDICINES, table_of(("No known medications", "")), cda_medicine("410942007")))) == []
 

@@ -25,7 +25,7 @@ from node.formats.analysis.identity_keys import (
     new_content_hasher,
 )
 from node.formats.analysis.sensitive_topics import GENETICS
-from node.formats.conversion.changed_results import build_second_result, digest_lines
+from node.formats.conversion.changed_results import build_second_results, digest_lines
 from node.formats.conversion.dicom_studies import shorten_studies
 from node.formats.conversion.facts import (
     DISPUTED,
@@ -728,9 +728,7 @@ class ConversionPlanner:
     # --- What other originals add to a fact ---------------------------------------------------------------------------
 
     def _restate_results(self, conversion: Conversion, names: dict[ClinicalFact, str], scope: str) -> None:
-        """Mark changed and disputed results. A disputed value gets a record, since other hospitals get no message."""
-        seconds = list[ClinicalFact]()
-        unshown = set[str]()
+        disputed = list[ClinicalFact]()
         is_erased = self._components.fact_store.is_erased
         for fact in conversion.facts:
             if conversion.format != "hl7v2" or fact.type not in ("Observation", "DocumentReference"):
@@ -739,19 +737,27 @@ class ConversionPlanner:
             resolution = resolve_fact_statements(self._histories[names[fact]].statements)
             disputes = [each for each in resolution.disputes if not is_erased(each.original)]
             if own in disputes:
-                document = self._chart.document(self._chart.named(names[fact]))
-                if fact.has_content and not (document and document.is_erased):
-                    seconds.append(build_second_result(fact))
-                else:
-                    unshown.add(fact.type)
+                disputed.append(fact)
             elif own == resolution.current and fact.has_content:
                 marked = restate_result(fact, names[fact], resolution._replace(disputes=disputes), self._read_quotable)
                 self._restate(conversion, fact, names, marked)
-        if seconds:
-            quoting = dataclasses.replace(conversion, facts=seconds)
-            self._enter_conversion(quoting, names | self._name_facts(quoting, scope), scope)
-            shown = {each.type for each in seconds} - unshown
-            self._plan.converted.copied_gaps |= {ConversionGap(each, DISPUTED) for each in shown}
+        if disputed:
+            self._enter_disputes(conversion, disputed, names, scope)
+
+    def _enter_disputes(
+        self, conversion: Conversion, disputed: list[ClinicalFact], names: dict[ClinicalFact, str], scope: str
+    ) -> None:
+        """Give each disputed value a record, because other hospitals do not get the message."""
+
+        def may_copy(fact: ClinicalFact) -> bool:
+            document = self._chart.document(self._chart.named(names[fact]))
+            return fact.has_content and not (document and document.is_erased)
+
+        seconds = build_second_results([*filter(may_copy, conversion.facts)], [*filter(may_copy, disputed)])
+        quoting = dataclasses.replace(conversion, facts=seconds)
+        self._enter_conversion(quoting, names | self._name_facts(quoting, scope), scope)
+        if all(map(may_copy, disputed)):
+            self._plan.converted.copied_gaps |= {ConversionGap(each.type, DISPUTED) for each in disputed}
 
     def _restate_orders(self, conversion: Conversion, names: dict[ClinicalFact, str], scope: str) -> None:
         for fact in conversion.facts:

@@ -23,7 +23,7 @@ from tests.support.r4_schema import faults
 
 NORMAL = "NM|K||4.1|mmol/L||N|||F"
 CRITICAL = "NM|K||6.8|mmol/L||HH|||F"
-CHANGED = "corrected | 6.8 | HH | Changed. Reported on 2026-03-01 as: 4.1 mmol/L (N)"
+CHANGED = "corrected | 6.8 | HH | Replaces the earlier value 4.1 mmol/L (N), reported on 2026-03-01."
 ENDED = "unknown | Ordered for a stay that ended on 2026-03-05."
 EITHER_ORDER = pytest.mark.parametrize("order", [1, pytest.param(-1, marks=pytest.mark.slow)])
 
@@ -96,9 +96,10 @@ RESULTS = {
     "same moment": ([report(1, NORMAL), report(1, CRITICAL)], [disputed(1, "4.1 | N"), disputed(1, "6.8 | HH")]),
     "settled": ([report(1, NORMAL), report(2, CRITICAL, issued=""), report(3, CRITICAL, status="C")], [CHANGED]),
     "withdrawn between": ([report(1, NORMAL), report(2, "NM|K||||||||D"), report(3, CRITICAL)], ["final | 6.8 | HH"]),
-    "grown text": (
-        [text(1, "Staph", "Cipro R"), text(2, "Staph", "Cipro R", "", "Coli")],
-        ["amended | Staph\nCipro R\n\nColi"],
+    "grown text": ([text(1, "Staph"), text(2, "Staph~Cipro R")], ["amended | Staph\nCipro R"]),
+    "one organism corrected": (
+        [text(1, "MRSA", "Coli"), report(2, "TX|Culture|1|MSSA||||||C")],
+        ["corrected | MSSA | Replaces the earlier value MRSA, reported on 2026-03-01.", "final | Coli"],
     ),
     "lone remark": ([text(1, "Haematoma"), text(2, "Phoned")], [disputed(1, "Haematoma"), disputed(2, "Phoned")]),
 }
@@ -138,6 +139,22 @@ async def test_converting_again_corrects_what_an_earlier_release_has_stored(town
     await convert_again(town, originals)
 
     assert (await search(town, "Observation"), await search(town, "MedicationRequest")) == ([CHANGED], [ENDED])
+
+
+async def test_each_of_two_final_texts_has_a_report_with_its_lines_in_order(town):
+    texts = [["Staph", "Cipro R", "Coli", "Cipro S"], ["Staph", "Cipro S", "Coli", "Cipro S"]]
+    for day, lines in enumerate(texts, 1):
+        await town.ingest(text(day, *lines))
+
+    results, _ = await town.resources("Observation")
+    reports, gaps = await town.resources("DiagnosticReport")
+
+    values = {f"Observation/{each['id']}": each["valueString"] for each in results}
+    assert (sorted([values[one["reference"]] for one in each["result"]] for each in reports), gaps) == (texts, [])
+
+    await town.ingest(text(3, *texts[1], status="C"))
+
+    assert [len((await town.resources(each))[0]) for each in ("Observation", "DiagnosticReport")] == [4, 1]
 
 
 async def test_two_final_files_are_both_listed(town):
