@@ -132,7 +132,8 @@ def _add_custodian_warnings(rows: Sequence[SummaryRow]) -> None:
 
 
 def _sort_problems(chart: Sequence[SummaryEntry], now_ms: int) -> dict[_IpsSection, list[SummaryRow]]:
-    visits = [each for each in chart if each.kind == "Encounter" and (each.has_ended(now_ms) or not each.is_stay)]
+    encounters = (each for each in chart if each.kind == "Encounter")
+    visits = [each for each in encounters if each.has_ended(now_ms) or not (each.is_stay or each.goes_on)]
     sections: dict[_IpsSection, list[SummaryRow]] = {_PROBLEMS: [], _STAY_DIAGNOSES: [], _PAST_PROBLEMS: []}
     for row in _build_rows(_diagnoses_in(chart), chart, now_ms):
         if is_over(row.entries[0], now_ms):
@@ -211,8 +212,9 @@ def _is_only_of_visit(diagnosis: SummaryEntry, past_visits: Sequence[SummaryEntr
     """Tell whether nobody says if a diagnosis goes on after its stay or visit: it may be a sepsis, or a diabetes."""
     if "encounter-diagnosis" not in diagnosis.texts("category.coding.code"):
         return False
-    names_visit = diagnosis.texts("encounter.reference", "encounter.identifier")
-    is_past = not names_visit or any(map(diagnosis.names_stay, past_visits))
+    # A document names its earlier visits only in words.
+    is_in_words = any(each.keys() == {"display"} for each in diagnosis.objects("encounter"))
+    is_past = is_in_words or any(map(diagnosis.names_stay, past_visits))
     return is_past and not diagnosis.texts("clinicalStatus.coding.code")
 
 

@@ -57,7 +57,7 @@ DELIBERATE_DIFFERENCES = {
         problem("Anaphylaxis", clinicalStatus=coded("resolved"))
     ],
     "the banner keeps an allergy that is a visit's diagnosis, for which $summary has a section": [
-        problem("Allergy to latex", category=[coded("encounter-diagnosis")])
+        problem("Allergy to latex", category=[coded("encounter-diagnosis")], encounter={"display": "A visit"})
     ],
     "only the pages must say why an old pregnancy is not in the banner": [
         problem("", code=coded("77386006", "Pregnancy"), recordedDate="2020-01-01")
@@ -268,6 +268,10 @@ EXAMPLES = {name: at_north(*resources) for name, resources in DELIBERATE_DIFFERE
     "diagnoses": at_north(STAY, diagnosis("Anaemia", 2), diagnosis("Stroke", 1)),
     "a numbered visit": at_north(STAY | {"class": {"code": "AMB"}}, CHECK_UP | {"encounter": VISIT}),
     "a document's visit": at_north(CHECK_UP | {"encounter": {"display": "Visit of 2026-09-01"}}),
+    "no visit": at_north(CHECK_UP),
+    "a visit that goes on": at_north(
+        STAY | {"class": {"code": "AMB"}, "status": "in-progress", "period": {}}, CHECK_UP | {"encounter": VISIT}
+    ),
     "ward orders": at_north(STAY, medicine("Heparin", meta=DERIVED, category=[coded("inpatient")])),
     "prescriptions": at_north(STAY, medicine("Edoxaban")),
     "list": at_north(STAY, medicine("Edoxaban", meta=DERIVED | {"extension": [list_mark(LIST, "current", DATES[-1])]})),
@@ -331,6 +335,12 @@ def test_the_stop_of_another_strength_is_a_warning_with_its_reason(screens):
 def test_the_diagnosis_of_a_visit_is_no_current_problem(screens, name):
     assert [line["group"] for line in screens[name]["problems"]] == ["pastStay"]
     assert [row.title for row in narrative_rows(gateway_sections(EXAMPLES[name])["11535-2"])] == ["Check-up"]
+
+
+@pytest.mark.parametrize("name", ["no visit", "a visit that goes on"])
+def test_a_diagnosis_that_may_be_todays_is_a_current_problem(screens, name):
+    assert [line["group"] for line in screens[name]["problems"]] == [""]
+    assert [row.title for row in rows_of(name, "problems")] == ["Check-up"]
 
 
 def test_a_stay_has_its_diagnoses_in_the_senders_order(screens):

@@ -18,7 +18,7 @@ import { annotate, mayConcern } from './annotations.js';
  * @property {string} id
  * @property {Line[]} lines
  * @property {Line[]} [narratives] The senders' own texts, which a click opens.
- * @property {{ why: string, records: string[], named: { name: string, records: string[] }[] }[]} leftOut
+ * @property {{ reason: string, why: string, records: string[], named: { name: string, records: string[] }[] }[]} leftOut
  * @property {boolean} [isUnknown] It has no lines, which does not mean that there is nothing.
  */
 

@@ -1,4 +1,5 @@
 // Current problems, each under the name that its hospital wrote. Disorders come before findings and circumstances.
+import { ONGOING_STAY_STATUSES } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { namesAllergy } from './allergies.js';
 import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
@@ -50,11 +51,12 @@ const remarksOf = (entry) => unique([
 ]);
 
 export function problems(entries, stays, encounters, find, now) {
-  const visits = encounters.filter(({ resource }) => !stayClass(resource));
+  const visits = encounters.filter(({ resource }) => !stayClass(resource) && !ONGOING_STAY_STATUSES.includes(resource.status));
   const section = new Section('problems');
   const all = section.valid(entries).map((entry) => ({
     ...entry, title: named(entry.resource.code) || words('chart.unnamedProblem'), stay: stays.find((stay) => namesStay(entry, stay, find)),
-    isOfVisit: !(entry.resource.encounter?.reference || entry.resource.encounter?.identifier) || visits.some((visit) => namesStay(entry, visit, find)),
+    // A document names its earlier visits only in words.
+    isOfVisit: Object.keys(entry.resource.encounter ?? {}).join() === 'display' || visits.some((visit) => namesStay(entry, visit, find)),
   }));
   const related = relating(all, ({ resource }) => [...specificCodes(resource.code), named(resource.code).toLowerCase()]);
   const titleOf = ({ title }) => title;

@@ -6,7 +6,7 @@ import { grouped, unique } from './entries.js';
 /** @typedef {{ record: string, name: string, remarks: string[], isReplaced: boolean }} Verdict `name` tells the entries of one record apart. */
 
 // Other reasons to fold a record do not change its meaning.
-const REASONS = ['chart.left.replaced', 'chart.left.refuted', 'chart.left.ended', 'chart.left.denial'];
+const REASONS = ['replaced', 'refuted', 'ended', 'denial'];
 
 /** @type {(line: Line) => string[]} */
 function remarksOf({ group, heading, title, stressed, isDenial, isQuiet, isJoined }) {
@@ -28,8 +28,8 @@ export function verdictsByRecord(sections) {
     // A result's other records are its earlier values.
     for (const record of line.ownRecords ?? line.records) verdicts.push({ record, name, remarks: remarksOf(line), isReplaced: false });
   }
-  for (const { why, named } of sections.flatMap(({ leftOut }) => leftOut)) {
-    const about = { remarks: REASONS.some((key) => why === words(key)) ? [why] : [], isReplaced: why === words('chart.left.replaced') };
+  for (const { reason, why, named } of sections.flatMap(({ leftOut }) => leftOut)) {
+    const about = { remarks: REASONS.includes(reason) ? [why] : [], isReplaced: reason === 'replaced' };
     for (const { name, records } of named) verdicts.push(...records.map((record) => ({ record, name, ...about })));
   }
   return grouped(verdicts, (/** @type {Verdict} */ { record }) => record);
