@@ -306,8 +306,9 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
             if not is_own:
                 continue
             is_derived = ConversionRoleFlags.DERIVED in self._table.role_of(entry)
-            if not is_derived or has_gained_labels(state, each.arguments.record):
-                yield each.arguments.record
+            record = each.arguments.record
+            if not is_derived or has_gained_labels(state, record) or self._is_erased_alone(record):
+                yield record
 
     @override
     async def work_for(self, patients: Sequence[bytes]) -> Iterable[bytes]:
@@ -318,7 +319,18 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
             lacking = await in_thread(self._converter.originals_lacking_labels, fact)
             if not all([await self._convert(each, again=True) for each in lacking]):
                 failed.append(fact)
+        for fact in filter(self._is_erased_alone, patients):
+            # The newest version must not go on quoting it.
+            newest = load_versions(self._context.state, fact)[-1]
+            sources = await in_thread(read_row_unless_damaged, self._table.sources_of, newest)
+            quoting = sources.originals if sources and sources.quoted else []
+            if not all([await self._convert(each, again=True) for each in quoting]):
+                failed.append(fact)
         return failed
+
+    def _is_erased_alone(self, version: bytes) -> bool:
+        is_erased = self._components.fact_store.is_erased
+        return is_erased(version) and not is_erased(load_versions(self._context.state, version)[-1])
 
     def _is_labelled_fact(self, version: bytes) -> bool:
         state = self._context.state
@@ -362,6 +374,8 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
     async def destroy_derived(self, version: bytes) -> bool:
         """Destroy the derived versions whose last original is being destroyed. Return False if the chart is busy."""
         entry = RECORDS.get(self._context.state, version)
+        if ConversionRoleFlags.DERIVED in self._table.role_of(entry):
+            await in_thread(self._destroy_quotations, version)
         if entry is None or not await in_thread(self._is_original, version):
             return True
         locks = self._components.patient_locks
@@ -371,6 +385,16 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         except IngestError:
             return False
         return True
+
+    def _destroy_quotations(self, erased: bytes) -> None:
+        """Destroy the later versions of a result that may quote an erased one. An erased one awaits its own turn."""
+        versions = load_versions(self._context.state, erased)
+        for each in versions[versions.index(erased) + 1 :]:
+            sources = read_row_unless_damaged(self._table.sources_of, each) or NO_SOURCES
+            is_erased = self._components.fact_store.is_erased(each)
+            if sources.quoted and sources.name.startswith("Observation/") and not is_erased:
+                self._table.store_tombstone(each)
+                destroy_record(self._vault, self._data_keys, each)
 
     def _destroy_orphans(self, erased: bytes, patient: bytes) -> None:
         def is_gone(original: bytes) -> bool:

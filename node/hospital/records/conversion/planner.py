@@ -739,7 +739,11 @@ class ConversionPlanner:
             if own in disputes:
                 disputed.append(fact)
             elif own == resolution.current and fact.has_content:
-                marked = restate_result(fact, names[fact], resolution._replace(disputes=disputes), self._read_quotable)
+                has_erased = resolution.replaced and any(
+                    map(is_erased, self._chart.ids(self._chart.named(names[fact])))
+                )
+                read = (lambda _: []) if has_erased else self._read_quotable
+                marked = restate_result(fact, names[fact], resolution._replace(disputes=disputes), read)
                 self._restate(conversion, fact, names, marked)
         if disputed:
             self._enter_disputes(conversion, disputed, names, scope)
@@ -780,12 +784,11 @@ class ConversionPlanner:
         self._revised[fact] = new.resource
         fact.topics |= new.topics
         delivery = self._build_delivery(conversion, fact, names)
-        quoted = tuple(each for each in new.quoted if each != self._newest)
-        statement = replace(old, content=old.content and delivery.facts.content, quoted=quoted)
+        statement = replace(old, content=old.content and delivery.facts.content, quoted=new.quoted)
         history.statements[history.statements.index(old)] = replace(old, is_current=False)
         _add_statement(history, statement)
         self._contents[history.name, statement.content] = delivery
-        for original in quoted:
+        for original in new.quoted:
             # Its erasure must find the quotation.
             self._row_of(original).facts.add(history.name)
 

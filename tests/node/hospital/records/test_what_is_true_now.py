@@ -199,6 +199,18 @@ async def test_no_version_quotes_a_message_that_is_closed(town, how, kind, quoti
     assert (secret in describe(found), rest in str(found), await town.can_read(version)) == (False, True, False)
 
 
+@pytest.mark.slow
+async def test_erasing_only_the_earlier_version_of_a_result_destroys_its_quotation(town):
+    for each in RESULTS["issued later"][0]:
+        await town.ingest(each)
+    earlier, quoting = load_versions(town.chain.kept.state, await town.record_of("Observation", "K 6.8"))
+
+    await town.erase(earlier)
+
+    assert (await town.can_read(quoting), town.north.data_keys.has(quoting)) == (False, False)
+    assert await search(town, "Observation") == ["corrected | 6.8 | HH"]
+
+
 @pytest.mark.parametrize("how", ["excluded", "another patient's"])
 async def test_a_disputed_value_is_closed_with_the_first_one(town, how):
     for each in RESULTS["only sent later"][0]:
