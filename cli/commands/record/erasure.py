@@ -103,13 +103,17 @@ def erase_record(
     if asked and may_ask:
         _confirm_erasure(record, known, len(asked))
     note = f"its originals stay ({', '.join(originals)}); to erase them too, repeat this with --with-originals"
-    calls = [RequestErasure(IdKind.RECORD.parse(version)) for version in asked]
+    # The newest first: a result whose earlier version alone is erased gets a new version without that value.
+    in_order = [each for each in reversed(known.versions) if each in asked]
+    in_order += [each for each in asked if each not in in_order]
+    calls = [RequestErasure(IdKind.RECORD.parse(version)) for version in in_order]
     secrets = session.open(key)
     done = commit_each(session, key, secrets, "record.request_erasure", calls) if calls else []
     rows = [
         {"record": version, "transaction": each.proven.transaction.id.hex(), "height": each.proven.header.height}
-        for version, each in zip(asked, done, strict=True)
+        for version, each in zip(in_order, done, strict=True)
     ]
+    rows.sort(key=lambda row: asked.index(str(row["record"])))
     lines = [f"{version}  asked for; see: caretrace record erasure {version}" for version in asked]
     if forget:
         for version in versions:

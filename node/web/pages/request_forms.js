@@ -163,7 +163,8 @@ export async function askForErasure(here, record, title, file) {
 export async function eraseVersions(here, record) {
   const { versions } = await get(here.me, `/v1/records/${record}`);
   const all = await Promise.all(versions.map((/** @type {string} */ each) => get(here.me, `/v1/records/${each}`)));
-  await eraseRecords(here, all.filter(({ erasure }) => !erasure).map((each) => each.record));
+  // The newest first: a result whose earlier version alone is erased gets a new version without that value.
+  await eraseRecords(here, all.filter(({ erasure }) => !erasure).map((each) => each.record).reverse());
 }
 
 /**
