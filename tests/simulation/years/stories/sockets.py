@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from functools import partial
 from http.client import HTTPMessage
 from io import BytesIO
+from socket import AF_UNIX
 from typing import Any, TypeVar
 from urllib.parse import unquote, urlsplit
 
@@ -130,6 +131,8 @@ async def _accept_nobody(*_: object, **_options: object) -> None:
 
 
 class _Listener:
+    family = AF_UNIX  # Its address cannot go away, so the node does not watch it.
+
     def __init__(self, address: str | int) -> None:
         self.address = address
 
