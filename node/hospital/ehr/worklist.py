@@ -151,10 +151,10 @@ class IdentityReviewWorklist:
 
     async def decide_task(
         self, name: str, decision: Decision, by: str, chart: bytes | None = None, theirs: Sequence[str] = ()
-    ) -> None:
+    ) -> str:
         """Carry out the decision of the person ``by``, about what ``show_tasks`` has listed for ``chart``.
 
-        ``theirs`` are those of the task's unassigned records that are the second person's.
+        ``theirs`` are those of the task's unassigned records that are the second person's. Return the task's kind.
 
         Raises:
             WorklistError: the task has ended or changed, or does not allow this decision.
@@ -169,6 +169,7 @@ class IdentityReviewWorklist:
         await task.actions[decision]()
         await self._scan_lost_mrns()
         log.warning("%s decides the desk's task %s (%s): %s", by, name, task.kind, decision)
+        return task.kind
 
     async def _scan_lost_mrns(self) -> None:
         """A lost MRN leads to a second chart only where patients are registered without a key."""

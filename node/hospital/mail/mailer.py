@@ -689,6 +689,8 @@ POSTPONED_MS = 10 * 60_000
 LATE_S = 15 * 60
 MESSAGES_AT_ONCE = 20
 CODE_END = 6
+_DESPITE_DEATH = ("code", "replaced", "removed", "recovery", "key", "delegate")
+"""A death may be a mistake, and must not let somebody take over an account unnoticed."""
 
 
 class _MailJob(SingleJobWorker):
@@ -843,6 +845,8 @@ class Mailer:
         notifications = [
             each for each in batch.notifications if _may_know(state, each.person, each.kind, each.patient, now_s)
         ]
+        if notifications and await self._has_died(notifications[-1].person):
+            notifications = [each for each in notifications if each.kind in _DESPITE_DEATH]
         if not notifications:
             return None
         to = notifications[-1].to
@@ -851,8 +855,6 @@ class Mailer:
             if entry.pending is None or entry.pending.id != to.id:
                 return None
             text = format_code_or_test_mail(to.language, "code", code=f"{to.code[:4]} {to.code[4:]}")
-        elif await self._has_died(notifications[-1].person):
-            return None
         else:
             now = entry.confirmed if entry.confirmed and entry.confirmed.id == to.id else to
             lines = [self._line(each, names=each.to.names and now.names) for each in notifications]

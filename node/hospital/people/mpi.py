@@ -59,6 +59,7 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
         baseline: the first real, or last confirmed, value of each lasting trait. So small edits cannot accumulate.
             Release 0.9.0 has stored in its ``death`` one that this MRN has brought into a chart.
         deaths: what sources state under this MRN. Unless it is None, a death in the demographics is only a copy.
+        alive_s: the event time at which each source has last said that the patient is alive.
         merged_with: the MRNs with which the EHR has merged this one, if no chart joins them.
         is_reported: the EHR has described this person before.
         updated_s, linked_s: the event time of the newest update, and of the newest merge or unlink with each MRN.
@@ -71,6 +72,7 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     hold: SuspectedOverlayHold | None = None
     reviews: tuple[MrnReview, ...] = ()
     deaths: tuple[DeathStatement, ...] | None = None
+    alive_s: dict[str, int] = {}
     merged_with: frozenset[str] = frozenset()
 
 
@@ -270,8 +272,23 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
         baseline, real if real.birth_date or baseline.birth_date else replace(real, given="")
     )
     updated = entry.changed(baseline=baseline, is_reported=True, updated_s=max(state.updated_s, event.event_s))
+    if event.person.death == "no" and event.event_s:
+        updated = updated.changed(alive_s=state.alive_s | {event.source: event.event_s})
     has_changed = replace(person, address="") != replace(entry.person, address="")
     return _release_mrn(replace(updated, person=person), has_changed=has_changed)
+
+
+def is_overtaken_death(entry: MpiEntry, event: IndexEvent) -> bool:
+    """Tell whether a message is too late for the demographics, but is still its source's last word on a death."""
+    state = entry.state
+    if not (isinstance(event, DemographicsReceived) and event.person.has_died and event.is_older_than(state.updated_s)):
+        return False
+    if not entry.may_store or state.hold or _is_overlay(entry, event):
+        return False
+    if entry.person.death == "no" and not state.alive_s:
+        return False  # Nobody knows who has said so, or when.
+    stated_s = (each.event_s for each in state.deaths or () if each.source == event.source)
+    return event.event_s > max([state.alive_s.get(event.source, 0), *stated_s])
 
 
 def _updates_held_person(entry: MpiEntry, event: DemographicsReceived) -> bool:

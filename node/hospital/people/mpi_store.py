@@ -50,6 +50,7 @@ from node.hospital.people.mpi import (
     MrnState,
     apply_mpi_event,
     find_demographic_conflicts,
+    is_overtaken_death,
 )
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.mrn_states import MRN_STATES, MRNS_WITH_TASKS
@@ -112,7 +113,7 @@ class MpiStore:
             for entry in entries:
                 self._save(before[entry.mrn], entry)
             is_accepted = entries and not entries[0].state.hold
-            if report and is_accepted:
+            if report and (is_accepted or is_overtaken_death(before[event.mrn], event)):
                 self._apply_death_report(report)
             elif before[event.mrn].state.deaths:
                 # An MRN that has left a chart gets new demographics, which need the copy too.
@@ -197,9 +198,9 @@ class MpiStore:
     @contextmanager
     def _keeping_deaths(self, mrns: Sequence[str]) -> Iterator[None]:
         """Let what was stated under some MRNs outlast the erasure of their states."""
-        states = {mrn: self.state_of(mrn) for mrn in mrns}
-        yield
         with self.names.transaction():
+            states = {mrn: self.state_of(mrn) for mrn in mrns}
+            yield
             for mrn, state in states.items():
                 if state and (state.deaths is not None or state.merged_with):
                     entry = self.load(mrn)

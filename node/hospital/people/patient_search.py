@@ -233,7 +233,7 @@ class PatientSearch:
         )
         return distinct_matches(matches)[:FOUND_MAX]
 
-    def _can_answer_requests(self, patient: bytes) -> bool:
+    def can_answer_requests(self, patient: bytes) -> bool:
         """Tell whether a patient has a key, or a guardian who may consent. An activating account is no guardian."""
         state = self._context.state
         now_s = self._context.now_s()
@@ -319,7 +319,7 @@ class PatientSearch:
             found = {
                 each.did: each
                 for each in await in_thread(self.close_matches, PatientQuery("", name, born))
-                if each.is_exact and each.did and self._can_answer_requests(each.did)
+                if each.is_exact and each.did and self.can_answer_requests(each.did)
                 if (await in_thread(self._rights_of, request.practitioner, each.did)).may_discover
             }
             await self._note(request.practitioner, peer, [*found.values()], name=name, birth_date=born)

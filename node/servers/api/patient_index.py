@@ -59,7 +59,6 @@ from node.hospital.sso.lapsed_visits import find_lapsed_visit
 from node.ledger.contracts.emergency import emergency_opener_refusal_code
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
 from node.ledger.contracts.signers import is_unclaimed_patient
-from node.ledger.views.people import show_delegations
 from node.ledger.views.rendering import format_time_ms, walk_linked_list
 from node.servers.api import authorization
 from node.servers.api.record import RECORDS_MAX
@@ -674,8 +673,7 @@ class PatientNameRoutes:
             return
         if day := await in_thread(find_lapsed_visit, self._services, context.caller.did, chart, reads_only=True):
             matches.visit_ended = day.isoformat()
-        if is_unclaimed_patient(context.state, chart):
-            matches.cannot_answer = not show_delegations(context.state, chart, context.time_ms // 1000) or UNSET
+        matches.cannot_answer = not self._search.can_answer_requests(chart) or UNSET
 
     async def _deaths(self, charts: list[bytes], clinician: bytes) -> list[tuple[bytes, str, str]]:
         """Return the deaths in some charts. A banner asks for one chart, and also gets those of its matches."""

@@ -23,6 +23,7 @@ from node.servers.api.own_charts import find_activated_charts
 from node.servers.api.patient_index import build_change_attribution, require_patient_did, translate_mpi_errors
 from node.servers.api.responses import PatientDid, ProblemError, parse_did_param, read_body
 from node.servers.api.routes import DESK, JSON, OWN_DATA, DisclosureLevel, route
+from node.servers.api.security_log import CHANGING_TASKS
 
 log = logging.getLogger("caretrace.custody")
 
@@ -56,13 +57,14 @@ class IdentityWorklistRoutes:
         chart = require_patient_did(self._services, stated.patient) if stated.patient else None
         try:
             with translate_mpi_errors():
-                await self._services.ehr.worklist.decide_task(
+                kind = await self._services.ehr.worklist.decide_task(
                     sanitise_text(stated.task), stated.decision, by, chart, stated.of_second or ()
                 )
         except WorklistError as error:
             status = 404 if error.code == "task.not_found" else 400
             hint = "list the tasks: caretrace patient worklist"
             raise ProblemError(status, error.code, str(error), hint=hint) from None
+        request.scope["change"] = CHANGING_TASKS.get(kind, "")
         return await self.worklist(stated.patient or "")
 
     @route(

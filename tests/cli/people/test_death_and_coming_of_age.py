@@ -68,7 +68,9 @@ def test_a_parent_needs_a_court_order_to_act_beyond_the_18th_birthday(desk: Desk
     assert "appoint-guardian" in [each["action"] for each in desk(f"audit patient {child}")["entries"]]
 
 
-def test_nobody_claims_a_dead_patients_chart_until_the_death_is_corrected(desk: Desk) -> None:
+def test_nobody_claims_a_dead_patients_chart_until_the_death_is_corrected(
+    desk: Desk, caplog: pytest.LogCaptureFixture
+) -> None:
     desk.new_key("una")
     desk("patient name 7 --given Una --family Holm --born 4.5.1938")
     una = desk("patient register --without-key 7")["patient"]
@@ -79,7 +81,9 @@ def test_nobody_claims_a_dead_patients_chart_until_the_death_is_corrected(desk: 
     assert desk.refusal(claim, 4) == "claim.patient_died"
 
     (task,) = desk("patient worklist --patient 7")["tasks"]
-    desk(f"patient worklist --patient 7 --end {task['task']}")
+    with caplog.at_level("INFO", "caretrace.security"):
+        desk(f"patient worklist --patient 7 --end {task['task']}")
+    assert '"change": "end-death"' in caplog.text
     assert desk(claim)["did"] == una
 
 

@@ -116,6 +116,9 @@ async def test_only_its_own_source_takes_a_death_back_and_not_by_a_late_message(
         ("FHIR", {"deceasedBoolean": True}, "", DAY),
         ("EHR", "|N", "20260305", ""),
         ("FHIR", {}, "", None),
+        ("EHR", "|Y", "20260304", None),
+        ("BILLING", "|N", "20260309", None),
+        ("EHR", "|Y", "20260308", ""),
     ):
         if source == "FHIR":
             north.put_patient("1", "Tom Berg", **stated)
