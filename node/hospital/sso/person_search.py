@@ -13,7 +13,7 @@ from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.records.search.snapshot import has_records_above
 from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import CandidateRequest, Candidates, parse_did_field
-from node.hospital.sso.search_candidates import list_search_candidates
+from node.hospital.sso.search_candidates import GapListener, list_search_candidates
 from node.hospital.sso.users import LoggedInPerson
 from node.ledger.contracts.people import LINKS
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -84,23 +84,21 @@ class _PersonSearch:
         return [*dict.fromkeys(each for some in found.values() for each in some if each != self._named)]
 
     async def _list_matches(self, charts: Sequence[bytes]) -> None:
-        readable = [each for each in charts if self._finder.may_read(self._user.did, each)]
-        await run_concurrently([partial(self._list_match, each) for each in readable if each not in self.pages])
+        await run_concurrently([partial(self._list_match, each) for each in charts if each not in self.pages])
 
     async def _list_match(self, chart: bytes) -> None:
-        find = partial(self._finder.find, chart, self._user.did)
-        # Its hospital will report the match with the named chart, so waiting for that gap would waste a round trip.
-        expected = RecordGap(member=sponsor_of_chart(self._services.ledger.state, chart), cause=LINKED, types=[])
-        gaps, matches = await run_both(partial(self._list, chart), partial(find, [expected]))
-        is_answered = all(each.member in matches for each in gaps if each.cause == LINKED)
-        self.matches[chart] = matches if is_answered else await find(gaps)
+        # Not before the gaps: the request for them makes its hospital look for new matches.
+        async def find_its_matches(gaps: Sequence[RecordGap]) -> None:
+            self.matches[chart] = await self._finder.find(chart, self._user.did, gaps)
 
-    async def _list(self, chart: bytes) -> Sequence[RecordGap]:
+        await self._list(chart, find_its_matches)
+
+    async def _list(self, chart: bytes, on_gaps: GapListener | None = None) -> Sequence[RecordGap]:
         """List a chart if the caller may read it, and return its gaps."""
         if not self._finder.may_read(self._user.did, chart):
             return ()
         request = replace(self._request, patient=encode_did(chart))
-        self.pages[chart] = await list_search_candidates(self._services, self._user, request)
+        self.pages[chart] = await list_search_candidates(self._services, self._user, request, on_gaps)
         return self.pages[chart].gaps
 
 

@@ -1,6 +1,6 @@
 """Lists the records of one chart that a search has to decrypt, for a person who is logged in."""
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -47,8 +47,13 @@ from node.ledger.contracts.record_state import load_versions
 from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.record import show_record
 
+GapListener = Callable[[Sequence[RecordGap]], Awaitable[None]]
+"""Gets the hospitals' gaps at once, while the custodians still wait for the block that logs the listing."""
 
-async def list_search_candidates(services: NodeServices, user: LoggedInPerson, asked: CandidateRequest) -> Candidates:
+
+async def list_search_candidates(
+    services: NodeServices, user: LoggedInPerson, asked: CandidateRequest, on_gaps: GapListener | None = None
+) -> Candidates:
     """List the next records of a search without decrypting them. The listing appears in the patient's trail.
 
     Raises:
@@ -90,7 +95,7 @@ async def list_search_candidates(services: NodeServices, user: LoggedInPerson, a
     )
     await services.listing_logger.log_listing(patient, user.did)
     try:
-        (gaps, ehr_copies), hits = await _select_with_gaps(services, request, is_continued=bool(asked.height))
+        (gaps, ehr_copies), hits = await _select_with_gaps(services, request, on_gaps, is_continued=bool(asked.height))
     except FhirError as error:
         raise SsoRequestError(FailureKind.INVALID, error.code, str(error), field=error.field) from None
     found = hits.found
@@ -126,7 +131,7 @@ async def _find_statuses(
 
 
 async def _select_with_gaps(
-    services: NodeServices, request: RecordSearchRequest, *, is_continued: bool
+    services: NodeServices, request: RecordSearchRequest, on_gaps: GapListener | None, *, is_continued: bool
 ) -> tuple[ChartCompleteness, RecordSearchHits]:
     """Ask for a chart's gaps and for its records in one round trip.
 
@@ -143,14 +148,14 @@ async def _select_with_gaps(
         hits, _ = await run_both(partial(search.select, asked), listing.ask_custodians)
         return hits
 
-    completeness, selection = await run_both(
-        partial(
-            services.chart_gaps.find,
-            patient,
-            SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind, WITH_OPTIONAL_TYPES)),
-        ),
-        partial(select, request),
-    )
+    async def find_gaps() -> ChartCompleteness:
+        query = SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind, WITH_OPTIONAL_TYPES))
+        found = await services.chart_gaps.find(patient, query)
+        if on_gaps:
+            await on_gaps(found.gaps)
+        return found
+
+    completeness, selection = await run_both(find_gaps, partial(select, request))
     if not is_continued and has_records_above(ledger.state, patient, request.height):
         selection = await select(replace(request, height=ledger.head.height))
     selection = await search.without_unlisted(request, selection, listing)

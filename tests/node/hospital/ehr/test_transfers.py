@@ -321,12 +321,12 @@ async def test_a_match_is_listed_beside_the_named_chart_and_counts_only_if_it_la
     await transfer(north, south)
     match_is_listed = trio.Event()
 
-    async def list_named_chart_last(services, user, request):
+    async def list_named_chart_last(services, user, request, *more):
         if request.patient == encode_did(south.chart("901")):
             with trio.fail_after(PATIENCE_S):
                 await match_is_listed.wait()
             await services.ehr.index.link_charts(south.chart("901"), north.chart("101"), grade, "the desk")
-        page = await list_search_candidates(services, user, request)
+        page = await list_search_candidates(services, user, request, *more)
         match_is_listed.set()
         return page
 
