@@ -177,7 +177,9 @@ class NetworkLimits:
     request_streams_max: int = 32
     """Our simultaneous requests to one peer; one chart takes about 20. A peer may have twice as many with us."""
     request_bytes_max: int = 64 * MIB
-    """One peer's unanswered requests and unread responses together. The stream that exceeds this is reset."""
+    """One peer's unanswered requests together. The stream that exceeds this is reset."""
+    response_bytes_max: int = 160 * MIB
+    """The same for its unread responses. The largest disclosure fits on each of its streams."""
     requests_per_s: int = 1000
     """Requests answered for one peer; a burst may be twice as large, and further ones are refused."""
     request_handling_s_max: float = 30.0

@@ -115,7 +115,8 @@ class PeerRequester:
         raise RequestTimeoutError(f"no answer within {timeout_s:g} s")
 
     async def _negotiate_streams(self) -> None:
-        """Ask the peer for more streams, once for each connection."""
+        """Ask the peer for more streams, once for each connection. If it agrees, requests get that time back."""
+        began_s = trio.current_time()
         self._has_negotiated = True
         try:
             offer = _content_of(await self._exchange(_encode_request(STREAMS_SERVICE, b"")))
@@ -125,6 +126,8 @@ class PeerRequester:
         except BaseException:
             self._has_negotiated = False
             raise
+        for deadline in self._deadlines:
+            deadline.extend(trio.current_time() - began_s)
         if len(offer) != 1 or offer[0] < _INITIAL_STREAMS:
             raise PeerFaultError("sent a malformed response")
         self._turns.total_tokens = min(offer[0], self._limits.request_streams_max)
@@ -173,6 +176,23 @@ def _content_of(response: bytes) -> bytes:
     return response[1:]
 
 
+class _MemoryBudget:
+    """Counts bytes by stream. Attack: a peer never finishes its requests, or never reads the responses."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._held = dict[MuxerStream, int]()
+
+    def hold(self, stream: MuxerStream, size_bytes: int) -> None:
+        """Replace a stream's count. End the stream if all together exceed the budget."""
+        self._held[stream] = size_bytes
+        if sum(self._held.values()) > self._bytes_max:
+            raise MuxedStreamReset("the peer's requests take too much memory")
+
+    def release(self, stream: MuxerStream) -> None:
+        self._held.pop(stream, None)
+
+
 class PeerResponder:
     """Answers the requests of one peer, with limits on their number, their rate and their memory."""
 
@@ -182,35 +202,35 @@ class PeerResponder:
         self._limits = limits
         self._services = services
         self._allowance = TokenBucket(limits.requests_per_s, 2 * limits.requests_per_s)
-        self._held_bytes: dict[MuxerStream, int] = {}
+        self._requests = _MemoryBudget(limits.request_bytes_max)
+        self._responses = _MemoryBudget(limits.response_bytes_max)
+        self._streams = 0
 
     async def serve(self, stream: MuxerStream) -> None:
         """Answer every request of a stream until the stream ends (it raises then)."""
         # Twice as many as the peer may use: it may have reset one and opened the next before we noticed.
-        if len(self._held_bytes) >= 2 * self._limits.request_streams_max:
+        if self._streams >= 2 * self._limits.request_streams_max:
             return
         decoder = FrameDecoder(self._limits.message_size_bytes_max + 1 + _SERVICE_BYTES_MAX)
+        self._streams += 1
         try:
             while True:
-                self._held_bytes[stream] = decoder.pending_bytes
                 await self._read_and_answer(stream, decoder)
         finally:
-            del self._held_bytes[stream]
+            self._streams -= 1
+            self._requests.release(stream)
+            self._responses.release(stream)
 
     async def _read_and_answer(self, stream: MuxerStream, decoder: FrameDecoder) -> None:
+        """This is a method of its own, so that an idle stream keeps neither its last request nor the response."""
         data = await stream.read()
-        received_bytes = decoder.pending_bytes + len(data)
-        self._hold(stream, received_bytes)
+        self._requests.hold(stream, decoder.pending_bytes + len(data))
         for request in decoder.feed(data):
             response = encode_frame(await self._answer(request))
-            self._hold(stream, received_bytes + len(response))
+            self._responses.hold(stream, len(response))
             await stream.write(response)
-
-    def _hold(self, stream: MuxerStream, size_bytes: int) -> None:
-        """Count a stream's memory. Attack: a peer never finishes its requests, or never reads the responses."""
-        self._held_bytes[stream] = size_bytes
-        if sum(self._held_bytes.values()) > self._limits.request_bytes_max:
-            raise MuxedStreamReset("the peer's requests take too much memory")
+        self._responses.release(stream)
+        self._requests.hold(stream, decoder.pending_bytes)
 
     async def _answer(self, request: bytes) -> bytes:
         if not self._allowance.take():

@@ -96,7 +96,7 @@ async def test_a_request_passes_thirty_that_wait_and_each_gets_its_own_answer() 
 @pytest.mark.parametrize("is_finished", [False, True], ids=["unfinished requests", "unread responses"])
 async def test_the_stream_that_exceeds_the_memory_for_a_peer_is_reset(is_finished: bool) -> None:
     everyone = members("ada", "puppet")
-    ada = make_node(everyone[0], everyone, NetworkLimits(request_bytes_max=1_000_000))
+    ada = make_node(everyone[0], everyone, NetworkLimits(request_bytes_max=1_000_000, response_bytes_max=1_000_000))
     puppet = Puppet(everyone[1])
     sent = encode_frame(b"\x05large") if is_finished else encode_frame(bytes(400_000))[:-1]
 
