@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from caretrace.protocol.versions import NEWEST
+from caretrace.protocol.versions import NEWEST, RELEASED
 from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -45,7 +45,7 @@ def test_a_short_bench_counts_at_all_nodes_and_leaves_nothing(tmp_path_factory: 
 
 def test_a_distant_chart_is_measured_with_all_its_records(tmp_path_factory: pytest.TempPathFactory) -> None:
     place = tmp_path_factory.mktemp("b")
-    cases = ("--protocol", "4", "--case", "chart", "--case", "distant", "--case", "screen")
+    cases = ("--protocol", str(RELEASED), "--case", "chart", "--case", "distant", "--case", "screen")
     process = RunningNetwork(place / "net").begin("bench", *cases, "--dir", str(place), "--json")
     out, told = process.communicate(timeout=5 * COMMAND_TIMEOUT_S)
 

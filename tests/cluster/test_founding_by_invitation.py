@@ -92,7 +92,7 @@ def test_a_script_founds_a_network_that_shares_and_its_second_run_restarts_nothi
 
 
 def test_a_later_hospital_types_two_commands_without_systemd_and_validates_after_one_vote(folder: Path) -> None:
-    made = ("--nodes", "1", "--allow-fewer-than-four", "--protocol", "5")
+    made = ("--nodes", "1", "--allow-fewer-than-four")
     pc = httpx.Client(trust_env=False, timeout=PATIENCE_S)
     url = f"http://127.0.0.1:{free_port()}"
     with running_network(folder / "net", *made) as network, OpenIdProvider() as provider, pc:

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.http import Json
+from caretrace.protocol.versions import RELEASED
 from tests.support.running_network import RunningNetwork, running_network
 
 pytestmark = pytest.mark.cluster
@@ -35,7 +36,7 @@ class Family:
         return [secret for secret in self.secrets if secret in text]
 
 
-@pytest.fixture(scope="module", params=[pytest.param(0, marks=pytest.mark.long), 3])
+@pytest.fixture(scope="module", params=[pytest.param(0, marks=pytest.mark.long), RELEASED])
 def family(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Family]:
     with running_network(tmp_path_factory.mktemp("f"), "--protocol", str(request.param)) as network:
 

@@ -10,6 +10,7 @@ from caretrace.protocol.consent import Grant, Revoke
 from caretrace.protocol.emergency import WORDS_SEALED_BYTES, OpenEmergency, ReviewCase, SealedWords
 from caretrace.protocol.people import Delegate, RotateKey
 from caretrace.protocol.transaction import encode_envelope, signing_preimage
+from caretrace.protocol.versions import RELEASED
 from tests.support.chain import SEALING_KEY
 from tests.support.consent_attack_setup import Ward, admitted, at_once, enrolment, key_refusal, made_by, physician
 from tests.support.raw_transactions import (
@@ -30,11 +31,14 @@ REQUESTS = 1000
 USES = 10
 PHYSICIANS = 10
 
+ON_VERSION_2 = pytest.mark.parametrize("network", [2], indirect=True)
+"""There, a limit keeps refused requests out of blocks. Later versions only shorten trails."""
+
 
 @pytest.fixture(scope="module")
-def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    """A network of version 2, in which a limit keeps refused requests out of blocks. Version 3 only shortens trails."""
-    with running_network(tmp_path_factory.mktemp("n") / "net", "--protocol", "2", is_one_story=True) as running:
+def network(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    version = str(getattr(request, "param", RELEASED))
+    with running_network(tmp_path_factory.mktemp("n") / "net", "--protocol", version, is_one_story=True) as running:
         running.enrol()
         yield running
 
@@ -49,6 +53,7 @@ def is_limited(came: dict[str, int], most: int) -> bool:
     return came.keys() == {"consent.denied"} and most * 3 // 4 <= came["consent.denied"] <= most
 
 
+@ON_VERSION_2
 def test_of_a_thousand_requests_at_once_on_a_grant_with_ten_uses_exactly_ten_are_permitted(ward: Ward) -> None:
     greedy = physician(ward.network)
     ward.grant(greedy, USES)
@@ -60,6 +65,7 @@ def test_of_a_thousand_requests_at_once_on_a_grant_with_ten_uses_exactly_ten_are
     assert is_limited(came, ward.network.genesis.parameters.denials_per_pair_max)
 
 
+@ON_VERSION_2
 def test_neither_one_physician_nor_all_of_a_hospital_flood_a_patients_trail_with_denials(ward: Ward) -> None:
     parameters = ward.network.genesis.parameters
     crowd = [physician(ward.network) for _ in range(PHYSICIANS)]
@@ -110,7 +116,7 @@ def test_a_key_that_was_replaced_neither_reads_nor_gets_what_it_had_asked_for(wa
     # Nor does it come back as somebody new, at another hospital that vouches for it.
     seeds = (thief.seed, service_seed(network, "east"))
     enrolled = signed_together(network, "east", seeds, "identity.enrol_practitioner", enrolment())
-    assert outcome_of(network, "east", enrolled) == "identity.already_registered"
+    assert outcome_of(network, "east", enrolled) == "identity.key_replaced"
     assert outcome_of(network, "south", ward.request(Caller(new_seed, thief.chain_id, "south"))) == "ok"
 
 

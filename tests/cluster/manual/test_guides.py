@@ -30,8 +30,9 @@ ON_NETWORKS = {
         ROOT / "docs" / "operating" / "ingest.md",
     ],
     f"{NEWEST_RULES} --gateway": [FOLDER / "integrator.md"],
+    # The stories have a network of their own, without options.
     # The operator's comes last: it gives a hospital new keys, and so begins an epoch that the others do not speak of.
-    "--protocol 3": sorted(STORIES.glob("*.md"), key=lambda page: (page.stem == "operator", page)),
+    "": sorted(STORIES.glob("*.md"), key=lambda page: (page.stem == "operator", page)),
 }
 PARTS = [
     pytest.param(options, page, part, id=f"{page.parent.name}/{page.name}: {part}")

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.http import Json
+from caretrace.protocol.versions import RELEASED
 from tests.support.browser import Browser, browsing
 from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
 from tests.support.fixtures.messages_in_a_browser_fixtures import act_for, add_kim_and_her_guardian, pages_of
@@ -22,7 +23,7 @@ NOTICE = "https://north.example/privacy"
 COMPLAINT = "I was at home that night. <b>Who</b> is this?"
 
 
-@pytest.fixture(scope="module", params=["4", "5"], ids="version{}".format)
+@pytest.fixture(scope="module", params=["4", str(RELEASED)], ids="version{}".format)
 def network(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("m") / "net"
     settings = {"CARETRACE_PATIENT_NOTICE": NOTICE}
