@@ -25,7 +25,7 @@ from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.study import SetSealedRule
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.research.export_chunks import ExportChunkBuilder
-from storage import database, state
+from storage import database, state, subtrees
 from tests.support.operated_nodes import operated
 from tests.support.research_ledger import rule
 from tests.support.running_network import installed_program
@@ -108,9 +108,7 @@ def main():
     patient_count, count = map(int, sys.argv[1:3])
     if "--small-caches" in sys.argv:
         database.WRITE_BUFFER_BYTES = database.BLOCK_CACHE_BYTES = 1 << 20
-        state.BUCKETS_BYTES_MAX = state.VALUES_BYTES_MAX = 1 << 20
-        state.SLOT_COUNT = (1 << 18) + 3
-        state.memory_bytes_max = lambda: 1 << 20
+        subtrees.CACHE_BYTES_MAX = state.VALUES_BYTES_MAX = 1 << 20
     with TemporaryDirectory(prefix="ct-") as folder, operated(Path(folder), version=4, names=HOSPITALS) as network:
         world = Studies(network)
         patients = [(Actor(f"p{n}"), HOSPITALS[n % 3]) for n in range(patient_count)]
