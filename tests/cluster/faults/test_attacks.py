@@ -54,18 +54,6 @@ def is_limited(came: dict[str, int], most: int) -> bool:
 
 
 @ON_VERSION_2
-def test_of_a_thousand_requests_at_once_on_a_grant_with_ten_uses_exactly_ten_are_permitted(ward: Ward) -> None:
-    greedy = physician(ward.network)
-    ward.grant(greedy, USES)
-
-    at_once(ward.network, [ward.request(greedy) for _ in range(REQUESTS)])
-
-    came = dict(ward.came_of(greedy))
-    assert came.pop("ok") == USES
-    assert is_limited(came, ward.network.genesis.parameters.denials_per_pair_max)
-
-
-@ON_VERSION_2
 def test_neither_one_physician_nor_all_of_a_hospital_flood_a_patients_trail_with_denials(ward: Ward) -> None:
     parameters = ward.network.genesis.parameters
     crowd = [physician(ward.network) for _ in range(PHYSICIANS)]
@@ -81,6 +69,17 @@ def test_neither_one_physician_nor_all_of_a_hospital_flood_a_patients_trail_with
     trusted = physician(ward.network, "east")
     ward.grant(trusted)
     assert key_refusal(ward.network, ward.permit(trusted), "east") == ""
+
+
+def test_of_a_thousand_requests_at_once_on_a_grant_with_ten_uses_exactly_ten_are_permitted(ward: Ward) -> None:
+    greedy = physician(ward.network)
+    ward.grant(greedy, USES)
+
+    at_once(ward.network, [ward.request(greedy) for _ in range(REQUESTS)])
+
+    came = dict(ward.came_of(greedy))
+    assert came.pop("ok") == USES
+    assert came.keys() == {"consent.denied"}
 
 
 def test_a_grant_that_was_revoked_is_not_taken_again_however_it_is_handed_in(ward: Ward) -> None:

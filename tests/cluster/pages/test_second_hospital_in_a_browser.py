@@ -13,8 +13,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 def test_the_physician_is_told_whom_to_call_and_the_patient_who_agreed(tmp_path: Path) -> None:
-    three = running_network(tmp_path / "net", has_people=True, is_one_story=True)
-    with three as network, browsing() as browser:
+    with running_network(tmp_path / "net", has_people=True, is_one_story=True) as network, browsing() as browser:
         pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
         network.ask("key", "new", "dora", "--kind", "practitioner", "--no-passphrase")
         network.ask("practitioner", "enrol", "dora", "--role", "nurse", "--node", "east")
