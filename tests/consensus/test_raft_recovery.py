@@ -77,10 +77,14 @@ def test_what_was_accepted_before_a_crash_is_judged_by_no_clock_again() -> None:
 def test_a_block_that_is_refused_is_not_asked_about_again_in_its_term() -> None:
     for position in (0, 1):
         bench = RaftBench(position=position, count=5)
-        bench.accept_it(bench.header()) if position else bench.draft(bench.header())
+        if position:
+            bench.accept_it(bench.header())
+        else:
+            bench.draft(bench.header())
         bench.boot(PersistedState(bench.genesis, None, RESULT, bench.log()))
         bench.answer()
-        bench.receive(0, bench.proposal(bench.header())) if position else None
+        if position:
+            bench.receive(0, bench.proposal(bench.header()))
 
         effects = bench.step(BlockChecked(bench.header().digest(), "its bodies are nowhere"))
 

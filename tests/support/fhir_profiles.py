@@ -87,7 +87,10 @@ def _values(value: Json, element: str) -> Iterator[Any]:
     start = element.removesuffix("[x]")
     for name, found in value.items():
         if name == element or (start != element and name.startswith(start) and name[len(start)].isupper()):
-            yield from found if isinstance(found, list) else [found]
+            if isinstance(found, list):
+                yield from found
+            else:
+                yield found
 
 
 def _is_of_slice(value: Any, part: Json, by: str) -> bool:

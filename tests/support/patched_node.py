@@ -30,7 +30,10 @@ def write_state(home: Path, writes: Mapping[bytes, bytes | None]) -> None:
         batch = database.batch()
         for key, value in writes.items():
             place = STATE + sha256(key).digest()
-            batch.delete(place) if value is None else batch.put(place, value)
+            if value is None:
+                batch.delete(place)
+            else:
+                batch.put(place, value)
         database.write(batch)
     finally:
         database.close()

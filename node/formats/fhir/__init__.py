@@ -1,6 +1,6 @@
 """HL7 FHIR R4: validates resources, and converts consents and audit trails.
 
-``elements`` reads and validates the types of R4; ``scripts/make_fhir_*.py`` write its tables. ``file_formats`` reads a
+``elements`` reads and validates the types of R4; ``scripts/generators`` writes its tables. ``file_formats`` reads a
 file as a resource, and ``xml_resources`` converts FHIR XML. ``patient_matching`` finds whom a resource is about.
 ``consent``, ``audit_event`` and ``search`` present the ledger as FHIR.
 """

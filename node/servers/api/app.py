@@ -171,7 +171,6 @@ class NodeRoutes:
     """The routes about the node itself."""
 
     def __init__(self, services: NodeServices) -> None:
-        """Use a node's components."""
         self._services = services
 
     @route(STATUS.name, reveals=DisclosureLevel.NETWORK, people=authorization.allow_any_person, offices=[DESK, OFFICER])

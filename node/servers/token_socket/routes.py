@@ -229,7 +229,6 @@ class TokenSocketRoutes:
     """The routes that only the token socket has. The request's scope contains the login."""
 
     def __init__(self, logins: SsoComponents) -> None:
-        """Use these components."""
         self._logins = logins
 
     @route(f"GET {CONFIGURATION}", reveals=DisclosureLevel.NETWORK, anybody=True)

@@ -89,7 +89,10 @@ class Costs:
 
         async def wait_for_core() -> None:
             free_s = self._core_s.get(speaker.get(), 0.0)
-            await (trio.sleep_until(free_s) if free_s > trio.current_time() else checkpoint())
+            if free_s > trio.current_time():
+                await trio.sleep_until(free_s)
+            else:
+                await checkpoint()
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(trio.lowlevel, "checkpoint", wait_for_core)

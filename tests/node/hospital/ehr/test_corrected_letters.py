@@ -54,8 +54,10 @@ async def test_a_corrected_text_arrives(town, cause):
         await town.source.request_sync(PIA.key, {})
     elif cause == "a day":
         town.source.progress.files[PIA.key].parts_read_ms[LETTERS] -= 25 * 3_600_000
+    elif cause == "document message":
+        await tell(town, "MDM^T08")
     else:
-        await (tell(town, "MDM^T08") if cause == "document message" else tell(town, "ORU^R01", f"OBR{'|' * 25}C"))
+        await tell(town, "ORU^R01", f"OBR{'|' * 25}C")
     await town.refresh()
 
     assert await read(town) == (WEEKLY, False)

@@ -112,7 +112,10 @@ async def test_the_desk_ends_the_death_of_each_source_until_there_is_a_new_repor
 async def test_the_desk_names_and_ends_the_restriction_that_stays_under_a_retired_mrn(north, kind):
     await north.admit("1", "Ada Berg", allergy="Latex")
     await north.admit("2", "Ada Berg")
-    await (opt_out(north, "2") if kind == "merged_opt_out" else protect(north, "2", "Y"))
+    if kind == "merged_opt_out":
+        await opt_out(north, "2")
+    else:
+        await protect(north, "2", "Y")
     await north.merge("2", "1")
     assert await card_tasks(north, "1", kind) == []
 

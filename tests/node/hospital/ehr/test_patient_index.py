@@ -178,7 +178,10 @@ async def test_a_restore_opens_no_private_topic_of_a_patient_whose_mrn_it_has_lo
     assert await north.see("203", DIAGNOSIS) == ["record.in_doubt"]
     assert "(1): caretrace patient worklist" in north.node.ehr.lost_mrns.warning()
 
-    await (north.scan_code("203", kim) if is_kim else north.decide("lost_mrn", "done"))
+    if is_kim:
+        await north.scan_code("203", kim)
+    else:
+        await north.decide("lost_mrn", "done")
     assert await north.see("203", DIAGNOSIS) == ["record.in_doubt" if is_kim else "Infection"]
     assert (await north.tasks(), north.node.ehr.lost_mrns.warning()) == ([], "")
 

@@ -38,8 +38,10 @@ async def test_both_charts_are_read_in_any_order_of_admission_consent_and_link(n
     for event in order:
         if event == "consent":
             north.region.chain.grant(ada, FOR_SOUTH)
+        elif event == "admission":
+            await south.report("A01", "901")
         else:
-            await (south.report("A01", "901") if event == "admission" else south.scan_code("901", ada))
+            await south.scan_code("901", ada)
         await north.region.settle()
 
     assert (await south.see("901"), await south.tasks(), south.chart("901") == ada.key) == (BOTH, [], False)

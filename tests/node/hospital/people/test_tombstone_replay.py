@@ -258,8 +258,9 @@ async def test_indexed_and_newer_charts_are_found_for_a_move_and_for_a_start(tow
     town.relations.change(chart(0), lambda _: known)
     await town.restart()
     town.relations.change(chart(1), lambda _: known)
-    for name in (f"matchedby-{old.hex()}", f"peerwork-{chart(0).hex()}") if is_damaged else ():
-        damage_row(town.north.store.place, name)
+    if is_damaged:
+        for name in (f"matchedby-{old.hex()}", f"peerwork-{chart(0).hex()}"):
+            damage_row(town.north.store.place, name)
 
     assert sorted(await town.north.chart_matcher.pending_jobs()) == [chart(0), chart(1)]
     town.relations.record_move(old, new)

@@ -102,7 +102,10 @@ async def test_a_name_opens_only_the_facts_of_its_record(file: File) -> None:
 async def test_a_lost_page_is_built_again(file: File, page: bytes | None, caplog: pytest.LogCaptureFixture) -> None:
     name = PIA.key + bytes(4)
     rows = file.node.data_keys.rows(INDEX)
-    rows.put(name, page) if page else rows.erase(name)
+    if page:
+        rows.put(name, page)
+    else:
+        rows.erase(name)
     file.restart()
 
     file.check()

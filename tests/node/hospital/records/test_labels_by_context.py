@@ -113,8 +113,9 @@ async def test_the_hospitals_settings_label_a_local_test_and_categorise_a_sender
 
     for each in stored:
         await RecordConverter(town.north.ingest_components).convert(each, again=True)
-    for each in () if is_stored else messages:
-        await town.ingest(each)
+    if not is_stored:
+        for each in messages:
+            await town.ingest(each)
 
     assert await town.search("Observation") == ["K 4"]
 

@@ -94,7 +94,10 @@ async def test_a_copy_is_shut_with_its_whole_while_the_custodian_is_offline(
         await hospitals.east.part_links.step()
     report = await deposit(hospitals, "laboratory")
     await hospitals.north.part_links.link(PIA.key, {report: [hospitals.record]})
-    await (hospitals.east.part_links.step() if is_whole_later else copied(hospitals, hospitals.east))
+    if is_whole_later:
+        await hospitals.east.part_links.step()
+    else:
+        await copied(hospitals, hospitals.east)
     del hospitals.south.peers.nodes["north"]
     before = await is_served(hospitals, hospitals.record)
 

@@ -65,7 +65,10 @@ def is_text(value):
 
 def leaves(value):
     for key, each in value.items() if isinstance(value, dict) else enumerate(value):
-        yield from leaves(each) if isinstance(each, dict | list) else [(value, key)]
+        if isinstance(each, dict | list):
+            yield from leaves(each)
+        else:
+            yield (value, key)
 
 
 def test_a_name_in_every_text_of_r4_does_not_pass_and_every_view_stays():

@@ -281,7 +281,10 @@ def test_a_finished_recall_shows_each_change(traders: Traders, change: str) -> N
         "destroyed": lambda: south.dispensing.decommission([held], "destroyed"),
     }
 
-    in_store[change]() if change in in_store else traders.run(on_ledger[change])
+    if change in in_store:
+        in_store[change]()
+    else:
+        traders.run(on_ledger[change])
 
     after = south.recall_work.listed()
     south.recall_work._finished.clear()

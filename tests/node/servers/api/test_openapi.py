@@ -146,7 +146,9 @@ def test_every_recorded_field_of_an_answer_is_in_its_schema_with_its_types(node:
     for lines in (EVERY_COMMAND, SLOW_COMMANDS):
         for name, recorded in load(lines.with_suffix(".json"))["routes"].items():
             schemas = [each for each in node.answers(name) if each.get("type") != "string"]
-            for path, types in recorded["answered"].items() if schemas else ():
+            if not schemas:
+                continue
+            for path, types in recorded["answered"].items():
                 described = node.types_at(schemas, path)
                 compared += described is not None
                 if described is not None and path != "schema" and not {*types.split(" or ")} <= {*described, ABSENT}:

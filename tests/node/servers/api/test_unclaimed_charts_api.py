@@ -83,7 +83,10 @@ async def test_a_node_that_is_killed_after_it_has_sent_the_call_makes_no_second_
         await until(lambda: bool(town.chain.held))
         nursery.cancel_scope.cancel()
     did = town.chain.held[0].body.signers[0]
-    town.chain.order_held() if is_committed else town.chain.held.clear()
+    if is_committed:
+        town.chain.order_held()
+    else:
+        town.chain.held.clear()
     town.chain.is_holding = False
     town.chain.time_ms = town.chain.time_ms + 86_400_000
     town.north = town.start("north")

@@ -170,7 +170,9 @@ class Judge:
                 said = sorted({each.cause for each in answer.gaps}) or "no gap"
                 yield f"{asker.value} does not get {person}'s {fact} of {fact.hospital} through {answer.way}: {said}"
         # A study's warnings are about all its participants.
-        for gap in answer.gaps if due and asker is not Asker.STUDY else ():
+        if not due or asker is Asker.STUDY:
+            return
+        for gap in answer.gaps:
             kinds = {*KINDS}.intersection(gap.kinds or KINDS)  # The nodes are set up to copy no others.
             places = product([gap.hospital] if gap.hospital else person.numbers, kinds)
             if kinds and not any(any(obstacles_behind_gap(world, person, asker, *each, gap.cause)) for each in places):

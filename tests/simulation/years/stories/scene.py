@@ -190,8 +190,9 @@ class Scene:
             )
             decision = "done" if "done" in task["decisions"] else "same" if is_same else "different"
             exit_code, left = await self.town.run(f"patient worklist --{decision} {task['task']}", self.at)
-            for fact in () if exit_code else moving:
-                fact.duplicate_mrn = ""
+            if not exit_code:
+                for fact in moving:
+                    fact.duplicate_mrn = ""
             for unmoved in (each for each in left.get("tasks", ()) if each["kind"] == "not_moved"):
                 may_be_lost = any(each.is_in_duplicate and each.was_restored for each in self.world.facts)
                 self.judge.require(may_be_lost, 6, "the worklist", f"a merge leaves records behind: {unmoved}")
