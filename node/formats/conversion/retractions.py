@@ -8,6 +8,7 @@ import dataclasses
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
+from node.formats.conversion.datatypes import drop_empty
 from node.formats.conversion.facts import ENDED_STATUSES, ClinicalFact, ClinicalFactStatus, Conversion, Json, OrderEvent
 from node.formats.conversion.originals import assign_fact_ids
 
@@ -21,7 +22,8 @@ _TEXT_ELEMENTS = {"DiagnosticReport": "conclusion", "DocumentReference": "descri
 class Retraction(NamedTuple):
     """What has become of a fact, which is named as ``Type/id``, and the sender's times. Stored: only append fields.
 
-    ``status`` is ``withdrawn``, ``wrong-patient``, ``outdated``, or that of a prescription.
+    ``status`` is ``withdrawn``, ``wrong-patient``, ``outdated``, or that of a prescription or a stay.
+    ``end`` is the time of a discharge, which ends the orders of its ward.
     """
 
     fact: str
@@ -29,6 +31,7 @@ class Retraction(NamedTuple):
     issued_s: int = 0
     sent_s: int = 0
     is_for_whole_order: bool = False
+    end: str = ""
 
 
 def name_facts(conversion: Conversion, scope: str) -> dict[str, ClinicalFact]:
@@ -57,6 +60,8 @@ def _compare(
         yield Retraction(name, "withdrawn" if new.stage == ClinicalFactStatus.WITHDRAWN else "wrong-patient", *times)
     elif times < _times_of(old, stored) or not _is_changed(old, new):
         return
+    elif old.stay:
+        yield Retraction(name, status, *times, end=new.resource.get("period", {}).get("end", ""))
     elif old.order:
         yield Retraction(name, status if status in (*ENDED_STATUSES, "on-hold") else _OUTDATED, *times)
     else:
@@ -68,9 +73,13 @@ def _times_of(fact: ClinicalFact, conversion: Conversion) -> tuple[int, int]:
 
 
 def _is_changed(old: ClinicalFact, new: ClinicalFact) -> bool:
-    """A stay goes on with each message, and a result that only becomes final is still right."""
+    """Of a stay that has begun, only its end or reopening counts. A result that only becomes final is still right."""
+    if old.stay:
+        return new.stay == "event" and all(
+            each.resource["status"] in ("in-progress", "finished") for each in (old, new)
+        )
     is_late_preliminary = new.stage == ClinicalFactStatus.PRELIMINARY and old.stage > new.stage
-    if old.stay or not new.has_content or is_late_preliminary:
+    if not new.has_content or is_late_preliminary:
         return False
     is_confirmation = old.stage == ClinicalFactStatus.PRELIMINARY and new.stage < ClinicalFactStatus.CORRECTED
     ignored = dict.fromkeys(("issued", "status", "docStatus") if is_confirmation else ("issued",))
@@ -101,7 +110,7 @@ def _names_order(event: OrderEvent, order: OrderEvent) -> bool:
 def replay_retractions(
     conversions: Sequence[Conversion], retractions: Collection[Retraction], scope: str
 ) -> list[Conversion]:
-    """Mark an original's outdated facts. Return its conversions, and one for each withdrawal or change of an order."""
+    """Mark an original's outdated facts. Return its conversions, and one for each withdrawal or change of status."""
     replayed = [*conversions]
     if not retractions:
         return replayed
@@ -129,6 +138,10 @@ def _as_later_message(retraction: Retraction, fact: ClinicalFact, stored: Conver
         return later
     if retraction.status in _WITHDRAWALS:
         repeated.stage = _WITHDRAWALS[retraction.status]
+    elif fact.stay:
+        period = fact.resource.get("period", {}) | {"end": retraction.end}
+        repeated.resource = drop_empty(fact.resource | {"status": retraction.status, "period": period})
+        repeated.stay = "event"
     elif retraction.status == _OUTDATED:
         repeated.resource = _mark_outdated(fact.resource)
     else:

@@ -1,6 +1,7 @@
 """Applies the retractions in a message that must not be stored to the facts that a chart has already."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 from node.formats.conversion.facts import Conversion
 from node.formats.conversion.originals import convert_cda_or_hl7v2
@@ -8,10 +9,16 @@ from node.formats.conversion.retractions import Retraction, find_retractions, na
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.order_status import digest_order_numbers
-from node.hospital.records.conversion.planner import digest_sender, fact_id_scope
+from node.hospital.records.conversion.planner import UNREADABLE, digest_sender, fact_id_scope
 from node.hospital.records.ingest.request import IMPORT, IngestComponents
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
-from node.hospital.records.store.derivation_table import ORDER_HISTORY, DerivationTable
+from node.hospital.records.store.derivation_table import (
+    ORDER_HISTORY,
+    ConversionRoleFlags,
+    DerivationTable,
+    iter_chart_versions,
+    read_row_unless_damaged,
+)
 from node.ledger.contracts.record_state import load_versions, require_record
 
 
@@ -24,10 +31,26 @@ class FactRetractor:
 
     async def retract(self, chart: bytes, withheld: Conversion) -> None:
         """Wait until the chart shows a message's retractions. Raises the errors of ``RecordConverter.convert``."""
+        converter = RecordConverter(self._components)
+        for original in await in_thread(self._find_unconverted, chart):
+            with suppress(*UNREADABLE):  # It states no fact, and the conversion worker reports its damage.
+                await converter.convert(original)
         async with self._components.patient_locks.converting(chart):
             originals = await in_thread(self._store_retractions, withheld, fact_id_scope(chart, IMPORT))
         for original in originals:
-            await RecordConverter(self._components).convert(original)
+            await converter.convert(original)
+
+    def _find_unconverted(self, chart: bytes) -> list[bytes]:
+        """Return the originals whose facts are not in the derivation table yet, the oldest first."""
+        state = self._components.ledger.state
+        unconverted = list[bytes]()
+        for version in iter_chart_versions(state, chart):
+            if ConversionRoleFlags.ORIGINAL in self._table.role_of(require_record(state, version)):
+                versions = load_versions(state, version)
+                row = read_row_unless_damaged(self._table.find_original, versions[0])
+                if row is None or row.version != versions[-1]:
+                    unconverted.append(version)
+        return unconverted[::-1]
 
     def _store_retractions(self, withheld: Conversion, scope: str) -> list[bytes]:
         """Return the originals that have some, also if an interrupted attempt has stored them."""

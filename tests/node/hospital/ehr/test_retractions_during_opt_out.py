@@ -20,6 +20,7 @@ FEED = {"mllp": "127.0.0.1:2575", "mllp_store": (*CONVERTED_MESSAGES,), "registe
 IDA = "9123||Holm^Ida||19800101"
 MRN = f"{SYSTEM}|9123"
 LETTER = f"TXA|1|DS^Letter{'|' * 10}D1"
+STAY = f"PV1|1|I{'|' * 17}V0"
 early = partial(hl7_message, person=IDA)
 late = partial(hl7_message, person=IDA, sent="20260302080000")
 
@@ -29,15 +30,20 @@ BEFORE = [
     early("RDE^O11", "ORC|NW|1", "RXE||^Warfarin|5||mg", "ORC|NW|2", "RXE||^Ramipril|5||mg"),
     early("RDE^O11", "ORC|NW|3", "RXE||^Digoxin|1||mg", "ORC|NW|4", "RXE||^Lithium|400||mg"),
     early("RDE^O11", "ORC|NW|5", "RXE||^Aspirin|75||mg", "ORC|NW|6", "RXE||^Insulin|8||U"),
+    early("ADT^A01", STAY),
+    early("RDE^O11", STAY, "ORC|NW|7", "RXE||^Heparin|5000||U"),
     early("MDM^T02", LETTER, "OBX|1|TX|T||Dear colleague"),
 ]
+NOT_CONVERTED_YET = early("RDE^O11", "ORC|NW|8", "RXE||^Apixaban|5||mg")
 DURING = [
+    late("RDE^O11", "ORC|DC|8"),
     late("ADT^A60", "IAM|1|DA|^Latex|SV|Secret", "IAM|2|DA|^Kiwi|||D"),
     oru(("K", 6.8, "W"), ("Na", 120, "D"), ("Ca", 2.3, "C"), ("Cl", 99, "F"), ("Fe", 9, "F"), hour=14, person=IDA),
     late("RDE^O11", f"ORC|DC|1{'|' * 14}^Secret", "ORC|HD|2"),
     late("RDE^O11", f"ORC|DC|3{'|' * 14}^Secret", "RXE||^Digoxin|1||mg", "ORC|XO|4", "RXE||^Lithium|800||mg||^Secret"),
     late("RDE^O11", "ORC|XO|5", "RXE||^Clopidogrel|75||mg"),
     late("MDM^T11", LETTER),
+    late("ADT^A03", STAY),
 ]
 # After the opt-out, and after its messages were sent again.
 SHOWN = {
@@ -55,6 +61,8 @@ SHOWN = {
     "Lithium": ("unknown outdated", "active"),
     "Aspirin": ("unknown outdated", "stopped outdated"),
     "Clopidogrel": (None, "active"),
+    "Heparin": ("unknown", "unknown"),
+    "Apixaban": ("stopped", "stopped"),
     "Insulin": ("active", "active"),
 }
 
@@ -99,9 +107,11 @@ async def test_retractions_apply_without_their_values_and_outlast_a_restart_and_
         documents, _ = await town.resources("DocumentReference", chart)
         (letter,) = (each for each in documents if each.get("type", {}).get("text") == "Letter")
 
+        await town.north.ehr.admissions.handle_message(NOT_CONVERTED_YET)
         await set_opt_out(town, is_withdrawn=False)
         await send(town, DURING)
         await set_opt_out(town, is_withdrawn=True)
+        await send(town, [late("ADT^A01", STAY.replace("V0", "V1"))])
         await town.start(**FEED)
         for version in [*iter_chart_versions(town.chain.kept.state, chart)]:
             await RecordConverter(town.north.ingest_components).convert(version, again=True)
@@ -132,7 +142,7 @@ async def test_a_hospital_that_may_add_no_more_records_still_retracts_its_own(tm
         await send(town, BEFORE[1:3])
         assert town.chain.do("consent.revoke", Revoke(adding), [ida], "south").code == "ok"
 
-        await send(town, DURING[1:3])
+        await send(town, DURING[2:4])
 
         shown = describe((await read_chart(town, ida.key))[0])
         assert [shown[each] for each in ("K", "Fe", "Ca", "Warfarin")] == [

@@ -123,6 +123,8 @@ class Ehr:
     def result_message(self, fact: Fact) -> str:
         serial, day = _serial_and_day(fact, "%Y%m%d")
         status = "C" if len(fact.versions) > 1 else "F"
+        if fact.now.is_deleted:
+            status = "W"
         return "\r".join(
             [
                 self._header("LAB", "ORU^R01"),

@@ -134,6 +134,8 @@ class Person:
     consent: str = ""
     exclusions: list[Exclusion] = field(default_factory=list)
     objections: set[str] = field(default_factory=set)
+    withheld_at: set[str] = field(default_factory=set)
+    """The hospitals whose feed has had a result during an objection, and has not sent it again."""
     has_relative: bool = False
     is_in_study: bool = False
     is_in_emergency: bool = False

@@ -76,6 +76,8 @@ def obstacles_behind_gap(
 ) -> Iterator[str]:
     """Yield what justifies a warning about a hospital's facts of one kind."""
     yield from obstacles_to_chart(world, person, hospital, kind)
+    if hospital in person.withheld_at and (kind, cause) == ("Observation", "refused"):
+        yield "a message came during an objection"
     if world.broken_nodes and cause in ("matching", "identity"):
         yield "another hospital cannot compare its patients"
     if cause in OTHER_CHART_CAUSES and len(person.numbers) > 1:

@@ -28,6 +28,8 @@ ASKING_AT_THE_END = 79
 """Two seeds with Annie and Anna."""
 WITH_A_CHILD = 16
 """A seed with Annie, Anna and Tina."""
+WITH_A_FEED = 343
+"""A seed in which north gets its results by MLLP."""
 
 
 def replayed(options: str) -> str:
@@ -170,6 +172,23 @@ def test_a_restored_mrn_is_held_unless_the_did_proves_its_person(
 
     assert not report.breaches, str(report)
     assert any('"kind": "overlay"' in each for each in report.trace) == is_held
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("order", ["retract_result back_up", "back_up retract_result"])
+def test_a_retraction_during_an_objection_outlasts_a_restore(monkeypatch: pytest.MonkeyPatch, order: str) -> None:
+    async def retract_result(s: Scene) -> None:
+        """The laboratory of {s.at} reports that {s.result} is not {s.person}'s"""
+        s.result.change(s.now_s, is_deleted=True)
+        s.person.withheld_at.add(s.at)
+        assert await s.ehr.send_message(s.ehr.result_message(s.result))
+
+    monkeypatch.setitem(EVENTS, "retract_result", Event(retract_result, bool, 0))
+    events = f"admit send_result object_to_file {order} restore withdraw_objection"
+
+    report = short_story(events, seed=WITH_A_FEED)
+
+    assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
 
 
 @pytest.mark.slow
