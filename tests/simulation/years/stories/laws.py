@@ -98,6 +98,8 @@ class Answer:
 
     def may_show(self, fact: Fact) -> list[Version | None]:
         """Return the versions that fit what the answer says about its gaps and its age. None is no version yet."""
+        if fact.is_from_feed and fact.now.is_deleted:
+            return [fact.now]  # No gap excuses a result whose retraction the node has acknowledged.
         return [None, *fact.versions] if self.has_gap_for(fact) else self.fits_age(fact)
 
     def shows_one_of(self, versions: list[Version | None]) -> bool:
