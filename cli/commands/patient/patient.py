@@ -321,6 +321,8 @@ def end_delegation(session: Session, patient_name: str, delegate_name: str, who:
         EndDelegation(parse_did(patient), parse_did(delegate)),
         lambda committed: {"delegate": encode_did(committed.event(DelegationEnded).delegate)},
     )
+    uncovered = "this covers one chart: a guardian or delegate for a chart at another hospital goes on"
+    ended = replace(ended, note=f"{ended.note}\n{uncovered}".strip())
     if encode_did(key.did) != patient:
         return ended  # A former delegate may no longer see the patient's consents.
     return with_consents_left_by_delegate(session, ended, patient, delegate, f"--as {shlex.quote(key.name)}")

@@ -302,7 +302,8 @@ class IdentityReviewWorklist:
         return _Task(kind="silent_stay", first=self._entry_of(chart), actions={"staying": confirm, "left": end})
 
     def _death_tasks(self, chart: bytes) -> Iterator[_Task]:
-        for mrn, statement in self._store.deaths.in_force(chart):
+        deaths = self._store.deaths
+        for mrn, statement in deaths.in_force(deaths.statements_of(chart)):
             end = partial(self._end_death, mrn, statement.source)
             yield _Task(kind="death", first=self._store.load(mrn), source=statement.source, actions={"end": end})
 

@@ -32,14 +32,13 @@ class DeathRegister:
 
     def death_of(self, patient: bytes | str) -> str | None:
         """Return the day of a person's death: empty if it is unknown, and None if no source states a death."""
-        return day_of_death(each for _, each in self.in_force(patient))
+        return day_of_death(each for _, each in self.in_force(self.statements_of(patient)))
 
-    def in_force(self, patient: bytes | str) -> list[tuple[str, DeathStatement]]:
+    def in_force(self, person: StatementsByMrn) -> list[tuple[str, DeathStatement]]:
         """Return the statements by which a person counts as dead, each with its MRN."""
-        found = statements_in_force(self.statements_of(patient))
-        return [(mrn, each) for mrn, each in found if not self._is_merge_held(mrn)]
+        return [(mrn, each) for mrn, each in statements_in_force(person) if not self._is_merge_held(mrn)]
 
-    def statements_of(self, patient: bytes | str) -> StatementsByMrn:
+    def statements_of(self, patient: bytes | str, *, with_demographics: bool = True) -> StatementsByMrn:
         """Return the statements under all MRNs that a person has at this hospital."""
         found = dict[str, tuple[DeathStatement, ...]]()
         with self._cached_reads():
@@ -50,8 +49,9 @@ class DeathRegister:
                 chart = self._mrn_index.owner(mrn)
                 own = [*self._mrn_index.mrns_of(chart), mrn] if chart else [mrn]
                 states = {each: self._states.get(each) or MrnState() for each in own}
-                found |= {each: state.deaths or () for each, state in states.items()}
-                found |= self._death_without_statement(states)
+                found |= {each: state.deaths for each, state in states.items()}
+                if with_demographics:
+                    found |= self._death_without_statement(states)
                 pending.extend(each for state in states.values() for each in sorted(state.merged_with))
                 if chart:
                     pending.extend(self._mrns_of_person(chart))
@@ -62,16 +62,16 @@ class DeathRegister:
         return [mrn for each in (chart, *merged) for mrn in self._mrn_index.mrns_of(each)]
 
     def _death_without_statement(self, states: dict[str, MrnState]) -> StatementsByMrn:
-        """Return a death that only one chart's demographics have: from an older release, or from its registration."""
+        """Return a death that only one chart's demographics have: from an older release, a registration or a hold."""
         oldest = next(iter(states))
         known = self._names.by_mrn(oldest)
         if known is None or known.person.day_of_death is None:
             return {}
-        is_copy = states[oldest].deaths is not None or any(each.deaths for each in states.values())
-        if is_copy:
+        is_stated = any(not each.retracted_under for state in states.values() for each in state.deaths)
+        if is_stated or any(each.has_death_copy for each in states.values()):
             return {}
         mrn = next((mrn for mrn, each in states.items() if each.baseline.death == known.person.death), oldest)
-        return {mrn: (DeathStatement(UNKNOWN_SOURCE, known.person.day_of_death),)}
+        return {mrn: (*states[mrn].deaths, DeathStatement(UNKNOWN_SOURCE, known.person.day_of_death))}
 
     def _is_merge_held(self, mrn: str) -> bool:
         """Tell whether a dead patient's MRN has joined a chart that may be another person's."""

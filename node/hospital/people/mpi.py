@@ -58,7 +58,8 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         baseline: the first real, or last confirmed, value of each lasting trait. So small edits cannot accumulate.
             Release 0.9.0 has stored in its ``death`` one that this MRN has brought into a chart.
-        deaths: what sources state under this MRN. Unless it is None, a death in the demographics is only a copy.
+        deaths: what sources state under this MRN.
+        has_death_copy: the death in the demographics was copied from statements, for a rollback.
         alive_s: the event time at which each source has last said that the patient is alive.
         merged_with: the MRNs with which the EHR has merged this one, if no chart joins them.
         is_reported: the EHR has described this person before.
@@ -71,7 +72,8 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
     linked_s: dict[str, int] = {}
     hold: SuspectedOverlayHold | None = None
     reviews: tuple[MrnReview, ...] = ()
-    deaths: tuple[DeathStatement, ...] | None = None
+    deaths: tuple[DeathStatement, ...] = ()
+    has_death_copy: bool = False
     alive_s: dict[str, int] = {}
     merged_with: frozenset[str] = frozenset()
 
@@ -261,7 +263,7 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
         baseline = NOBODY
         if is_overlay and not entry.chart:
             # The MRN has passed to another person.
-            entry = entry.changed(deaths=(), merged_with=frozenset())
+            entry = entry.changed(deaths=(), has_death_copy=False, merged_with=frozenset())
     elif is_overlay or (event.is_read and event.person.version in entry.person.earlier):
         return _release_mrn(entry)
     else:
@@ -287,7 +289,7 @@ def is_overtaken_death(entry: MpiEntry, event: IndexEvent) -> bool:
         return False
     if entry.person.death == "no" and not state.alive_s:
         return False  # Nobody knows who has said so, or when.
-    stated_s = (each.event_s for each in state.deaths or () if each.source == event.source)
+    stated_s = (each.event_s for each in state.deaths if each.source == event.source)
     return event.event_s > max([state.alive_s.get(event.source, 0), *stated_s])
 
 
@@ -447,7 +449,7 @@ def _merge_entries(
     elif is_renumbering and not duplicate.chart:
         # Otherwise a search by name would register a second chart, for an MRN that the EHR no longer has.
         if survivor.person == NOBODY and survivor.may_store and not survivor.chart:
-            survivor = replace(survivor, person=duplicate.person)
+            survivor = replace(survivor, person=replace(duplicate.person, death=""))
         duplicate = replace(duplicate, person=NOBODY)
     return MpiTransition((survivor, duplicate), tuple(effects))
 

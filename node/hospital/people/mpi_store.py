@@ -25,7 +25,6 @@ from node.hospital.member.context import MemberContext
 from node.hospital.people.death_register import DeathRegister
 from node.hospital.people.deaths import (
     FHIR_SERVER,
-    UNKNOWN_SOURCE,
     DeathReport,
     StatementsByMrn,
     apply_death_report,
@@ -42,7 +41,6 @@ from node.hospital.people.identity_rules import (
 from node.hospital.people.mpi import (
     NOBODY,
     DemographicsReceived,
-    IdentityConfirmedAtDesk,
     IndexEffect,
     IndexEvent,
     MpiEntry,
@@ -105,7 +103,7 @@ class MpiStore:
             mrns = (event.mrn, event.other) if isinstance(event, MrnRelationReported) else (event.mrn,)
             report = self._death_report_in(event)
             if report or isinstance(event, MrnRelationReported):
-                self.settle_deaths(mrns, is_expected=bool(report and report.states_death))
+                self.settle_deaths(mrns)
             before = {mrn: self.load(mrn) for mrn in mrns}
             if isinstance(event, DemographicsReceived):
                 event = self._with_stored_facts(before[event.mrn], event)
@@ -125,7 +123,7 @@ class MpiStore:
         with self.names.transaction():
             report = self._death_report_in(delivered) if delivered.mrn else None
             if report:
-                self.settle_deaths([report.mrn], is_expected=report.states_death)
+                self.settle_deaths([report.mrn])
             self.names.learn(chart, mrns, delivered.person)
             if report:
                 self._apply_death_report(report)
@@ -135,6 +133,7 @@ class MpiStore:
         if self._may_change_deaths(report):
             with self.names.transaction():
                 if self.load(report.mrn).person.name:
+                    self.settle_deaths([report.mrn])
                     self._apply_death_report(report)
 
     def end_death(self, mrn: str, source: str) -> None:
@@ -144,16 +143,15 @@ class MpiStore:
             own = tuple(retract(each, mrn) if each.source == source else each for each in person[mrn])
             self._store_deaths({**person, mrn: own})
 
-    def settle_deaths(self, mrns: Sequence[str], *, is_expected: bool = False) -> None:
-        """Make the demographics of some MRNs' people a mere copy of their statements, if they have or expect any.
+    def settle_deaths(self, mrns: Sequence[str]) -> None:
+        """Make a statement of a death that only the demographics have, and bring their copy up to date.
 
-        Call it before and after a chart's MRNs change. Otherwise a copy would pass for a death without a source.
+        Call it before a report changes the demographics, and before and after a chart's MRNs change.
         """
         with self.names.transaction():
-            people = [self.deaths.statements_of(self._stored_spelling(mrn)) for mrn in mrns]
-            has_statements = any(any(each.values()) for each in people)
-            if is_expected or has_statements or any(self.load(mrn).person.has_died for mrn in mrns):
-                for person in people:
+            for mrn in mrns:
+                person = self.deaths.statements_of(self._stored_spelling(mrn))
+                if any(person.values()) or self.load(mrn).state.has_death_copy:
                     self._store_deaths(person)
 
     def load(self, mrn: str) -> MpiEntry:
@@ -202,9 +200,12 @@ class MpiStore:
             states = {mrn: self.state_of(mrn) for mrn in mrns}
             yield
             for mrn, state in states.items():
-                if state and (state.deaths is not None or state.merged_with):
+                if state and (state.deaths or state.has_death_copy or state.merged_with):
                     entry = self.load(mrn)
-                    self._save(entry, entry.changed(deaths=state.deaths, merged_with=state.merged_with))
+                    kept = entry.changed(
+                        deaths=state.deaths, has_death_copy=state.has_death_copy, merged_with=state.merged_with
+                    )
+                    self._save(entry, kept)
 
     def own_mrn(self, mrn: str) -> str:
         """Return an identifier as an MRN of this index; empty if it is of another system."""
@@ -333,13 +334,6 @@ class MpiStore:
         if isinstance(event, DemographicsReceived):
             report = DeathReport(event.mrn, event.source, event.person.death, event.event_s)
             return report if self._may_change_deaths(report) else None
-        if isinstance(event, IdentityConfirmedAtDesk):
-            entry = self.load(event.mrn)
-            hold = entry.state.hold
-            # A hold does not remember who has reported its person.
-            if hold and hold.person == event.person and not entry.person.has_died and not entry.state.deaths:
-                held = hold.person.updated(hold.correction or hold.person)
-                return DeathReport(event.mrn, UNKNOWN_SOURCE, held.death)
         return None
 
     def _may_change_deaths(self, report: DeathReport) -> bool:
@@ -351,19 +345,20 @@ class MpiStore:
 
     def _apply_death_report(self, report: DeathReport) -> None:
         mrn = self._stored_spelling(report.mrn)
-        person = self.deaths.statements_of(mrn)
+        # The demographics may already have this report's death.
+        person = self.deaths.statements_of(mrn, with_demographics=False)
         if report.states_death or any(person.values()):
             self._store_deaths(apply_death_report(person, report._replace(mrn=mrn)))
 
     def _store_deaths(self, person: StatementsByMrn) -> None:
         """Store a person's statements. For a rollback, copy to each chart the death under its own MRNs."""
+        in_force = self.deaths.in_force(person)
         for mrn, statements in person.items():
+            known = self.names.by_mrn(mrn)
+            day = day_of_death(each for under, each in in_force if known and under in known.mrns)
             entry = self.load(mrn)
-            self._save(entry, entry.changed(deaths=statements))
-        in_force = self.deaths.in_force(next(iter(person)))
-        for mrn in person:
-            if known := self.names.by_mrn(mrn):
-                self.names.copy_death(mrn, day_of_death(each for under, each in in_force if under in known.mrns))
+            self._save(entry, entry.changed(deaths=statements, has_death_copy=day is not None))
+            self.names.copy_death(mrn, day)
 
     def _save(self, before: MpiEntry, entry: MpiEntry) -> None:
         if entry == before:

@@ -29,10 +29,8 @@ def _with_renamed_mrns(state: MrnState, merger: Merger) -> MrnState:
     def renamed(mrns: frozenset[str]) -> frozenset[str]:
         return frozenset(map(merger.renamed, mrns))
 
-    if state.deaths:
-        deaths = (replace(each, retracted_under=renamed(each.retracted_under)) for each in state.deaths)
-        state = replace(state, deaths=tuple(deaths))
-    return replace(state, merged_with=renamed(state.merged_with))
+    deaths = (replace(each, retracted_under=renamed(each.retracted_under)) for each in state.deaths)
+    return replace(state, deaths=tuple(deaths), merged_with=renamed(state.merged_with))
 
 
 MRN_STATES = ValueFamily(

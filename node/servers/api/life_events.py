@@ -46,11 +46,11 @@ def life_event_refusal_code(
             return "" if any(each in _LEGAL_GROUNDS for each in seen) else "guardian.of_age"
     elif isinstance(payload, StartRecovery | ConfirmRecovery):
         # The waiting period protects only a patient who can object.
-        return "" if index.death_of(payload.patient) is None else "recovery.patient_died"
+        return "" if index.store.deaths.death_of(payload.patient) is None else "recovery.patient_died"
     elif isinstance(payload, FinishRecovery) and is_unclaimed_patient(state, payload.patient):
-        return "" if index.death_of(payload.patient) is None else "claim.patient_died"
+        return "" if index.store.deaths.death_of(payload.patient) is None else "claim.patient_died"
     elif patient := _find_overruled_patient(transaction, state):
-        return "delegation.patient_alive" if index.death_of(patient) is None else ""
+        return "delegation.patient_alive" if index.store.deaths.death_of(patient) is None else ""
     return ""
 
 

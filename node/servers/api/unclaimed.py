@@ -110,7 +110,9 @@ class UnclaimedChartRoutes:
         ]
         obstacle = self._registrar.why_unavailable()
         # A restored node answers here before it may read its demographics.
-        death = None if self._names.are_withheld else await in_thread(self._services.ehr.index.death_of, did)
+        death = (
+            None if self._names.are_withheld else await in_thread(self._services.ehr.index.store.deaths.death_of, did)
+        )
         pages = self._services.mailer.pages if death is None else None
         mrns = await in_thread(self._services.mrn_index.mrns_of, did)
         mrns = [*mrns, *await in_thread(self._services.ehr.index.matched_mrns, did)]

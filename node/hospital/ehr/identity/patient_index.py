@@ -163,10 +163,6 @@ class MasterPatientIndex:
         """Return the MRNs of this hospital's other charts of the same person. This blocks."""
         return [mrn for other in self.person_of(chart).merged for mrn in self.store.mrns_of(other)]
 
-    def death_of(self, chart: bytes) -> str | None:
-        """Answer as ``DeathRegister.death_of``. This blocks."""
-        return self.store.deaths.death_of(chart)
-
     def identified_as(self, chart: bytes) -> str | None:
         """Return the MRN of the named patient with whom a chart under a placeholder name is merged. This blocks."""
         for each in (chart, *self.person_of(chart).merged):

@@ -157,3 +157,15 @@ async def test_a_death_that_release_0_9_0_has_merged_into_a_chart_keeps_its_effe
 
     assert death_of(north, mrns[1]) == DAY
     assert await play(north, mrns, [step]) == dead
+
+
+@in_region
+async def test_a_death_that_release_0_9_0_records_during_a_rollback_counts_afterwards(north):
+    mrns = await new_pair(north, 0, (True, False))
+    await play(north, mrns, ["Y0", "N0"])
+    entry = entry_of(north, mrns[0])
+
+    north.node.patient_names.learn(entry.chart, [entry.mrn], replace(entry.person, death=DAY))
+    await north.region.settle()
+
+    assert death_of(north, mrns[0]) == DAY
