@@ -655,9 +655,7 @@ class PatientNameRoutes:
             found += await self._details.with_details(others, context.caller.did) if wanted.details else others
             deaths = await self._deaths(dids, context.caller.did) if wanted.details else []
             if wanted.details and len(dids) == 1:
-                contacts = [PatientContact(*each) for each in await self._details.contacts(dids[0], context.caller.did)]
-            if contacts:
-                await self._services.listing_logger.log_listing(dids[0], context.caller.did)
+                contacts = await self._contacts(dids[0], context.caller.did)
         shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
         if context is None:
             shown += await self._named_by_match({*dids} - {each.did for each in found if each.did})
@@ -680,13 +678,25 @@ class PatientNameRoutes:
         if len(charts) != 1:
             return await self._details.deaths(charts, clinician)
         (chart,) = charts
-        finder = self._services.ehr.matches
-        matches = await in_thread(finder.known_matches, chart, reads_only=True)
-        readable = [each for each in matches if finder.may_read(clinician, each)]
-        deaths = await self._details.deaths([chart, *readable], clinician)
+        deaths = await self._details.deaths(await self._with_readable_matches(chart, clinician), clinician)
         for match in sorted({did for did, _, _ in deaths} - {chart}):
             await self._services.listing_logger.log_listing(match, clinician)
         return sorted({(chart, member, day) for _, member, day in deaths})
+
+    async def _contacts(self, chart: bytes, clinician: bytes) -> list[PatientContact]:
+        """Return whom to telephone, by a chart and its matches. Each chart that tells a number logs that."""
+        found = list[PatientContact]()
+        for each in await self._with_readable_matches(chart, clinician):
+            known = {contact.phone for contact in found}
+            if told := await self._details.contacts(each, clinician):
+                await self._services.listing_logger.log_listing(each, clinician)
+                found += [PatientContact(*contact) for contact in told if contact.phone not in known]
+        return found
+
+    async def _with_readable_matches(self, chart: bytes, clinician: bytes) -> list[bytes]:
+        finder = self._services.ehr.matches
+        matches = await in_thread(finder.known_matches, chart, reads_only=True)
+        return [chart, *(each for each in matches if finder.may_read(clinician, each))]
 
     async def _named_by_match(self, charts: set[bytes]) -> list[PatientMatch]:
         """Name other hospitals' charts as this hospital knows their patients."""

@@ -31,7 +31,7 @@ function card(here, each) {
     say(words('app.signing'));
     await commit(me, network, 'identity.end_delegation', { patient: parseDid(me.did), delegate: parseDid(each.delegate) });
     await here.show();
-    say(words('helpers.ended'));
+    say(each.attested_by?.length ? `${words('helpers.ended')} ${words('helpers.onlyHere')}` : words('helpers.ended'));
   });
   return h('article', { class: 'card stack', 'data-delegate': each.delegate },
     h('div', { class: 'tight' }, h('p', {}, wordsWith('helpers.acts', { who: h('strong', {}, names.person(each.delegate).name) })),

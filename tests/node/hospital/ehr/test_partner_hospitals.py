@@ -20,7 +20,7 @@ async def transfer(north, south):
     await south.region.settle()
 
 
-async def deaths_in_banner(site, mrn):
+async def banner(site, mrn):
     asked = {"patients": [encode_did(site.chart(mrn))], "details": True}
     services = services_of(site.node, site.region.chain)
     async with letting_people_in(services, site.region.folder / "people.sock") as client:
@@ -28,18 +28,24 @@ async def deaths_in_banner(site, mrn):
         request.headers.update(signature(ELI, request, created=services.wall_ms() // 1000))
         response = await client.send(request)
     assert response.is_success, response.text
-    return [(each["member"], each["day"]) for each in response.json().get("deaths", [])]
+    return response.json()
+
+
+async def deaths_in_banner(site, mrn):
+    return [(each["member"], each["day"]) for each in (await banner(site, mrn)).get("deaths", [])]
 
 
 @in_region
-async def test_the_banner_has_the_death_in_a_matched_chart_unless_that_is_protected(north, south):
+async def test_the_banner_has_the_death_and_the_next_of_kin_in_a_matched_chart_unless_that_is_protected(north, south):
     await transfer(north, south)
 
     record_death(north.node, north.chart("101"), "2026-12-20")
     assert await deaths_in_banner(south, "901") == [("north", "2026-12-20")]
+    await north.send("A08", north.pid("101"), "NK1|1|Berg^Maja|CHD^Child||020 7946 0177")
+    assert [each["phone"] for each in (await banner(south, "901"))["contacts"]] == ["020 7946 0177"]
 
     north.node.protections.set_flags([f"{north.system}|101"], {"PD1-12": True})
-    assert await deaths_in_banner(south, "901") == []
+    assert {"deaths", "contacts"}.isdisjoint(await banner(south, "901"))
 
 
 @in_region
