@@ -31,7 +31,7 @@ def diagnose_purpose(session: Session) -> Iterator[DiagnosticFinding]:
         yield from _check_backup(home, config, session)
         hospitals = [each.name for each in current_members(session) if each.treats]
         if config.name in hospitals:
-            yield from check_sharing(config, fetch_sharing_proposal(session), hospitals)
+            yield from check_sharing(config, fetch_sharing_proposal(session))
         if config.source.mllp != "off" or config.source.fhir:
             source = call_operation(session, SOURCE, NoQuestion())[0]
             yield from check_feed(source)
@@ -53,7 +53,7 @@ def _check_backup(home: Home, config: Config, session: Session) -> Iterator[Diag
         yield DiagnosticFinding("backup", "doubtful", "no backup of this node is known", advice)
 
 
-def check_sharing(config: Config, proposal: Proposal | None, hospitals: Sequence[str]) -> list[DiagnosticFinding]:
+def check_sharing(config: Config, proposal: Proposal | None) -> list[DiagnosticFinding]:
     """Check this hospital's side of a read for an admitted patient. The other hospitals' settings are not known."""
     vote = describe_sharing_vote(proposal)
     if not config.expect_sharing:
@@ -73,8 +73,6 @@ def check_sharing(config: Config, proposal: Proposal | None, hospitals: Sequence
     if obstacles := [DiagnosticFinding("sharing", "doubtful", *each) for each in _find_feed_obstacles(config)]:
         return obstacles
     found = f"other hospitals can read a patient whom they admit, and this one asks {format_list(partners)}"
-    if unasked := sorted({*hospitals} - {config.name, *partners}):
-        found += f", but not {format_list(unasked)}"
     return [DiagnosticFinding("sharing", "good", found)]
 
 

@@ -17,7 +17,7 @@ def link_conditions(node: NodeComponents, readiness: NodeReadiness) -> Iterator[
     """Report each member whose link is down, or keeps breaking. Both are one condition, so it does not flap too."""
     if readiness.why_shut_out():
         return
-    obstacles = "the proxy and the firewalls" if node.config.proxy else "the firewalls"
+    obstacles = "the firewalls" if node.config.proxy == "off" else "the proxy and the firewalls"
     remedy = f"ask that hospital whether its node runs. If so, check {obstacles}: docs/operating/network.md"
     for peer in node.replica.network.statuses():
         if not peer.connected:

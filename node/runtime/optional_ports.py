@@ -26,7 +26,8 @@ class OptionalPorts:
             if _is_lost(host):
                 failures[setting] = f"this machine no longer has the address {host}"
         for setting, why in failures.items():
-            code = "feed_not_served" if setting == "source.mllp" else "port_not_served"
+            is_feed = setting == "source.mllp"
+            code = "feed_not_served" if is_feed else "port_not_served"
             text = f"{setting} is not served, and the node keeps trying: {why}"
             remedy = f"make that address available, or correct {setting} and restart"
             yield NodeCondition.fault(code, "listener", text, remedy)

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 import click
 
+from caretrace.answers.status import STORAGE_FAULTS
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 from caretrace.hosts import is_loopback
@@ -47,7 +48,7 @@ _PARTS = {
     "audit": configure_atna_sender,
     "backup": configure_backups,
 }
-_CAUSED_BY_SETTINGS = ("feed_not_served", "port_not_served", "provider_down")
+_LOCAL_FAULTS = ("feed_not_served", "port_not_served", "provider_down", "clock_wrong", "disk_full", *STORAGE_FAULTS)
 """The conditions for which setup has failed. It only shows the others, such as a lost quorum."""
 _QUORUM_CHECKS = 30
 _QUORUM_CHECK_EVERY_S = 2.0
@@ -249,7 +250,7 @@ def _apply(run: SetupWizard, restarts: list[str], *, force: bool) -> CommandResu
     findings += _start_gateway(run) if "gateway" in restarts else []
     findings += diagnose_node(home, lambda: session_for_home(home).node.get(STATUS.path(), Json))
     faults = [each for each in findings if each.state == "bad"]
-    has_failed = any(not each.code or each.code in _CAUSED_BY_SETTINGS for each in faults)
+    has_failed = any(not each.code or each.code in _LOCAL_FAULTS for each in faults)
     found = "\n".join(
         f"{each.subject}: {each.detail}\n  try: {each.try_this}" for each in findings if each.state != "good"
     )

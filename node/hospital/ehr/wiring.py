@@ -65,6 +65,8 @@ from node.settings.home import Home
 
 LATE_S = 900.0
 INBOX_NEARLY_FULL = 0.8
+INBOX_FULL = 0.98
+"""The inbox refuses a message that does not fit, so it never uses its last bytes."""
 FEED_SILENT_HOURS = 2
 
 
@@ -256,7 +258,7 @@ class EhrConnector:
         yield from self.listener.conditions()
         inbox = self.inbox.metrics()
         if inbox.used > INBOX_NEARLY_FULL:
-            report = NodeCondition.fault if inbox.used >= 1 else NodeCondition.warning
+            report = NodeCondition.fault if inbox.used >= INBOX_FULL else NodeCondition.warning
             yield report("inbox_full", "feed", f"the HL7 v2 inbox is {inbox.used:.0%} full", "caretrace source inbox")
         if inbox.delay_s > LATE_S:
             text = f"HL7 v2 messages have waited {inbox.delay_s / 60:.0f} minutes"

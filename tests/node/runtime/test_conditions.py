@@ -88,7 +88,7 @@ NOT_READY = [
 ]
 READY = [
     (without("east"), "warning no_spare_validator, warning link_down", "east is not connected: no answer"),
-    (links("east", breaks=3), "warning link_down", "broken 3 times"),
+    (links("east", breaks=3), "warning link_down", "check the firewalls"),
     (links("east", breaks=2), "", ""),
     (links("east", via="north", why="no answer"), "", ""),
     ({"node.presences.clock_ahead_ms": 90_000}, "fault clock_wrong", "90 s ahead"),
@@ -113,7 +113,7 @@ READY = [
     ({"ehr.metrics": returning(SimpleNamespace(delay_s=960, problems=0))}, "warning ehr_late", "16 minutes"),
     ({"ehr._count_not_ingested": returning(2)}, "warning not_ingested", "source problems"),
     ({"ehr.inbox.used_share": returning(0.9)}, "warning inbox_full", "90%"),
-    ({"ehr.inbox.used_share": returning(1)}, "fault inbox_full", "100%"),
+    ({"ehr.inbox.used_share": returning(0.99)}, "fault inbox_full", "99%"),
     ({"ehr.inbox.delay_s": returning(960)}, "fault inbox_late", "16 minutes"),
     ({"ehr.admissions.silence_s": returning(7200)}, "warning feed_silent", "2 hours"),
     ({"ehr.admissions.silence_s": returning(7199)}, "", ""),
@@ -254,6 +254,17 @@ async def test_a_link_that_flaps_is_one_incident(status, caplog, autojump_clock)
         await trio.sleep(30)
 
     assert [each.split()[0] for each in caplog.messages] == ["warning", "ended"]
+
+
+async def test_the_warnings_that_patients_get_name_no_sender_of_the_feed(status, monkeypatch):
+    apply(
+        {"ehr.listener.disconnects": returning([("127.0.0.1", "why", 0), ("10.0.0.7", "why", 0)])}, status, monkeypatch
+    )
+
+    answer = as_json(status.status())
+
+    assert [each["code"] for each in answer["conditions"]] == ["sender_disconnected", "sender_unknown"]
+    assert "warnings" not in answer
 
 
 async def test_a_condition_keeps_its_beginning_while_its_text_changes(status, monkeypatch):

@@ -5,6 +5,7 @@ only with a trusted certificate.
 """
 
 import ipaddress
+import logging
 import math
 import socket
 import ssl
@@ -29,6 +30,8 @@ MESSAGE_S = 60.0
 DISCONNECT_KEPT_MS = 300_000
 """Engines retry within this time. If one does not, it has been repaired or switched off."""
 DISCONNECTS_MAX = 16
+
+log = logging.getLogger("caretrace.source")
 
 
 class DisconnectError(Exception):
@@ -72,7 +75,7 @@ class MllpListener:
         self._disconnects: dict[str, Disconnect] = {}
 
     def disconnects(self) -> list[Disconnect]:
-        """Return the senders that were disconnected lately, and have delivered no message since."""
+        """Return the senders that were disconnected lately, and have not come back with a message."""
         return [each for each in self._disconnects.values() if self._wall_ms() - each.time_ms < DISCONNECT_KEPT_MS]
 
     def conditions(self) -> Iterator[NodeCondition]:
@@ -121,6 +124,8 @@ class MllpListener:
                 self._idle_since_s.pop(connection, None)
 
     async def _acknowledge_messages(self, stream: trio.abc.Stream, sender: str, connection: trio.CancelScope) -> None:
+        # An engine has several channels. Only one that connects after a disconnect can be the repaired one.
+        earlier_disconnect = self._disconnects.get(sender)
         async with aclosing(read_mllp_frames(stream)) as messages:
             async for message in messages:
                 # It may have had to give way just as the message arrived.
@@ -128,7 +133,8 @@ class MllpListener:
                 self._idle_since_s[connection] = math.inf
                 acknowledgement = await self._handle_message(*message)
                 self._idle_since_s[connection] = trio.current_time()
-                self._disconnects.pop(sender, None)
+                if self._disconnects.get(sender) is earlier_disconnect:
+                    self._disconnects.pop(sender, None)
                 if acknowledgement:
                     await stream.send_all(START + acknowledgement + END)
 
@@ -145,6 +151,9 @@ class MllpListener:
 
     def _record_disconnect(self, sender: str, why: str) -> None:
         self._disconnects = {each.sender: each for each in self.disconnects()}
+        if sender not in self._disconnects:
+            # An engine without a queue loses a message, even if it is back too soon for an incident.
+            log.info("the HL7 v2 sender %s was disconnected: %s", sender, why)
         self._disconnects[sender] = Disconnect(sender, why, self._wall_ms())
         if len(self._disconnects) > DISCONNECTS_MAX:
             # Strangers go first, so that they cannot hide the engine's trouble.

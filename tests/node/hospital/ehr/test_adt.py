@@ -373,12 +373,16 @@ async def is_acknowledged(stream):
     return b"MSA|AA" in await stream.receive_some()
 
 
-async def test_a_message_ends_the_fault_of_its_disconnected_sender(town):
-    async with connected(town) as broken, await trio.open_tcp_stream(*broken.socket.getpeername()) as repaired:
+async def test_the_fault_of_a_disconnected_channel_ends_when_it_is_back_and_not_when_another_sends(town):
+    async with connected(town) as broken, await trio.open_tcp_stream(*broken.socket.getpeername()) as other:
+        assert await is_acknowledged(other)
         await broken.send_all(b"MSH|")
         await until(lambda: any(town.source.conditions()))
+        assert await is_acknowledged(other)
+        assert any(town.source.conditions())
 
-        assert await is_acknowledged(repaired)
+        async with await trio.open_tcp_stream(*other.socket.getpeername()) as repaired:
+            assert await is_acknowledged(repaired)
         assert [*town.source.conditions()] == []
 
 
