@@ -29,8 +29,11 @@ export function show(here) {
     printOnEachSheet(here.names.patient(here.patient));
     /** @type {HTMLElement} */ (place.querySelector('#print')).focus();
   });
+  const start = h('button', { class: 'main', id: 'make', onclick: make }, words('document.make'));
+  // "Get a PDF" has asked for it already.
+  if (here.argument === 'make') start.click();
   return html`<div class="no-print"><h1>${words('page.document')}</h1>${lead(words('document.lead'))}
-    <p><button class="main" id="make" @click=${make}>${words('document.make')}</button></p></div>${told}${place}`;
+    <p>${start}</p></div>${told}${place}`;
 }
 
 /**

@@ -135,7 +135,7 @@ function section(file, { category, count, waiting }) {
   }) });
   label(count - waits);
   return h('section', { class: 'card stack', 'data-kind': category },
-    h('div', { class: 'row spread' }, h('h2', {}, `${words(`kind.${category}`)} (${count})`), button),
+    h('div', { class: 'row spread' }, h('h2', {}, `${words(`kind.${category}`)} (${words('chart.records', { count })})`), button),
     waits > 0 && h('p', { class: 'soft' }, words('records.waits', { count: waits })), told, content);
 }
 

@@ -34,7 +34,7 @@ export async function show(here) {
   const isWarned = first.incomplete?.some(({ cause }) => cause === 'linked');
   return [h('h1', {}, words('page.take')), lead(words('take.lead')), !isWarned && await otherChartsNote(here), ...warning, h('div', { class: 'stack' },
     h('section', { class: 'card stack' }, h('h2', {}, words('take.readable')), h('p', {}, words('take.document')),
-      h('p', {}, h('a', { class: 'button main', id: 'to-document', href: '#document' }, words('take.pdf')))), place)];
+      h('p', {}, h('a', { class: 'button main', id: 'to-document', href: '#document/make' }, words('take.pdf')))), place)];
 }
 
 function offer(here, records, told) {

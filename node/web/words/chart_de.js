@@ -21,6 +21,7 @@ export default {
   'chart.section.alerts': 'Warnhinweise',
   'chart.section.allergies': 'Allergien',
   'chart.section.medicines': 'Medikamente',
+  'chart.earlierMedicines': 'Frühere Medikamente',
   'chart.section.problems': 'Aktuelle Diagnosen',
   'chart.section.results': 'Befunde',
   'chart.section.procedures': 'Operationen und Eingriffe',

@@ -21,6 +21,7 @@ export default {
   'chart.section.alerts': 'Alerts',
   'chart.section.allergies': 'Allergies',
   'chart.section.medicines': 'Medicines',
+  'chart.earlierMedicines': 'Earlier medicines',
   'chart.section.problems': 'Current problems',
   'chart.section.results': 'Results',
   'chart.section.procedures': 'Operations and procedures',

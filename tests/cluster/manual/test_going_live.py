@@ -313,7 +313,7 @@ def test_a_physician_of_south_sees_the_allergy_that_only_norths_ehr_had(
     pc.see("[data-section=medicines] .entry", "Warfarin")
     pc.see("#chart[aria-busy=false]")
     pc.press("[data-view=records]")
-    pc.see("main", "Laboratory results (45)")
+    pc.see("main", "Laboratory results (45 records)")
     check(pc)
     pilot.type_step("4", pilot.north)
     until(lambda: pilot.north.ask("access cases --open")["cases"])

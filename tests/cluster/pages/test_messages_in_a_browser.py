@@ -165,7 +165,6 @@ def print_the_file(phone: Browser) -> None:
     phone.see("#chart[aria-busy=false]")
     phone.press("#download")
     phone.press("#to-document")
-    phone.press("#make")
     phone.see("#document h2", "Health records of Pia Weiss")
     phone.see("#document #records", "Penicillin")
     assert "Acts for the patient" in phone.see("#document #rules", "Dr Ben Osei")

@@ -67,7 +67,7 @@ test('an omitted medicine stands under its list, and a ward order under its stay
   const ward = (name, authoredOn) => medicine(name, { authoredOn, category: [coded('inpatient')] });
   const omitted = listed('Warfarin', BEFORE, { status: 'unknown', extension: [mark('omitted', DISCHARGE)] });
   const { text } = await seen([STAY, omitted, ward('Heparin', '2026-12-11'), ward('Morphine', '2026-01-01')].map(north));
-  assert.match(text, /Not on the list of 17 Dec 2026 \(North\) .* Warfarin .* During the stay at North, 10 Dec 2026 to 17 Dec 2026 .* Heparin .* ended \(1\)/);
+  assert.match(text, /Not on the list of 17 Dec 2026 \(North\) .* Warfarin .* ended \(1\) .* During the stay at North, 10 Dec 2026 to 17 Dec 2026 .* Heparin/);
 });
 
 test('the patient is told to ask about the medicines that a list lacks, each with its reason', async () => {
@@ -88,6 +88,13 @@ test('the search repeats the warning of a medicine, and does not call it current
 test('a file that another report of its test contradicts says so', async () => {
   const file = { resourceType: 'DocumentReference', type: { text: 'CT' }, extension: [{ url: 'urn:caretrace:disputed' }], description: 'Another report differs.' };
   assert.match((await seen([north(file)])).text, /Check CT · Another report differs/);
+});
+
+test('current problems come before earlier medicines, unless the last stay has left no list', async () => {
+  const others = [medicine('Apixaban'), medicine('Digoxin', { status: 'stopped' }), { resourceType: 'Condition', code: { text: 'Asthma' } }].map(south);
+  const converted = north({ ...STAY, meta: { tag: coded('hl7v2', 'urn:caretrace:derived').coding } });
+  assert.match((await seen(others)).text, /Apixaban.*Asthma.*Earlier medicines.*Digoxin/);
+  assert.match((await seen([converted, ...others])).text, /No medication list.*Apixaban.*Digoxin.*Asthma/);
 });
 
 test('a dose is said once, and only a small number without a unit counts tablets', async () => {

@@ -12,6 +12,7 @@ import { linesOf } from './lines.js';
 import { matches } from './matches.js';
 import { absenceOf, restOf, sectionOf } from './sections.js';
 import { lastStayPanel } from './stay.js';
+import { tablesOf } from './tables.js';
 import { timeline } from './timeline.js';
 
 /** @typedef {import('./contents.js').RecordFile} RecordFile */
@@ -20,7 +21,7 @@ import { timeline } from './timeline.js';
 const VIEWS = ['summary', 'timeline', 'records'];
 // These are opened before all others. Alerts are filed as documents, and inherited diseases as genetics.
 const URGENT = ['allergy', 'medication', 'condition', 'genetics', 'device', 'document'];
-const COLUMNS = [['medicines', 'problems', 'devices', 'procedures'], ['results'], ['immunisations', 'notes']];
+const EARLIER_GROUPS = ['stopped', 'admission', 'ward'];
 const PLAIN_ORDER = ['alerts', 'allergies', 'medicines', 'results', 'problems', 'immunisations', 'devices', 'procedures', 'notes', 'questionnaires'];
 /** @type {WeakMap<object, Set<string>>} For the records that somebody has opened: the patients whose chart they have opened. */
 const openCharts = new WeakMap();
@@ -244,6 +245,20 @@ function plainSection(contents, id) {
   return { ...section, lines: section.lines.filter(({ group }) => id !== 'results' || group !== 'history') };
 }
 
+/**
+ * The medicines, with the current problems before the earlier ones. After a stay without a list, its ward orders may be all that is known.
+ * @param {Contents} contents
+ */
+function medicinesAndProblems(contents) {
+  const medicines = contents.section('medicines');
+  const problems = sectionOf(contents, contents.section('problems'));
+  const earlier = medicines.lines.filter(({ group, mark }) => EARLIER_GROUPS.includes(group) && !mark);
+  const lines = medicines.lines.filter((line) => !earlier.includes(line));
+  if (!earlier.length || !lines.length || contents.summary.missingList) return [sectionOf(contents, medicines), problems];
+  return [sectionOf(contents, { ...medicines, lines }), problems,
+    html`<section class="panel" data-section="medicines"><h2>${words('chart.earlierMedicines')}</h2>${tablesOf(contents, earlier, 'medicines')}</section>`];
+}
+
 /** @param {Contents} contents */
 export function summaryOf(contents) {
   if (contents.isPlain) {
@@ -251,12 +266,13 @@ export function summaryOf(contents) {
     return html`<div class="column">${sections}${sourcesOf(contents)}</div>`;
   }
   // The banner has the blood group.
-  const [medicines, results, others] = COLUMNS.map((ids) => ids.map((id) => contents.section(id))
-    .map((section) => sectionOf(contents, { ...section, lines: section.lines.filter(({ isBloodGroup }) => !isBloodGroup) })));
+  const [devices, procedures, results, ...others] = ['devices', 'procedures', 'results', 'immunisations', 'notes'].map((id) => contents.section(id))
+    .map((section) => sectionOf(contents, { ...section, lines: section.lines.filter(({ isBloodGroup }) => !isBloodGroup) }));
   const passages = contents.section('allergies').lines.filter(({ passage }) => passage);
   const noResults = html`<section class="panel" data-section="results"><h2>${words('chart.section.results')}</h2>${absenceOf(contents, 'laboratory')}</section>`;
+  const columns = [[medicinesAndProblems(contents), devices, procedures], [results === omitted ? noResults : results, others, sourcesOf(contents)]];
   return html`${lastStayPanel(contents)}${passages.length ? html`<section class="panel" id="allergy-texts"><h2>${words('chart.allergyTexts')}</h2>${linesOf(contents, passages, 'allergies')}</section>` : omitted
-  }<div class="columns">${[medicines, [results.includes(omitted) ? noResults : results, others, sourcesOf(contents)]].map((each) => html`<div class="column">${each}</div>`)}</div>`;
+  }<div class="columns">${columns.map((each) => html`<div class="column">${each}</div>`)}</div>`;
 }
 
 /**
