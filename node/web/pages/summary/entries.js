@@ -153,7 +153,7 @@ export class Section {
   done(order = newestFirst) {
     const recordsOf = (left) => unique(left.map(({ record }) => record));
     const leftOut = [...grouped(this.#left, ({ why }) => why)].sort(([a], [b]) => a.localeCompare(b)).map(([why, left]) => ({
-      reason: why.replace('chart.left.', ''), why: words(why), records: recordsOf(left), named: [...grouped(left, ({ name }) => name)].map(([name, same]) => ({ name, records: recordsOf(same) })),
+      reason: why.split('.').at(-1), why: words(why), records: recordsOf(left), named: [...grouped(left, ({ name }) => name)].map(([name, same]) => ({ name, records: recordsOf(same) })),
     }));
     return { id: this.id, lines: this.lines.sort((a, b) => a.rank - b.rank || order(a, b) || textOf(a).localeCompare(textOf(b))), leftOut };
   }
