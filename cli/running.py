@@ -26,7 +26,7 @@ from cli.home import (
 )
 from cli.passphrases import CliPassphraseSource
 from node.settings.config import Config
-from node.settings.home import Home, load_config, load_http_certificate, load_mllp_certificate
+from node.settings.home import Home, load_config, load_http_certificate
 
 if TYPE_CHECKING:
     import subprocess
@@ -94,7 +94,6 @@ def require_startable(home: Home, service: "SystemdService | None", passphrase_f
     config = load_config(home, os.environ)
     keys = load_key_file(home.key_file)
     load_http_certificate(home, config)
-    load_mllp_certificate(home, config)
     check_membership(home, config, keys)
     if service and service.has_encrypted_passphrase:
         return

@@ -3,12 +3,15 @@
 import errno
 import socket
 from collections.abc import Awaitable, Callable, Iterator
+from typing import TypeVar
 
 import trio
 
 from caretrace.answers.status import NodeCondition
 from node.servers.api.server import ListenError, listen_tcp
+from node.settings.config import ConfigError
 
+T = TypeVar("T")
 RETRY_S = 5.0
 
 
@@ -29,13 +32,22 @@ class OptionalPorts:
             is_feed = setting == "source.mllp"
             code = "feed_not_served" if is_feed else "port_not_served"
             text = f"{setting} is not served, and the node keeps trying: {why}"
-            remedy = f"make that address available, or correct {setting} and restart"
+            remedy = f"make that address or file available, or correct {setting} and restart"
             yield NodeCondition.fault(code, "listener", text, remedy)
 
     def watch(self, setting: str, listener: socket.socket) -> None:
         """Watch the address of an open socket, which stays open without it."""
         if listener.family != socket.AF_UNIX:
             self._hosts[setting] = listener.getsockname()[0]
+
+    async def load_when_usable(self, setting: str, load: Callable[[], T]) -> T:
+        """Wait until the files that a port needs can be loaded, such as its certificate. It stays closed meanwhile."""
+        while True:
+            try:
+                return load()
+            except ConfigError as error:
+                self._failures[setting] = str(error)
+            await trio.sleep(RETRY_S)
 
     async def serve(
         self,

@@ -8,7 +8,14 @@ _BEFORE_NAME = " \t\ufeff\xef\xbb\xbf"
 """Indentation, and a byte order mark: decoded, or byte for byte."""
 _HEADER = re.compile(r"MSH[^\w\s]{4}")
 """With its separators, because a line of text may begin with a gene such as MSH2."""
-_BARE_NAME = re.compile(r"[A-Z][A-Z0-9]{2}")
+_NAME = re.compile(r"[A-Z][A-Z0-9]{2}")
+_WITH_TEXT = ("NTE", "OBX")
+_AFTER_TEXT = (
+    *("ACC", "AL1", "BLG", "BTS", "CTD", "CTI", "DG1", "DRG", "DSC", "FT1", "FTS", "GT1", "IAM", "IN1", "IN2", "NK1"),
+    *("NTE", "OBR", "OBX", "ORC", "PD1", "PR1", "PRT", "PV1", "PV2", "ROL", "RXA", "RXC", "RXE", "RXR", "SAC", "SPM"),
+    *("TQ1", "TQ2", "TXA", "UB1", "UB2", "Z"),
+)
+"""How the empty segments begin that may follow a text. Any other line of three letters, such as DVT, continues it."""
 
 
 def split_segments(text: str) -> list[list[str]]:
@@ -24,17 +31,19 @@ def split_segments(text: str) -> list[list[str]]:
             separator = segment[3]
         elif not messages:
             continue
-        elif not _begins_segment(line, segment, separator):
+        elif not _begins_segment(line, segment, separator, previous=messages[-1][-1][0]):
             messages[-1][-1].append(line)
         elif not segment.startswith(_ENVELOPE):
             messages[-1].append([segment])
     return [["\n".join(lines) for lines in segments] for segments in messages]
 
 
-def _begins_segment(line: str, unindented: str, separator: str) -> bool:
+def _begins_segment(line: str, unindented: str, separator: str, *, previous: str) -> bool:
     if line != unindented:
-        return unindented[3:4] == separator and bool(_BARE_NAME.match(unindented))
-    return line[3:4] == separator or bool(_BARE_NAME.fullmatch(line.rstrip()))
+        return unindented[3:4] == separator and bool(_NAME.match(unindented))
+    if _NAME.fullmatch(line.rstrip()):
+        return line.startswith(_AFTER_TEXT) or not previous.startswith(_WITH_TEXT)
+    return line[3:4] == separator
 
 
 def segments_of(message: bytes) -> list[bytes]:

@@ -11,6 +11,7 @@ from starlette.routing import Route, Router
 
 from node.runtime import optional_ports, process
 from node.servers.api.server import ListenError, listen_tcp
+from node.settings.config import ConfigError
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S
 
@@ -42,6 +43,17 @@ async def test_http_is_served_once_the_machine_has_its_address(monkeypatch):
         stop.set()
 
     assert (response.text, [*ports.conditions()]) == ("served", [])
+
+
+async def test_a_missing_certificate_is_a_fault_of_the_feed_until_it_can_be_loaded(autojump_clock):
+    ports = optional_ports.OptionalPorts()
+
+    def load_after_the_fault():
+        if not (codes := [each.code for each in ports.conditions()]):
+            raise ConfigError("config.invalid", "feed.pem cannot be read")
+        return codes
+
+    assert await ports.load_when_usable("source.mllp", load_after_the_fault) == ["feed_not_served"]
 
 
 def test_an_open_port_is_a_fault_while_the_machine_lacks_its_address():

@@ -198,7 +198,7 @@ async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Mll
     searched = 0
     deadline = 0.0
     fault = ""
-    too_large = f"the message has more than {MESSAGE_BYTES_MAX} bytes; send it without its attachments"
+    too_large = f"the message has more than {MESSAGE_BYTES_MAX} bytes; shrink its attachments, or split its batch"
     while True:
         if not searched:
             waiting = waiting.lstrip(b"\r\n\0 " + BOM_UTF8)

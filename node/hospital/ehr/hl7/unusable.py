@@ -6,6 +6,7 @@ The reason comes first, so that no release takes the beginning for a whole messa
 from typing import NamedTuple
 
 from node.formats.hl7v2.content import clinical_segments
+from node.formats.hl7v2.segments import segments_of
 
 BEGINNING_BYTES_MAX = 64 << 10
 _MARK = b"Unusable: "
@@ -33,12 +34,20 @@ class UnusableMessage(NamedTuple):
         """Tell whether a message has all its clinical segments, except the attachments that made it too large."""
         whole_lines = self.beginning[: max(self.beginning.rfind(b"\r"), self.beginning.rfind(b"\n"))]
         said = _segments_without_files(whole_lines)
-        return bool(said) and said <= _segments_without_files(message)
+        return bool(said) and not _is_empty_report(message) and said <= _segments_without_files(message)
 
 
 def name_without_files(message: bytes) -> str:
     """Return what a resend without attachments or with another header has too; empty if nothing else is clinical."""
+    if _is_empty_report(message):
+        return ""
     return b"\r".join(sorted(_segments_without_files(message))).decode("latin-1")
+
+
+def _is_empty_report(message: bytes) -> bool:
+    """A report that was only a file is still missing if its header comes alone."""
+    names = {each[:3] for each in segments_of(message)}
+    return b"OBX" not in names and not names.isdisjoint((b"OBR", b"TXA"))
 
 
 def _segments_without_files(message: bytes) -> set[bytes]:

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 import trio.testing
 
+from node.formats.hl7v2.segments import segments_of
 from node.hospital.ehr.hl7 import inbox, mllp
 from node.hospital.ehr.hl7.mllp import END, START
 from node.settings.config import CONVERTED_MESSAGES, EhrSettings
@@ -169,3 +170,22 @@ async def test_a_cut_message_is_never_stored_and_is_destroyed_when_its_patient_i
 
     assert kept_for(north, "150") == []
     assert "Condition" not in north.node.ehr.inbox.discarded.types_of([f"{north.system}|150"])
+
+
+@in_region
+async def test_a_report_that_was_only_a_large_file_stays_a_gap_until_its_content_comes(north):
+    start_feed(north)
+    await admit(north, "150")
+    as_value = clinical("Observation", "150")
+    header = as_value.partition(b"OBX")[0]
+    await north.node.ehr.admissions.handle_message(header + b"OBX|1|ED|||JVBERi", "it is too large")
+
+    for message, seen in ((header, GAP), (as_value, FACT)):
+        await send(north, message)
+        assert await north.see("150", "Observation") == seen
+
+
+def test_an_abbreviation_on_a_line_of_its_own_continues_its_text():
+    result = "OBX|1|TX|X||Findings:\nDVT\nleft leg||||||F"
+
+    assert segments_of(build("ORU^R01", "150", f"PV1\r{result}\rNTE"))[2:] == [b"PV1", result.encode(), b"NTE"]
