@@ -1,4 +1,4 @@
-"""A network of 0.8.0 or 0.8.2 upgrades node by node, while two hospitals treat one patient and send HL7 v2."""
+"""A network of 0.8.0 to 0.9.0 upgrades node by node, while two hospitals treat one patient and send HL7 v2."""
 
 import os
 import signal
@@ -16,7 +16,7 @@ from testnet.chart_page import ChartPageClient
 from testnet.cluster import await_gateways, choose_ports, gateway_pid, physician_token, start_gateways
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import send_by_mllp, vote_for_treatment_based_access
-from tests.support.past_release import RELEASE_0_8, RELEASE_0_8_2, past_release
+from tests.support.past_release import RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9, past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 from tests.support.settled_charts import UnhurriedReader, await_charts
 
@@ -144,7 +144,7 @@ def export_with_both_programs(old: RunningNetwork, new: RunningNetwork, chart: s
     assert len(before["records"]) == len(today["records"]) > 0
 
 
-@pytest.mark.parametrize("release", [RELEASE_0_8, RELEASE_0_8_2])
+@pytest.mark.parametrize("release", [RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9])
 def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(release, tmp_path_factory):
     folder = tmp_path_factory.mktemp("u") / "net"
     options = ("--no-people", "--gateway", "--protocol", "6")
@@ -164,7 +164,7 @@ def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(release
         for name in MRNS:
             new.restart(name)
             read_in_both_directions(*hospitals)
-            if (release, name) == (RELEASE_0_8_2, "north"):
+            if release != RELEASE_0_8 and name == "north":
                 roll_back_and_upgrade_again(old, new, *hospitals)
             upgrade_gateway(new, name, processes)
             send_and_read(*hospitals)

@@ -742,7 +742,7 @@ class Mailer:
         limits: GuardianRecordFilter,
         deaths: DeathRegister,
     ) -> None:
-        """Connect the components; nothing is read or sent before the workers in ``followers`` run."""
+        """Connect the components; nothing is read or sent before the ``workers`` run."""
         self._context = context
         sending = _Dispatch(context, self.send)
         self.workers = (_NewsSearch(context, self._collect), sending) if server.is_set_up else ()
