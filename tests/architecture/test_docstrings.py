@@ -1,7 +1,6 @@
 import ast
 import builtins
 import re
-from collections.abc import Iterator
 
 from tests.support.source_tree import PACKAGES, python_files, shown, syntax_of
 
@@ -11,7 +10,7 @@ CLASSES_OF_THE_PAGES = {"Chart"}
 
 def test_classes_and_errors_that_docstrings_name_exist() -> None:
     trees = {path: syntax_of(path) for path in python_files(*PACKAGES)}
-    known = {*dir(builtins), *CLASSES_OF_THE_PAGES}
+    identifiers_and_strings = set()
     docstrings = []
     for path, tree in trees.items():
         prose = set()
@@ -20,17 +19,12 @@ def test_classes_and_errors_that_docstrings_name_exist() -> None:
                 prose.add(node.value)
                 docstrings.append((shown(path, node.lineno), str(node.value.value)))
             elif node not in prose:
-                known.update(names_in(node))
+                identifiers_and_strings.update(each for each in vars(node).values() if isinstance(each, str))
+    # The words of strings count too, such as the types of FHIR.
+    known = {*dir(builtins), *CLASSES_OF_THE_PAGES, *re.findall(r"\w+", " ".join(identifiers_and_strings))}
 
     unknown = [
         f"{place} {name}" for place, text in docstrings for name in CLASS_NAME.findall(text) if name not in known
     ]
 
     assert unknown == []
-
-
-def names_in(node: ast.AST) -> Iterator[str]:
-    """The identifiers of one node, and the words of a string, such as the types of FHIR."""
-    for value in vars(node).values():
-        if isinstance(value, str):
-            yield from re.findall(r"\w+", value)
