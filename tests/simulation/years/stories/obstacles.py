@@ -88,7 +88,8 @@ def obstacles_behind_gap(
         yield "the hospital cannot tell which topic the person has excluded elsewhere"
     for fact in world.facts:
         if fact.hospital == hospital and any(each.owner is person for each in fact.versions):
-            yield from obstacles_to_fact(world, fact, asker) if fact.now.owner is person and fact.kind == kind else ()
+            if fact.now.owner is person and fact.kind == kind:
+                yield from obstacles_to_fact(world, fact, asker)
             if fact.awaits_move and cause in OTHER_CHART_CAUSES:
                 yield "the desk has not emptied a merged duplicate yet"
             if fact.is_erased and fact.was_restored and (fact.kind, cause) == (kind, "refused"):
