@@ -196,6 +196,8 @@ class ListingFilter:
         # Even the name of a hospital would be news for a reader whom the chart itself blocks.
         self._is_blocked = reader is not None and ReaderRights(context, reader, patient).why_unlisted is not None
         self._asked = set[str]()
+        self._with_data = set[str]()
+        """The hospitals with records or gaps. A gap for any other would only reveal that the chart is closed."""
         self._scopes = dict[str, ListingScope]()
         self._why_closed = dict[str, UnlistedCause]()
         self._gaps = set[tuple[str, str]]()
@@ -213,7 +215,8 @@ class ListingFilter:
     @property
     def gaps(self) -> list[RecordGap]:
         """The gaps so far. That of a closed custodian does not depend on which records it has."""
-        gaps = self._gaps | {(member, self._why_closed[member]) for member in self.closed_custodians}
+        closed = self.closed_custodians & self._with_data
+        gaps = self._gaps | {(member, self._why_closed[member]) for member in closed}
         return [
             RecordGap(member=member, cause=cause, types=[]) for member, cause in sorted(gaps) if cause != "excluded"
         ]
@@ -222,6 +225,7 @@ class ListingFilter:
         """Ask how much each one lists. Repeat this after a sync, which may have found a protection in the EHR."""
         state = self._context.state
         members = {latest_successor_or_self(name, state) for name in CUSTODIANS.get(state, self._patient)}
+        self._with_data |= members
         await run_concurrently([partial(self._ask, member, ()) for member in sorted(members)])
 
     async def select_news(
@@ -231,7 +235,10 @@ class ListingFilter:
         if self._is_blocked:
             return [], []
         # A hospital whose first message still waits is no custodian yet.
-        with_news = {each.member for each in gaps if each.cause not in _NO_NEWS} | {each.member for each in copies}
+        news = [each for each in gaps if each.cause not in _NO_NEWS]
+        # Types that a hospital never copies are a gap in all its charts, and show no data.
+        self._with_data |= {each.member for each in news if not (each.cause == "not_copied" and each.types)}
+        with_news = {each.member for each in news} | {each.member for each in copies}
         await run_concurrently([partial(self._ask, member, ()) for member in sorted(with_news - self._asked)])
         closed = self.closed_custodians
         # Readers still need ``linked`` to find the charts that are open to them.
