@@ -14,6 +14,7 @@ from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
 from node.hospital.records.conversion import planner
 from node.hospital.records.ingest import service
 from tests.support.clinical_files import FILES, cda, dicom, encoded, letter, message
+from tests.support.live_node import USUAL_SETTINGS
 
 pytestmark = pytest.mark.slow
 
@@ -173,7 +174,7 @@ def test_a_folder_is_added_only_if_it_has_a_study(network, tmp_path):
 
 @pytest.fixture
 def large_uploads(monkeypatch):
-    monkeypatch.setattr("tests.support.api_server.RECORD_BYTES_MAX", 2 * RESOURCE_BYTES_MAX)
+    monkeypatch.setitem(USUAL_SETTINGS, "record_bytes_max", 2 * RESOURCE_BYTES_MAX)
 
 
 @pytest.mark.usefixtures("large_uploads")
