@@ -14,16 +14,16 @@ log = logging.getLogger("caretrace.gateway")
 
 
 async def send_heartbeats(node: TokenSocketClient, certificates: Sequence[ServerCertificate]) -> None:
-    """Report until cancelled. Of several failures in a row, only the first is logged."""
-    has_failed = False
+    """Report until cancelled. Of several failures in a row, only the second is logged: the node may be starting."""
+    failures = 0
     while True:
         report = GatewayReport({name: end_s for each in certificates for name, end_s in each.ends_s().items()})
         try:
             await node.request_json("", "POST", GATEWAY_REPORT, dict[str, object], body=report)
         except ProblemError as problem:
-            if not has_failed:
+            failures += 1
+            if failures == 2:
                 log.warning("could not send the gateway's heartbeat to the node: %s", problem)
-            has_failed = True
         else:
-            has_failed = False
+            failures = 0
         await trio.sleep(REPORT_EVERY_S)
