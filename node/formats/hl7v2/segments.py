@@ -32,10 +32,19 @@ def split_segments(text: str) -> list[list[str]]:
         elif not messages:
             continue
         elif not _begins_segment(line, segment, separator, previous=messages[-1][-1][0]):
-            messages[-1][-1].append(line)
+            _continue_text(messages[-1], line)
         elif not segment.startswith(_ENVELOPE):
             messages[-1].append([segment])
     return [["\n".join(lines) for lines in segments] for segments in messages]
+
+
+def _continue_text(segments: list[list[str]], line: str) -> None:
+    """Add a line to the last segment. An empty segment has no text to continue, so it was a line of text itself."""
+    lines = [line]
+    if any(map(str.isalnum, line)):
+        while _NAME.fullmatch(segments[-1][0].rstrip()):
+            lines.extend(reversed(segments.pop()))
+    segments[-1].extend(reversed(lines))
 
 
 def _begins_segment(line: str, unindented: str, separator: str, *, previous: str) -> bool:

@@ -185,7 +185,8 @@ async def test_a_report_that_was_only_a_large_file_stays_a_gap_until_its_content
         assert await north.see("150", "Observation") == seen
 
 
-def test_an_abbreviation_on_a_line_of_its_own_continues_its_text():
-    result = "OBX|1|TX|X||Findings:\nDVT\nleft leg||||||F"
+@pytest.mark.parametrize("lines", ["DVT", "ZVK", "ACC\nDVT"])
+def test_an_abbreviation_on_a_line_of_its_own_continues_its_text(lines):
+    result = f"OBX|1|TX|X||Findings:\n{lines}\nleft leg||||||F"
 
     assert segments_of(build("ORU^R01", "150", f"PV1\r{result}\rNTE"))[2:] == [b"PV1", result.encode(), b"NTE"]
