@@ -30,8 +30,7 @@ _EXPIRY = re.compile(r"[0-9]{1,2}[./-]20[0-9]{2}")
 _SPREADSHEET_ERROR = re.compile(r"#\S+[!?]|#N/?[AV]|#{2,}|Err:[0-9]+")
 _RANGE = re.compile(r"([A-Za-z]+|[0-9A-Za-z]{3})[0-9A-Za-z]*[0-9][A-Za-z]?(?:[-/]|\.{2,3})\1[0-9A-Za-z]+")
 """Two lots that begin alike, such as ``A17-A19`` or ``230415/230416``."""
-_PREFIXED = re.compile(r"([A-Za-z]+)[1-9][0-9]*-\1[0][0-9]+")
-"""``B23-B001`` is no range: if its end has leading zeros, its beginning would have them too."""
+_TWO_NUMBERS = re.compile(r"([A-Za-z]+)(?P<first>[1-9][0-9]*)-\1(?P<second>0[0-9]+)")
 _SUFFIX = re.compile(r"[0-9]{1,3}|[0-9]{1,2}[./-][0-9]{2}|\(.*\)")
 """What follows a lot as its second part, a count or a date."""
 _DATE_IN_BRACKETS = re.compile(r"\([0-9]{1,4}[./-][0-9./-]{2,7}\)")
@@ -190,11 +189,18 @@ def _lots_in(text: str, *, is_cell: bool) -> Iterator[str]:
                 lot = gs1.lot(word)
             except gs1.Gs1Error:
                 raise LotListError("lots.not_a_lot", word) from None
-            if _RANGE.fullmatch(lot) and not _PREFIXED.fullmatch(lot):
+            if _may_be_range(lot):
                 raise LotListError("lots.not_a_lot", lot)
             yield lot
         if _DATE_IN_BRACKETS.search(part) or any(_may_belong_together(*pair) for pair in pairwise(words)):
             raise LotListError("lots.ambiguous", part.strip())
+
+
+def _may_be_range(lot: str) -> bool:
+    """Tell whether a word may name several lots. ``B23-B001`` does not: it would count down, in another format."""
+    if numbers := _TWO_NUMBERS.fullmatch(lot):
+        return len(numbers["first"]) == len(numbers["second"]) or int(numbers["first"]) < int(numbers["second"])
+    return bool(_RANGE.fullmatch(lot))
 
 
 def _may_belong_together(first: str, second: str) -> bool:

@@ -72,6 +72,7 @@ def test_the_rows_of_other_products_are_named_and_left_out():
         ("Recalled Lot\nA1", "no_column"),
         ("LOT CODE:\nA1", "no_column"),
         ("A9-A12", "not_a_lot"),
+        ("A1-A010", "not_a_lot"),
         ("B001-B023", "not_a_lot"),
         ("A17 (03/28)", "ambiguous"),
         ("A17(03/28)", "ambiguous"),
