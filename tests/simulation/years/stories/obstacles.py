@@ -98,10 +98,14 @@ def obstacles_behind_gap(
                 yield "the ledger lists a record that is newer than the backup"
 
 
-def is_refusal_expected(event: str, person: Person, hospital: str, code: str) -> bool:
+def is_refusal_expected(event: str, person: Person, hospital: str, code: str, record: Fact | None) -> bool:
     """Tell whether the model knows why the product refuses an event with this code."""
     if event == "copy_record" and (person.exclusions or hospital in person.objections):
         return code in ("record.not_permitted", "consent.denied", "record.in_doubt", "registration.objected")
+    if event == "erase" and code == "delegation.withheld":
+        # A restore can lose the label key. The node must then assume that a label hides the record from guardians.
+        labels = record.now.labels
+        return person.is_child and ("NOPAT" in labels or (bool(labels) and record.was_restored))
     causes = {
         "registration.objected": hospital in person.objections | person.undecided,
         "patient.unknown": hospital not in {*person.keys, *person.treated_at} - person.objections,

@@ -215,7 +215,7 @@ class _Story:
         except RefusedError as refusal:
             report.refusals[len(report.steps)] = str(refusal)
             scene.remarks.append(f"refused: {refusal}")
-            is_expected = is_refusal_expected(step.event, scene.person, scene.at, str(refusal))
+            is_expected = is_refusal_expected(step.event, scene.person, scene.at, str(refusal), scene.record)
             self._judge.require(is_expected, 6, step.event, f"this is refused without a cause: {refusal}")
         report.sentences[-1] += f" ({'; '.join(scene.remarks)})." if scene.remarks else "."
         await scene.everybody_asks()
