@@ -16,6 +16,7 @@ import traceback
 from pathlib import Path
 from typing import Any
 
+from testnet.cluster import interrupting_on_termination
 from tests.support.fault_injection import Ordeal, planned
 from tests.support.running_network import running_network
 from tests.support.workload import Workload
@@ -23,6 +24,7 @@ from tests.support.workload import Workload
 LOG_SHOWN_CHARS = 20_000
 
 
+@interrupting_on_termination()
 def main(arguments: list[str]) -> int:
     """Live through the faults that are asked for; returns the exit code."""
     wanted = _parsed(arguments)
@@ -48,6 +50,8 @@ def main(arguments: list[str]) -> int:
                     number = min(wanted.end, len(plan))
             summary["found"] = work.found()
             summary["found"] += [f"{name}: {words}" for name in network.names if (words := ordeal.bad_ledger(name))]
+        except KeyboardInterrupt:
+            summary["found"] = [f"stopped in fault {number}, before the history was checked", *work.failures]
         except Exception as error:  # noqa: BLE001 - the summary is what tells of it, with the seed
             traceback.print_exc()
             summary["found"] = [f"fault {number}: {error!r}", *work.failures]

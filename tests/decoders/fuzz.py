@@ -9,7 +9,9 @@ time or memory than it may. What it has learnt, and what it has found, stays in 
 """
 
 import argparse
+import io
 import sys
+from contextlib import redirect_stderr
 
 import atheris
 from hypothesis import HealthCheck, Phase, given, settings
@@ -17,7 +19,8 @@ from hypothesis import strategies as st
 
 from tests.support.source_tree import ROOT
 
-with atheris.instrument_imports(include=["caretrace", "storage", "consensus", "node"]):
+# atheris prints a line for each of several hundred modules.
+with redirect_stderr(io.StringIO()), atheris.instrument_imports(include=["caretrace", "storage", "consensus", "node"]):
     from tests.decoders.decoders import DECODERS, Decoder, hostile_bytes
 
 FOLDER = ROOT / ".fuzz"

@@ -18,6 +18,7 @@ from multiprocessing import get_context
 from textwrap import shorten
 
 from caretrace.protocol.block import EngineName
+from testnet.cluster import interrupting_on_termination
 from tests.simulation.orderings import MUTANTS
 from tests.simulation.setting import Setting
 
@@ -38,6 +39,7 @@ class Found:
     sound: str | None
 
 
+@interrupting_on_termination()
 def main(arguments: list[str]) -> int:
     """Search all that are planted; returns the exit code."""
     parser = argparse.ArgumentParser(prog="python -m tests.simulation.bug_search", description=__doc__)
@@ -64,18 +66,22 @@ def search_all(bugs: list[Bug], first: int, jobs: int, until_s: float, say: Call
     left = dict.fromkeys(bugs, 0)
     tried = 0
     failed = 0
-    with get_context("spawn").Pool(jobs) as pool:
-        while left and tried < SCHEDULES_MAX and time.monotonic() < until_s:
-            seeds = range(first + tried, first + tried + AT_ONCE)
-            tried += AT_ONCE
-            for bug, found in pool.imap(partial(search, seeds=seeds), list(left)):
-                left[bug] = tried
-                if found is not None:
-                    del left[bug]
-                    failed += found.sound is not None
-                    say(_words_of(bug, found, first))
-                if time.monotonic() >= until_s:
-                    break
+    try:
+        with get_context("spawn").Pool(jobs) as pool:
+            while left and tried < SCHEDULES_MAX and time.monotonic() < until_s:
+                seeds = range(first + tried, first + tried + AT_ONCE)
+                tried += AT_ONCE
+                for bug, found in pool.imap(partial(search, seeds=seeds), list(left)):
+                    left[bug] = tried
+                    if found is not None:
+                        del left[bug]
+                        failed += found.sound is not None
+                        say(_words_of(bug, found, first))
+                    if time.monotonic() >= until_s:
+                        break
+    except KeyboardInterrupt:
+        say("stopped\n")
+        failed += 1
     for (setting, name), schedules in left.items():
         missed = schedules >= SCHEDULES_MAX
         failed += missed
