@@ -129,13 +129,16 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
 
 
 def salvage_patients(message: bytes) -> list[Hl7Patient]:
-    """Return the patients of a damaged message, as far as they can be read. Its last segment may be cut."""
-    header = msh_line_of(message).encode("latin-1")
+    """Return what can be read of a damaged message's patients and their protections. Its last segment may be cut."""
+    segments = segments_of(message[:SEGMENTS_BYTES_MAX])
+    if segments and segments[-1].startswith(b"PID"):
+        segments.pop()  # The beginning of an MRN is another patient's.
+    lines = [each for each in segments if each[:3] in (b"PID", b"PD1", b"PV2", b"ARV") and each[3:].strip()]
+    start, *groups = b"\r".join((msh_line_of(message).encode("latin-1"), *lines)).split(b"\rPID")
     patients = list[Hl7Patient]()
-    for segment in segments_of(message[:SEGMENTS_BYTES_MAX])[:-1]:
-        if segment.startswith(b"PID"):
-            with suppress(ValueError), translate_parser_errors():  # The operator learns of the message in any case.
-                patients.append(_subject_of(Hl7Message(decode_hl7(header + b"\r" + segment))))
+    for group in groups:
+        with suppress(ValueError), translate_parser_errors():  # The operator learns of the message in any case.
+            patients.append(_subject_of(Hl7Message(decode_hl7(start + b"\rPID" + group))))
     return patients
 
 

@@ -60,6 +60,11 @@ def segments_of(message: bytes) -> list[bytes]:
     return [each.encode("latin-1") for segments in split_segments(message.decode("latin-1")) for each in segments]
 
 
+def find_headers(frame: bytearray) -> list[int]:
+    """Return where a message may begin in a frame that is still arriving."""
+    return [each.start() for each in _HEADER.finditer(frame.decode("latin-1"))]
+
+
 def split_frame(frame: bytes) -> list[bytes]:
     """Return the messages of an MLLP frame. Like a file, it keeps its bytes unless it has several."""
     messages = split_segments(frame.decode("latin-1"))

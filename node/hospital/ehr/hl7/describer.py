@@ -1,6 +1,7 @@
 """Checks an HL7 v2 message, and derives its entry in the inbox."""
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -81,6 +82,15 @@ class MessageDescriber:
         """Return the ``person_keys`` of some PID segments."""
         return person_keys(self._handler.report_of("", each).real for each in patients)
 
+    def protections_in(self, patients: Iterable[Hl7Patient]) -> dict[str, list[str]]:
+        """Return the protections that a message sets, by MRN."""
+        found = dict[str, list[str]]()
+        for patient in patients:
+            if reasons := [reason for reason, is_set in patient.protections.items() if is_set]:
+                with suppress(Hl7MessageError):  # Without an MRN, a guess could close a stranger's chart.
+                    found |= dict.fromkeys(self._handler.own_mrns(patient.identifiers), reasons)
+        return found
+
     def mrns_of_people(self, keys: Iterable[str]) -> list[str]:
         """Return the MRNs of the patients with some ``person_keys``."""
         mrns = set[str]()
@@ -101,11 +111,10 @@ class MessageDescriber:
                 raise
             # All of it is kept, because the usual cause is a wrong setting.
             return self._park(entry, notice.subjects, MessageFailure(NO_MRN, str(error), "refused"))
-        protected = (each for each in notice.subjects if any(each.protections.values()))
         return replace(
             entry,
             mrns=mrns,
-            protects=tuple(mrn for each in protected for mrn in self._handler.own_mrns(each.identifiers)),
+            protects=(*self.protections_in(notice.subjects),),
             relates_mrns=notice.kind == "ADT" and notice.event in RELATING_EVENTS,
         )
 
@@ -118,7 +127,7 @@ class MessageDescriber:
         types = {*entry.types}
         if is_cut and self._is_stored(kind):
             types.update(CONVERTED_MESSAGES.get(kind, ()))
-        if not (types and patients):
+        if not (types and patients) and not self.protections_in(patients):
             raise Hl7MessageError(INVALID, unusable.reason)
         if name := name_without_files(message):
             entry = replace(entry, content=self._digest(name))  # Its gap may outlast it, and a resend must end that.
@@ -160,5 +169,6 @@ class MessageDescriber:
             mrns=(*sorted(mrns.union(self.mrns_of_people(people))),),
             identifiers=tuple(each.value for patient in patients for each in patient.identifiers),
             people=(*people,),
+            protects=(*self.protections_in(patients),),
             failure=failure,
         )

@@ -14,7 +14,7 @@ import trio
 from msgspec.structs import replace
 from typing_extensions import override
 
-from node.formats.hl7v2.events import Hl7Event, parse_hl7_event
+from node.formats.hl7v2.events import Hl7Event, parse_hl7_event, salvage_patients
 from node.hospital.ehr.hl7.adt import AdtHandler
 from node.hospital.ehr.hl7.describer import MessageDescriber
 from node.hospital.ehr.hl7.errors import (
@@ -146,6 +146,8 @@ class Hl7Inbox(SingleJobWorker):
                 self.retry([entry.id])
                 self.outcomes["resent"] += 1
                 return
+            if entry.protects:
+                entry = replace(entry, failure=None)  # Even an unusable one gets its turn, to set the protection.
             if entry.failure and (self.is_crowded() or await in_thread(self.is_unwanted, entry)):
                 await in_thread(self._leave_gap, entry)
                 raise Hl7MessageError(entry.failure.code, entry.failure.detail)
@@ -304,11 +306,20 @@ class Hl7Inbox(SingleJobWorker):
         if (message := await in_thread(self.store.message, entry, reads_only=True)) is None:
             return entry
         now = await in_thread(self._describer.describe_stored, message, reads_only=True)
+        if now.failure:
+            if entry.protects:
+                await self._set_protections(message)
+            now = replace(now, protects=())  # A retry must not set what a later message has ended.
         entry = replace(entry, mrns=now.mrns, people=now.people, protects=now.protects, relates_mrns=now.relates_mrns)
         self._queue.put(entry)
         if now.failure:
             raise Hl7MessageError(now.failure.code, now.failure.detail)
         return entry
+
+    async def _set_protections(self, unusable: bytes) -> None:
+        patients = await in_thread(salvage_patients, unusable)
+        for mrn, reasons in self._describer.protections_in(patients).items():
+            await self._registrar.protections.learn([mrn], dict.fromkeys(reasons, True))
 
     async def _carry_out(self, entry: InboxEntry, notice: Hl7Event, message: bytes) -> str:
         outcome = await self._handler.carry_out(notice, message)

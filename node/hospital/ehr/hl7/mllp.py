@@ -18,11 +18,14 @@ import trio
 
 from caretrace.answers.status import NodeCondition
 from caretrace.keys.server_certificate import ServerCertificate
+from node.formats.hl7v2.segments import find_headers
 
 START = b"\x0b"
 END = b"\x1c\r"
 MESSAGE_BYTES_MAX = 16 << 20
 HEAD_BYTES = 64 << 10
+_TAIL_BYTES = 16
+"""A cut message keeps its last line end, and what has arrived of the next header."""
 CONNECTIONS_MAX = 16
 HANDSHAKE_S = 10.0
 MESSAGE_S = 60.0
@@ -39,10 +42,14 @@ class DisconnectError(Exception):
 
 
 class MllpFrame(NamedTuple):
-    """A message. If it is too large, ``content`` is only its beginning, and ``fault`` says so."""
+    """A message. If it is too large, ``content`` is only its beginning, and ``fault`` says so.
+
+    A batch that is too large comes in parts, so that each of its patients gets a gap. Only one part ``wants_ack``.
+    """
 
     content: bytes
     fault: str = ""
+    wants_ack: bool = True
 
 
 class Disconnect(NamedTuple):
@@ -131,11 +138,11 @@ class MllpListener:
                 # It may have had to give way just as the message arrived.
                 await trio.lowlevel.checkpoint_if_cancelled()
                 self._idle_since_s[connection] = math.inf
-                acknowledgement = await self._handle_message(*message)
+                acknowledgement = await self._handle_message(message.content, message.fault)
                 self._idle_since_s[connection] = trio.current_time()
                 if self._disconnects.get(sender) is earlier_disconnect:
                     self._disconnects.pop(sender, None)
-                if acknowledgement:
+                if acknowledgement and message.wants_ack:
                     await stream.send_all(START + acknowledgement + END)
 
     def _is_listed(self, sender: str) -> bool:
@@ -215,8 +222,10 @@ async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Mll
             continue
         if fault or len(waiting) - 1 > MESSAGE_BYTES_MAX:
             # Read on to its end: a sender that gets no ACK repeats the message, and sends no other.
-            del waiting[HEAD_BYTES:]
             fault = too_large
+            if middle := _shorten(waiting):
+                yield MllpFrame(middle, fault, wants_ack=False)
+                deadline = trio.current_time() + MESSAGE_S
         searched = len(waiting)
         piece = b""
         with trio.move_on_at(deadline if waiting else math.inf):
@@ -226,3 +235,15 @@ async def read_mllp_frames(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Mll
         if not piece:
             return
         waiting += piece
+
+
+def _shorten(frame: bytearray) -> bytes:
+    """Cut a frame to the beginnings of its first and its last message. Return the messages between them."""
+    later = find_headers(frame)[1:] or [len(frame)]
+    first = frame[: later[0]]
+    middle = frame[later[0] : later[-1]]
+    last = frame[later[-1] :]
+    for message in (first, last):
+        del message[HEAD_BYTES:-_TAIL_BYTES]
+    frame[:] = first + last
+    return bytes(middle)

@@ -3,6 +3,7 @@
 If no patient can be told, the operator is.
 """
 
+from functools import partial
 from random import Random
 
 import pytest
@@ -10,6 +11,7 @@ import trio.testing
 
 from node.formats.hl7v2.segments import segments_of
 from node.hospital.ehr.hl7 import inbox, mllp
+from node.hospital.ehr.hl7.errors import clear_feed_problem
 from node.hospital.ehr.hl7.mllp import END, START
 from node.settings.config import CONVERTED_MESSAGES, EhrSettings
 from tests.support.two_ehrs import in_region, two_ehrs
@@ -40,6 +42,7 @@ def replacing(old, new):
 
 from_laboratory = replacing(b"^^^NORTH", b"^^^NLAB")
 APPOINTMENT = build("SIU^S12", "199", "SCH|1")
+LARGE_APPOINTMENT = build("SIU^S12", "199", "SCH|1|" + "A" * 2 * FRAME_BYTES_MAX)
 DEFECTS = {
     "a bare PV1": (replacing(b"Street\r", b"Street\rPV1\r"), "fact"),
     "a comment in lines": (lambda each: each + b"NTE|1||History:\rPID treated in 2019\rMSH2 intact\r", "fact"),
@@ -49,6 +52,7 @@ DEFECTS = {
     "a batch": (lambda each: b"BHS|^~\\&\r" + APPOINTMENT + each + b"BTS|2\r", "fact"),
     "another authority": (from_laboratory, "gap"),
     "a large PDF": (lambda each: each + b"OBX|9|ED|||" + b"A" * 2 * FRAME_BYTES_MAX, "gap"),
+    "the middle of a large batch": (lambda each: LARGE_APPOINTMENT + each + LARGE_APPOINTMENT, "gap"),
     "a name in code page 850": (replacing(b"Ida", "Ida^Gül".encode("cp850")), "gap"),
     "a lost end byte": (lambda each: each + START + APPOINTMENT, "gap"),
     "a short header": (lambda each: b"MSH|^~\\&|EHR\r" + each.partition(b"\r")[2], "gap"),
@@ -78,7 +82,13 @@ async def send(site, message, before=b""):
     stream = trio.testing.MemoryReceiveStream()
     stream.put_data(before + START + message + END)
     stream.put_eof()
-    (ack,) = [await site.node.ehr.admissions.handle_message(*each) async for each in mllp.read_mllp_frames(stream)]
+    stream.receive_some = partial(stream.receive_some, 30_000)
+    acks = []
+    async for frame in mllp.read_mllp_frames(stream):
+        ack = await site.node.ehr.admissions.handle_message(frame.content, frame.fault)
+        if frame.wants_ack:
+            acks.append(ack)
+    (ack,) = acks
     await site.region.settle()
     await site.node.conversions.step()
     return ack.partition(b"MSA|")[2][:2].decode()
@@ -114,6 +124,7 @@ async def check_defect(site, random, mrn, defect):
         await admit(site, mrn)
     if state == "opted out before":
         await set_opt_out(site, mrn, is_withdrawn=False)
+    await clear_feed_problem(site.node.ehr.progress, "Message/")  # All messages without a control id share it.
     problems = await site.node.ehr.problems()
 
     assert await send(site, damaged, random.choice((b"", BOM))) == ("AA" if outcome == "fact" else "AE"), case
@@ -140,6 +151,33 @@ async def test_a_message_with_a_usual_defect_is_a_fact_or_a_gap_until_it_is_corr
         start_feed(region.north, ("committed", "received")[seed % 2])
         for mrn, defect in enumerate(DEFECTS, 150):
             await check_defect(region.north, random, str(mrn), defect)
+
+
+@pytest.mark.slow
+@in_region
+async def test_an_unusable_message_sets_a_protection_once_and_ends_none(north, monkeypatch):
+    monkeypatch.setattr(mllp, "MESSAGE_BYTES_MAX", FRAME_BYTES_MAX)
+    start_feed(north, "received")
+
+    def policy_for(mrn):
+        return north.node.protections.policy_for([f"{north.system}|{mrn}"])
+
+    for mrn, defect, expected in (
+        ("150", "a name in code page 850", "closed"),
+        ("151", "a large PDF", "closed"),
+        ("152", "a short header", "closed"),
+        ("153", "another authority", "open"),
+    ):
+        damage, _ = DEFECTS[defect]
+        protecting, ending = (build("ADT^A08", mrn, f"PD1{'|' * 12}{flag}") for flag in "YN")
+        # This one still waits when the protection arrives.
+        await north.node.ehr.admissions.handle_message(ending.replace(b"A08-", b"earlier"))
+        assert [await send(north, damage(each)) for each in (protecting, ending)] == ["AE", "AE"]
+        assert policy_for(mrn) == expected, defect
+
+        await send(north, ending.replace(b"A08", b"A31"))
+        await check_parked(north)
+        assert policy_for(mrn) == "open", defect
 
 
 @in_region
