@@ -117,8 +117,8 @@ class Status(Struct, kw_only=True):
     """How a node is doing. ``why_not`` has the reasons why it is not ``ready``.
 
     ``conditions`` has all that is wrong; ``why_not``, ``warnings`` and ``duties`` are parts of it in older forms.
-    Only the operator gets ``conditions``, ``duties`` and ``older_programs``. ``history_from`` is the lowest stored
-    block, if that is above 1. ``zone`` is the hospital's time zone, if its settings name one.
+    Only the operator gets ``conditions``, ``warnings``, ``duties`` and ``older_programs``. ``history_from`` is the
+    lowest stored block, if that is above 1. ``zone`` is the hospital's time zone, if its settings name one.
     """
 
     name: str

@@ -179,7 +179,8 @@ class NodeRoutes:
         status = self._services.runtime.status()
         status.zone = hospital_time_zone_name(self._services.log_sources) or UNSET
         if caller_did(request) is not None:
-            status.conditions = status.duties = status.older_programs = UNSET
+            # These name files and internal addresses, and an address is all that a feed without TLS trusts.
+            status.conditions = status.warnings = status.duties = status.older_programs = UNSET
         return status
 
     async def count_client_version(self, request: Request) -> None:

@@ -115,6 +115,8 @@ READY = [
     ({"ehr.inbox.used_share": returning(0.9)}, "warning inbox_full", "90%"),
     ({"ehr.inbox.used_share": returning(0.99)}, "fault inbox_full", "99%"),
     ({"ehr.inbox.delay_s": returning(960)}, "fault inbox_late", "16 minutes"),
+    ({"ehr.listener.disconnects": returning([("127.0.0.1", "why", 0)])}, "fault sender_disconnected", "127.0.0.1"),
+    ({"ehr.listener.disconnects": returning([("10.0.0.7", "why", 0)])}, "warning sender_unknown", "10.0.0.7"),
     ({"ehr.admissions.silence_s": returning(7200)}, "warning feed_silent", "2 hours"),
     ({"ehr.admissions.silence_s": returning(7199)}, "", ""),
     ({"ehr.discovery.partners": returning({"east"})}, "warning members_not_asked", "at north, south"),
@@ -254,17 +256,6 @@ async def test_a_link_that_flaps_is_one_incident(status, caplog, autojump_clock)
         await trio.sleep(30)
 
     assert [each.split()[0] for each in caplog.messages] == ["warning", "ended"]
-
-
-async def test_the_warnings_that_patients_get_name_no_sender_of_the_feed(status, monkeypatch):
-    apply(
-        {"ehr.listener.disconnects": returning([("127.0.0.1", "why", 0), ("10.0.0.7", "why", 0)])}, status, monkeypatch
-    )
-
-    answer = as_json(status.status())
-
-    assert [each["code"] for each in answer["conditions"]] == ["sender_disconnected", "sender_unknown"]
-    assert "warnings" not in answer
 
 
 async def test_a_condition_keeps_its_beginning_while_its_text_changes(status, monkeypatch):
