@@ -16,7 +16,6 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.study import Dates
 from node.formats.analysis.identity_keys import RECORD_URN
 from node.formats.conversion.facts import ANY_TYPE
-from node.formats.fhir.extensions import DISCHARGED
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import ReleaseRefusedError
@@ -26,7 +25,6 @@ from node.hospital.records.release.release_policy import DAMAGED, DENIED, DERIVE
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
 from node.hospital.records.store.derivation_table import (
     ConversionRoleFlags,
-    iter_chart_versions,
     read_row_unless_damaged,
 )
 from node.hospital.records.store.held_records import HeldRecords, StoredRecordInfo
@@ -52,7 +50,7 @@ from node.ledger.contracts.access import STUDY_PURPOSE
 from node.ledger.contracts.access_decisions import applicable_consents, build_read_request
 from node.ledger.contracts.entries import RECORDS, STUDIES, RecordEntry
 from node.ledger.contracts.policy import PolicyRequest, RecordFacts, evaluate_consents
-from node.ledger.contracts.record_state import is_blocked_by_erasure, load_holders, load_versions, require_record
+from node.ledger.contracts.record_state import is_blocked_by_erasure, load_holders, load_versions
 from node.ledger.contracts.study_export import researcher_of
 
 log = logging.getLogger("caretrace.custody")
@@ -79,7 +77,6 @@ class StudyRecordReader:
         self._names = names
         self.loinc_map = loinc_map
         self._encounter_ids = BoundedCache[bytes, str](_ENCOUNTERS_CACHED_MAX)
-        self._ended_stays = BoundedCache[bytes, frozenset[str]](_ENCOUNTERS_CACHED_MAX)
 
     def deidentifier(self, patient: bytes, secret: bytes, dates: Dates) -> tuple[Deidentifier, Demographics]:
         """Return the de-identifier for a patient's records, and what this member knows about the person.
@@ -125,8 +122,6 @@ class StudyRecordReader:
         source = self._open(record, entry, kept.location if kept else None)
         if source and ConversionRoleFlags.DERIVED in self._held.derivations.role_of(entry):
             source = with_visit_reference(with_start_as_date(source))
-            if (stay := _stay_of_open_ward_order(source)) and stay in self._find_ended_stays(state, entry.patient):
-                source |= {"status": "completed"}
         elif source:
             source = self._with_encounter_id(state, entry.patient, source)
         reference = medication_reference(source or {})
@@ -139,25 +134,6 @@ class StudyRecordReader:
         medicines = [each for each in opened if each and each.get("resourceType") == "Medication"]
         named = [each for each in medicines if each.get("id") == reference_id(reference)] or medicines
         return with_medication_code(source, named[0] if len(named) == 1 else None)
-
-    def _find_ended_stays(self, state: StateReader, patient: bytes) -> frozenset[str]:
-        """Return references to a chart's converted stays that are over. No other message ends their ward orders."""
-        newest = next(iter_chart_versions(state, patient))
-        if (ended := self._ended_stays.get(newest)) is None:
-            stays = (self._open_converted_stay(state, each) for each in iter_chart_versions(state, patient))
-            ended = frozenset(f"Encounter/{each['id']}" for each in stays if each.get("status") == "finished")
-            self._ended_stays.put(newest, ended)
-        return ended
-
-    def _open_converted_stay(self, state: StateReader, record: bytes) -> Resource:
-        """Return the current version of a derived Encounter; nothing for any other record."""
-        table = self._held.derivations
-        entry = require_record(state, record)
-        if "Encounter" not in CATEGORIES[entry.category].resource_types or not _is_current(state, record, entry):
-            return {}
-        if not (read_row_unless_damaged(table.name_of, record) or "").startswith("Encounter/"):
-            return {}
-        return with_visit_reference(self._open(record, entry) or {})
 
     def _with_encounter_id(self, state: StateReader, patient: bytes, source: Resource) -> Resource:
         """Name a visit by its id in the EHR, as its own extract does. Ingest has put its record's id there."""
@@ -273,13 +249,6 @@ class StudyRecordReader:
         except (BlobError, SealError, VaultError) as error:
             log.error("record %s cannot be read for a study: %s; see caretrace vault verify", record.hex(), error)
             return None
-
-
-def _stay_of_open_ward_order(source: Resource) -> str:
-    is_open = source.get("status") == "active" or DISCHARGED in values_at_paths(source, "extension.url")
-    if not is_open or "inpatient" not in values_at_paths(source, "category.coding.code"):
-        return ""
-    return str(next(values_at_paths(source, "encounter.reference"), ""))
 
 
 def _is_current(state: StateReader, record: bytes, entry: RecordEntry) -> bool:

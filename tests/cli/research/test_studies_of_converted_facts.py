@@ -88,6 +88,8 @@ def test_a_study_gets_the_same_rows_by_both_routes_and_no_identifier_or_text(net
     for row in (each for each in converted if each["type"] == "MedicationRequest"):
         if not row["visit"] and row["status"] in ("unknown", "completed"):
             row["status"] = "stopped"  # A list only omits it, or gives its last day.
+        elif row["status"] == "unknown":
+            row["status"] = "completed"  # No message ends a ward order.
     assert sorted(converted, key=str) == sorted(as_fhir, key=str)
     assert {row["type"] for row in converted if row["visit"]} >= {"Condition", "DiagnosticReport"}
     person = study.history.person
@@ -183,13 +185,13 @@ def test_an_original_that_is_not_converted_yet_is_a_gap(network):
     assert [each["cause"] for each in study.export("")["incomplete"]] == ["converted"]
 
 
-def test_a_ward_order_ends_with_its_stay_also_for_a_study_that_gets_no_stays(network):
+def test_a_ward_order_is_unknown_after_its_stay_also_for_a_study_that_gets_no_stays(network):
     study = TwoRoutes(network, 1)
     stay = next(each for each in rosa_history(datetime.now(ZONE).date()).visits if each.ward_orders)
     patient = study.patient("on the ward", "east")
     messages = [*visit_messages(study.history.person, stay)]
 
-    for events, status in ((("ADT^A01", "RDE^O11"), "active"), (("ADT^A03",), "completed")):
+    for events, status in ((("ADT^A01", "RDE^O11"), "active"), (("ADT^A03",), "unknown")):
         for message in (each for each in messages if any(event in each for event in events)):
             study.send(patient, "message.hl7", message.encode())
         study.export("--category medication")
