@@ -21,12 +21,16 @@ _OPAQUE_CODE = re.compile(r"[0-9]*|C[0-9]{4,}")
 
 @dataclass(slots=True, eq=False)
 class Hl7Segment:
-    """A segment, with the time zone of its message and the comments (NTE) that follow it."""
+    """A segment, with the time zone of its message and the comments (NTE) that follow it.
+
+    ``filler_comments`` are those of them that the laboratory or the pharmacy has written itself (NTE-2).
+    """
 
     name: str
     read_field: FieldReader = lambda _: iter(())
     zone: str = ""
     comments: list[str] = field(default_factory=list)
+    filler_comments: list[str] = field(default_factory=list)
     _fields: dict[int, list[list[str]]] = field(default_factory=dict)
 
     def repetitions(self, field_number: int) -> list[list[str]]:
@@ -87,16 +91,24 @@ def read_segments(message: Hl7Message, time_zone: str = "") -> list[Hl7Segment]:
         segment = Hl7Segment(name, read_field, zone)
         if name == "NTE":
             found[-1].comments.append(segment.text(3))
+            if segment.value(2).upper() == "L":
+                found[-1].filler_comments.append(segment.text(3))
         elif name != "PRT" and not name.startswith("Z"):
             found.append(segment)
     return found
 
 
 def read_general_comment(segments: Iterable[Hl7Segment]) -> str:
-    """Return the comments on a whole message, such as "Patient was not fasting". Each of its orders repeats them."""
-    text = "\n".join(comment for each in segments if each.name in _GENERAL_SEGMENTS for comment in each.comments)
+    """Return the filler's comments on a whole message, such as "Not fasting". Each of its orders repeats them.
+
+    Any other may come from the registration desk, such as "Lives in a shelter", and stays in the hospital.
+    """
+    general = [each for each in segments if each.name in _GENERAL_SEGMENTS]
+    text = "\n".join(comment for each in general for comment in each.filler_comments)
     if len(text) > _GENERAL_CHARACTERS_MAX:
         return f"{text[:_GENERAL_CHARACTERS_MAX]} [Shortened. Ask the hospital for the rest.]"
+    if any({*each.comments} - {*each.filler_comments, ""} for each in general):
+        return f"{text} [A comment on the patient is not shared. Ask the hospital.]".lstrip()
     return text
 
 

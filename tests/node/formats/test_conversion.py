@@ -794,8 +794,8 @@ def test_an_undated_order_or_result_has_the_day_of_its_message():
 
 
 def test_a_comment_on_the_patient_reaches_her_report_and_her_prescription():
-    (report,) = convert(hl7_message("ORU^R01", "NTE|1||Not fasting", "OBR|1||7|Panel", "NTE|1||Phoned"))
-    (order,) = convert(hl7_message("RDE^O11", "NTE|1||On dialysis", "ORC|NW|7", "RXE||^A"))
+    (report,) = convert(hl7_message("ORU^R01", "NTE|1|L|Not fasting", "OBR|1||7|Panel", "NTE|1||Phoned"))
+    (order,) = convert(hl7_message("RDE^O11", "NTE|1|L|On dialysis", "ORC|NW|7", "RXE||^A"))
 
     assert (report["conclusion"], order["note"][-1]["text"]) == ("Phoned\nNot fasting", "On dialysis")
 
