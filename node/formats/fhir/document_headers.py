@@ -11,6 +11,7 @@ from node.formats.fhir.file_formats import CDA_TIME
 _SYSTEMS = {"urn:oid:2.16.840.1.113883.6.1": "http://loinc.org", "urn:oid:": ""}
 _TIME = re.compile(r"(?P<day>[0-9]{8})(?:(?P<clock>[0-9]{2,6})(?:\.[0-9]*)?(?P<zone>[+-][0-9]{4}))?")
 _TITLE_CHARACTERS_MAX = 1000
+_ORIGINAL_TEXT = "http://hl7.org/fhir/StructureDefinition/originalText"
 
 
 def read_document_header(resource: dict[str, Any]) -> dict[str, Any]:
@@ -23,7 +24,7 @@ def read_document_header(resource: dict[str, Any]) -> dict[str, Any]:
     header = {
         "type": codings and {"coding": codings},
         "description": " ".join(str(resource.get("title", "")).split())[:_TITLE_CHARACTERS_MAX],
-        "date": _read_instant(str(written)),
+        **_read_date(str(written)),
     }
     return {name: each for name, each in header.items() if each}
 
@@ -33,9 +34,11 @@ def _in_fhir(coding: dict[str, Any]) -> dict[str, Any]:
     return {name: each for name, each in (coding | {"system": _SYSTEMS.get(system, system)}).items() if each}
 
 
-def _read_instant(time: str) -> str:
-    """FHIR needs a clock and a zone here. Without them it is noon in UTC, which is the same day nearly everywhere."""
+def _read_date(time: str) -> dict[str, Any]:
+    """FHIR needs a clock and a zone. Without them, noon in UTC stands for the day, beside the time as written."""
     if found := _TIME.match(time):
         with suppress(ValueError):
-            return datetime.fromisoformat(f"{found['day']}T{found['clock'] or '12'}{found['zone'] or 'Z'}").isoformat()
-    return ""
+            instant = datetime.fromisoformat(f"{found['day']}T{found['clock'] or '12'}{found['zone'] or 'Z'}")
+            as_written = {"extension": [{"url": _ORIGINAL_TEXT, "valueString": time[:32]}]}
+            return {"date": instant.isoformat(), "_date": None if found["zone"] else as_written}
+    return {}

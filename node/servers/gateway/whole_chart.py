@@ -36,6 +36,7 @@ from node.servers.gateway.searches import (
     build_document_reference,
     find_search_page,
 )
+from node.servers.gateway.withdrawals import build_withdrawal_stub
 from node.summary_definition import CHART_TYPES, LIST_SECTIONS
 
 RESULTS_MAX = 50
@@ -178,12 +179,10 @@ class _MixedScan(ChartSearchScan):
         entries = {
             each.record: msgspec.convert(each.entry, LedgerRecordEntry, from_attributes=True) for each in candidates
         }
-        current = [
-            each
-            for each in candidates
-            if entries[each.record].newest == each.record and not entries[each.record].entered_in_error
-            if not each.status and self._is_wanted(each.kind)
-        ]
+        newest = [each for each in candidates if entries[each.record].newest == each.record]
+        current = [each for each in newest if each.status != "superseded" and self._is_wanted(each.kind)]
+        withdrawn = [each for each in current if each.status or entries[each.record].entered_in_error]
+        current = [each for each in current if each not in withdrawn]
         wanted = [each.record for each in current if each.kind is None or each.kind in {*self._kinds, *_DOCUMENT_TYPES}]
         are_counted = any(each.is_counted for each in current)
         opened = await self._reading.read_resources(
@@ -192,11 +191,13 @@ class _MixedScan(ChartSearchScan):
         for candidate in current:
             resource = opened.resources.get(candidate.record, {})
             kind = resource.get("resourceType")
-            if problem := opened.problems.get(candidate.record):
-                # This list also names the withdrawn records of other hospitals.
-                self._report_refusal(candidate, problem, result, is_offered=problem.code != "record.misfiled")
+            problem = opened.problems.get(candidate.record)
+            if (problem and problem.code == "record.misfiled") or (resource and is_entered_in_error(resource)):
+                withdrawn.append(msgspec.structs.replace(candidate, kind=kind or candidate.kind))
+            elif problem:
+                self._report_refusal(candidate, problem, result, is_offered=True)
                 result.gaps.is_counted = False
-            elif (resource and is_entered_in_error(resource)) or not self._is_wanted(kind):
+            elif not self._is_wanted(kind):
                 continue
             elif kind in self._kinds and kind != DOCUMENT:
                 result.add(candidate, candidate.position, resource | {"id": candidate.first})
@@ -210,6 +211,18 @@ class _MixedScan(ChartSearchScan):
                 result.add(candidate, candidate.position, listed)
             else:
                 result.gaps.add_unsearched(candidate.custodian, candidate.record)
+        if self._timing.is_poll:
+            for candidate in withdrawn:
+                self._add_withdrawal(candidate, entries[candidate.record], result)
+
+    def _add_withdrawal(self, candidate: Candidate, entry: LedgerRecordEntry, result: SearchResult) -> None:
+        """Add a resource's stub, or a file's DocumentReference. Both have only what the ledger knows."""
+        kind = candidate.kind if candidate.kind in RECORD_TYPES else DOCUMENT
+        if kind in self._kinds:
+            listed = build_document_reference(self._asked, entry, self._patient) | {"status": "entered-in-error"}
+            if kind != DOCUMENT:
+                listed = build_withdrawal_stub(kind, candidate.first, listed["meta"], self._patient.reference)
+            result.add(candidate, candidate.position, listed)
 
     def _is_wanted(self, kind: str | None) -> bool:
         """Tell whether a record is of a requested type, or is a document, which may hold facts of any type."""

@@ -147,7 +147,7 @@ class RecordReleasePolicy:
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
         """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
         if self.opens_in_emergency and self._has_broken_glass(state, permit, time_ms):
-            return self._unfrozen().for_permit(state, permit, time_ms)
+            return self._reopened().for_permit(state, permit, time_ms)
         if self.closed or permit.consent == BY_CLAIM:
             return self.closed
         if permit.requester == self.frozen_account:
@@ -170,7 +170,7 @@ class RecordReleasePolicy:
             return False
         return PractitionerChartRights(state, permit.requester, reader, self.entry.patient, time_ms).is_emergency
 
-    def _unfrozen(self) -> "RecordReleasePolicy":
+    def _reopened(self) -> "RecordReleasePolicy":
         return dataclasses.replace(self, closed="", opens_in_emergency=False)
 
     def _void_grants(self, state: StateReader, time_s: int) -> set[bytes]:
@@ -218,7 +218,11 @@ class RecordReleasePolicy:
         A message that has more than its derived records passes, so that the response names it as a gap.
         """
         if self.opens_in_emergency and treatment.is_emergency:
-            return self._unfrozen().for_search(state, reader, treatment, time_s)
+            return self._reopened().for_search(state, reader, treatment, time_s)
+        if self.closed == MISFILED:
+            # Lists and polls name it as withdrawn, so the reader must be one who could have read it.
+            is_permitted = self._reopened().for_search(state, reader, treatment, time_s) in ("", RAW_MESSAGE)
+            return MISFILED if is_permitted else DENIED
         code = self._by_rights(state, reader, treatment, time_s)
         if not code and self.closed_to_others == RAW_MESSAGE and (person := PEOPLE.get(state, reader)):
             return self.for_staff_of(state, person.member)

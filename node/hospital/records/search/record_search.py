@@ -8,7 +8,6 @@ hold facts of the wanted type, so that the reader learns what was not searched.
 For a chart summary, it discloses on the same terms which records are paperwork, and which have lasting facts.
 """
 
-import dataclasses
 import heapq
 import logging
 from collections import defaultdict
@@ -711,10 +710,6 @@ class RecordSearchService:
             code = cached_release_refusal_code(classes, policy, decide_alone)
             if code == RAW_MESSAGE and isinstance(request, RecordSearchRequest) and request.kind != DOCUMENT:
                 return ""  # A search for facts names a message only as a gap.
-            if code == MISFILED and isinstance(request, RecordSearchRequest) and not has_all_versions:
-                # A poll names it, so the reader must be one who could have read it.
-                unblocked = dataclasses.replace(policy, closed="")
-                return DENIED if unblocked.for_search(state, request.reader, treatment, now_ms // 1000) else code
             # The DocumentReference has only the ledger's facts, and tells clients that the record is withdrawn.
             return "" if code == MISFILED and has_all_versions else code
 

@@ -1,13 +1,16 @@
 """A plain search at another hospital says what the sender said last, in whichever order its messages arrive."""
 
+from itertools import product
 from unittest.mock import patch
 
 import pytest
 from fhirclient.models.fhirelementfactory import FHIRElementFactory
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.ids import IdKind
 from node.formats.conversion.facts import DERIVED_TYPES
+from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.records.conversion import planner
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.planner import ConversionPlanner
@@ -20,6 +23,7 @@ from tests.support.clinical_files import ccd, encoded, hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 from tests.support.r4_schema import faults
+from tests.support.small_ledger import Actor
 
 NORMAL = "NM|K||4.1|mmol/L||N|||F"
 CRITICAL = "NM|K||6.8|mmol/L||HH|||F"
@@ -78,6 +82,12 @@ async def search(town, kind):
     return sorted(map(describe, found))
 
 
+async def all_results(town, **query):
+    query["identifier"] = f"{URI_SYSTEM}|{encode_did(PIA.key)}"
+    bundle = await town.town.gateway.ask("ito", "GET", "/Patient/$everything", params=query)
+    return [each["resource"] for each in bundle["entry"] if each["resource"]["resourceType"] == "Observation"]
+
+
 async def convert_again(town, originals):
     for each in originals:
         await RecordConverter(town.north.ingest_components).convert(each, again=True)
@@ -110,6 +120,10 @@ ORDERS = {
     "other visit": ([prescription(number="V2"), DISCHARGE], ["active"]),
     "cancelled discharge": ([prescription(), DISCHARGE, on(6, "ADT^A13", visit())], ["active"]),
     "stop": ([prescription(), STOP, DISCHARGE, on(6, "ADT^A13", visit())], [STOPPED]),
+    "comments on the patient": (
+        [on(2, "RDE^O11", "NTE|1|L|On dialysis", "NTE|2||Lives in a shelter", "ORC|NW|7|||||||20260302", "RXE||^Iron")],
+        ["active | On dialysis [A comment on the patient is not shared. Ask the hospital.]"],
+    ),
     "hold": ([prescription(), on(4, "RDE^O11", "ORC|HD|7")], ["on-hold | The hold was reported on 2026-03-04"]),
 }
 
@@ -225,8 +239,7 @@ async def test_a_disputed_value_is_closed_with_the_first_one(town, how):
     assert (await town.search("Observation"), await town.can_read(second)) == ([], False)
 
 
-@pytest.mark.parametrize("excluded", ["message", "topic"])
-@pytest.mark.parametrize("status", "DW")
+@pytest.mark.parametrize(("status", "excluded"), [*product("DW", ("message", "topic")), ("W", "in another chart")])
 async def test_a_poll_gets_a_withdrawal_without_its_content_unless_the_result_is_excluded(town, status, excluded):
     original = await town.ingest(report(1, CRITICAL), "HIV")
     (result,), _ = await town.resources("Observation")
@@ -238,15 +251,21 @@ async def test_a_poll_gets_a_withdrawal_without_its_content_unless_the_result_is
     assert (stub["id"], stub["status"], stub["meta"]["versionId"], gaps) == (result["id"], "entered-in-error", "2", [])
     assert stub.keys() == {"resourceType", "id", "meta", "subject", "status", "code"}
     assert stub["code"].keys() == {"extension"}
+    assert (await all_results(town, _since="2020-01-01T00:00:00Z"), await all_results(town)) == ([stub], [])
     for filters in ({}, {"_lastUpdated": "lt2100"}, poll | {"status": "final"}):
         assert await town.resources("Observation", filters=filters) == ([], [])
 
     if excluded == "message":
         town.exclude(records=(original,))
+    elif excluded == "in another chart":
+        town.chain.register(other := Actor("other chart"))
+        town.north.relation_store.add_source(PIA.key, other.key)
+        town.chain.do("consent.exclude", Exclude(Provision(effect="deny", categories=("laboratory",)), False), [other])
     else:
         town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("HIV",)))
 
     assert await town.resources("Observation", filters=poll) == ([], [])
+    assert await all_results(town, _since="2020-01-01T00:00:00Z") == []
 
 
 @pytest.mark.parametrize("kind", DERIVED_TYPES)
@@ -262,14 +281,15 @@ def test_a_strict_client_reads_the_stub_of_a_withdrawal(kind):
 async def test_a_cda_document_is_found_by_its_own_type_and_date(town):
     header = '<code code="18842-5" codeSystem="2.16.840.1.113883.6.1"/><title>Discharge letter</title>'
     await town.ingest(ccd(header=header, day="202403012230-0500"))
-    await town.ingest(ccd(header=header, day="20230105", own_id="2"))
+    await town.ingest(ccd(header=header, day="202301052330", own_id="2"))
     await town.ingest(ccd(day="20230106", own_id="3"))
     filters = {"type": "http://loinc.org|18842-5", "date": "lt2025", "_sort": "-date"}
 
     found, gaps = await town.resources("DocumentReference", filters=filters)
 
     assert [each["date"] for each in found] == ["2024-03-01T22:30:00-05:00", "2023-01-05T12:00:00+00:00"]
-    assert (found[0]["description"], faults(found[0]), gaps) == ("Discharge letter", [], [])
+    assert ("_date" in found[0], found[1]["_date"]["extension"][0]["valueString"]) == (False, "202301052330")
+    assert (found[0]["description"], faults(found[1]), gaps) == ("Discharge letter", [], [])
 
 
 async def test_a_search_for_active_medicines_notes_that_those_of_unknown_status_are_missing(town):
