@@ -87,16 +87,18 @@ class ReaderRights:
         return remaining_rights(self.on_ledger, self._restrictions.protection, self._restrictions.objected_ms)
 
     @cached_property
+    def _unfrozen_rights(self) -> PractitionerChartRights:
+        account = self._restrictions.frozen_account
+        return self._confidential_rights.without_grants_of(account) if account else self._confidential_rights
+
+    @cached_property
     def _after_all_restrictions(self) -> set[_Access]:
         restrictions = self._restrictions
         if restrictions.objected_ms is not None and self._is_unclaimed:
             return set()
         if restrictions.is_frozen and not (restrictions.opens_in_emergency and self.on_ledger.is_emergency):
             return set()
-        rights = self._confidential_rights
-        if restrictions.frozen_account:
-            rights = rights.without_grants_of(restrictions.frozen_account)
-        return _accesses(rights, self._related)
+        return _accesses(self._unfrozen_rights, self._related)
 
     @cached_property
     def _has_block(self) -> bool:
@@ -169,7 +171,10 @@ class ReaderRights:
 
     def covers_all_of(self, categories: set[str]) -> bool:
         """Tell whether the patient's rules permit any record of some categories, whatever it says."""
-        return self._confidential_rights.covers_all_of(categories) and not self._may_be_excluded_elsewhere
+        rights = self._unfrozen_rights
+        if rights.emergency_opens(categories) and not self._restrictions.related_charts.unanswered:
+            return not any(each.has_emergency_exclusions for each in (rights, *self._related))
+        return rights.covers_all_of(categories) and not self._may_be_excluded_elsewhere
 
     @property
     def _may_be_excluded_elsewhere(self) -> bool:
@@ -180,9 +185,11 @@ RightsLoader = Callable[[bytes, bytes], ReaderRights]
 """Takes a practitioner and a chart. It blocks on the disk, and raises ``VaultError``."""
 
 
-def visible_matches(context: MemberContext, reader: bytes, chart: bytes, matches: Sequence[bytes]) -> list[bytes]:
+def visible_matches(
+    context: MemberContext, reader: bytes, chart: bytes, matches: Sequence[bytes], linked: Sequence[bytes] = ()
+) -> list[bytes]:
     """Return those of a person's other charts that a practitioner may learn of. Each shows a hospital that she uses."""
-    blocking = tuple(each for each in {chart, *matches} if ReaderRights(context, reader, each).is_blocked)
+    blocking = tuple(each for each in {chart, *matches, *linked} if ReaderRights(context, reader, each).is_blocked)
     if not blocking:
         return [*matches]
 

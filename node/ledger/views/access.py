@@ -526,18 +526,27 @@ class PractitionerChartRights:
         return set[str]().union(*named) if all(named) else None
 
     def covers_all_of(self, categories: set[str]) -> bool:
-        """Tell whether the practitioner may read any record of some categories for a treatment, whatever it says."""
+        """Tell whether a consent or a treatment permits any record of some categories, whatever it says."""
         if any(
             entry.is_exclusion or entry.provision.provisions or has_usage_limits(entry) for _, entry in self._consents
         ):
             return False
         if BY_TREATMENT in dict(self._consents) and self.has_exclusions:
-            return self.by_consent(with_emergencies=True).covers_all_of(categories)
-        return any(categories <= opened for opened in self._emergencies) or any(
+            return self.by_consent(with_emergencies=False).covers_all_of(categories)
+        return any(
             "TREAT" in grant.purposes and categories <= set(grant.categories or categories)
             for grant in (entry.provision for _, entry in self._consents)
             if grant in self._grants and not (grant.tags or grant.records or grant.days.start or grant.days.end)
         )
+
+    def emergency_opens(self, categories: set[str]) -> bool:
+        """Tell whether an open emergency has all of some categories. It ignores exclusions."""
+        return any(categories <= opened for opened in self._emergencies)
+
+    @property
+    def has_emergency_exclusions(self) -> bool:
+        """Whether an exclusion that may apply to the practitioner also holds in emergencies."""
+        return any(entry.is_exclusion and entry.emergency for _, entry in self._consents)
 
     @property
     def has_exclusions(self) -> bool:

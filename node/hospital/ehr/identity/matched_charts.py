@@ -46,10 +46,13 @@ class MatchedChartFinder:
 
     def known_matches(self, chart: bytes) -> list[bytes]:
         """Return the matches that this hospital has stored, unless either side is held. This blocks."""
+        return self._matched_and_linked(chart)[0]
+
+    def _matched_and_linked(self, chart: bytes) -> tuple[list[bytes], tuple[bytes, ...]]:
         with self._index.store.cached_reads():
-            matched = self._index.person_of(chart).same
+            person = self._index.person_of(chart)
             is_held = self._index.store.is_held
-            return [each for each in matched if not is_held(each) and not is_held(chart)][:LINKS_MAX]
+            return [each for each in person.same if not is_held(each) and not is_held(chart)][:LINKS_MAX], person.linked
 
     def own_match(self, chart: bytes) -> bytes | None:
         """Return this hospital's chart of the person who has another hospital's chart. This blocks."""
@@ -72,14 +75,15 @@ class MatchedChartFinder:
         context = self._context
         if not is_clinician(PEOPLE.get(context.state, reader)):
             return {}
-        found = {context.member: await in_thread(self.known_matches, chart, reads_only=True)}
+        known, linked = await in_thread(self._matched_and_linked, chart, reads_only=True)
+        found = {context.member: known}
         request = ChartIdentityRequest(chart, context.ledger.head.height, reader)
         for member in sorted({each.member for each in gaps if each.cause == LINKED} - {context.member}):
             if is_hospital_of_chart(context.state, member, chart):
                 named = await MATCHES_SERVICE.try_request(context.peers, member, request)
                 if named is not None and all(sponsor_of_chart(context.state, each) for each in named):
                     found[member] = [each for each in named if each != chart]
-        visible = visible_matches(context, reader, chart, [each for some in found.values() for each in some])
+        visible = visible_matches(context, reader, chart, [each for some in found.values() for each in some], linked)
         return {member: [each for each in some if each in visible] for member, some in found.items()}
 
     async def of_activated_chart(self, chart: bytes, account: bytes) -> list[bytes] | None:
@@ -109,9 +113,9 @@ class MatchedChartFinder:
             )
         ):
             return None
-        matches = await in_thread(self.known_matches, request.chart, reads_only=True)
+        matches, linked = await in_thread(self._matched_and_linked, request.chart, reads_only=True)
         if not is_activated_by(state, request.chart, request.reader):
-            matches = visible_matches(self._context, request.reader, request.chart, matches)
+            matches = visible_matches(self._context, request.reader, request.chart, matches, linked)
         return tuple(matches)
 
     async def add_identity_gaps(

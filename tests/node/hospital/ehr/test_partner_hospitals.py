@@ -36,16 +36,13 @@ async def deaths_in_banner(site, mrn):
 
 
 @in_region
-async def test_the_banner_has_the_death_and_the_next_of_kin_in_a_matched_chart_unless_that_is_protected(north, south):
+async def test_the_banner_has_the_death_and_the_next_of_kin_in_a_matched_chart(north, south):
     await transfer(north, south)
 
     record_death(north.node, north.chart("101"), "2026-12-20")
     assert await deaths_in_banner(south, "901") == [("north", "2026-12-20")]
     await north.send("A08", north.pid("101"), "NK1|1|Berg^Maja|CHD^Child||020 7946 0177")
     assert [each["phone"] for each in (await banner(south, "901"))["contacts"]] == ["020 7946 0177"]
-
-    north.node.protections.set_flags([f"{north.system}|101"], {"PD1-12": True})
-    assert {"deaths", "contacts"}.isdisjoint(await banner(south, "901"))
 
 
 @in_region

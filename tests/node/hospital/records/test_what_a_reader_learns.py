@@ -5,25 +5,42 @@ North has Ada's records, and south has admitted her. South's physicians ask: Eli
 
 import re
 from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from caretrace.keys.did import encode_did, parse_did
+from caretrace.keys.encryption import Same, make_link
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode
-from caretrace.protocol.consent import CLOSING, Exclude, Provision
+from caretrace.protocol.consent import CLOSING, Exclude, Grant, Provision
 from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import LinkIdentity
 from caretrace.protocol.transaction import derived_id
 from node.hospital.ehr.identity.discovery_messages import ChartIdentityRequest
+from node.hospital.messages.notices import build_notice
+from node.hospital.messages.store import PrivateMessageDetails
 from node.hospital.people.emergency_links import LinkedChartsRequest
+from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.name_requests import NameRequest
-from node.hospital.records.release.read_messages import RecordKeyRequest
+from node.hospital.records.release.read_messages import (
+    CONTENT_ANSWER,
+    KEY_ANSWER,
+    KEYS_ANSWER,
+    CiphertextChunk,
+    CiphertextRequest,
+    RecordKeyRequest,
+    RecordKeysRequest,
+    ReleasedKey,
+    ReleasedKeys,
+)
+from node.hospital.records.search.record_search import RecordRelevanceRequest
 from node.hospital.records.search.unlisted import UnlistedRequest
-from node.ledger.contracts.entries import ACCESSES
 from node.servers.api.app import declared_routes
 from node.servers.api.routes import DisclosureLevel
 from node.servers.gateway.app import declare_fhir_routes
@@ -43,8 +60,12 @@ IDENTITY = {"name", "mrn", "death"}
 CHART = {"content", "list", "news"}
 AT_SOUTH = {"address", "link"}
 """South's own knowledge: where she lives, and that she has a chart at north."""
-ALL = IDENTITY | CHART | AT_SOUTH | {"phone"}
+ELSEWHERE = AT_SOUTH | {"matches"}
+"""North also names her other charts, which may be open."""
+ALL = IDENTITY | CHART | ELSEWHERE | {"phone", "recall"}
 NOTHING = set[str]()
+REFUSED_AS_FROZEN = "refused as frozen"
+"""A search that can read nothing fails, and names the freeze in place of lists and gaps."""
 
 MARKERS = {
     "name": "Zora",
@@ -53,6 +74,7 @@ MARKERS = {
     "phone": "555-0100",
     "address": "Elm Row",
     "content": "Penicillin",
+    "recall": "LOT-5521",
 }
 MRNS = {"north": MARKERS["mrn"], "south": "901"}
 CAUSE = ChangeAttribution(0, "desk", "claim in doubt")
@@ -70,6 +92,7 @@ class Case:
     allergy: str
     patient_id: str
     emergencies: dict[str, bytes]
+    cited_emergency: bytes | None = None
 
     def chart(self, at: str = "north") -> bytes:
         return getattr(self, at).chart(MRNS[at])
@@ -82,6 +105,13 @@ class Case:
     def consent(self, *exceptions: Provision) -> None:
         rule = provision(members=("south",), purposes=("TREAT",), provisions=exceptions)
         self.north.region.chain.grant(self.account, rule)
+
+    def open_account_at_east(self) -> Actor:
+        """Her further choices are made in that account."""
+        self.home = "east"
+        self.account = Actor("Ada at east")
+        self.north.region.chain.register(self.account, self.home)
+        return self.account
 
 
 # --- The rows ---------------------------------------------------------------------------------------------------------
@@ -133,23 +163,65 @@ async def leave_out_of_a_consent(case: Case) -> None:
     case.consent(Provision(effect="deny", practitioners=case.physicians))
 
 
-FROZEN = AT_SOUTH | {"list", "news"}
+async def block_in_a_chart_linked_by_keys(case: Case) -> None:
+    chain = case.north.region.chain
+    first = case.account
+    second = case.open_account_at_east()
+    same = Same(chain.genesis.chain_id, first.key, second.key)
+    link = make_link(same, second.seed, second.key, [case.north.node.custodian.encryption_key])
+    assert chain.do("identity.link", LinkIdentity(link), [first], "north").code == "ok"
+    await case.north.node.link_exchange.step()
+    await block(case)
+
+
+async def block_in_a_possible_match(case: Case) -> None:
+    link = ChartLink(chart=case.open_account_at_east().key, grade="possible", by="the index")
+    case.north.node.relation_store.set_link(case.north.region.chain.kept.state, case.chart(), link)
+    await block(case)
+
+
+async def protect_and_consent_by_activation(case: Case) -> None:
+    did = encode_did(case.account.key)
+    activate = partial(case.south.desk, f"/v1/people/{did}/activations", member="north")
+    await case.south.desk("/v1/patient-files/checks", patient=did, key=did, evidence="photo-id", by="the desk")
+    await activate()
+    (letter,) = await case.north.tasks()
+    await case.north.decide("letter", "done")
+    assert (await activate(code=letter["code"]))["outcome"] == "activated"
+    await protect(case)
+    rule = provision(members=("south",), purposes=("TREAT",))
+    for grant in (Grant(rule, None), Grant(rule, None, case.chart(), dated="2026")):
+        assert case.north.region.chain.do("consent.grant", grant, [case.account], case.home).code == "ok"
+
+
+async def freeze_the_activating_account(case: Case) -> None:
+    """Its consent is the only ground that the protection leaves."""
+    await protect_and_consent_by_activation(case)
+    await case.south.node.chart_holds.freeze(case.account.key, CAUSE)
+    await case.south.node.chart_holds.step()
+
+
+FROZEN = ELSEWHERE | {"list", "news"}
 TABLE = [
     # The reason, where she has an account, what a treating physician learns, and what one who breaks the glass.
     (leave_open, "north", ALL | {"discovery"}, ALL | {"discovery"}),
-    (protect, "nowhere", AT_SOUTH, AT_SOUTH),
-    (protect, "north", AT_SOUTH, ALL - {"phone"}),
+    (protect, "nowhere", ELSEWHERE, ELSEWHERE),
+    (protect, "north", ELSEWHERE, ALL - {"phone"}),
     (protect_and_consent, "north", ALL - {"phone"}, ALL - {"phone"}),
-    (opt_out, "nowhere", AT_SOUTH, AT_SOUTH),
+    (opt_out, "nowhere", ELSEWHERE, ELSEWHERE),
     (freeze, "north", FROZEN, FROZEN),
     (freeze_except_emergencies, "nowhere", FROZEN, ALL),
     (block, "north", NOTHING, ALL),
     (block, "south", NOTHING, ALL),
     (block_in_emergencies_too, "north", NOTHING, NOTHING),
     (block_in_emergencies_too, "south", NOTHING, NOTHING),
-    (block_except_allergies, "north", ALL | {"discovery"}, ALL | {"discovery"}),
+    (block_except_allergies, "north", ALL - {"recall"} | {"discovery"}, ALL - {"recall"} | {"discovery"}),
     (close_the_chart, "north", NOTHING, NOTHING),
     (leave_out_of_a_consent, "north", NOTHING, ALL),
+    (block_in_a_chart_linked_by_keys, "north", AT_SOUTH, ALL),  # South cannot read that link.
+    (block_in_a_possible_match, "nowhere", ELSEWHERE, ALL),
+    (protect_and_consent_by_activation, "south", ALL - {"phone"}, ALL - {"phone"}),
+    (freeze_the_activating_account, "south", FROZEN, FROZEN),
 ]
 
 # --- The columns ------------------------------------------------------------------------------------------------------
@@ -168,34 +240,42 @@ TELLS = {
     "GET /fhir/{type}/{id}": {"content"},
     "GET /fhir/Binary/{id}": {"content", "mrn"},
     "GET /fhir/Patient/{id}/$summary": CHART | {"death", "link"},
+    "GET /fhir/Patient/$everything": CHART | {"death", "link"},
+    "GET /fhir/DocumentReference/$docref": {"news"},
+    "GET /fhir/{type}/{id}/_history/{version}": {"content"},
+    "GET /v1/patient-recalls": {"recall"},
+    "custody.recalls": {"recall"},
+    "custody.recalls_with_reasons": {"recall"},
+    "custody.keys": {"content"},
+    "custody.content": {"content"},
+    "POST /v1/accesses/{access}/key": {"content"},
+    "GET /v1/accesses/{access}/content": {"content"},
     "custody.names": {"name"},
     "custody.details": {"mrn"},
     "custody.deaths": {"death"},
     "custody.contacts": {"phone"},
     "custody.discovery": {"discovery"},
-    "custody.linked": {"link"},
+    "custody.linked": {"matches"},
     "custody.unlisted": {"list"},
     "custody.key": {"content"},
-    "identity.matches": {"link"},
+    "identity.matches": {"matches"},
 }
 """What each way tells about an open chart."""
 
 NOT_ASKED = {
-    "it has the handler of a route in the table, or runs its searches": """
-        GET /fhir/Patient/{id}/$everything, GET /fhir/{type}/{id}/_history/{version},
-        GET /fhir/Patient/$everything, GET /fhir/Patient/$summary, GET /fhir/DocumentReference/$docref
+    "it has the handler of a route in the table": """
+        GET /fhir/Patient/{id}/$everything, GET /fhir/Patient/$summary
     """,
     "routes in the table send it, and the reader's node filters lists and gaps": """
         POST /candidates, POST /demographics, POST /emergencies, POST /readings, custody.search, custody.disclose,
         custody.conversions, custody.raw_messages, source.gaps, source.gaps/2
     """,
     "it needs a permit, which is checked as for custody.key": """
-        GET /fhir/Medication/{id}, GET /v1/accesses/{access}/content, POST /v1/accesses,
-        POST /v1/accesses/{access}/key, POST /keys, custody.announce, custody.announce_group, custody.content,
-        custody.keys, custody.keys_of_readers
+        GET /fhir/Medication/{id}, POST /v1/accesses, POST /keys, custody.announce, custody.announce_group,
+        custody.keys_of_readers
     """,
     "it concerns only records that the custodian would release to the reader": """
-        GET /v1/patient-recalls, custody.recalls, custody.recalls_with_reasons, custody.relevance, custody.statuses
+        custody.relevance, custody.statuses
     """,
     "it tells what the ledger says about an id that the reader has": """
         GET /v1/records/{record}, POST /permits, POST /fhir/DocumentReference/{id}/$request-access,
@@ -221,8 +301,7 @@ NOT_ASKED = {
         custody.namesake-moved, custody.namesakes, custody.standing_denials, custody.tombstones, custody.wholes,
         custody.withdrawn-corrections, identity.count, identity.desk_discover, identity.discover, identity.mrn,
         identity.traits, staff, trade.cancel, trade.delivery, trade.hand-in, trade.key, trade.list, trade.pay,
-        trade.report,
-        trade.implant_notes, trade.implants
+        trade.report, trade.implant_notes, trade.implants
     """,
 }
 """The other ways, by the reason why the table does not need them."""
@@ -232,13 +311,20 @@ def found_in(text: str, **more: str) -> set[str]:
     return {what for what, marker in (MARKERS | more).items() if marker in text}
 
 
+def request_permit(case: Case) -> bytes:
+    """Return the id of Eli's request for the allergy, whatever the ledger has decided."""
+    emergency = case.cited_emergency
+    read = RequestAccess(IdKind.RECORD.parse(case.allergy), "ETREAT" if emergency else "TREAT", emergency)
+    return derived_id(case.north.region.chain.do("access.request", read, [ELI], "south").id)
+
+
 async def ask_routes(case: Case, client: Any) -> dict[str, set[str]]:
     gateway = await case.south.gateway()
     at_north = encode_did(case.chart())
     mrn = f"{case.south.system}|{MRNS['south']}"
     learned = dict[str, set[str]]()
 
-    async def ask(route: str, *path: str, markers: dict[str, str] | None = None, **sent: Any) -> None:
+    async def ask(route: str, *path: str, markers: dict[str, str] | None = None, **sent: Any) -> bool:
         method, url = re.sub(r"{\w+}", "{}", route).format(*path).split()
         if url.startswith("/fhir"):
             response = await gateway.send("ito", method, url.removeprefix("/fhir"), **sent)
@@ -246,8 +332,11 @@ async def ask_routes(case: Case, client: Any) -> dict[str, set[str]]:
             request = client.build_request(method, url, **sent)
             request.headers.update(signature(ELI, request, created=case.south.region.chain.wall_ms() // 1000))
             response = await client.send(request)
-        assert response.status_code in (200, 403), response.text
+        assert response.status_code in (200, 403) or "access.not_found" in response.text, response.text
         learned.setdefault(route, set()).update(found_in(response.text, **markers or {}))
+        if response.status_code == 403 and "file.frozen" in response.text:
+            learned[route].add(REFUSED_AS_FROZEN)
+        return response.is_success
 
     link = {"link": at_north}
     listed = {"list": case.allergy, "news": '"refused"'}
@@ -270,6 +359,14 @@ async def ask_routes(case: Case, client: Any) -> dict[str, set[str]]:
     await ask("GET /fhir/{type}/{id}", ALLERGY, case.allergy)
     await ask("GET /fhir/Binary/{id}", case.allergy)
     await ask("GET /fhir/Patient/{id}/$summary", case.patient_id, markers=by_mrn)
+    await ask("GET /fhir/Patient/$everything", params={"identifier": mrn}, markers=by_mrn)
+    await ask("GET /fhir/DocumentReference/$docref", params={"patient": at_north}, markers=searched)
+    await ask("GET /fhir/{type}/{id}/_history/{version}", ALLERGY, case.allergy, "1")
+    await ask("GET /v1/patient-recalls", params={"patient": at_north})
+    permit = IdKind.ACCESS.id(request_permit(case))
+    for route in ("POST /v1/accesses/{access}/key", "GET /v1/accesses/{access}/content"):
+        if await ask(route, permit):
+            learned[route].add("content")
     return learned
 
 
@@ -290,17 +387,22 @@ async def ask_north(case: Case) -> dict[str, set[str]]:
     found = await ask("custody.discovery", NameRequest(ELI.key, 0, "Ada Berg", "1960-01-02", ()))
     note("custody.discovery", "discovery", is_told=case.chart() in found)
     matches = await ask("identity.matches", ChartIdentityRequest(case.chart(), 0, ELI.key))
-    note("identity.matches", "link", is_told=case.chart("south") in matches)
+    note("identity.matches", "matches", is_told=case.chart("south") in matches)
     if case.emergencies:
         linked = await ask("custody.linked", LinkedChartsRequest(case.emergencies["north"], 0))
-        note("custody.linked", "link", is_told=case.chart("south") in linked)
+        note("custody.linked", "matches", is_told=case.chart("south") in linked)
     unlisted = await ask("custody.unlisted", UnlistedRequest(case.chart(), ELI.key, 0, (record,)))
     note("custody.unlisted", "list", is_told=case.chart() not in unlisted and record not in unlisted)
-    read = RequestAccess(record, "ETREAT" if case.emergencies else "TREAT", case.emergencies.get("north"))
-    permit = derived_id(chain.do("access.request", read, [ELI], "south").id)
-    await ask("custody.key", RecordKeyRequest(permit, chain.kept.head.height))
-    access = ACCESSES.get(chain.kept.state, permit)
-    note("custody.key", "content", is_told=bool(access and access.served_height))
+    for service in ("custody.recalls", "custody.recalls_with_reasons"):
+        learned[service] = found_in(str(await ask(service, RecordRelevanceRequest(case.chart(), ELI.key, 0, ()))))
+    permit = request_permit(case)
+    height = chain.kept.head.height
+    key = KEY_ANSWER.decode(await ask("custody.key", RecordKeyRequest(permit, height)))
+    note("custody.key", "content", is_told=isinstance(key, ReleasedKey))
+    keys = KEYS_ANSWER.decode(await ask("custody.keys", RecordKeysRequest((permit,), height, with_contents=True)))
+    note("custody.keys", "content", is_told=isinstance(keys, ReleasedKeys) and bool(keys.reads))
+    chunk = CONTENT_ANSWER.decode(await ask("custody.content", CiphertextRequest(permit, height, 0)))
+    note("custody.content", "content", is_told=isinstance(chunk, CiphertextChunk))
     return learned
 
 
@@ -309,15 +411,16 @@ async def ask_north(case: Case) -> dict[str, set[str]]:
 
 async def transfer(north: Site, south: Site, home: str) -> Case:
     feed = {"mllp": "127.0.0.1:2575", "mllp_store": ("RDE",)}
-    north.start(source=EhrSettings(fhir=north.ehr.base, fresh_seconds=3600, searches=(ALLERGY,), **feed))
+    source = EhrSettings(fhir=north.ehr.base, fresh_seconds=3600, searches=(ALLERGY,), **feed)
+    north.start(source=source, activation_by_letter=True)
     south.start(discovery_partners=("north",))
     account = None
-    for site, name, contact in ((north, "Ada Zora Berg", "||555-0100"), (south, "Ada Berg", "1 Elm Row^^Leith")):
+    for site, name, phone in ((north, "Ada Zora Berg", "555-0100"), (south, "Ada Berg", "")):
         mrn = MRNS[site.name]
         if site.name == home:
             account = await site.register_with_key(mrn, name, "X123")
         site.put_patient(mrn, name, national="X123")
-        assert await site.send("A01", f"{site.pid(mrn)}||||{contact}", "PV1|1|I") == "AA"
+        assert await site.send("A01", f"{site.pid(mrn)}||||1 Elm Row^^Leith||{phone}", "PV1|1|I") == "AA"
     north.put_fact(MRNS["north"], "Penicillin")
     south.put_fact(MRNS["south"], "Latex")
     await north.region.settle()
@@ -329,8 +432,20 @@ async def transfer(north: Site, south: Site, home: str) -> Case:
     search = south.node.patient_search
     ito = parse_did(next(search.search_log.read(search.today, search.today)).who)
     north.node.ehr.inbox.discarded.add([f"{north.system}|{MRNS['north']}"], "digest", ("MedicationRequest",))
-    record_death(north.node, north.chart(MRNS["north"]), MARKERS["death"])
+    recall = build_notice("recall", PrivateMessageDetails(reference=MARKERS["recall"]), 0)
+    await north.node.messaging.store.add(north.chart(MRNS["north"]), recall)
     return Case(north, south, home, account, (ELI.key, ito), allergy["resource"]["id"], patient["resource"]["id"], {})
+
+
+def wrong_cells(learned: dict[str, set[str]], left_open: set[str]) -> list[str]:
+    wrong = []
+    for way, told in learned.items():
+        expected = TELLS[way] & left_open
+        if REFUSED_AS_FROZEN in told and left_open == FROZEN:
+            expected = expected & told | {REFUSED_AS_FROZEN}
+        wrong += (f"{way} tells {each}" for each in told - expected)
+        wrong += (f"{way} withholds {each}" for each in expected - told)
+    return wrong
 
 
 async def break_the_glass(case: Case) -> None:
@@ -351,17 +466,24 @@ async def break_the_glass(case: Case) -> None:
     ("close", "home", "ordinarily", "in_emergency"), TABLE, ids=[f"{row[0].__name__}-{row[1]}" for row in TABLE]
 )
 @in_region
-async def test_every_way_tells_a_reader_just_what_is_left_open(north, south, close, home, ordinarily, in_emergency):
+async def test_every_way_tells_a_reader_just_what_is_left_open(
+    north, south, close, home, ordinarily, in_emergency, monkeypatch
+):
+    # Each block puts the nodes' clock a second further ahead of this machine's.
+    monkeypatch.setattr("node.servers.api.signatures._Verifier.max_clock_skew", timedelta(minutes=5))
     case = await transfer(north, south, home)
     await close(case)
+    record_death(north.node, case.chart(), MARKERS["death"])
 
     async with letting_people_in(services_of(south.node, south.region.chain), south.region.folder / "p.sock") as client:
         before = await ask_routes(case, client) | await ask_north(case)
         await break_the_glass(case)
+        if "content" not in ordinarily:  # Clients cite an emergency only if nothing else permits.
+            case.cited_emergency = case.emergencies["north"]
         after = await ask_routes(case, client) | await ask_north(case)
 
-    assert before == {way: TELLS[way] & ordinarily for way in before}
-    assert after == {way: TELLS[way] & in_emergency for way in TELLS}
+    assert after.keys() == TELLS.keys()
+    assert (wrong_cells(before, ordinarily), wrong_cells(after, in_emergency)) == ([], [])
 
 
 @pytest.mark.slow
