@@ -13,7 +13,7 @@ from node.hospital.member.batching import run_both, run_concurrently
 from node.hospital.records.search.snapshot import has_records_above
 from node.hospital.services import NodeServices
 from node.hospital.sso.schemas import CandidateRequest, Candidates, parse_did_field
-from node.hospital.sso.search_candidates import GapListener, list_search_candidates
+from node.hospital.sso.search_candidates import GapListener, ignore_gaps, list_search_candidates
 from node.hospital.sso.users import LoggedInPerson
 from node.ledger.contracts.people import LINKS
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -93,7 +93,7 @@ class _PersonSearch:
 
         await self._list(chart, find_its_matches)
 
-    async def _list(self, chart: bytes, on_gaps: GapListener | None = None) -> Sequence[RecordGap]:
+    async def _list(self, chart: bytes, on_gaps: GapListener = ignore_gaps) -> Sequence[RecordGap]:
         """List a chart if the caller may read it, and return its gaps."""
         if not self._finder.may_read(self._user.did, chart):
             return ()

@@ -51,8 +51,12 @@ GapListener = Callable[[Sequence[RecordGap]], Awaitable[None]]
 """Gets the hospitals' gaps at once, while the custodians still wait for the block that logs the listing."""
 
 
+async def ignore_gaps(_gaps: Sequence[RecordGap]) -> None:
+    """Leave the gaps to the response, which has them too."""
+
+
 async def list_search_candidates(
-    services: NodeServices, user: LoggedInPerson, asked: CandidateRequest, on_gaps: GapListener | None = None
+    services: NodeServices, user: LoggedInPerson, asked: CandidateRequest, on_gaps: GapListener = ignore_gaps
 ) -> Candidates:
     """List the next records of a search without decrypting them. The listing appears in the patient's trail.
 
@@ -131,34 +135,35 @@ async def _find_statuses(
 
 
 async def _select_with_gaps(
-    services: NodeServices, request: RecordSearchRequest, on_gaps: GapListener | None, *, is_continued: bool
+    services: NodeServices, request: RecordSearchRequest, on_gaps: GapListener, *, is_continued: bool
 ) -> tuple[ChartCompleteness, RecordSearchHits]:
     """Ask for a chart's gaps and for its records in one round trip.
 
-    Once the gaps are known, this node's ledger has all other records. If it got new ones, a new search begins again.
+    Once the gaps are known, this node's ledger has all other records. If it got new ones, a new search begins again,
+    while the first may still wait for its block. Still later records are in a gap, or came after the request.
     """
     ledger = services.ledger
     patient = request.patient
     is_whole_chart = request.kind == DOCUMENT and not request.records
+    query = SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind, WITH_OPTIONAL_TYPES))
     search = services.record_search
     # Who names records by their ids knows of them already, and gets the refusal of each.
     listing = search.unlisted.filter_for(patient, None if request.records else request.reader)
 
-    async def select(asked: RecordSearchRequest) -> RecordSearchHits:
-        hits, _ = await run_both(partial(search.select, asked), listing.ask_custodians)
+    async def select_again_if_grown() -> RecordSearchHits | None:
+        if is_continued or not has_records_above(ledger.state, patient, request.height):
+            return None
+        newest = replace(request, height=ledger.head.height)
+        hits, _ = await run_both(partial(search.select, newest), listing.ask_custodians)
         return hits
 
-    async def find_gaps() -> ChartCompleteness:
-        query = SyncCoverageQuery(fresh=FRESH_KINDS if is_whole_chart else (request.kind, WITH_OPTIONAL_TYPES))
-        found = await services.chart_gaps.find(patient, query)
-        if on_gaps:
-            await on_gaps(found.gaps)
-        return found
+    async def follow_gaps() -> tuple[ChartCompleteness, RecordSearchHits | None]:
+        found, _ = await run_both(partial(services.chart_gaps.find, patient, query), listing.ask_custodians)
+        hits, _ = await run_both(select_again_if_grown, partial(on_gaps, found.gaps))
+        return found, hits
 
-    completeness, selection = await run_both(find_gaps, partial(select, request))
-    if not is_continued and has_records_above(ledger.state, patient, request.height):
-        selection = await select(replace(request, height=ledger.head.height))
-    selection = await search.without_unlisted(request, selection, listing)
+    (completeness, newer), first = await run_both(follow_gaps, partial(search.select, request))
+    selection = await search.without_unlisted(request, newer or first, listing)
     gaps, ehr_copies = await listing.select_news(completeness.gaps, completeness.ehr_copies)
     return ChartCompleteness([*gaps, *listing.gaps], ehr_copies), selection
 

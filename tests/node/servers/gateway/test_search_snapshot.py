@@ -3,6 +3,7 @@
 from unittest.mock import AsyncMock
 
 import pytest
+import trio
 from msgspec.structs import replace
 
 from caretrace.protocol.codec import encode
@@ -14,6 +15,7 @@ from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.records.search.record_search import SEARCH_SERVICE
 from node.servers.gateway import searches
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, observation
+from tests.support.patience import PATIENCE_S
 from tests.support.provisions import provision
 from tests.support.small_ledger import service
 from tests.support.sso_hospital import AUDIT, FHIR
@@ -103,6 +105,32 @@ async def test_a_search_by_id_finds_a_result_that_is_corrected_during_each_reque
     intercept_searches(nodes, monkeypatch, correct)
 
     assert await page(south, f"/Observation?_id={ids[0]}") == ([1], "")
+
+
+async def test_a_search_begins_again_at_once_for_a_result_that_arrives_before_the_gaps_are_known(
+    north, south, nodes, ids, monkeypatch
+):
+    find_gaps = nodes["south"].chart_gaps.find
+    requests = []
+    has_begun_again = trio.Event()
+
+    async def add_a_result_first(*arguments):
+        await put(north, "e", 5, 5)
+        return await find_gaps(*arguments)
+
+    async def wait_for_the_second(request):
+        requests.append(request)
+        if len(requests) == 2:
+            has_begun_again.set()
+        with trio.fail_after(PATIENCE_S):
+            await has_begun_again.wait()
+        return request
+
+    monkeypatch.setattr(nodes["south"].chart_gaps, "find", add_a_result_first)
+    intercept_searches(nodes, monkeypatch, wait_for_the_second)
+
+    assert await page(south, RESULTS) == ([5, 4, 3, 2, 1], "")
+    assert len(requests) == 2
 
 
 @pytest.mark.parametrize(("failures", "status", "reads"), [(1, 200, 2), (2, 503, 0)])
