@@ -194,7 +194,8 @@ def measure_pilot(cases: Sequence[str], program: Program) -> Iterator[tuple[str,
 
 def remove_unknown_settings(file: Path, program: Program) -> None:
     """Remove what a program's source does not declare, such as ``mllp_ack`` for release 0.8.0."""
-    declared = (program.checkout / "node" / "config.py").read_text()
+    (source,) = program.checkout.glob("node/**/config.py")  # Releases have it in different folders.
+    declared = source.read_text()
     settings = tomlkit.parse(file.read_text())
     for table in (settings, settings.get("source", {})):
         for name in [name for name in table if f"\n    {name}: " not in declared]:

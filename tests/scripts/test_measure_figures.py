@@ -75,3 +75,12 @@ def test_a_failed_case_of_the_pilot_leaves_the_figures_of_the_others(tmp_path, m
 
     assert "| `peak` | not measured |" in page.read_text()
     assert "| `growth` | 7 MiB |" in page.read_text()
+
+
+def test_a_compared_checkout_gets_only_the_settings_that_it_declares(tmp_path):
+    settings = tmp_path / "config.toml"
+    settings.write_text('[source]\nmllp_ack = "received"\nof_a_later_release = 1\n')
+
+    measure_figures.remove_unknown_settings(settings, Program(ROOT, ()))
+
+    assert settings.read_text() == '[source]\nmllp_ack = "received"\n'
