@@ -34,12 +34,12 @@ class MessageSubject(NamedTuple):
     report: mpi.DemographicsReceived
 
 
-class _StoredVisits(NamedTuple):
-    """A person's ``history`` under all their ``mrns``. ``own_mrns`` leaves out those of merged charts."""
+class _Identity(NamedTuple):
+    """A person's chart, if they have one, and all their ``mrns``. ``own_mrns`` leaves out those of merged charts."""
 
+    chart: bytes | None
     own_mrns: list[str]
     mrns: list[str]
-    history: VisitHistory
 
 
 class VisitTracker:
@@ -76,33 +76,33 @@ class VisitTracker:
         for chart in filter(None, dict.fromkeys([await self._index.chart_of(each) for each in mrns])):
             await self._index.treatments.review(chart)
 
-    def _mrns_of_person(self, mrns: Sequence[str]) -> tuple[list[str], list[str]]:
-        """Return some MRNs with the others of their chart; and these with those of the merged charts. This blocks."""
+    def _identify(self, mrns: Sequence[str]) -> _Identity:
+        """Find the person who has some MRNs. This blocks."""
         store = self._index.store
         if (chart := find_chart_by_mrns(store.mrn_index, mrns)) is None:
-            return [*mrns], [*mrns]
+            return _Identity(None, [*mrns], [*mrns])
         own = [*dict.fromkeys((*mrns, *store.mrns_of(chart)))]
-        return own, [*own, *self._index.matched_mrns(chart)]
+        return _Identity(chart, own, [*own, *self._index.matched_mrns(chart)])
 
-    def _load_visits(self, stated_mrns: Sequence[str], text: str) -> tuple[_StoredVisits, str]:
-        """Return a person's visits, and the key that a visit or a message has in their history. This blocks."""
+    def _load_visits(self, stated_mrns: Sequence[str], text: str) -> tuple[_Identity, VisitHistory, str]:
+        """Return a person, their visits, and the key that a visit or a message has among these. This blocks."""
         with self._index.store.cached_reads():
-            own, mrns = self._mrns_of_person(stated_mrns)
-            return _StoredVisits(own, mrns, self._histories.of(mrns, [text])), self._histories.key(text)
+            person = self._identify(stated_mrns)
+            return person, self._histories.of(person.mrns, [text]), self._histories.key(text)
 
     async def _act_once(
         self, notice: Hl7Event, subject: MessageSubject, position: int, update_index: Callable[[], Awaitable[None]]
     ) -> None:
         """Carry out an event for one patient, unless this message was carried out before."""
         fingerprint = f"{notice.fingerprint} {position}"
-        (own, mrns, history), key = await in_thread(self._load_visits, subject.mrns, fingerprint)
+        person, history, key = await in_thread(self._load_visits, subject.mrns, fingerprint)
         if key in history.messages:
             return
         await self._registrar.protections.learn(
-            own, history.apply_protections(subject.stated.protections, notice.event_s)
+            person.own_mrns, history.apply_protections(subject.stated.protections, notice.event_s)
         )
         if self._read_statement(notice, self._context.wall_ms()).opened_ms:
-            await self._find_protections(subject)
+            await self._find_protections(subject, person.chart)
         await update_index()
         if notice.event in VISIT_MOVES:
             for former in {*subject.former} - {*subject.mrns}:
@@ -110,11 +110,11 @@ class VisitTracker:
         elif notice.event == _UNLINK and not await self._index.chart_of(*subject.mrns):
             # Whoever loses the chart takes their visit along.
             await self._register(subject, await in_thread(self._histories.of, subject.mrns), is_admission=True)
-        await self._record(notice, subject, mrns, fingerprint)
+        await self._record(notice, subject, person.mrns, fingerprint)
 
     async def _follow_clinical_message(self, notice: Hl7Event, subject: MessageSubject) -> bool:
         """Let a result or an order open or prolong an inpatient stay. Return whether it has changed one."""
-        (_, mrns, history), key = await in_thread(self._load_visits, subject.mrns, notice.visit)
+        person, history, key = await in_thread(self._load_visits, subject.mrns, notice.visit)
         visits = history.visits
         now_s = self._context.now_s()
         stated = self._read_statement(notice, now_s * 1000)
@@ -123,22 +123,23 @@ class VisitTracker:
         if stays:
             is_news = stated.is_over or all(each.heard_s + _NEWS_EVERY_S < now_s for each in stays)
         else:
-            is_news = stated.is_open_stay and not (known and known.is_over) and await self._fits_its_mrn(subject)
+            opens_stay = stated.is_open_stay and not (known and known.is_over)
+            is_news = opens_stay and await self._fits_its_mrn(subject, person.chart)
         if is_news:
-            await self._find_protections(subject)
-            await self._record(notice, subject, mrns)
+            await self._find_protections(subject, person.chart)
+            await self._record(notice, subject, person.mrns)
         return is_news
 
-    async def _fits_its_mrn(self, subject: MessageSubject) -> bool:
+    async def _fits_its_mrn(self, subject: MessageSubject, chart: bytes | None) -> bool:
         """Only ADT messages pass the index's check for an overlay."""
-        if chart := await self._index.chart_of(*subject.mrns):
+        if chart:
             return not await self._index.check_delivery(chart, subject.mrns, [subject.stated.resource], is_update=False)
         return bool(subject.report.real.family and subject.report.real.birth_date)
 
-    async def _find_protections(self, subject: MessageSubject) -> None:
+    async def _find_protections(self, subject: MessageSubject, chart: bytes | None) -> None:
         """Ask the EHR whether it protects a patient who is about to get a chart."""
         may_be_protected = self._registrar.is_on and self._registrar.protections.policy != "open"
-        if may_be_protected and not await self._index.chart_of(*subject.mrns):
+        if may_be_protected and chart is None:
             await self._synchroniser.find_labels(subject.mrns)
 
     async def _record(self, notice: Hl7Event, subject: MessageSubject, mrns: list[str], fingerprint: str = "") -> None:
@@ -212,10 +213,10 @@ class VisitTracker:
 
     async def _move_visits(self, notice: Hl7Event, former: str, subject: MessageSubject) -> None:
         """Move the visits with some numbers, or of an account, to their right patient. The desk checks both charts."""
-        _, source = await in_thread(self._mrns_of_person, [former])
-        _, target = await in_thread(self._mrns_of_person, subject.mrns)
-        history = await in_thread(self._store_move, notice, subject, source, target)
-        await self._find_protections(subject)
+        source = await in_thread(self._identify, [former])
+        target = await in_thread(self._identify, subject.mrns)
+        history = await in_thread(self._store_move, notice, subject, source.mrns, target.mrns)
+        await self._find_protections(subject, target.chart)
         await self._register(subject, history, is_admission=True)
         if chart := await self._index.chart_of(former):
             for one, other in ((former, subject.mrns[0]), (subject.mrns[0], former)):
