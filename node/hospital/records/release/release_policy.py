@@ -496,9 +496,8 @@ class ReleasePolicyFactory:
         """Return the policies for one request. This does not block."""
         limits = DerivedRestrictionReader(self._context.state, self._context.member, self._data_keys, self._is_misfiled)
         of_chart = cache(self._of_chart)
-        return RequestPolicies(
-            self._context, self._data_keys.store.writes, of_chart, partial(self._of_record, of_chart, limits)
-        )
+        of_record = partial(self._of_record, of_chart, limits, cache(self._are_sensitive))
+        return RequestPolicies(self._context, self._data_keys.store.writes, of_chart, of_record)
 
     def rights_of(self, reader: bytes, chart: bytes) -> ReaderRights:
         """Return what is left of a practitioner's rights to a chart. This blocks, and raises ``VaultError``."""
@@ -551,6 +550,7 @@ class ReleasePolicyFactory:
         self,
         restrictions_of: Callable[[bytes], ChartRestrictions],
         derivations: DerivedRestrictionReader,
+        are_sensitive: Callable[[bytes, frozenset[bytes]], bool],
         record: bytes,
         facts: RecordFacts | None,
     ) -> RecordReleasePolicy:
@@ -575,6 +575,7 @@ class ReleasePolicyFactory:
             closed = closed_to_others = DAMAGED
             opens_in_emergency = False
             limits = NO_LIMITS
+        has_other_charts = any(restrictions.related_charts)
         return RecordReleasePolicy(
             record=record,
             entry=entry,
@@ -590,7 +591,7 @@ class ReleasePolicyFactory:
             objected_ms=restrictions.objected_ms,
             protection=restrictions.protection,
             other_files=restrictions.related_charts,
-            is_sensitive=any(restrictions.related_charts) and self._is_sensitive(entry.patient, record, facts.together),
+            is_sensitive=has_other_charts and are_sensitive(entry.patient, self._tags_of(record, facts.together)),
         )
 
     def _why_closed(self, record: bytes, entry: RecordEntry, restrictions: ChartRestrictions) -> str:
@@ -615,10 +616,14 @@ class ReleasePolicyFactory:
             return False
         return record in versions[: versions.index(move.version) + 2]
 
-    def _is_sensitive(self, patient: bytes, record: bytes, together: Sequence[bytes]) -> bool:
+    def _tags_of(self, record: bytes, together: Sequence[bytes]) -> frozenset[bytes]:
+        """Return the tags of a record's versions, wholes and parts."""
         state = self._context.state
         entries = (RECORDS.get(state, each) for each in (*load_versions(state, record), *together))
-        if not (tags := {tag for each in entries if each for tag in each.tags}):
+        return frozenset(tag for each in entries if each for tag in each.tags)
+
+    def _are_sensitive(self, patient: bytes, tags: frozenset[bytes]) -> bool:
+        if not tags:
             return False
         key = find_label_key(self._data_keys, patient)
         return bool(unreadable_tags(tags, key)) or any(

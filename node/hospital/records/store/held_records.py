@@ -39,6 +39,7 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.records.labels.tags import (
+    Group,
     consent_tags_by_sensitivity,
     key_markers_denial_must_cover,
     possible_narrower_label_tags,
@@ -237,6 +238,7 @@ class OffLedgerRecordFactsReader:
         self._data_keys = data_keys
         self._links = cache(partial(load_whole_part_links, data_keys))
         self._label_key = cache(partial(find_label_key, data_keys))
+        self._interpret_tags = cache(_interpret_tags)
         self._lost: dict[bytes, LostDeniedRecords] = {}
 
     def lost_exclusions(self, patient: bytes) -> LostDeniedRecords:
@@ -311,20 +313,33 @@ class OffLedgerRecordFactsReader:
             known.append(_known_of_correction(state, data_keys, version, correction))
             tags |= dict.fromkeys(correction.tags)
         stated = (kinds.labels for version in (record, *later) if (kinds := KINDS.get(state, version)))
-        labels = dict.fromkeys(label for labels in stated for label in labels)
+        labels = tuple(dict.fromkeys(label for labels in stated for label in labels))
         key = self._label_key(entry.patient) if tags else None
-        if tags:
-            labels |= dict.fromkeys(consent_tags_by_sensitivity(tags, key, labels))
+        meaning = self._interpret_tags(tuple(tags), key, labels)
         linked = self._links(entry.patient).together(state, record)
         doubtful = tuple(self.lost_exclusions(entry.patient).together(record, linked).difference(linked))
         return replace(
             merge_record_facts(known),
-            labels=tuple(labels),
+            labels=meaning.labels,
             together=(*linked, *doubtful),
             doubtful=doubtful,
-            suspected=possible_narrower_label_tags(tags, key),
-            marks=key_markers_denial_must_cover(tags, key),
+            suspected=meaning.suspected,
+            marks=meaning.marks,
         )
+
+
+class _LabelFacts(NamedTuple):
+    """The fields of ``RecordFacts`` that follow from a record's tags."""
+
+    labels: tuple[Group, ...]
+    suspected: tuple[bytes, ...]
+    marks: tuple[bytes, ...]
+
+
+def _interpret_tags(tags: tuple[bytes, ...], key: bytes | None, stated: tuple[Group, ...]) -> _LabelFacts:
+    """This takes about a hundred keyed hashes, and most labelled records of a chart have the same tags."""
+    labels = dict.fromkeys((*stated, *consent_tags_by_sensitivity(tags, key, stated)))
+    return _LabelFacts(tuple(labels), possible_narrower_label_tags(tags, key), key_markers_denial_must_cover(tags, key))
 
 
 def _known(entry: RecordEntry, location: Location) -> RecordFacts:
