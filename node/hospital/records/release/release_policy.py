@@ -224,6 +224,9 @@ class RecordReleasePolicy:
             is_permitted = self._reopened().for_search(state, reader, treatment, time_s) in ("", RAW_MESSAGE)
             return MISFILED if is_permitted else DENIED
         code = self._by_rights(state, reader, treatment, time_s)
+        account = self.frozen_account
+        if not code and account and self._by_rights(state, reader, treatment.without_grants_of(account), time_s):
+            return FROZEN
         if not code and self.closed_to_others == RAW_MESSAGE and (person := PEOPLE.get(state, reader)):
             return self.for_staff_of(state, person.member)
         return code
