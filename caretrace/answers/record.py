@@ -105,8 +105,8 @@ class RecordOverview(Struct, kw_only=True):
     """A patient's current records, counted by category, with those of one category or of the summary.
 
     ``newest`` is the record that was added or corrected last. ``scope`` names the categories that a practitioner's
-    consents cover, unless they cover all. ``asked_nobody``: this hospital treats the patient, and has asked no other
-    one for its chart. ``not_asked`` are the hospitals that one with partners does not ask for this patient's charts.
+    consents cover, unless they cover all. ``not_asked`` are the hospitals that this one does not ask for the patient's
+    other charts. ``asked_nobody``: that is because it has no partners.
     """
 
     kinds: list[CategoryCount]

@@ -94,6 +94,7 @@ class EhrConnector:
         chart_matcher: UnclaimedChartMatchWorker,
         gaps: ChartGapExchange,
         holds: ChartHolds,
+        relations: ChartRelationStore,
     ) -> None:
         """Connect the components, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
         self.settings, self.system = settings, system = config.source, config.patient_number_system
@@ -106,7 +107,6 @@ class EhrConnector:
         restrictions = MrnRestrictionCopier(registrar, patient_erasure)
         entries = MpiStore(context, config, data_keys, mrn_index, search.names, registrar)
         targets = ChartLocks(context, entries, intake, progress, former)
-        relations = ChartRelationStore(data_keys)
         situations = SituationReader(context, data_keys, entries, progress.histories, holds)
         self.treatments = treatments = TreatmentWorker(context, data_keys, settings, situations)
         registrar.protections.on_flagged = patient_erasure.on_objection = treatments.on_restriction

@@ -397,8 +397,8 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
     ``unsorted`` are all that may match at custodians who have not sorted theirs. Only their content tells their place.
     ``gaps`` say what the hospitals have not copied from their EHRs, and ``ehr_copies`` when they last asked them.
     ``unanswered`` are custodians who have not sorted their records, and have more than a page. They are gaps too.
-    The chart is listed as it was after the block ``height``. ``asked_nobody``: this hospital has no partners to ask for
-    the patient's other charts. ``not_asked``: it has some, but does not ask these hospitals.
+    The chart is listed as it was after the block ``height``. ``not_asked`` and ``asked_nobody`` are as in
+    ``RecordOverview``.
     """
 
     sorted: tuple[Candidate, ...]

@@ -109,6 +109,7 @@ async def list_search_candidates(
     shown = partial(
         _candidate, services.ledger.state, treatment, statuses, height=hits.height, with_entry=asked.kind == DOCUMENT
     )
+    not_asked = await services.ehr.discovery.hospitals_not_asked(patient)
     response = Candidates(
         sorted=tuple(shown(each, is_placed=True) for each in found[: asked.limit]),
         unsorted=tuple(shown(each, is_placed=False) for each in hits.unsorted),
@@ -117,8 +118,8 @@ async def list_search_candidates(
         ehr_copies=tuple(ehr_copies),
         height=hits.height,
         unanswered=tuple(hits.unanswered),
-        asked_nobody=await services.ehr.discovery.has_asked_nobody(patient),
-        not_asked=tuple(services.ehr.discovery.hospitals_not_asked(patient)),
+        asked_nobody=bool(not_asked) and not services.ehr.discovery.has_partners,
+        not_asked=tuple(not_asked),
     )
     await add_custodian_fields(services, [each.entry for each in (*response.sorted, *response.unsorted) if each.entry])
     return response

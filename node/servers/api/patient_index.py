@@ -327,8 +327,6 @@ def build_change_attribution(services: NodeServices, request: Request, author: s
 
 # --- MRNs linked to the wrong patient ---------------------------------------------------------------------------------
 
-_MOVES = "/v1/patient-numbers/moves"
-
 
 class MrnMoveRoutes:
     """The routes that move an MRN to another patient, and show its history."""

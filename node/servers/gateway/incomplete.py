@@ -57,8 +57,8 @@ class SearchGaps:
     Attributes:
         as_of: when each hospital has last asked its EHR.
         is_counted: the matches can be counted, although something is missing.
-        asked_nobody: no other hospital was asked for its chart of the patient.
-        not_asked: only these were not.
+        not_asked: the hospitals that were not asked for their charts of the patient.
+        asked_nobody: that is because this one has no partners.
     """
 
     def __init__(self, kind: str) -> None:
@@ -125,18 +125,17 @@ class SearchGaps:
 
     def explain_empty_result(self, member: str) -> None:
         """Say who was not asked. That holds for most charts of ``member``, so other results have only a tag."""
-        if self.not_asked:
-            self.add_note("search.not_asked", self.describe_not_asked())
-        elif self.asked_nobody and self.is_counted:
+        if self.asked_nobody and self.is_counted:
             gap = RecordGap(member=member, cause="unknown", types=[])
             detail = f"{member} has asked no other hospital for its chart of this patient; ask the registration desk"
             self._issues["search.not_asked", member] = _Issue(gap, detail)
+        elif self.not_asked:
+            self.add_note("search.not_asked", self.describe_not_asked())
 
     def describe_not_asked(self) -> str:
         """Return the sentence about the hospitals that were not asked; empty if all were."""
-        if self.not_asked:
-            return f"Not asked for their own charts of this patient: {', '.join(self.not_asked)}."
-        return "No other hospital was asked for its chart of this patient." if self.asked_nobody else ""
+        names = ", ".join(self.not_asked)
+        return f"Not asked for their own charts of this patient: {names}." if names else ""
 
     def add_note(self, code: str, text: str) -> None:
         """Say what the search has never covered. Unlike a gap, a note changes neither the status nor the total."""

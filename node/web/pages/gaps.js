@@ -142,9 +142,9 @@ export function gapWarning(here, patient, first, onRecords) {
     recent.hidden = !recent.childElementCount;
     ages.replaceChildren(...ageLines(here, copies.filter((each) => !isRecent(each))));
     // Most charts of a hospital without partners have this line, so it is no warning.
-    if (overview.asked_nobody) ages.append(h('p', { class: 'soft' }, words('gap.askedNobody')));
     const notAsked = (overview.not_asked ?? []).map((member) => here.names.hospital(member));
-    if (notAsked.length) ages.append(h('p', { class: 'soft' }, words('gap.notAsked', { hospitals: listed(notAsked) })));
+    if (overview.asked_nobody) ages.append(h('p', { class: 'soft' }, words('gap.askedNobody')));
+    else if (notAsked.length) ages.append(h('p', { class: 'soft' }, words('gap.notAsked', { hospitals: listed(notAsked) })));
     ages.hidden = !ages.childElementCount;
     const waitMs = Math.min(...gaps.map(({ cause }) => AGAIN_MS.get(cause) ?? Infinity));
     if (waitMs < Infinity) setTimeout(() => again(overview), waitMs);

@@ -54,7 +54,7 @@ from node.ledger.contracts.entries import (
     latest_successor_or_self,
 )
 from node.ledger.contracts.signers import DELEGATES, is_unclaimed_patient
-from node.ledger.contracts.treatment import has_other_treating_member, other_treating_members
+from node.ledger.contracts.treatment import other_treating_members
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.settings.config import Config
 
@@ -230,32 +230,27 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         matched = {sponsor_of_chart(self._context.state, each) for each in relations.matched}
         return (self.partners() & relations.too_old) - matched
 
-    async def has_asked_nobody(self, chart: bytes) -> bool:
-        """Tell whether a treated patient was looked for at no other hospital, because no partner is configured."""
-        config = self._config
-        if config.discovery_partners or not (config.expect_sharing and config.patient_number_system):
-            return False
-        state = self._context.state
-        member = self._context.member
-        if sponsor_of_chart(state, chart) != member or self._treatments.current(chart) is None:
-            return False
-        relations = await in_thread(self._relations.relations, chart, reads_only=True)
-        is_asked = relations.discovered_at or relations.to_ask
-        return not is_asked and has_other_treating_member(state, member)
+    @property
+    def has_partners(self) -> bool:
+        """Whether the settings name any. If not, the ``hospitals_not_asked`` are a warning, and no mere note."""
+        return bool(self._config.discovery_partners)
 
-    def hospitals_not_asked(self, chart: bytes) -> list[str]:
-        """Return the hospitals that this one does not ask for a patient's other charts, although it has partners.
+    async def hospitals_not_asked(self, chart: bytes) -> list[str]:
+        """Return the hospitals that this one does not ask for a patient's other charts.
 
         This uses no result of a discovery, which would reveal a protection.
         """
-        if not self._config.discovery_partners:
-            return []
         state = self._context.state
         member = self._context.member
-        asked = {sponsor_of_chart(state, chart)}
-        if self._treatments.current(chart) and is_hospital_of_chart(state, member, chart):
-            asked |= self.partners()
-        return sorted({*other_treating_members(state, member)} - asked)
+        others = {*other_treating_members(state, member)} - {sponsor_of_chart(state, chart)}
+        is_treated = self._treatments.current(chart) and is_hospital_of_chart(state, member, chart)
+        if self.has_partners:
+            return sorted(others - self.partners() if is_treated else others)
+        expects_sharing = self._config.expect_sharing and self._config.patient_number_system
+        if not (expects_sharing and is_treated and sponsor_of_chart(state, chart) == member):
+            return []
+        relations = await in_thread(self._relations.relations, chart, reads_only=True)
+        return [] if relations.discovered_at or relations.to_ask else sorted(others)
 
     def partners(self) -> set[str]:
         """Return the other hospitals that this one asks for each admitted patient."""

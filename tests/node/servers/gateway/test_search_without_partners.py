@@ -46,7 +46,7 @@ async def test_the_summary_and_the_page_say_so_without_a_warning(north, south):
         summary = await gateway.ask("ito", "GET", "/Patient/$summary", params={"identifier": f"{south.system}|901"})
         overview = (await pc.send("GET", "/v1/records", params=query)).raise_for_status().json()
 
-        assert ("No other hospital was asked" in str(summary)) == is_said
+        assert ("Not asked for their own charts of this patient: east, north, west." in str(summary)) == is_said
         assert overview.get("asked_nobody", False) == is_said
         assert "search.not_asked" not in str(summary)
         await south.node.ehr.discovery.ask_hospital(south.chart("901"), north.name, "the desk")
@@ -82,4 +82,5 @@ async def test_a_partner_is_not_asked_for_a_patient_who_is_not_admitted(north, s
     await north.admit("301", "Ada Berg")
     discovery = south.node.ehr.discovery
 
-    assert (discovery.hospitals_not_asked(north.chart("301")), [*discovery.conditions()]) == (["east", "west"], [])
+    assert await discovery.hospitals_not_asked(north.chart("301")) == ["east", "west"]
+    assert [*discovery.conditions()] == []
