@@ -376,7 +376,7 @@ def _ask_about_encryption(setup: SetupWizard, address: str) -> Changes:
         "source",
         mllp=OVER_TLS + place,
         mllp_clients=setup.keep_authority("mllp-clients.pem", str(Path(clients).expanduser())),
-        mllp_certificate=setup.gateway.store_file("mllp-tls.pem", pem, is_secret=True, reader=setup.service),
+        mllp_certificate=setup.keep_node_secret("mllp-tls.pem", pem),
         mllp_key="",
     )
 

@@ -93,6 +93,13 @@ class SetupWizard:
         """Copy an authority's certificate to where the services can read it."""
         return file and self.gateway.store_file(name, read_certificates(Path(file)).encode(), is_secret=False)
 
+    def keep_node_secret(self, name: str, content: bytes) -> str:
+        """Store a file beside the node's keys, which the gateway cannot read. Return its path within the home."""
+        file = self.home.key_file.with_name(name)
+        with run_as_home_owner(self.home.path):
+            write_if_changed(file, content)
+        return str(file.relative_to(self.home.path))
+
     def preview_config(self, changes: Changes) -> Config:
         """Return the settings as they would be.
 

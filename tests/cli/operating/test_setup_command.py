@@ -181,6 +181,16 @@ def test_an_encrypted_feed_stays_encrypted_until_its_certificate_is_removed(fold
         assert (done.returncode, saved(folder)["source"]["mllp"]) == (0, address), done.stderr
 
 
+def test_the_feeds_key_is_not_in_the_folder_that_the_gateway_reads(folder: Path) -> None:
+    feed = f"hl7 --unattended --mllp 127.0.0.1:2575 --number-system {SYSTEM}"
+
+    done = setup(folder, f"{feed} --mllp-certificate front.pem --mllp-key front.key --mllp-clients front.pem")
+
+    assert saved(folder)["source"]["mllp_certificate"] == "keys/mllp-tls.pem", done.stderr
+    assert ServerCertificate(folder / "north/keys/mllp-tls.pem").ends_s()
+    assert not [each for each in (folder / "north.gateway").iterdir() if "PRIVATE KEY" in each.read_text()]
+
+
 def test_the_time_zone_the_senders_categories_and_sensitive_tests_are_saved_if_they_are_known(folder: Path) -> None:
     feed = f"hl7 --mllp 127.0.0.1:2575 --number-system {SYSTEM}"
     refused = setup(folder, f"{feed} --sender-categories RIS=radiology")
