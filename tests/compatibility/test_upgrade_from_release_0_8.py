@@ -57,10 +57,14 @@ class Hospital:
         path.write_text(tomlkit.dumps(settings))
         self.network.restart(self.name)
 
-    def send(self, kind: str, *segments: str) -> None:
+    def offer(self, kind: str, *segments: str) -> bytes:
+        """Send a message, and return its acknowledgement."""
         header = f"MSH|^~\\&|EHR|{self.name}|CT|{self.name}|{hl7_time(time.time())}||{kind}|{next(SERIALS)}|P|2.5"
         person = f"PID|1||{MRNS[self.name]}^^^{self.name}^MR~V800405^^^&{NATIONAL}&ISO^NI||Lind^Vera||19800405|F"
-        assert b"MSA|AA" in (ack := send_by_mllp(self.port, "\r".join((header, person, *segments)).encode())), ack
+        return send_by_mllp(self.port, "\r".join((header, person, *segments)).encode())
+
+    def send(self, kind: str, *segments: str) -> None:
+        assert b"MSA|AA" in (ack := self.offer(kind, *segments)), ack
 
     def send_adt(self, event: str) -> None:
         visit = f"PV1|1|I{'|' * 17}V-{self.name}{'|' * 25}{hl7_time(self.admitted_s)}"
@@ -129,10 +133,27 @@ def send_and_read(north: Hospital, south: Hospital) -> None:
 
 def roll_back_and_upgrade_again(old: RunningNetwork, new: RunningNetwork, north: Hospital, south: Hospital) -> None:
     """The old release serves and corrects what the new one has stored."""
-    send_and_read(north, south)
+    north.send_adt("A08")
+    north.send_result(len(north.results) + 1)
+    await_charts(new)
     old.restart(north.name)
     send_and_read(north, south)
     new.restart(north.name)
+
+
+def assert_rollback_is_refused(old: RunningNetwork, new: RunningNetwork, north: Hospital) -> None:
+    """A correction now quotes its earlier value. The old release says why it cannot work, and loses no message."""
+    home = str(old.place(north.name).home)
+    new.ask("stop", "--home", home)
+    running = old.begin("start", "--home", home)
+    try:
+        until(lambda: "Install the newer release" in old.run("status", "--node", north.name).stdout)
+        assert not old.status(north.name)["ready"]
+        assert b"MSA|AR" in north.offer("ADT^A08")
+    finally:
+        running.terminate()
+        running.communicate()
+    new.start(north.name)
 
 
 def export_with_both_programs(old: RunningNetwork, new: RunningNetwork, chart: str, folder: Path) -> None:
@@ -169,6 +190,8 @@ def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(release
             upgrade_gateway(new, name, processes)
             send_and_read(*hospitals)
         assert old.ask("ledger", "verify", "--node", "west")["ok"]
+        if release == RELEASE_0_9:
+            assert_rollback_is_refused(old, new, hospitals[0])
         new.restart("east", "west")
         send_and_read(*hospitals)
         export_with_both_programs(old, new, hospitals[0].chart, folder.parent)

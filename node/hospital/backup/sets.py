@@ -44,7 +44,12 @@ LOG_PREFIX = "own_log."
 """A set has the access log's files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse another folder."""
 OLD_KEY_FILE = "encryption.pub"
 """In an adopted set: the old member's public encryption key, by which the node checks whose set it is."""
-SET_SCHEMA_BY_STORE_VERSION = {0: "caretrace.backup-set/2", 1: "caretrace.backup-set/3", 2: "caretrace.backup-set/4"}
+SET_SCHEMA_BY_STORE_VERSION = {
+    0: "caretrace.backup-set/2",
+    1: "caretrace.backup-set/3",
+    2: "caretrace.backup-set/4",
+    3: "caretrace.backup-set/5",
+}
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
 _DESCRIPTION = re.compile(r"\A([0-9]{8}T[0-9]{6}Z)\.json\Z")
 _SEQUENCE_FILE = re.compile(r"\A([0-9]{8}T[0-9]{6}Z)\.seq([0-9]+)\Z")
@@ -104,7 +109,11 @@ class BackupSetManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
     """
 
     schema: Literal[
-        "caretrace.backup-set/1", "caretrace.backup-set/2", "caretrace.backup-set/3", "caretrace.backup-set/4"
+        "caretrace.backup-set/1",
+        "caretrace.backup-set/2",
+        "caretrace.backup-set/3",
+        "caretrace.backup-set/4",
+        "caretrace.backup-set/5",
     ] = "caretrace.backup-set/1"
     member: MemberName
     chain_id: _Digest

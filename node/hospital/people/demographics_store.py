@@ -214,7 +214,7 @@ class DemographicsStore:
             self._keep(mrn, _Entry(person, 0 if person == Demographics() else revision))
 
     def copy_death(self, mrn: str, day: str | None) -> None:
-        """Write a day of death, or that there is no death, where releases up to 0.9.0 look for it."""
+        """Write a day of death, or that there is no death, so that the demographics agree with the statements."""
         with self._changing:
             entry = self._entry(mrn)
             if entry and entry.person != Demographics() and entry.person.day_of_death != day:

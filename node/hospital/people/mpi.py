@@ -59,7 +59,7 @@ class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):
         baseline: the first real, or last confirmed, value of each lasting trait. So small edits cannot accumulate.
             Release 0.9.0 has stored in its ``death`` one that this MRN has brought into a chart.
         deaths: what sources state under this MRN.
-        has_death_copy: the death in the demographics was copied from statements, for a rollback.
+        has_death_copy: the death in the demographics was copied from statements.
         alive_s: the event time at which each source has last said that the patient is alive.
         merged_with: the MRNs with which the EHR has merged this one, if no chart joins them.
         is_reported: the EHR has described this person before.

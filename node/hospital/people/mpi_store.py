@@ -51,7 +51,7 @@ from node.hospital.people.mpi import (
     is_overtaken_death,
 )
 from node.hospital.people.mrn_index import MrnIndex
-from node.hospital.people.mrn_states import MRN_STATES, MRNS_WITH_TASKS
+from node.hospital.people.mrn_states import MRN_STATES, MRNS_WITH_TASKS, store_mrn_state
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.signers import is_unclaimed_patient
@@ -86,6 +86,7 @@ class MpiStore:
         """Store them with the data keys, so that every backup has them."""
         self._context = context
         self._config = config
+        self._data_keys = data_keys
         self._states = MRN_STATES.open(data_keys)
         self.mrn_index = mrn_index
         self.digest = data_keys.digest
@@ -351,7 +352,7 @@ class MpiStore:
             self._store_deaths(apply_death_report(person, report._replace(mrn=mrn)))
 
     def _store_deaths(self, person: StatementsByMrn) -> None:
-        """Store a person's statements. For a rollback, copy to each chart the death under its own MRNs."""
+        """Store a person's statements, and copy to each chart's demographics the death under its own MRNs."""
         in_force = self.deaths.in_force(person)
         for mrn, statements in person.items():
             known = self.names.by_mrn(mrn)
@@ -371,7 +372,7 @@ class MpiStore:
                 known = {each.version for each in before.person.versions} - {entry.person.version}
                 new = (each.resource() for each in reversed(entry.person.versions) if each.version not in known)
                 self.mrn_index.store_traits(entry.chart, [spelling], traits_of(new))
-        self._states.put(spelling, state)
+        store_mrn_state(self._data_keys, spelling, state)
         if state.hold or state.reviews:
             self._with_tasks.put(entry.mrn, entry.mrn)
         elif before.state.hold or before.state.reviews:

@@ -1,4 +1,4 @@
-"""Makes older releases refuse a store, and its backups, if they would serve what must stay closed."""
+"""Makes older releases refuse a store, and its backups, if they would serve what is wrong or must stay closed."""
 
 import sqlite3
 from collections.abc import Iterable
@@ -13,11 +13,26 @@ LINK_PAGE_MARK = "derived-02"
 """The store has pages of links. Release 0.8.0 reads none, and would serve a document with an erased fact."""
 ORDER_MARK = "derived-03"
 """The store has events of HL7 v2 orders that release 0.8.0 cannot decode. It would leave stopped orders active."""
+RETRACTION_MARK = "derived-04"
+"""The store has had retractions without their messages. Release 0.9.0 would undo them when it converts again."""
+QUOTATION_MARK = "derived-05"
+"""The store has had quotations. Release 0.9.0 would serve an earlier value whose message is excluded or erased."""
+DEATH_MARK = "derived-06"
+"""The store has had statements of a death. One that release 0.9.0 takes back would return after the next upgrade."""
 INBOX = "inbox"
 """The kind of the waiting HL7 v2 messages. Release 0.8.0 would ignore their protections and their gaps."""
 
-# Release 0.7.0 knows schema version 0, and 0.8.0 knows 1. The highest one here is ``SCHEMA.marked_version``.
-_VERSION_BY_ROW = {DERIVED_MARK: 1, EXCERPT_MARK: 2, LINK_PAGE_MARK: 2, ORDER_MARK: 2}
+# Release 0.7.0 knows schema version 0, 0.8.0 knows 1, and 0.8.1 to 0.9.1 know 2.
+# The highest one here is ``SCHEMA.marked_version``.
+_VERSION_BY_ROW = {
+    DERIVED_MARK: 1,
+    EXCERPT_MARK: 2,
+    LINK_PAGE_MARK: 2,
+    ORDER_MARK: 2,
+    RETRACTION_MARK: 3,
+    QUOTATION_MARK: 3,
+    DEATH_MARK: 3,
+}
 _VERSION_BY_KIND = {INBOX: 2}
 
 

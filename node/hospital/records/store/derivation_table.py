@@ -22,10 +22,11 @@ from node.formats.conversion.retractions import Retraction
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.data_keys import DataKeyStore
-from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
-from node.hospital.vault.release_guard import DERIVED_MARK, EXCERPT_MARK, ORDER_MARK
+from node.hospital.vault.errors import DataKeyDamagedError
+from node.hospital.vault.release_guard import DERIVED_MARK, EXCERPT_MARK, ORDER_MARK, QUOTATION_MARK, RETRACTION_MARK
+from node.hospital.vault.store_marks import mark_store
 from node.hospital.vault.table_rules import BY_RECORD, NO_NAMES, PART_OF_RECORD, Import, Key, Merger, With
-from node.hospital.vault.tables import MARK, Table, ValueFamily
+from node.hospital.vault.tables import MARK, ValueFamily
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
 from node.ledger.contracts.record_state import load_holders, load_versions
 from node.ledger.views.rendering import walk_linked_list
@@ -152,14 +153,6 @@ def iter_chart_versions(state: StateReader, patient: bytes) -> Iterator[bytes]:
     return (version for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), sys.maxsize))
 
 
-def mark_store(data_keys: DataKeyStore, row: str) -> None:
-    """Store one of the marks of ``release_guard``, unless it is there. This blocks."""
-    with suppress(RowDamagedError):
-        if data_keys.store.get(row):
-            return
-    _STORE_MARK.open(data_keys).put(bytes.fromhex(row.partition("-")[2]), MARK)
-
-
 class DerivationTable:
     """One member's table. All methods block on the disk, and raise ``DataKeyDamagedError`` for a damaged row."""
 
@@ -181,6 +174,8 @@ class DerivationTable:
 
     def store_original(self, first: bytes, converted: SourceConversionState) -> None:
         """Replace the conversion of a record."""
+        if converted.retractions:
+            mark_store(self._data_keys, RETRACTION_MARK)
         _ORIGINALS.open(self._data_keys).put(first, converted)
 
     def find_history(self, name: str) -> ClinicalFactHistory | None:
@@ -199,6 +194,8 @@ class DerivationTable:
             mark_store(self._data_keys, EXCERPT_MARK)
         if any(each.name.startswith(ORDER_HISTORY) for each in histories):
             mark_store(self._data_keys, ORDER_MARK)
+        if any(each.quoted for history in histories for each in history.statements):
+            mark_store(self._data_keys, QUOTATION_MARK)
         for history in histories:
             HISTORIES.open(self._data_keys).put(self._data_keys.digest(history.name), history)
 
@@ -322,16 +319,6 @@ _TOMBSTONES = ValueFamily(
     bytes,
     content="says that a derived version was destroyed on purpose",
     on_damage="fail",
-    at_merger=With("conversion of"),
-    at_forget=NO_NAMES,
-    after_restore="backup",
-)
-_STORE_MARK = Table(
-    "derived",
-    Key[bytes]("`00` to `03`"),
-    bytes,
-    content="says that the store has had derived records, excerpts, pages of links, or orders",
-    on_damage="rebuild",
     at_merger=With("conversion of"),
     at_forget=NO_NAMES,
     after_restore="backup",

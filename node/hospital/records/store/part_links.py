@@ -12,11 +12,11 @@ from threading import Lock
 from nacl.utils import random
 
 from caretrace.protocol.declaring import StateReader
-from node.hospital.records.store.derivation_table import mark_store
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, VaultError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.hospital.vault.release_guard import LINK_PAGE_MARK
+from node.hospital.vault.store_marks import mark_store
 from node.hospital.vault.table_rules import BY_PATIENT, Import, Keep, Key, Merger
 from node.hospital.vault.tables import ValueFamily
 from node.ledger.contracts.record_state import load_versions

@@ -5,9 +5,15 @@ from contextlib import closing
 
 import pytest
 
+from node.formats.conversion.facts import ClinicalFactStatus
+from node.formats.conversion.retractions import Retraction
 from node.hospital.backup.sets import BackupFolder
 from node.hospital.ehr.hl7.inbox_store import InboxEntry, InboxStore
-from node.hospital.records.store.derivation_table import ClinicalFactHistory, DerivationTable
+from node.hospital.people.deaths import DeathStatement
+from node.hospital.people.mpi import MrnState
+from node.hospital.people.mrn_states import store_mrn_state
+from node.hospital.records.store.derivation_rules import SourceFactStatement
+from node.hospital.records.store.derivation_table import ClinicalFactHistory, DerivationTable, SourceConversionState
 from node.hospital.records.store.part_links import PAGE_LINKS, store_whole_part_links
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.rows import SCHEMA
@@ -101,3 +107,40 @@ def test_a_store_is_too_new_for_release_0_8_once_it_has_a_page_of_links(tmp_path
 
     with pytest.raises(VaultError, match="long charts"):
         downgrade_store_to_files(north.home, {}, ())
+
+
+def store_patient(keys, *, retractions=(), quoted=(), deaths=()):
+    original = b"o" * 32
+    statement = SourceFactStatement(
+        original=original, content="c", value="v", stage=ClinicalFactStatus.FINAL, issued_s=0, sent_s=0, quoted=quoted
+    )
+    table = DerivationTable(keys)
+    table.store_history(ClinicalFactHistory("Observation/1", "sender", [statement]))
+    table.store_original(original, SourceConversionState(retractions={*retractions}))
+    store_mrn_state(keys, "urn:north|1", MrnState(deaths=deaths))
+
+
+@pytest.mark.parametrize(
+    ("stored", "version", "backup_schema"),
+    [
+        ({}, 1, "caretrace.backup-set/3"),
+        ({"retractions": [Retraction("Observation/1", "withdrawn")]}, 3, "caretrace.backup-set/5"),
+        ({"quoted": (b"q" * 32,)}, 3, "caretrace.backup-set/5"),
+        ({"deaths": (DeathStatement("WARD", "2026-03-01"),)}, 3, "caretrace.backup-set/5"),
+    ],
+    ids=["none", "retraction", "quotation", "death"],
+)
+def test_a_store_is_too_new_for_release_0_9_once_it_has_a_retraction_a_quotation_or_a_death(
+    tmp_path, stored, version, backup_schema
+):
+    north = Hospital(tmp_path)
+    with closing(north.book), closing(north.store):
+        keys = north.data_keys(north.home)
+        store_patient(keys, **stored)
+        assert schema_version(keys) == version
+        backup = north.back_up().name
+
+    north.restore(backup, home := Home(tmp_path / "restored"))
+
+    assert BackupFolder(tmp_path / "backups").load(backup).schema == backup_schema
+    assert schema_version(north.data_keys(home)) == version
