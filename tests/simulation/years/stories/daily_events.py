@@ -1,7 +1,8 @@
-"""What happens in a hospital every day. These are the most frequent events, and only one of them needs the desk."""
+"""What happens in a hospital every day. These are the most frequent events, and few of them need the desk."""
 
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import replace
 
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS, resource_of
@@ -42,9 +43,9 @@ async def discharge(s: Scene) -> None:
     s.person.treated_at.remove(s.at)
 
 
-@event(when=lambda s: s.at not in s.person.treated_at, weight=8, alive=True)
-async def identify_trauma_patient(s: Scene) -> None:
-    """An unidentified patient gets one {s.kind} at {s.at}, and turns out to be {s.person}"""
+@asynccontextmanager
+async def _unidentified(s: Scene) -> AsyncIterator[Person]:
+    """Admit the person under a new MRN, with one fact. Merge that MRN into her own at the end."""
     number = s.world.new_number()
     unknown = Person("Unknown", "Unknown", "", {s.at: number}, f"unknown{number}")
     fact = s.world.add_fact(s.person, s.at, s.kind, (), s.now_s)
@@ -55,12 +56,20 @@ async def identify_trauma_patient(s: Scene) -> None:
     s.ehr.write_fact(fact, unknown.nickname)
     await _open_visit(s, unknown)
     await s.town.let_pass(minutes=1, working_s=1)
+    yield unknown
     s.ehr.merge(s.ehr.patient_of(unknown), s.person)
     fact.is_only_in_duplicate = not s.maybe("the EHR moves the entry")
     if not fact.is_only_in_duplicate:
         s.ehr.write_fact(fact)
     await _report(s, "A40", s.ehr.pid(s.person), f"MRG|{number}")
     s.person.begin_stay(s.at)
+
+
+@event(when=lambda s: s.at not in s.person.treated_at, weight=8, alive=True)
+async def identify_trauma_patient(s: Scene) -> None:
+    """An unidentified patient gets one {s.kind} at {s.at}, and turns out to be {s.person}"""
+    async with _unidentified(s):
+        pass
 
 
 @event(when=lambda s: {*s.person.numbers} - s.person.treated_at == {s.at} != {*s.person.numbers}, weight=16, alive=True)
@@ -105,13 +114,17 @@ async def stay_for_weeks(s: Scene) -> None:
     s.concerned = s.world.people
 
 
+async def _report_protection(s: Scene, registered_as: Person, indicator: str) -> None:
+    await _report(s, "A08", s.ehr.pid(registered_as), f"PD1{'|' * 12}{indicator}", s.person.stays[s.at])
+
+
 @event(when=_is_in_bed, weight=4, alive=True)
 async def protect_during_stay(s: Scene) -> None:
     """{s.at} protects {s.person} during her stay while everybody asks, and then ends the protection"""
-    await _report(s, "A08", s.ehr.pid(s.person), f"PD1{'|' * 12}Y", s.person.stays[s.at])
+    await _report_protection(s, s.person, "Y")
     s.person.protected_at = s.at
     await s.everybody_asks(RARE_MOMENT)
-    await _report(s, "A08", s.ehr.pid(s.person), f"PD1{'|' * 12}N", s.person.stays[s.at])
+    await _report_protection(s, s.person, "N")
     s.person.protected_at = ""
 
 
@@ -130,6 +143,57 @@ async def cancel_death(s: Scene) -> None:
     s.ehr.write_person(s.person)
     await _report(s, "A13", s.ehr.pid(s.person), s.person.stays[s.at])
     s.person.begin_stay(s.at)
+
+
+def _is_surely_in_bed(s: Scene) -> bool:
+    return _is_in_bed(s) and s.person.lets_add_records(s.at) and not s.person.reviews
+
+
+async def _end_at_desk(s: Scene, kind: str) -> None:
+    """End what the person's card at the desk names. Law 6: the card names it."""
+    card = f"patient worklist --patient {s.number}"
+    tasks = [each["task"] for each in (await s.desk(card))["tasks"] if each["kind"] == kind]
+    s.judge.require(tasks, 6, "the desk's card", f"it names no {kind} of {s.person}")
+    for task in tasks:
+        await s.desk(f"{card} --end {task}")
+    # A restore would replay the messages, and the desk would have to decide again.
+    await s.back_up()
+
+
+@event(when=_is_surely_in_bed, weight=3, alive=True)
+async def end_wrong_death(s: Scene) -> None:
+    """A message of {s.at} calls {s.person} dead while everybody asks, and the desk ends that"""
+    s.person.died_at = s.at
+    await _report(s, "A08", s.ehr.pid(s.person), s.person.stays[s.at])
+    await s.everybody_asks(RARE_MOMENT)
+    await _end_at_desk(s, "death")
+    s.person.died_at = ""
+
+
+@event(when=_is_surely_in_bed, weight=2, alive=True)
+async def end_merged_protection(s: Scene) -> None:
+    """{s.person} returns to {s.at} unidentified and protected. After the merge, the EHR and the desk end that"""
+    await discharge(s)
+    async with _unidentified(s) as unknown:
+        await _report_protection(s, unknown, "Y")
+    s.person.protected_at = s.at
+    await s.everybody_asks(RARE_MOMENT)
+    await _report_protection(s, s.person, "N")
+    await _end_at_desk(s, "merged_protection")
+    s.person.protected_at = ""
+
+
+@event(when=lambda s: _is_surely_in_bed(s) and not s.key, weight=3, alive=True)
+async def end_merged_opt_out(s: Scene) -> None:
+    """{s.person} returns to {s.at} unidentified, and opts out. After the merge, the desk ends that under both MRNs"""
+    await discharge(s)
+    async with _unidentified(s) as unknown:
+        await s.desk(f"patient object {unknown.numbers[s.at]}")
+    s.person.objections.add(s.at)
+    await s.everybody_asks(RARE_MOMENT)
+    await s.desk(f"patient object {s.number} --withdraw")
+    await _end_at_desk(s, "merged_opt_out")
+    s.person.objections.remove(s.at)
 
 
 async def _update_everywhere(s: Scene) -> None:
@@ -175,9 +239,7 @@ async def post_result(s: Scene) -> None:
 
 def _are_both_in_bed(s: Scene) -> bool:
     scenes = (s, replace(s, person=s.other)) if s.other else ()
-    return bool(scenes) and all(
-        _is_in_bed(e) and e.person.lets_add_records(s.at) and not e.person.reviews for e in scenes
-    )
+    return bool(scenes) and all(map(_is_surely_in_bed, scenes))
 
 
 @event(when=_are_both_in_bed, weight=6)

@@ -165,6 +165,9 @@ async def _enter_numbers_again(s: Scene) -> None:
             await s.town.run(f"patient name {name_options(person, s.at)} --patient {key.did}", s.at)
         elif key and person.impostor and person.impostor.node == s.at:
             # A tombstone has moved the MRN again, but not its records. The node asks about them.
-            _, pulled = await s.town.run(pull := f"source pull {person.numbers[s.at]}", s.at)
-            asked = [each["entry"] for each in pulled.get("problems", ()) if "was it moved?" in each["detail"]]
+            await s.town.run(pull := f"source pull {person.numbers[s.at]}", s.at)
+            # The pull itself lists no questions while the EHR fails for another type.
+            _, listed = await s.town.run("source problems", s.at)
+            hers = [each for each in listed.get("problems", ()) if each["patient"] == key.did]
+            asked = [each["entry"] for each in hers if "was it moved?" in each["detail"]]
             await s.town.run(pull + "".join(f" --answer {each}=new" for each in asked), s.at)

@@ -129,6 +129,7 @@ MEETINGS = {
 }
 MEETINGS_WITH_READS = {
     "the desk assigns a result": "admit admit:anna get_key post_during_wrong_merge",
+    "the desk ends what the EHR cannot": "admit end_wrong_death end_merged_opt_out end_merged_protection",
     "a successor finds a restored file": "declare_treatment restore merge_hospital get_key",
     "a new number finds a restored file": "declare_treatment restore correct_number get_key",
     "a new number finds a file without a name": "declare_treatment forget restore correct_number get_key",
