@@ -139,6 +139,9 @@ def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
     if member is None and not home.invite_file.exists() and not home.reopening_file.exists():
         detail = f"{config.name} is not a founder of the network {genesis.body.name}"
         raise CareTraceError("member.unknown", detail, hint="others join with an invite: caretrace join INVITE")
+    if keys.kind != "node":
+        detail = f"{home.key_file} has {keys.kind} keys, not a node's"
+        raise CareTraceError("member.keys_differ", detail, hint="put the node's own file back, or restore a backup")
     member = member or load_card(home.card_file).member()
     first = {"node": member.node_key, "service": member.service_key, "encryption": member.encryption_key}
     appointed = load_rotated_public_keys(home)

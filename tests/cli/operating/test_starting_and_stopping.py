@@ -143,8 +143,9 @@ def test_a_member_that_founded_nothing_does_not_start(founded: Path, home: Path)
     assert refusal(home.parent, *arguments, exit_code=5)["code"] == "member.unknown"
 
 
-def test_keys_that_genesis_does_not_state_do_not_start_a_node(founded: Path, home: Path) -> None:
-    shutil.copy(founded / "south" / "keys" / "node.key", home / "keys" / "node.key")
+@pytest.mark.parametrize("other", ["south/keys/node.key", "north-organisation.key"])
+def test_keys_that_genesis_does_not_state_do_not_start_a_node(founded: Path, home: Path, other: str) -> None:
+    shutil.copy(founded / other, home / "keys" / "node.key")
 
     arguments = ("start", "--home", "north", "--genesis", str(founded / "genesis.json"))
     assert refusal(home.parent, *arguments, exit_code=1)["code"] == "member.keys_differ"
