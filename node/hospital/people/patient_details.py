@@ -74,10 +74,9 @@ class PatientDetails:
         for each in found:
             if each.did and each.did not in treated and each.did not in lately:
                 await self._search.log_naming(who, each.did, each)
-        others, silent = await ask_for_names(
-            self._context, self._requests(who, treated - {each.did for each in found} - lately.keys())
-        )
-        return distinct_matches([*found, *lately.values(), *(each for each in others if each.did in treated)]), silent
+        others, silent = await ask_for_names(self._context, self._requests(who, treated - {each.did for each in found}))
+        # A name or birth date may have been corrected since the search.
+        return distinct_matches([*found, *(each for each in others if each.did in treated), *lately.values()]), silent
 
     def _requests(self, who: bytes, patients: Iterable[bytes]) -> dict[str, NameRequest]:
         """Return a request to each other hospital that has registered one of some patients, or keeps records."""

@@ -266,6 +266,19 @@ async def test_an_emergency_finds_a_patient_of_another_hospital_and_both_note_it
     assert hospitals.notes("south")[0].found == (did(OTTO),)
 
 
+async def test_a_name_from_a_search_heads_the_chart_only_while_its_hospital_is_silent(hospitals: Hospitals) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4712")
+        await hospitals.ask(BEN, "/find", "south", everywhere=True, **CARD)
+        hospitals.chain.do("access.emergency", OpenEmergency(OTTO.key, "OVRER", (), JUSTIFICATION), [BEN], "south")
+        assert await desk.type("4712", family="Roth") == "ok"
+    answered = await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)])
+    del hospitals.nodes["north"]
+    silent = await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)])
+
+    assert [each["patients"][0]["name"] for each in (answered, silent)] == ["Otto Roth", "Otto Weiß"]
+
+
 async def test_forgetting_names_the_hospitals_to_ask_and_one_without_a_chart_can_clear_its_log(
     hospitals: Hospitals,
 ) -> None:
