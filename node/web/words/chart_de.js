@@ -263,6 +263,7 @@ export default {
   'chart.why.possibleMatch': 'eine womöglich passende Akte ist nicht bestätigt',
   'chart.why.matching': 'andere Krankenhäuser werden noch gefragt',
   'chart.why.otherChart': 'eine andere Akte kann weitere enthalten',
+  'chart.refresh': 'Stand {time} · Aktualisieren',
   'chart.print': 'Drucken',
   'chart.printed': 'Gedruckt am {time}',
   'chart.unsatisfactory': 'Probe ungeeignet',

@@ -263,6 +263,7 @@ export default {
   'chart.why.possibleMatch': 'a possible match is not confirmed',
   'chart.why.matching': 'other hospitals are still being asked',
   'chart.why.otherChart': 'another chart may have more',
+  'chart.refresh': 'As of {time} · Refresh',
   'chart.print': 'Print',
   'chart.printed': 'Printed {time}',
   'chart.unsatisfactory': 'unsatisfactory specimen',

@@ -215,3 +215,14 @@ test('the chart has a button to print it, and only paper has the time of printin
   page.all('[id=print-chart]')[0].happens('click');
   assert.deepEqual(['screen', 'print'].map((medium) => /Printed 26 Dec 2026, \d\d:\d\d/.test(sightOf(page, medium).text)), [false, true]);
 });
+
+for (const [id, label] of [['refresh-chart', /As of 26 Dec 2026, \d\d:\d\d · Refresh/], ['retry', /incomplete.*Try again/]]) {
+  test(`the button ${id} is in sight, and draws the page from new lists`, async (context) => {
+    const { page, file } = await openChart([DENIAL], { silent: DENIAL.hospital });
+    file.here.show = context.mock.fn();
+    page.all(`[id=${id}]`)[0].happens('click');
+    await new Promise(setImmediate);
+    assert.match(sightOf(page).text, label);
+    assert.equal(file.here.show.mock.calls.length, 1);
+  });
+}

@@ -29,6 +29,12 @@ const openCharts = new WeakMap();
 /** @param {string} className */
 const placeOf = (className) => Object.assign(document.createElement('div'), { className });
 
+/**
+ * A handler that draws the page from new lists, because old ones keep their gaps and replaced records. Open records are not read again.
+ * @param {RecordFile} file
+ */
+const refresh = ({ here }) => doing(() => here.show());
+
 /** Paper says how old it is. */
 function stampPrintout() {
   for (const place of document.querySelectorAll('.printed')) place.textContent = words('chart.printed', { time: time(nowS() * 1000) });
@@ -44,6 +50,8 @@ export class Chart {
   warnings = placeOf('warnings');
   #progress = placeOf('progress no-print');
   #state = { isStarted: false, isOpening: false, wasTried: false, view: 'summary', query: '', years: Infinity, problem: '' };
+  /** The chart does not notice later records by itself, so it shows its age. */
+  #listedMs = nowS() * 1000;
   #file;
   #lists;
   /** @type {{ newest?: string } | undefined} The overview of the summary, once all its records were tried. */
@@ -65,7 +73,7 @@ export class Chart {
     this.#contents = current();
     file.onChange = () => {
       this.#contents = current();
-      this.#troubles = troublesOf(this.#contents, () => this.#opening(() => this.#read([...file.failed.keys()].map((record) => file.listed.get(record)))));
+      this.#troubles = troublesOf(this.#contents);
       this.#update({});
     };
     this.#update({});
@@ -176,7 +184,7 @@ export class Chart {
     if (!contents.isPlain) drawWarnings(contents, this.warnings);
     this.place.setAttribute('aria-busy', String(isOpening));
     render(html`<p class="printed"></p>${isStarted ? this.#toolbar(shown) : this.#invitation()}${
-      hasNewer ? html`<p><button class="main" id="newer" @click=${doing(() => this.#file.here.show())}>${words('gap.arrived')}</button></p>` : omitted}${
+      hasNewer ? html`<p><button class="main" id="newer" @click=${refresh(this.#file)}>${words('gap.arrived')}</button></p>` : omitted}${
       problem ? html`<p class="card alarm" role="alert">${problem}</p>` : omitted}${isStarted ? this.#troubles : omitted}${
       shown === 'summary' ? summaryOf(contents) : omitted}${
       shown === 'timeline' ? timeline(contents, years, (chosen) => this.#update({ years: chosen })) : omitted}${
@@ -205,7 +213,8 @@ export class Chart {
     return html`<div class="toolbar no-print"><div class="views">${VIEWS.map((view) =>
       html`<button data-view=${view} aria-pressed=${view === shown} @click=${() => this.#update({ view, query: '' })}>${words(`chart.view.${view}`)}</button>`)}</div>${
       this.#progress}${isOpening || this.#loaded ? omitted : this.#button()}<input type="search" id="search-records" autocomplete="off" spellcheck="false" maxlength="200"
-      aria-label=${words('matches.search')} placeholder=${words('matches.search')} .value=${query} @input=${search}><button id="print-chart"
+      aria-label=${words('matches.search')} placeholder=${words('matches.search')} .value=${query} @input=${search}><button id="refresh-chart"
+      ?hidden=${this.#contents.isPlain} @click=${refresh(this.#file)}>${words('chart.refresh', { time: time(this.#listedMs) })}</button><button id="print-chart"
       ?hidden=${this.#contents.isPlain} @click=${() => print()}>${words('chart.print')}</button></div>`;
   }
 }
@@ -213,14 +222,13 @@ export class Chart {
 /**
  * The hospitals that did not answer or refused, and signs that the records are of two people.
  * @param {Contents} contents
- * @param {() => Promise<void>} retry
  */
-function troublesOf({ file, summary: { warning } }, retry) {
+function troublesOf({ file, summary: { warning } }) {
   const failed = failures(file.here, [...file.failed].map(([record, error]) => ({ record: file.listed.get(record), error })));
   if (!warning && !failed.length) return omitted;
   return html`<div class="card alarm tight" id="incomplete">${warning ? html`<p>${warning}</p>` : omitted}${
     failed.length ? html`<p class="kind">${words('chart.incomplete')}</p>` : omitted}${failed}${
-    failed.length ? html`<p><button id="retry" @click=${doing(retry)}>${words('app.again')}</button></p>` : omitted}</div>`;
+    failed.length ? html`<p><button id="retry" @click=${refresh(file)}>${words('app.again')}</button></p>` : omitted}</div>`;
 }
 
 /**
