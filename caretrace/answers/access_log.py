@@ -99,11 +99,15 @@ class LookPage(Struct, kw_only=True):
 
 
 class LookGroup(Struct, kw_only=True):
-    """``count`` accesses of one kind by one person. ``records`` counts the different records by their category."""
+    """``count`` accesses of one kind by one person. ``records`` counts the different records by their category.
+
+    If other groups have further records that the person has read in this chart, ``all_records`` counts those too.
+    """
 
     newest: LedgerLook | EhrLook | RepeatLook
     count: int
     records: dict[str, int]
+    all_records: Omittable[dict[str, int]] = UNSET
 
 
 class LookSummary(Struct, kw_only=True):

@@ -20,7 +20,26 @@ def group_access_events(access_events: Iterable[LedgerLook | EhrLook | RepeatLoo
     ):
         if "mistaken" not in each and each["action"] != MARK:
             groups.setdefault((each["origin"], each["member"], each["actor"], _kind(each)), []).append(each)
-    return [LookGroup(newest=same[0]["look"], count=len(same), records=_records(same)) for same in groups.values()]
+    # Groups can share records, so a client cannot add them up.
+    reads: dict[object, list[AccessItem]] = {}
+    for same in groups.values():
+        if reader := _reader_and_chart(same[0]):
+            reads.setdefault(reader, []).extend(same)
+    totals = {reader: _records(entries) for reader, entries in reads.items()}
+    return [_group(same, totals.get(_reader_and_chart(same[0]))) for same in groups.values()]
+
+
+def _group(entries: list[AccessItem], total: dict[str, int] | None) -> LookGroup:
+    group = LookGroup(newest=entries[0]["look"], count=len(entries), records=_records(entries))
+    if total and total != group.records:
+        group.all_records = total
+    return group
+
+
+def _reader_and_chart(entry: AccessItem) -> tuple[str, str] | None:
+    """Return None unless the ledger says that a record was handed over to a reader."""
+    is_read = entry["action"] == "read" and entry.get("state") in ("served", "received")
+    return (entry["actor"], entry["patient"]) if is_read else None
 
 
 def _kind(entry: AccessItem) -> tuple[object, ...]:

@@ -56,8 +56,10 @@ test('a proof adds whom a summary leaves out, and drops whom it invents within t
   assert.deepEqual(omitted, [hidden]);
 });
 
-test('the reads of two charts add up, and a second group of one chart does not', () => {
+test('the reads of two charts add up, and the groups of one chart count as the node has added them', () => {
   const group = (patient, count) => ({ newest: read('did:ito', at(1, 9), { patient }), count, records: { note: count } });
   const [ito, ...others] = lookersOf([group(PIA, 46), group('did:key:south', 15), group(PIA, 3)], () => false);
   assert.deepEqual([ito.records, others], [{ note: 61 }, []]);
+  const overlapping = [group(PIA, 5), group(PIA, 3)].map((each) => ({ ...each, all_records: { note: 7 } }));
+  assert.deepEqual(lookersOf(overlapping, () => false)[0].records, { note: 7 });
 });

@@ -8,7 +8,8 @@ import { hasRead } from '../names.js';
  *   day, by what `came` of it. `first` is the newest line
  * @typedef {{ member: string, dayMs: number, lastDayMs: number, people: Visit[] }} Team those who used a file repeatedly
  *   during a stay, from `dayMs` on. Each has one visit for all its days
- * @typedef {{ newest: Line, count: number, records: Record<string, number> }} Group one entry of `GET /v1/looks/summary`
+ * @typedef {{ newest: Line, count: number, records: Record<string, number>, all_records?: Record<string, number> }} Group
+ *   one entry of `GET /v1/looks/summary`
  */
 
 const HOUR_MS = 3_600_000;
@@ -199,7 +200,7 @@ export function lookersOf(groups, nameOf) {
     const counted = best.newest.origin === 'ehr' ? alike : groupsOf(alike, ({ newest }) => newest.patient).map(([first]) => first);
     /** @type {Record<string, number>} */
     const records = {};
-    for (const [kind, count] of counted.flatMap((each) => Object.entries(each.records))) records[kind] = (records[kind] ?? 0) + count;
+    for (const [kind, count] of counted.flatMap((each) => Object.entries(each.all_records ?? each.records))) records[kind] = (records[kind] ?? 0) + count;
     return { ...best, records, count: counted.reduce((sum, { count }) => sum + count, 0) };
   });
 }
