@@ -165,6 +165,8 @@ class IngestExecutor:
         """
         newest = await self.newest(chart_records, record)
         version = content_of or newest
+        if metadata.withdraws and not version_facts:
+            version = await in_thread(self._find_withdrawable, chart_records, record, version)
         entry = RECORDS.get(self._components.ledger.state, version)
         version_facts = version_facts or await in_thread(self._known.find, version)
         if entry is None or version_facts is None or version_facts.facts is None or self._known.is_erased(newest):
@@ -184,6 +186,12 @@ class IngestExecutor:
             content, metadata, remember=lambda new: in_thread(self._known.keep, new, again)
         )
         return made, newest
+
+    def _find_withdrawable(self, chart_records: IngestRecordLookup, record: str, version: bytes) -> bytes:
+        """Return a version, or the last one that is here if a restore has lost it. A withdrawal needs some content."""
+        if version not in self._known.lost.for_patient(chart_records.patient, chart_records.stored):
+            return version
+        return next(filter(self._known.data_keys.has, reversed(chart_records.versions(record))), version)
 
     async def register_as_new(
         self, version: bytes, version_facts: VersionDeduplicationFacts, metadata: RecordMetadata, is_excluded: bool
