@@ -64,7 +64,10 @@ class OrderEvent(NamedTuple):
 
 
 class OrderHalt(NamedTuple):
-    """When and why an order was stopped or held. ``report_day`` is a note that stands in for an unknown ``end``."""
+    """When and why an order was stopped or held. ``report_day`` is a note that stands in for an unknown ``end``.
+
+    A release or a completion has only ``notes``.
+    """
 
     end: str
     report_day: str

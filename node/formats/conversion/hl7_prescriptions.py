@@ -4,6 +4,7 @@ import re
 from collections.abc import Sequence
 from copy import deepcopy
 from datetime import datetime
+from functools import partial
 
 from node.formats.conversion.datatypes import (
     Hl7Time,
@@ -57,6 +58,7 @@ _ORDER_STATUSES = {
 _PRODUCT_FIELDS = {"RXO": 1, "RXE": 2, "RXC": 2, "RXD": 2, "RXG": 4, "RXA": 5, "OBR": 4}
 """Where a segment names what is ordered."""
 _HALTS = {"stopped": "stop", "cancelled": "cancellation", "on-hold": "hold"}
+_REASON = "Reason for the {event}: "
 _STOP_DELAY_MAX_S = 6 * 3600
 _PATTERNS = {
     "QD": "once a day",
@@ -88,8 +90,9 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
         ordered, *groups = group_segments(order, "RXE")
         if change := _read_bare_change(order):
             found.status_changes.append(change)
-            if change.status in _HALTS:
-                found.halts[change] = _read_halt(order, change.status, segments[0].time(7))
+            halt = _read_halt(order, change.status, segments[0].time(7))
+            if change.status in _HALTS or any(halt.notes):
+                found.halts[change] = halt
             found.gaps.append(UNKNOWN_ORDER)
             continue
         if control.name and not groups:
@@ -107,6 +110,16 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion) -> None
                 fact.inherits_labels = has_private_indication
                 found.facts.append(fact)
                 _add_status_change(fact, control, found)
+
+
+def apply_status(prescription: Json, status: str) -> Json:
+    """Return a prescription with the status from a later message. A released one must not read as if it were held."""
+    changed = prescription | {"status": status}
+    if (prescription["status"], status) == ("on-hold", "active"):
+        reason = _REASON.format(event=_HALTS["on-hold"])
+        others = (each for each in prescription.get("note", ()) if not each["text"].startswith(reason))
+        changed["note"] = [{"text": "The hold has ended."}, *others]
+    return changed
 
 
 def apply_halt(prescription: Json, halt: OrderHalt) -> Json:
@@ -133,8 +146,8 @@ def _read_halt(order: Sequence[Hl7Segment], status: str, sent: Hl7Time) -> Order
     control = find_segment(order, "ORC")
     comments = (comment for each in order if each.name != "OBX" for comment in each.comments)
     return OrderHalt(
-        end="" if status == "on-hold" else _read_stop_time(control, sent).value,
-        report_day=_describe_report_day(status, sent),
+        end=_read_stop_time(control, sent).value if status in ("stopped", "cancelled") else "",
+        report_day=_describe_report_day(status, sent) if status in _HALTS else "",
         notes=(_describe_reason(control, status), *comments),
     )
 
@@ -255,7 +268,7 @@ def _describe_reason(control: Hl7Segment, status: str) -> str:
     """Return ORC-16 as a note. It names its event, since a later message may change the status again."""
     event = _HALTS.get(status, "change" if control.code(1) in _CHANGES else "")
     reason = concept_name(control.concept(16))
-    return f"Reason for the {event}: {reason}" if event and reason else ""
+    return _REASON.format(event=event) + reason if event and reason else ""
 
 
 def _name_mixture(drug: Json, group: Sequence[Hl7Segment]) -> Json:
@@ -304,6 +317,7 @@ def _read_dosage(group: Sequence[Hl7Segment], control: Hl7Segment, stop: Hl7Time
         order.value(23) and f"rate {order.value(23)} {order.unit(24)}",
         f"routes {', '.join(routes)}" if len(routes) > 1 else "",
         *schedule,
+        order.value(19) and f"total daily dose {_describe_quantity(order, 19)}",
         *map(concept_name, order.concepts(7)),
     )
     is_simple = len(schedule) == 1 and not order.value(22) and count.partition("&")[0] in ("", "1")
@@ -346,12 +360,14 @@ def _describe_volume(order: Hl7Segment) -> str:
     return order.value(33) and f" in {order.value(33)} {order.unit(34)}"
 
 
+def _describe_quantity(segment: Hl7Segment, number: int) -> str:
+    """Return a field of the type CQ: a number, and a unit with subcomponents."""
+    return f"{segment.value(number)} {segment.value(number, 2).strip('&').partition('&')[0]}".strip()
+
+
 def _describe_timing(timing: Hl7Segment, *, has_dates: bool) -> str:
     """Return a TQ1 as text. Repeat patterns are local codes, which FHIR could only state by a guess."""
-
-    def amount(number: int) -> str:
-        return f"{timing.value(number)} {timing.value(number, 2).strip('&').partition('&')[0]}".strip()
-
+    amount = partial(_describe_quantity, timing)
     parts = {
         "quantity {}": "" if amount(2) == "1" else amount(2),
         "{}": " ".join(_describe_pattern(each[0]) for each in timing.repetitions(3)),

@@ -539,6 +539,7 @@ def test_a_result_has_the_specimen_and_the_preliminary_status_of_its_order():
     [
         (f"RXE||^A|1||TAB{'|' * 20}50|mg", "text", "1 TAB; strength 50 mg"),
         ("RXE||^A|5|0|mg", "doseAndRate", [{"doseQuantity": {"value": 5, "unit": "mg"}}]),
+        (f"RXE||^A|5|10|mg{'|' * 14}40^mg&milligram", "text", "5-10 mg; total daily dose 40 mg"),
         ("RXE||^A||10|mg", "text", "up to 10 mg"),
         ("RXE||^A\rRXR|PO\rRXR|IV", "text", "routes PO, IV"),
         ("RXE|^BID^^^20260307|^A", "timing", {"repeat": {"boundsPeriod": {"end": "2026-03-07"}}}),

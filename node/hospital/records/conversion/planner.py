@@ -38,6 +38,7 @@ from node.formats.conversion.facts import (
     Json,
     OrderEvent,
 )
+from node.formats.conversion.hl7_prescriptions import apply_status
 from node.formats.conversion.hl7_results import build_pending_report
 from node.formats.conversion.originals import (
     OPT_IN_CATEGORIES,
@@ -693,7 +694,7 @@ class ConversionPlanner:
             if histories and fact and not event.status:
                 if change := order.find_last_change(fact.resource["status"], statement):
                     self._order_changes[fact] = change
-                    self._revised[fact] = fact.resource | {"status": decode_order_event(change).status}
+                    self._revised[fact] = apply_status(fact.resource, decode_order_event(change).status)
             elif histories and event.product:
                 if order.is_explained(statement):
                     self._explained_products.add(event._replace(status=""))

@@ -51,9 +51,9 @@ def restate_result(result: ClinicalFact, name: str, resolution: FactResolution, 
 
 
 def restate_halted_order(order: Json, change: SourceFactStatement, sender: str, read: QuotableReader) -> Restatement:
-    """Give a prescription the day and the reason of the message without an RXE that has stopped or held it."""
+    """Give a prescription the day, reason and comments of the message without an RXE that has set its status."""
     event = decode_order_event(change)
-    if event.product or event.status in ("active", "completed"):
+    if event.product:
         return Restatement(order)
     # The history may have added the placer's number.
     as_sent = (event, event._replace(placer=""))
@@ -62,4 +62,6 @@ def restate_halted_order(order: Json, change: SourceFactStatement, sender: str, 
         for stated, halt in message.halts.items():
             if is_its_message and digest_order_numbers(stated, sender) in as_sent:
                 return Restatement(apply_halt(order, halt), (change.original,), message.topics)
+    if event.status in ("active", "completed"):
+        return Restatement(order)
     return Restatement(order | {"note": [{"text": _NOT_SHARED}, *order.get("note", ())]})

@@ -125,6 +125,13 @@ ORDERS = {
         ["active | On dialysis [A comment on the patient is not shared. Ask the hospital.]"],
     ),
     "hold": ([prescription(), on(4, "RDE^O11", "ORC|HD|7")], ["on-hold | The hold was reported on 2026-03-04"]),
+    "release": (
+        [
+            on(3, "RDE^O11", "ORC|HD|7|||||||20260303|||||||^Surgery", "RXE||^Warfarin"),
+            on(4, "RDE^O11", "ORC|RL|7|||||||20260304", "NTE|1||Check the INR"),
+        ],
+        ["active | Check the INR | The hold has ended."],
+    ),
 }
 
 
@@ -153,6 +160,20 @@ async def test_converting_again_corrects_what_an_earlier_release_has_stored(town
     await convert_again(town, originals)
 
     assert (await search(town, "Observation"), await search(town, "MedicationRequest")) == ([CHANGED], [ENDED])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("status", "DW")
+async def test_a_withdrawal_that_a_restore_has_lost_applies_when_it_is_sent_again(town, status):
+    withdrawal = report(2, f"NM|K||||||||{status}")
+    await town.ingest(report(1, CRITICAL))
+    with town.town.losing():
+        await town.ingest(withdrawal)
+    await town.start()
+
+    await town.ingest(withdrawal)
+
+    assert await search(town, "Observation") == []
 
 
 async def test_each_of_two_final_texts_has_a_report_with_its_lines_in_order(town):
