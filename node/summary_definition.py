@@ -98,6 +98,17 @@ SINGLE_DOSE_NAMES = (
     *("x1", "einmalig"),
 )
 """The codes and names of a schedule with one dose, in lower case. Not ``1x``, which also means once a day."""
+WRITTEN_DOSE_PATTERN = (
+    r"^(?:take )?(0\.[0-9]+|[0-9]+(?:\.[0-9][0-9]?)?) ?(mg|g|mcg|ug|ml|units?|tab|tablets?|cap|capsules?)[;,]? (.+)$"
+)
+"""An instruction in lower case that begins with a dose: its number, its unit, and the rest. ``1.000`` is ambiguous."""
+DAILY_FREQUENCIES = {
+    **dict.fromkeys(("daily", "once daily", "once a day", "every 24 hours"), 1),
+    **dict.fromkeys(("twice daily", "twice a day", "2 times daily", "2 times a day", "every 12 hours"), 2),
+    **dict.fromkeys(("three times daily", "three times a day", "3 times daily", "3 times a day", "every 8 hours"), 3),
+    **dict.fromkeys(("four times daily", "four times a day", "4 times daily", "4 times a day", "every 6 hours"), 4),
+}
+"""Schedules in words, and their doses a day. They serve only to compare instructions."""
 SALTS = (
     *("hydrochloride", "hcl", "sodium", "potassium", "calcium", "sulfate", "maleate", "tartrate", "succinate"),
     *("besylate", "mesylate", "fumarate", "citrate", "acetate", "phosphate"),

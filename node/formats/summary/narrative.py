@@ -12,8 +12,8 @@ from node.formats.text_extraction import from_base64
 _COLUMNS = ("Entry", "Details", "Status", "Date", "Hospital")
 _DETAILS = (
     *("valueQuantity", "valueCodeableConcept", "valueString", "valueInteger", "valueBoolean", "valueDateTime"),
-    *("valueRange", "valueRatio", "dataAbsentReason", "interpretation", "conclusion", "reaction.manifestation"),
-    *("note.text", "statusReason", "reasonCode"),
+    *("valueRange", "valueRatio", "dataAbsentReason", "interpretation", "conclusion"),
+    *("bodySite", "severity", "note.text", "statusReason", "reasonCode"),
 )
 _DOSAGE_GROUPS = ("doseAndRate", "timing", "repeat")
 _TYPE_SUFFIX = re.compile("(?<!Per)(Quantity|Range|Ratio|Period|Duration|Boolean|CodeableConcept)$")
@@ -65,7 +65,8 @@ def _format_cells(row: SummaryRow) -> tuple[str, ...]:
     elements = R4_TYPES[entry.kind]
     dosages = (*values_at(resource, "dosageInstruction"), *values_at(resource, "dosage"))
     details = [f"Check: {each}" for each in dict.fromkeys(row.warnings)]
-    details += [*row.remarks, *map(_format_dosage, dosages), _format_values(resource, *_DETAILS)]
+    details += [*row.remarks, *map(_format_dosage, dosages), *map(_format_reaction, entry.objects("reaction"))]
+    details.append(_format_values(resource, *_DETAILS))
     details += [f"criticality {each}" for each in values_at(resource, "criticality")]
     wordings = ("dosageInstruction.text", "dosage.text")
     for other in row.entries[1:]:
@@ -80,6 +81,12 @@ def _format_cells(row: SummaryRow) -> tuple[str, ...]:
         row.date or next(filter(None, dates), ""),
         ", ".join(sorted({each.hospital for each in row.entries})),
     )
+
+
+def _format_reaction(reaction: Json) -> str:
+    signs = _format_values(reaction, "manifestation")
+    severity = _format_values(reaction, "severity")
+    return f"{signs} ({severity})" if signs and severity else signs or severity
 
 
 def _format_dosage(element: Any) -> str:

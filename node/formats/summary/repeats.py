@@ -8,6 +8,7 @@ from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import CHANGED, ISOLATE
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, SummaryRow
 from node.formats.summary.reports import locate_report_lines
+from node.summary_definition import DAILY_FREQUENCIES, WRITTEN_DOSE_PATTERN
 
 LOINC = "http://loinc.org"
 # These say who recorded a fact, when and where. All other elements must agree, also unknown ones.
@@ -105,18 +106,41 @@ def _names_of(concept: Json) -> frozenset[str]:
 
 def regimen_of(dosage: Json) -> Hashable:
     """Return what two instructions with the same dose have in common, however their systems write it."""
+    dosage = _structure_text(dosage)
     plain = dosage | {"sequence": None, "asNeededBoolean": dosage.get("asNeededBoolean") or None}
     if isinstance(route := dosage.get("route"), dict) and any(map(_BY_MOUTH.fullmatch, _names_of(route))):
         del plain["route"]
     match dosage:
         case {"doseAndRate": [{"doseQuantity": dict(quantity)} as dose], "timing": {"repeat": {"period": _}}}:
-            if _COUNTED_UNIT.fullmatch(str(quantity.get("unit") or quantity.get("code", ""))):
-                quantity = quantity | {"unit": None, "code": None}
+            value, unit = _amount_of(quantity)
+            quantity = quantity | {"value": value, "unit": "" if _COUNTED_UNIT.fullmatch(unit) else unit, "code": None}
             plain |= {"text": None, "doseAndRate": dose | {"doseQuantity": quantity, "type": None}}
     match dosage:
         case {"timing": {"repeat": dict(repeat)} as timing}:
             plain["timing"] = timing | {"repeat": _as_daily(repeat) | {"boundsPeriod": None}}
     return comparable(plain)
+
+
+def _amount_of(quantity: Json) -> tuple[str, str]:
+    return str(quantity.get("value")), str(quantity.get("unit") or quantity.get("code", "")).lower()
+
+
+def _structure_text(dosage: Json) -> Json:
+    """Read the dose and a plain schedule from the text, where HL7 v2 has them. All other words stay, and must agree."""
+    written = re.fullmatch(WRITTEN_DOSE_PATTERN, str(dosage.get("text")).lower())
+    timing = dosage.get("timing", {})
+    repeat = timing.get("repeat", {}) if isinstance(timing, dict) else None
+    if not written or not isinstance(repeat, dict) or repeat.keys() & {"period", "frequency"}:
+        return dosage
+    value, unit, rest = written.groups()
+    match dosage.get("doseAndRate", [{"doseQuantity": {"value": value, "unit": unit}}]):
+        case [{"doseQuantity": dict(quantity)} as dose] if _amount_of(quantity) == (value, unit):
+            doses = [dose | {"doseQuantity": quantity | {"value": value, "unit": unit}}]
+        case _:
+            return dosage
+    if frequency := DAILY_FREQUENCIES.get(rest):
+        repeat = repeat | {"frequency": frequency, "period": 1, "periodUnit": "d"}
+    return dosage | {"text": rest, "doseAndRate": doses, "timing": timing | {"repeat": repeat}}
 
 
 def _as_daily(repeat: Json) -> Json:

@@ -132,7 +132,7 @@ def _add_custodian_warnings(rows: Sequence[SummaryRow]) -> None:
 
 
 def _sort_problems(chart: Sequence[SummaryEntry], now_ms: int) -> dict[_IpsSection, list[SummaryRow]]:
-    encounters = (each for each in chart if each.kind == "Encounter")
+    encounters = (each for each in chart if each.kind == "Encounter" and "planned" not in each.texts("status"))
     visits = [each for each in encounters if each.has_ended(now_ms) or not (each.is_stay or each.goes_on)]
     sections: dict[_IpsSection, list[SummaryRow]] = {_PROBLEMS: [], _STAY_DIAGNOSES: [], _PAST_PROBLEMS: []}
     for row in _build_rows(_diagnoses_in(chart), chart, now_ms):

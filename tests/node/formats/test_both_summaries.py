@@ -88,6 +88,8 @@ ALLERGIES = (
 PROBLEMS = ((coded("J45", "Asthma"), coded("J45", "Bronchial asthma"), *named("asthma", "Gout")),)
 DOSAGES = (
     {"text": "as directed"},
+    {"text": "5 mg twice daily"},
+    {"text": "5 mg; every 12 hours", "doseAndRate": [{"doseQuantity": {"value": 5, "unit": "mg"}}]},
     {"timing": {"repeat": {"frequency": 2, "period": 1, "periodUnit": "d"}}},
     {"timing": {"repeat": {"period": 12, "periodUnit": "h"}}},
     {"timing": {"repeat": {"period": 1, "periodUnit": "d", "boundsPeriod": {"end": "2026-12-15"}}}},
@@ -249,6 +251,28 @@ def diagnosis(text, rank):
     return problem(text, encounter=VISIT, meta={"extension": [{"url": RANK, "valuePositiveInt": rank}]})
 
 
+def dosed(text, mg=5, **repeat):
+    timing = {"timing": {"repeat": repeat}} if repeat else {}
+    return {"text": text, "doseAndRate": [{"doseQuantity": {"value": mg, "unit": "mg"}}]} | timing
+
+
+AS_IN_HL7 = dosed("5 mg; 3 times a day", boundsPeriod={"start": "2026-12-12"}) | {"route": {"text": "Oral"}}
+SAME_DOSES = {
+    "in other words": (AS_IN_HL7, {"text": "Take 5mg three times daily"}),
+    "with a coded schedule": (AS_IN_HL7, dosed("TID", period=8, periodUnit="h")),
+    "at bedtime": (dosed("2.5 mg; at bedtime", 2.5), {"text": "2.5 MG at bedtime"}),
+}
+OTHER_DOSES = {
+    "another number": (AS_IN_HL7, {"text": "0.5 mg three times daily"}),
+    "another unit": (AS_IN_HL7, {"text": "5 ml three times daily"}),
+    "by weight": (AS_IN_HL7, {"text": "5 mg/kg three times daily"}),
+    "less often": (AS_IN_HL7, {"text": "5 mg twice daily"}),
+    "further words": (AS_IN_HL7, {"text": "5 mg three times daily on dialysis days"}),
+    "another coded dose": (AS_IN_HL7, dosed("5 mg three times daily", 10)),
+    "another written dose": (AS_IN_HL7, dosed("10 mg three times daily")),
+    "another coded schedule": (AS_IN_HL7, dosed("5 mg three times daily", period=1, periodUnit="wk")),
+    "thousands": ({"text": "5.000 units daily"}, {"text": "5 units daily"}),
+}
 CULTURE = ["S. aureus", "Ciprofloxacin R", "Gentamicin S", "", "P. aeruginosa", "Ciprofloxacin S", "Gentamicin S"]
 ONCE = [{"timing": {"code": {"text": "ONCE"}, "event": ["2026-09-03"]}}]
 CHECK_UP = problem("Check-up", category=[coded("encounter-diagnosis")])
@@ -268,13 +292,22 @@ EXAMPLES = {name: at_north(*resources) for name, resources in DELIBERATE_DIFFERE
     "diagnoses": at_north(STAY, diagnosis("Anaemia", 2), diagnosis("Stroke", 1)),
     "a numbered visit": at_north(STAY | {"class": {"code": "AMB"}}, CHECK_UP | {"encounter": VISIT}),
     "a document's visit": at_north(CHECK_UP | {"encounter": {"display": "Visit of 2026-09-01"}}),
+    "severe": at_north(allergy("Latex", reaction=[{"manifestation": [{"text": "Rash"}], "severity": "severe"}])),
+    "one side": at_north(problem("Fistula", bodySite=[{"text": "Left arm"}])),
     "no visit": at_north(CHECK_UP),
     "a visit that goes on": at_north(
         STAY | {"class": {"code": "AMB"}, "status": "in-progress", "period": {}}, CHECK_UP | {"encounter": VISIT}
     ),
+    "a planned admission": at_north(
+        STAY | {"class": {"code": "PRENC"}, "status": "planned", "period": {}}, CHECK_UP | {"encounter": VISIT}
+    ),
     "ward orders": at_north(STAY, medicine("Heparin", meta=DERIVED, category=[coded("inpatient")])),
     "prescriptions": at_north(STAY, medicine("Edoxaban")),
     "list": at_north(STAY, medicine("Edoxaban", meta=DERIVED | {"extension": [list_mark(LIST, "current", DATES[-1])]})),
+}
+EXAMPLES |= {
+    name: at_north(*(medicine("Baclofen", dosageInstruction=[each]) for each in dosages))
+    for name, dosages in (SAME_DOSES | OTHER_DOSES).items()
 }
 
 
@@ -326,6 +359,24 @@ def test_a_single_dose_keeps_its_status_and_has_the_day_on_which_it_was_due(scre
     assert (row.heading, row.status, row.date) == ("Ordered once", "active", "2026-09-03")
 
 
+@pytest.mark.parametrize("name", SAME_DOSES | OTHER_DOSES)
+def test_only_another_dose_is_called_one(screens, name):
+    warnings = [False] if name in SAME_DOSES else [True, True]
+
+    assert [bool(line["mark"]) for line in screens[name]["medicines"]] == warnings
+    assert [row.has_warning for row in rows_of(name, "medicines")] == warnings
+
+
+@pytest.mark.parametrize(
+    ("name", "section", "detail"), [("severe", "allergies", "Rash (severe)"), ("one side", "problems", "Left arm")]
+)
+def test_an_entry_has_its_severity_and_its_site(screens, name, section, detail):
+    (line,) = screens[name][section]
+
+    assert detail in (line["value"], *line["notes"])
+    assert [row.details for row in rows_of(name, section)] == [detail]
+
+
 def test_the_stop_of_another_strength_is_a_warning_with_its_reason(screens):
     assert screens["bleeding"]["medicines"][0]["stressed"] == ["Warfarin 2.5 mg: stopped at North: Bleeding"]
     assert rows_of("bleeding", "medicines")[0].details == "Check: Warfarin 2.5 mg: Stopped at North: Bleeding"
@@ -337,7 +388,7 @@ def test_the_diagnosis_of_a_visit_is_no_current_problem(screens, name):
     assert [row.title for row in narrative_rows(gateway_sections(EXAMPLES[name])["11535-2"])] == ["Check-up"]
 
 
-@pytest.mark.parametrize("name", ["no visit", "a visit that goes on"])
+@pytest.mark.parametrize("name", ["no visit", "a visit that goes on", "a planned admission"])
 def test_a_diagnosis_that_may_be_todays_is_a_current_problem(screens, name):
     assert [line["group"] for line in screens[name]["problems"]] == [""]
     assert [row.title for row in rows_of(name, "problems")] == ["Check-up"]

@@ -1,4 +1,5 @@
 // A medicine's dosage in words, for the summary, the lists and the printout.
+import { DAILY_FREQUENCIES, WRITTEN_DOSE_PATTERN } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { isDerived } from './derived.js';
 import { Elements, numberWords, quantityWords, rangeWords, ratioWords, unknownNames } from './elements.js';
@@ -8,6 +9,7 @@ import { momentWords, phaseOf, timingWords } from './timing.js';
 /** @typedef {import('./elements.js').Fhir} Fhir */
 
 const COUNT_MAX = 2;
+const FREQUENCIES = new Map(Object.entries(DAILY_FREQUENCIES));
 const COUNTED_UNIT = /^\{?(tab(lets?|letten?)?|tbl|cap(sules?)?)\}?$/i;
 const IDENTIFYING_HEADING = /^((medication|medicine|material|drug|product|generic|name|rxnorm|code|status)[a-z ]*: )+|,? \[rxnorm: \d+\]$/g;
 const BY_MOUTH = /^(oral( route( of administration)?)?|by mouth|po|c38288)$/i;
@@ -115,6 +117,23 @@ export function withoutPastStart(resource, now) {
 }
 
 /**
+ * Read the dose and a plain schedule from the text, where HL7 v2 has them. All other words stay, and must agree.
+ * @param {any} dosage
+ */
+function structureText(dosage) {
+  const written = string(dosage?.text).toLowerCase().match(WRITTEN_DOSE_PATTERN);
+  const repeat = dosage?.timing?.repeat;
+  if (!written || repeat?.period || repeat?.frequency) return dosage;
+  const [, value, unit, rest] = written;
+  const doses = list(dosage.doseAndRate ?? { doseQuantity: { value: Number(value), unit } });
+  const quantity = doses[0]?.doseQuantity ?? {};
+  const agrees = numeric(quantity.value) === Number(value) && string(quantity.unit || quantity.code).toLowerCase() === unit;
+  if (doses.length !== 1 || !agrees) return dosage;
+  const schedule = FREQUENCIES.has(rest) ? { frequency: FREQUENCIES.get(rest), period: 1, periodUnit: 'd' } : {};
+  return { ...dosage, text: rest, doseAndRate: doses, timing: { ...dosage.timing, repeat: { ...repeat, ...schedule } } };
+}
+
+/**
  * Return an instruction in one of the ways in which systems write it. Its text counts only if the amount or the schedule is not structured.
  * @param {any} dosage
  */
@@ -131,7 +150,7 @@ function normalised(dosage) {
 }
 
 /** @type {(resource: Fhir, now: string) => string} What two entries with the same dose have in common. */
-export const regimenOf = (resource, now) => dosageOf({ dosage: dosagesIn(resource).map(normalised) }, now).text.toLowerCase();
+export const regimenOf = (resource, now) => dosageOf({ dosage: dosagesIn(resource).map(structureText).map(normalised) }, now).text.toLowerCase();
 
 /**
  * Return the dosage of a prescription, statement, dispense or administration, with today's dose first.

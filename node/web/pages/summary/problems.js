@@ -51,7 +51,7 @@ const remarksOf = (entry) => unique([
 ]);
 
 export function problems(entries, stays, encounters, find, now) {
-  const visits = encounters.filter(({ resource }) => !stayClass(resource) && !ONGOING_STAY_STATUSES.includes(resource.status));
+  const visits = encounters.filter(({ resource }) => !stayClass(resource) && !['planned', ...ONGOING_STAY_STATUSES].includes(resource.status));
   const section = new Section('problems');
   const all = section.valid(entries).map((entry) => ({
     ...entry, title: named(entry.resource.code) || words('chart.unnamedProblem'), stay: stays.find((stay) => namesStay(entry, stay, find)),
