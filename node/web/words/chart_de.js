@@ -265,7 +265,7 @@ export default {
   'chart.why.otherChart': 'eine andere Akte kann weitere enthalten',
   'chart.refresh': 'Stand {time} · Aktualisieren',
   'chart.print': 'Drucken',
-  'chart.printed': 'Gedruckt am {time}',
+  'chart.printed': 'Gedruckt am {time} · Stand {listed}',
   'chart.unsatisfactory': 'Probe ungeeignet',
   'chart.left.equipment': 'Geräte ohne Patientenbezug',
   'chart.outdated': 'durch eine spätere Nachricht korrigiert',

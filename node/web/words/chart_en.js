@@ -265,7 +265,7 @@ export default {
   'chart.why.otherChart': 'another chart may have more',
   'chart.refresh': 'As of {time} · Refresh',
   'chart.print': 'Print',
-  'chart.printed': 'Printed {time}',
+  'chart.printed': 'Printed {time} · Records as of {listed}',
   'chart.unsatisfactory': 'unsatisfactory specimen',
   'chart.left.equipment': 'equipment not linked to the patient',
   'chart.outdated': 'a later message corrects this',

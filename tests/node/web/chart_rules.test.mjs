@@ -208,12 +208,14 @@ test('the banner says who has died, and then has no age', async () => {
   assert.equal(place.wording, 'Died 26 Dec 2026, as recorded at North female');
 });
 
-test('the chart has a button to print it, and only paper has the time of printing', async () => {
+test('the chart has a button to print it, and paper has the times of printing and of loading', async (context) => {
   const { page } = await openChart([DENIAL]);
+  const tomorrow = Date.now() + 86_400_000;
+  context.mock.method(Date, 'now', () => tomorrow);
   document.body.append(page);
   globalThis.print = () => document.defaultView.dispatchEvent(new document.defaultView.Event('beforeprint'));
   page.all('[id=print-chart]')[0].happens('click');
-  assert.deepEqual(['screen', 'print'].map((medium) => /Printed 26 Dec 2026, \d\d:\d\d/.test(sightOf(page, medium).text)), [false, true]);
+  assert.deepEqual(['screen', 'print'].map((medium) => /Printed 27 Dec 2026, \d\d:\d\d · Records as of 26 Dec/.test(sightOf(page, medium).text)), [false, true]);
 });
 
 for (const [id, label] of [['refresh-chart', /As of 26 Dec 2026, \d\d:\d\d · Refresh/], ['retry', /incomplete.*Try again/]]) {

@@ -37,7 +37,9 @@ const refresh = ({ here }) => doing(() => here.show());
 
 /** Paper says how old it is. */
 function stampPrintout() {
-  for (const place of document.querySelectorAll('.printed')) place.textContent = words('chart.printed', { time: time(nowS() * 1000) });
+  for (const place of document.querySelectorAll('.printed')) {
+    place.textContent = words('chart.printed', { time: time(nowS() * 1000), listed: place.getAttribute('data-listed') });
+  }
 }
 
 /** @type {(file: RecordFile, isForPatient: boolean) => Promise<import('./annotations.js').Recalls>} After an error, no hospital has answered. */
@@ -183,7 +185,7 @@ export class Chart {
     const shown = !isStarted ? 'records' : query.trim() ? 'matches' : view;
     if (!contents.isPlain) drawWarnings(contents, this.warnings);
     this.place.setAttribute('aria-busy', String(isOpening));
-    render(html`<p class="printed"></p>${isStarted ? this.#toolbar(shown) : this.#invitation()}${
+    render(html`<p class="printed" data-listed=${time(this.#listedMs)}></p>${isStarted ? this.#toolbar(shown) : this.#invitation()}${
       hasNewer ? html`<p><button class="main" id="newer" @click=${refresh(this.#file)}>${words('gap.arrived')}</button></p>` : omitted}${
       problem ? html`<p class="card alarm" role="alert">${problem}</p>` : omitted}${isStarted ? this.#troubles : omitted}${
       shown === 'summary' ? summaryOf(contents) : omitted}${
