@@ -20,6 +20,7 @@ _LASTING_TYPES = ("AllergyIntolerance", "Condition", "Flag")
 _EVENT_TYPES = ("Observation", "DiagnosticReport", "Procedure", "Immunization")
 _COUNTED_UNIT = re.compile(r"\{?(tab(lets?|letten?)?|tbl|cap(sules?)?)\}?|", re.IGNORECASE)
 _BY_MOUTH = re.compile(r"oral( route( of administration)?)?|by mouth|po|c38288", re.IGNORECASE)
+_TRAILING_ZEROS = re.compile(r"(\.[0-9]{0,9}?)0+$")
 _DEPTH_MAX = 12
 
 
@@ -122,7 +123,9 @@ def regimen_of(dosage: Json) -> Hashable:
 
 
 def _amount_of(quantity: Json) -> tuple[str, str]:
-    return str(quantity.get("value")), str(quantity.get("unit") or quantity.get("code", "")).lower()
+    number = str(quantity.get("value"))
+    unit = str(quantity.get("unit") or quantity.get("code", ""))
+    return _TRAILING_ZEROS.sub(r"\1", number).removesuffix("."), unit.lower()
 
 
 def _structure_text(dosage: Json) -> Json:
@@ -132,7 +135,8 @@ def _structure_text(dosage: Json) -> Json:
     repeat = timing.get("repeat", {}) if isinstance(timing, dict) else None
     if not written or not isinstance(repeat, dict) or repeat.keys() & {"period", "frequency"}:
         return dosage
-    value, unit, rest = written.groups()
+    value, unit = _amount_of({"value": written[1], "unit": written[2]})
+    rest = written[3]
     match dosage.get("doseAndRate", [{"doseQuantity": {"value": value, "unit": unit}}]):
         case [{"doseQuantity": dict(quantity)} as dose] if _amount_of(quantity) == (value, unit):
             doses = [dose | {"doseQuantity": quantity | {"value": value, "unit": unit}}]

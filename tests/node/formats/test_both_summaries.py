@@ -260,10 +260,12 @@ AS_IN_HL7 = dosed("5 mg; 3 times a day", boundsPeriod={"start": "2026-12-12"}) |
 SAME_DOSES = {
     "in other words": (AS_IN_HL7, {"text": "Take 5mg three times daily"}),
     "with a coded schedule": (AS_IN_HL7, dosed("TID", period=8, periodUnit="h")),
-    "at bedtime": (dosed("2.5 mg; at bedtime", 2.5), {"text": "2.5 MG at bedtime"}),
+    "at bedtime": (dosed("2.5 mg; at bedtime", 2.5), {"text": "2.50 MG at bedtime"}),
+    "with a decimal": (AS_IN_HL7, dosed("TID", 5.0, period=8, periodUnit="h")),
 }
 OTHER_DOSES = {
     "another number": (AS_IN_HL7, {"text": "0.5 mg three times daily"}),
+    "tenfold": (AS_IN_HL7, {"text": "50 mg three times daily"}),
     "another unit": (AS_IN_HL7, {"text": "5 ml three times daily"}),
     "by weight": (AS_IN_HL7, {"text": "5 mg/kg three times daily"}),
     "less often": (AS_IN_HL7, {"text": "5 mg twice daily"}),

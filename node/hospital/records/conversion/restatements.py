@@ -57,11 +57,12 @@ def restate_halted_order(order: Json, change: SourceFactStatement, sender: str, 
         return Restatement(order)
     # The history may have added the placer's number.
     as_sent = (event, event._replace(placer=""))
-    for message, _ in read(change.original):
+    messages = read(change.original)
+    for message, _ in messages:
         is_its_message = (message.issued_s, message.sent_s) == (change.issued_s, change.sent_s)
         for stated, halt in message.halts.items():
             if is_its_message and digest_order_numbers(stated, sender) in as_sent:
                 return Restatement(apply_halt(order, halt), (change.original,), message.topics)
-    if event.status in ("active", "completed"):
-        return Restatement(order)
+    if messages and event.status in ("active", "completed"):
+        return Restatement(order)  # Its message has no comment.
     return Restatement(order | {"note": [{"text": _NOT_SHARED}, *order.get("note", ())]})

@@ -188,10 +188,14 @@ class IngestExecutor:
         return made, newest
 
     def _find_withdrawable(self, chart_records: IngestRecordLookup, record: str, version: bytes) -> bytes:
-        """Return a version, or the last one that is here if a restore has lost it. A withdrawal needs some content."""
+        """Return a version, or an earlier one of a derived record if it is lost. A withdrawal needs some content."""
         if version not in self._known.lost.for_patient(chart_records.patient, chart_records.stored):
             return version
-        return next(filter(self._known.data_keys.has, reversed(chart_records.versions(record))), version)
+        earlier = next(filter(self._known.data_keys.has, reversed(chart_records.versions(record))), version)
+        kept, lost = (RECORDS.get(self._components.ledger.state, each) for each in (earlier, version))
+        is_derived = ConversionRoleFlags.DERIVED in self._components.held.derivations.role_of(kept)
+        # The copy gets the labels of the lost version, so those must cover it.
+        return earlier if is_derived and kept and lost and {*kept.tags} <= {*lost.tags} else version
 
     async def register_as_new(
         self, version: bytes, version_facts: VersionDeduplicationFacts, metadata: RecordMetadata, is_excluded: bool

@@ -127,10 +127,10 @@ ORDERS = {
     "hold": ([prescription(), on(4, "RDE^O11", "ORC|HD|7")], ["on-hold | The hold was reported on 2026-03-04"]),
     "release": (
         [
-            on(3, "RDE^O11", "ORC|HD|7|||||||20260303|||||||^Surgery", "RXE||^Warfarin"),
+            on(3, "RDE^O11", "ORC|HD|7|||||||20260303|||||||^Surgery", "RXE||^Warfarin", "NTE|1||Pause for a day"),
             on(4, "RDE^O11", "ORC|RL|7|||||||20260304", "NTE|1||Check the INR"),
         ],
-        ["active | Check the INR | The hold has ended."],
+        ["active | Check the INR | The hold has ended. | Pause for a day"],
     ),
 }
 
@@ -174,6 +174,14 @@ async def test_a_withdrawal_that_a_restore_has_lost_applies_when_it_is_sent_agai
     await town.ingest(withdrawal)
 
     assert await search(town, "Observation") == []
+
+
+@pytest.mark.slow
+async def test_a_release_that_must_not_be_quoted_leaves_a_note(town):
+    await town.ingest(prescription())
+    await town.ingest(on(4, "RDE^O11", "ORC|RL|7", "NTE|1||Half the dose"), "HIV")
+
+    assert await search(town, "MedicationRequest") == ["active | Ask the hospital when and why the status was changed."]
 
 
 async def test_each_of_two_final_texts_has_a_report_with_its_lines_in_order(town):
