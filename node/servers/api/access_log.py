@@ -501,8 +501,10 @@ class _EntryPage(NamedTuple):
 class AccessHistoryRoutes:
     """The read-only routes of a patient's combined access history."""
 
-    def __init__(self, services: NodeServices) -> None:
+    def __init__(self, services: NodeServices, *, with_matches: bool = False) -> None:
+        """``with_matches`` adds what this member may see of the patient's matched charts at other hospitals."""
         self._services = services
+        self._with_matches = with_matches
         self._ledger = services.ledger
         self._member = services.custodian.member
 
@@ -647,15 +649,15 @@ class AccessHistoryRoutes:
         dids = [did for did in dids if not await caller_as_restricted_delegate(request, services, did)]
         # What is hidden from a delegate is known only for the chart for which they were appointed.
         is_delegate = caller_did(request) != first and caller_may_read_for_patient(request, first)
-        merged = dids if is_delegate else await in_thread(self._with_own_unclaimed, dids, reads_only=True)
+        merged = dids if is_delegate else await in_thread(self._with_other_charts, dids, reads_only=True)
         signed = ((services.patient_logs.patient_of(each, self._member), each) for each in selector.passes)
         passes = {encode_did(did): each for did, each in signed if did}
         return _PatientIdentifiers(
             [*map(encode_did, merged or dids)], passes, is_partial=merged is None, is_delegate=is_delegate
         )
 
-    def _with_own_unclaimed(self, dids: Sequence[bytes]) -> list[bytes] | None:
-        """Return charts with this hospital's unclaimed ones of the same person; None if it cannot tell."""
+    def _with_other_charts(self, dids: Sequence[bytes]) -> list[bytes] | None:
+        """Add this hospital's unclaimed charts of the same person, and her matches if wanted; None on damage."""
         state = self._ledger.state
         try:
             people = [person_of(self._services.release_policies.relation_store, state, each) for each in dids]
@@ -663,7 +665,10 @@ class AccessHistoryRoutes:
             log.error("an access history lacks the patient's merged charts: %s", error)
             return None
         charts = (each for person in people for each in person.auditable)
-        return [*dict.fromkeys((*dids, *(each for each in charts if sponsor_of_chart(state, each) == self._member)))]
+        others = [each for each in charts if sponsor_of_chart(state, each) == self._member]
+        if self._with_matches:
+            others += (each for person in people for each in person.verified)
+        return [*dict.fromkeys((*dids, *others))]
 
     def _viewer(self, request: Request, who: _PatientIdentifiers, patient: str) -> LedgerViewer | None:
         """Return the viewer if they may see only what concerns their member of this patient."""

@@ -204,7 +204,7 @@ class PrivacyOfficerRoutes:
         with_names.policy = StaffNameDisclosurePolicy()
         return {
             True: AccessHistoryRoutes(services),
-            False: AccessHistoryRoutes(dataclasses.replace(services, patient_logs=with_names)),
+            False: AccessHistoryRoutes(dataclasses.replace(services, patient_logs=with_names), with_matches=True),
         }
 
     def _note_patients(self, act: str, officer: PrivacyOfficerIdentity, patients: Sequence[str]) -> None:

@@ -12,10 +12,10 @@ from tests.support.two_ehrs import ELI, in_region
 pytestmark = pytest.mark.slow
 
 
-async def transfer(north, south):
+async def transfer(north, south, **facts_at_north):
     north.start(discovery_partners=("south",))
     south.start(discovery_partners=("north",))
-    await north.admit("101", "Ada Berg", national="9434765919")
+    await north.admit("101", "Ada Berg", national="9434765919", **facts_at_north)
     await south.admit("901", "Ada Berg", national="9434765919")
     await south.region.settle()
 
@@ -80,3 +80,14 @@ async def test_a_complaint_from_her_other_chart_has_her_name_and_the_officers_ow
     (request,) = (await south.desk("/v1/officer/requests", by="Ruth"))["requests"]
 
     assert [request["patient"][each] for each in ("name", "number", "did")] == ["Ada Berg", "901", encode_did(chart)]
+
+
+@in_region
+async def test_the_officer_sees_what_her_own_staff_have_read_in_the_other_hospitals_chart(north, south):
+    await transfer(north, south, allergy="Latex")
+    assert await north.see("101") == await south.see("901") == ["Latex"]
+
+    listed = await south.desk(f"/v1/officer/looks?patient={encode_did(south.chart('901'))}")
+
+    reads = [each for each in listed["looks"] if (each["origin"], each["action"]) == ("ledger", "read")]
+    assert {each["member"] for each in reads if each["patient"] == encode_did(north.chart("101"))} == {"south"}
