@@ -14,6 +14,7 @@ from node.ledger.contracts.policy import (
 )
 from node.ledger.contracts.standing_denials import find_standing_denials
 from node.ledger.contracts.treatment import TREATMENT_PURPOSE, TreatmentEntry, load_unexpired_treatment
+from node.ledger.views.activations import activating_account
 from node.ledger.views.rendering import format_id, format_time_s, show_provision
 
 
@@ -35,12 +36,13 @@ def list_treatments(state: StateReader, patient: bytes, time_s: int, only_for: s
     With ``only_for``, list only that member's treatment, and do not tell it about exclusions.
     """
     shown = []
+    excluding = {patient, activating_account(state, patient) or patient}
     members = (only_for,) if only_for else MEMBER_NAMES.get(state)
     for member in (name for each in members for name in member_and_predecessors(each, state)):
         if entry := load_unexpired_treatment(state, patient, member, time_s):
             moments = (max(time_s, entry.start_s), entry.end_s)
             shown.append(show_treatment(patient, member, entry, time_s))
-            if not only_for and is_member_excluded(state, patient, member, moments):
+            if not only_for and any(is_member_excluded(state, each, member, moments) for each in excluding):
                 shown[-1].status = "excluded"
     return shown
 

@@ -47,6 +47,7 @@ from node.hospital.messages.exchange import (
 )
 from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import DUE_MS, MessageText, PrivateMessageDetails, StoredMessage
+from node.hospital.people.person import Person
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, RECORDS, is_member_or_successor
 from node.ledger.contracts.record import CORRECTIONS, is_correction_pending, next_record_version
@@ -55,6 +56,7 @@ from node.ledger.views.record import show_erasure
 from node.ledger.views.rendering import format_id, format_time_ms
 from node.servers.api import authorization
 from node.servers.api.delegates import caller_as_restricted_delegate
+from node.servers.api.own_charts import find_activated_charts
 from node.servers.api.record_corrections import CorrectionRoutes
 from node.servers.api.responses import (
     PatientDid,
@@ -205,8 +207,9 @@ class PatientMessageRoutes:
         entry = PEOPLE.get(state, reader)
         senders = defaultdict[str, dict[bytes, None]](dict)
         is_home = entry is not None and is_member_or_successor(own, entry.member, state)
+        activated = [] if is_home else await find_activated_charts(self._services, Person(chart=reader))
         for member in (own,) if is_home else active_members_or_successors(MEMBER_NAMES.get(state), state):
-            senders[member] = dict.fromkeys((patient, reader))
+            senders[member] = dict.fromkeys((patient, reader, *activated))
         for each in await self._messages.announcements.senders(reader):
             if name := active_member_or_successor(each.member, state):
                 senders[name][each.patient] = None

@@ -2,7 +2,7 @@
 // `caretrace/client/consent_copies.py` does the same for the command line.
 import { LETTERS, parseDid, rawId } from './bytes.js';
 import { commit, provision, revoke } from './ledger.js';
-import { get } from './node.js';
+import { get, getAll } from './node.js';
 
 /** @typedef {{ member: string, patient: string | null, status: string }} OwnChart */
 /**
@@ -27,6 +27,84 @@ export const isActivation = (until) => seconds(until) === ACTIVATION_END_S;
  */
 export async function ownCharts({ me, patient }) {
   return { charts: [], activated: [], ...patient === me.did && await get(me, '/v1/patient-files/own', { patient }) };
+}
+
+/** A patient's chart together with those that she has activated. Her pages list what concerns any of them. */
+export class Account {
+  #me;
+  #patient;
+
+  /**
+   * @param {Signer} signer
+   * @param {ActivatedChart[]} activated
+   */
+  constructor({ me, patient }, activated = []) {
+    this.#me = me;
+    this.#patient = patient;
+    this.activated = activated;
+    this.charts = [patient, ...activated.map((chart) => chart.patient)];
+  }
+
+  /** @param {Signer} signer */
+  static async load(signer) {
+    return new Account(signer, (await ownCharts(signer)).activated);
+  }
+
+  /**
+   * @param {'cases' | 'records' | 'requests'} name
+   * @returns {Promise<any[]>}
+   */
+  async list(name, query = {}) {
+    const lists = await Promise.all(this.charts.map((patient) => this.#listOf(name, { ...query, patient })));
+    return lists.flat();
+  }
+
+  /** Answer like `GET /v1/treatments`. A hospital declares one stay for each chart, so only its widest is listed. */
+  async treatments() {
+    const responses = await Promise.all(this.charts.map((patient) => get(this.#me, '/v1/treatments', { patient })));
+    const widestLast = responses.flatMap(({ treatments }) => treatments)
+      .sort((a, b) => Number(b.status === 'excluded') - Number(a.status === 'excluded') || Date.parse(a.end) - Date.parse(b.end));
+    const byMember = new Map(widestLast.map((each) => [each.member, each]));
+    return { ...responses[0], treatments: [...byMember.values()] };
+  }
+
+  /** The practitioners who have changed hospital, each with the `charts` whose consents wait for the patient's word. */
+  async movedPractitioners() {
+    const byDid = new Map();
+    for (const chart of this.charts) {
+      const { moved_practitioners: moved = [] } = await get(this.#me, `/v1/people/${chart}`);
+      for (const each of moved) {
+        if (!byDid.has(each.practitioner)) byDid.set(each.practitioner, { ...each, charts: [] });
+        byDid.get(each.practitioner).charts.push(chart);
+      }
+    }
+    return [...byDid.values()];
+  }
+
+  /**
+   * The consents and exclusions of an activated chart that are no copies of the account's.
+   * @param {ActivatedChart} chart
+   */
+  async rulesOnlyOf({ patient, copies }) {
+    return (await this.#listOf('consents', { patient })).filter(({ consent }) => !copies.includes(consent));
+  }
+
+  /** The consents that open any of the charts, and the exclusions that bind all of them. */
+  async rules() {
+    const [own, ...others] = await Promise.all([
+      this.#listOf('consents', { patient: this.#patient }), ...this.activated.map((chart) => this.rulesOnlyOf(chart)),
+    ]);
+    return [...own, ...others.flat().filter(({ kind }) => kind === 'consent')];
+  }
+
+  /**
+   * @param {string} name
+   * @param {object} query
+   * @returns {Promise<any[]>}
+   */
+  #listOf(name, query) {
+    return getAll(this.#me, `/v1/${name}`, query, name, 'before');
+  }
 }
 
 /**

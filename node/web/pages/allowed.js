@@ -1,16 +1,16 @@
 // Who may see my data: a sentence for each consent, and the way to take it back.
-import { isActivation, ownCharts, revokeCopies } from '../js/account.js';
+import { Account, isActivation, revokeCopies } from '../js/account.js';
 import { LETTERS, parseDid, rawId, typedId } from '../js/bytes.js';
 import { callOf, commit, endExclusion, noteMember, provision as provisionOf, revoke } from '../js/ledger.js';
 import { get, getAll, HISTORY_MISSING, nowS } from '../js/node.js';
 import { left } from '../js/outbox.js';
-import { answerRequest, requestsOf, wordsOfRequest } from '../js/requests.js';
+import { answerRequest, canAsk, wordsOfRequest } from '../js/requests.js';
 import { day, listed, time, words, wordsWith } from '../words/words.js';
 import { closing } from './close_file.js';
 import { actorsOf, endOf, isStanding, isToRead } from './names.js';
 import { consentNotice, formatScope } from './scope.js';
 import { naming } from './naming.js';
-import { consentDone, extendNewConsent, uncoveredNote } from './own_charts.js';
+import { consentDone, extendNewConsent, onlyThere, uncoveredNote } from './own_charts.js';
 import { peopleOf, purposeWords, sentence, span, terms, whose } from './provisions.js';
 import { studyCard } from './research.js';
 import { areImagesClosed, staysSection } from './stays.js';
@@ -21,48 +21,48 @@ const RESEARCH = 'HRESCH';
 
 export async function show(here) {
   const { me, names, patient } = here;
-  const consents = await getAll(me, '/v1/consents', { patient }, 'consents', 'before');
-  const requests = await requestsOf(me, { patient, open: true });
+  // She must be able to end consents also while this fails. The part that closes the file says so.
+  const loaded = await Account.load(here).catch(() => null);
+  const account = loaded ?? new Account(here);
+  const { activated } = account;
+  const consents = await (here.argument ? account.rules() : getAll(me, '/v1/consents', { patient }, 'consents', 'before'));
+  const requests = await canAsk(me) ? await account.list('requests', { open: true }) : [];
   names.learn(requests.map((each) => ({ ...each, actor: each.practitioner })));
   await names.look(consents.flatMap(({ provision }) => peopleOf(provision)).concat(consents.flatMap((each) => each.paused_for ?? [])));
   const isOfTeams = consents.some(({ provision }) => provision.care_teams.length > 0);
   if (isOfTeams && here.offers('care-team')) await names.teams(patient);
-  const { treatments, is_ground: isGround, exceptions = [] } = await get(me, '/v1/treatments', { patient });
-  if (here.argument) return stopping(here, here.argument, consents, treatments);
-  const { member, delegates = [], moved_practitioners: moved = [] } = await get(me, `/v1/people/${patient}`);
+  const { treatments, is_ground: isGround, exceptions = [] } = await account.treatments();
+  if (here.argument) return [...await stopping(here, account, consents, treatments), !loaded && h('p', {}, words('otherChart.unknown'))];
+  const [{ member, delegates = [] }, moved] = await Promise.all([get(me, `/v1/people/${patient}`), account.movedPractitioners()]);
   if (patient === me.did) await noteMember(me, member);
   await names.look(moved.map(({ practitioner }) => practitioner));
-  // She must be able to end consents also while this fails. The part that closes the file says so.
-  const { activated } = await ownCharts(here).catch(() => ({ activated: [] }));
   const standing = [...treatments.map((each) => treatmentCard(here, each, consents)),
     ...consents.filter((each) => isStanding(each) && !TOPICS.some((topic) => isSwitch(each, topic))).map((consent) => card(here, consent, consents)),
-    ...await withoutConsent(here, consents, delegates), ...(await Promise.all(activated.map((chart) => rulesOnlyOf(here, chart)))).flat()];
+    ...await withoutConsent(here, consents, delegates), ...(await Promise.all(activated.map((chart) => cardsOnlyOf(here, account, chart, consents)))).flat()];
   const past = consents.filter((consent) => !isStanding(consent));
   return [
     h('h1', {}, words('page.allowed')), lead(words('allowed.lead')),
     moved.length > 0 && h('div', { class: 'stack' }, moved.map((each) => movedCard(here, each))),
-    requests.length > 0 && h('div', { class: 'stack' }, await Promise.all(requests.map((each) => requestCard(here, each)))),
+    requests.length > 0 && h('div', { class: 'stack' }, await Promise.all(requests.map((each) => requestCard(here, account, each)))),
     h('p', { class: requests.length + moved.length > 0 ? 'row part' : 'row' },
       h('a', { class: 'button main', id: 'let-in', href: '#let-in' }, words('allowed.letIn')),
       h('a', { class: 'button', id: 'to-private', href: '#private' }, words('page.private'))),
     h('div', { class: 'stack part' },
-      await openEmergencies(here), standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents), uncoveredNote(here, activated)),
+      await openEmergencies(here, account), standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents), uncoveredNote(here, activated)),
     isGround && staysSection(here, consents, exceptions),
     ways(here), patient !== me.did && noResearch(here, consents), past.length > 0 && pastCards(here, past), await closing(here, consents, activated),
   ];
 }
 
-/** The consents and exclusions of an activated chart that are no copies of the account's. */
-async function rulesOnlyOf(here, { patient, member, copies }) {
-  const all = await getAll(here.me, '/v1/consents', { patient }, 'consents', 'before');
-  const own = all.filter((each) => isStanding(each) && !copies.includes(each.consent));
+async function cardsOnlyOf(here, account, chart, consents) {
+  const own = (await account.rulesOnlyOf(chart)).filter(isStanding);
   await here.names.look(own.flatMap(({ provision }) => peopleOf(provision)));
-  return own.length ? [h('h2', {}, words('elsewhere.only', { hospital: here.names.hospital(member) })), ...own.map((each) => card(here, each, all))] : [];
+  return own.length ? [h('h2', {}, words('otherChart.only', { hospital: here.names.hospital(chart.member) })), ...own.map((each) => card(here, each, [...consents, ...own]))] : [];
 }
 
 /** Who can read now because of an emergency. Somebody who only decides about consents may not know that. */
-async function openEmergencies({ me, names, patient, offers }) {
-  const { cases } = offers('seen') ? await get(me, '/v1/cases', { patient }) : { cases: [] };
+async function openEmergencies({ names, offers }, account) {
+  const cases = offers('seen') ? await account.list('cases') : [];
   // The node judges by its last block, which may be old.
   const open = cases.filter(({ permits, until }) => permits && Date.parse(until) > nowS() * 1000);
   names.learn(open);
@@ -112,8 +112,8 @@ function pastCards(here, past) {
 }
 
 /** What lets one person read, to take it back; afterwards that it is over, and what to do next. */
-async function stopping(here, did, consents, treatments) {
-  const { names } = here;
+async function stopping(here, account, consents, treatments) {
+  const { names, argument: did } = here;
   await names.look([did]);
   const theirs = names.allowing(did, consents);
   const exclusions = names.excluding(did, consents);
@@ -137,7 +137,7 @@ async function stopping(here, did, consents, treatments) {
       h('p', {}, all),
     ];
   }
-  const { cases } = here.offers('seen') ? await get(here.me, '/v1/cases', { patient: here.patient }) : { cases: [] };
+  const cases = here.offers('seen') ? await account.list('cases') : [];
   const emergency = cases.find((each) => each.practitioner === did && each.permits);
   return [
     h('h1', {}, words('stop.over', places)),
@@ -231,14 +231,14 @@ function treatmentCard(here, { member, status, reason, start, end }, consents) {
 }
 
 /** Somebody has changed hospital. Whatever names them sleeps until the patient agrees. */
-function movedCard(here, { practitioner, member, before, scopes }) {
+function movedCard(here, { practitioner, member, before, scopes, charts }) {
   const { me, network, names, patient } = here;
   const places = { who: names.person(practitioner).name, hospital: names.hospital(member), before: names.hospital(before) };
   const follow = doing(async () => {
     say(words('app.signing'));
-    await commit(me, network, 'consent.follow', {
-      practitioner: parseDid(practitioner), member, patient: patient === me.did ? null : parseDid(patient),
-    });
+    await Promise.all(charts.map((chart) => commit(me, network, 'consent.follow', {
+      practitioner: parseDid(practitioner), member, patient: chart === me.did ? null : parseDid(chart),
+    })));
     await here.show();
     say(words('moved.done', places));
   });
@@ -249,7 +249,7 @@ function movedCard(here, { practitioner, member, before, scopes }) {
 }
 
 /** Somebody asks to be let in: what for, in their own words, and the two answers. */
-async function requestCard(here, request) {
+async function requestCard(here, account, request) {
   const { me, network, names } = here;
   // Who acts for the patient cannot open what was sealed to the patient. The patient's hospital can.
   const said = await wordsOfRequest(me, network, request) ?? request.words;
@@ -266,7 +266,7 @@ async function requestCard(here, request) {
   return h('article', { class: 'card stack request', 'data-request': request.request },
     h('div', { class: 'tight' }, h('p', {}, wordsWith(categories.length ? 'ask.some' : 'ask.all', places)),
       h('p', { class: 'soft' }, person.about), h('p', {}, purposeWords([request.purpose])), h('p', { class: 'soft' }, consentNotice(request.purpose)),
-      here.patient !== me.did && h('p', {}, whose(here, here.patient))),
+      onlyThere(here, account, request), here.patient !== me.did && h('p', {}, whose(here, here.patient))),
     said && h('blockquote', {}, said),
     h('div', { class: 'row' }, h('button', { class: 'main yes', onclick: answer(true) }, words('seen.allow')),
       h('button', { class: 'no', onclick: answer(false) }, words('app.no'))));

@@ -136,10 +136,11 @@ class CheckedList {
   }
 
   /** The lines that are about something else than seeing data. Those that this page cannot describe are not folded. */
-  async others(isUnfolded) {
+  async others(isUnfolded, ownCharts) {
     const here = this.#here;
     const { names, patient } = here;
-    const others = this.#proved.filter((line) => line.action !== 'unknown' && (!isSeen(line) || line.patient !== patient));
+    const others = this.#proved.map((line) => (ownCharts.includes(line.patient) ? { ...line, patient } : line))
+      .filter((line) => line.action !== 'unknown' && (!isSeen(line) || line.patient !== patient));
     const unknown = this.#proved.filter(({ action }) => action === 'unknown');
     const place = h('div', {});
     const folded = summary(words('check.others', { count: number(others.length) }), place);
@@ -166,7 +167,7 @@ class CheckedList {
 export function provedCases(trail, proved, listedCases) {
   const theirs = new Map(listedCases.map((each) => [each.case, each]));
   const opened = casesOf(proved).filter(({ patient }) => patient === trail.patient);
-  const isOutside = ({ time: moment }) => Date.parse(moment) <= sinceMs(trail) || Date.parse(moment) > trail.head.timeMs;
+  const isOutside = ({ patient, time: moment }) => patient !== trail.patient || Date.parse(moment) <= sinceMs(trail) || Date.parse(moment) > trail.head.timeMs;
   const all = new Map(listedCases.filter(isOutside).map((each) => [each.case, each]));
   for (const each of opened) all.set(each.case, { ...each, reviewers: theirs.get(each.case)?.reviewers ?? [], reviewer: null });
   for (const { case: id, actor, said } of proved.filter(({ action }) => action === 'review')) {

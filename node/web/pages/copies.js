@@ -1,7 +1,8 @@
 // Which other hospitals keep a copy of a patient's records, and the way to take the copies back.
+import { Account } from '../js/account.js';
 import { LETTERS, rawId, typedId } from '../js/bytes.js';
 import { callOf, commit } from '../js/ledger.js';
-import { get, getAll } from '../js/node.js';
+import { get } from '../js/node.js';
 import { left } from '../js/outbox.js';
 import { words, wordsWith } from '../words/words.js';
 import { counted } from './names.js';
@@ -22,8 +23,8 @@ export function copiesOf(records) {
 }
 
 export async function show(here) {
-  const { me, patient } = here;
-  const [records, { protocol }] = await Promise.all([getAll(me, '/v1/records', { patient }, 'records', 'before'), get(me, '/v1/status')]);
+  const account = await Account.load(here);
+  const [records, { protocol }] = await Promise.all([account.list('records'), get(here.me, '/v1/status')]);
   const cards = [...copiesOf(records)].map(([member, copies]) => card(here, member, copies, protocol.version >= 3));
   return [
     h('h1', {}, words('page.copies')), lead(words('copies.lead')),

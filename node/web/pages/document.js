@@ -1,4 +1,5 @@
 // A patient's file as a document that a person can read and print: name, summary, records, who may read, and who has looked.
+import { Account } from '../js/account.js';
 import { get, getAll, nowS } from '../js/node.js';
 import { day, time, words, wordsWith } from '../words/words.js';
 import { personOf, sentenceOf } from './activity/cards.js';
@@ -8,6 +9,7 @@ import { recallsOf } from './chart/chart.js';
 import { gapLines, overviewAfterCopying } from './gaps.js';
 import { ownPurpose } from './my_records.js';
 import { isStanding, isToRead } from './names.js';
+import { onlyThere } from './own_charts.js';
 import { printedRecords } from './printed_records.js';
 import { peopleOf, sentence, span, terms } from './provisions.js';
 import { failures, RecordFile } from './record_list.js';
@@ -87,16 +89,18 @@ async function recordsPart(here, overview, told) {
 async function rulesPart(here) {
   const { me, names, patient, offers } = here;
   if (!offers('allowed')) return html`<p>${words('document.rulesClosed')}</p>`;
-  const [all, { delegates = [] }, { treatments }, { rule, studies }] = await Promise.all([
-    getAll(me, '/v1/consents', { patient }, 'consents', 'before'), get(me, `/v1/people/${patient}`), get(me, '/v1/treatments', { patient }),
+  const account = await Account.load(here);
+  const ofOtherCharts = await Promise.all(account.activated.map((chart) => account.rulesOnlyOf(chart)));
+  const [own, { delegates = [] }, { treatments }, { rule, studies }] = await Promise.all([
+    getAll(me, '/v1/consents', { patient }, 'consents', 'before'), get(me, `/v1/people/${patient}`), account.treatments(),
     // Somebody from whom a topic is hidden may not know of research.
     get(me, `/v1/research/${patient}`).catch((error) => (error.status === 403 ? { rule: null, studies: [] } : Promise.reject(error))),
   ]);
-  const consents = all.filter(isStanding);
+  const consents = [own, ...ofOtherCharts].flat().filter(isStanding);
   await names.look([...consents.flatMap(({ provision }) => peopleOf(provision)), ...delegates.map((/** @type {any} */ { delegate }) => delegate)]);
   if (offers('care-team') && consents.some(({ provision }) => provision.care_teams.length)) await names.teams(patient);
   const items = [
-    ...consents.map((each) => h('div', {}, h('p', {}, sentence(here, each)), terms(here, each), span(each),
+    ...consents.map((each) => h('div', {}, onlyThere(here, account, each), h('p', {}, sentence(here, each)), terms(here, each), span(each),
       each.kind === 'exclusion' && isToRead(each.provision) && h('p', { class: 'soft' }, words(each.emergency ? 'allowed.evenThen' : 'allowed.butThen')))),
     ...delegates.map((/** @type {any} */ { delegate, until }) => words('document.delegate', { who: names.person(delegate).name, day: day(until) })),
     ...treatments.filter((/** @type {any} */ { status }) => status !== 'excluded')
@@ -111,16 +115,18 @@ async function rulesPart(here) {
 async function looksPart(here) {
   const { me, names, patient } = here;
   const status = await get(me, '/v1/status');
-  const [history, cases] = await Promise.all([AccessHistory.open(here, status), getAll(me, '/v1/cases', { patient }, 'cases', 'before')]);
+  const [history, account] = await Promise.all([AccessHistory.open(here, status), Account.load(here)]);
+  const cases = await account.list('cases');
   while (history.hasOlder) await history.loadPage();
   if (history.looks.isCheckable) await history.looks.check();
   names.learn(cases);
+  const emergencies = history.trail.cases(cases);
   const rows = [
-    ...history.trail.cases(cases).map((/** @type {any} */ each) => {
+    ...emergencies.map((/** @type {any} */ each) => {
       const { name, about } = names.person(each.practitioner);
       return { time: each.time, text: wordsWith('seen.opened', { who: html`<strong>${name}</strong>` }), about };
     }),
-    ...visitsOf(history.accesses.filter((line) => !history.isOwn(line)), patient).map((visit) => {
+    ...visitsOf(history.accessesBeside(emergencies).filter((line) => !history.isOwn(line)), patient).map((visit) => {
       const person = personOf(names, visit.first);
       return { time: visit.first.time, text: sentenceOf(visit, person), about: person.about };
     }),

@@ -1,5 +1,5 @@
 // A patient's first page: what needs an answer, who looked this week, what is new, and who has access.
-import { ownCharts } from '../js/account.js';
+import { Account } from '../js/account.js';
 import { updatePerson } from '../js/keyring.js';
 import { get, getAll, nowS } from '../js/node.js';
 import { day, hasWords, listed, locale, number, time as timeInWords, words, wordsWith } from '../words/words.js';
@@ -27,19 +27,22 @@ const hasOpened = ({ came }) => !OPENED_NOTHING.includes(came);
 export async function show(here) {
   const { me, names, patient, offers } = here;
   const status = await get(me, '/v1/status');
-  const [person, loading] = [get(me, `/v1/people/${patient}`), loadWeek(here, status)];
+  const account = Account.load(here);
+  const accountOrChart = account.catch(() => new Account(here));
+  const [person, loading] = [get(me, `/v1/people/${patient}`), loadWeek(here, status, accountOrChart)];
   // The emergencies and the people of the week must be shown also if one of the other parts fails.
   const failed = () => html`<p class="soft not-loaded">${words('home.notLoaded')}</p>`;
   const [week, about, requests, forOthers, records, readers, news] = await Promise.all([
     loading, person,
-    offers('allowed') && status.protocol.version >= 2 ? requestLines(here).catch(() => [task('requests', '#allowed', words('home.noRequests'))]) : [],
+    offers('allowed') && status.protocol.version >= 2 ? requestLines(here, account).catch(() => [task('requests', '#allowed', words('home.noRequests'))]) : [],
     patient === me.did ? familyTasks(here).catch(() => [task('family-requests', '#acting', words('home.noFamily'))]) : [],
-    newRecords(here).catch(failed), offers('allowed') ? readerList(here, person, loading).catch(failed) : null, newsOf(here, status),
+    newRecords(here, account).catch(failed), offers('allowed') ? readerList(here, account, person, loading).catch(failed) : null, newsOf(here, status),
     names.hasPatient(patient) || names.lookPatients([patient]).catch(() => null), // Without a name, the page has its title.
   ]);
   const tasks = [...patient === me.did ? ownTasks(about) : [], ...requests, ...forOthers];
   const recent = week.lines.filter(({ time }) => Date.parse(time) > nowS() * 1000 - RECENT_MS);
   const [emergencies, notices] = await Promise.all([Promise.all(week.emergencies.filter(isRecent).map((each) => emergencyCard(here, each))), noticesOf(here, recent)]);
+  const hasCard = (/** @type {Line} */ line) => week.emergencies.some((each) => each.patient === line.patient && each.practitioner === line.actor);
   return html`
     <h1>${names.patientName(patient) || (patient === me.did && me.name) || words('home.title')}</h1>
     <div class="home">
@@ -48,7 +51,7 @@ export async function show(here) {
       <section id="week">
         <h2 class="answer">${headline(week)}</h2>
         <div class="checks">${week.checked}</div>
-        <div class="stack">${emergencies}${notices}${peopleCard(here, week.people.filter(hasOpened).filter(({ came, newest }) => came !== 'opened' || newest.patient !== patient))}</div>
+        <div class="stack">${emergencies}${notices}${peopleCard(here, week.people.filter(hasOpened).filter(({ came, newest }) => came !== 'opened' || !hasCard(newest)))}</div>
       </section>
       <div class="stack">
         ${patient === me.did ? (about.successions ?? []).map((/** @type {any} */ each) => successionCard(names, each)) : omitted}
@@ -141,9 +144,10 @@ const ownTasks = ({ recovery, moved_practitioners: moved = [] }) => [
 /**
  * One line for all requests, so that they do not push the people of the week off the screen.
  * @param {any} here
+ * @param {Promise<Account>} account
  */
-async function requestLines({ me, names, patient }) {
-  const requests = await getAll(me, '/v1/requests', { patient, open: true }, 'requests', 'before');
+async function requestLines({ names }, account) {
+  const requests = await (await account).list('requests', { open: true });
   names.learn(requests.map((each) => ({ ...each, actor: each.practitioner })));
   return requests.slice(0, 1).map(({ practitioner }) =>
     task('requests', '#allowed', wordsWith('home.asks', { who: html`<strong>${names.person(practitioner).name}</strong>`, count: requests.length })));
@@ -155,7 +159,7 @@ async function requestLines({ me, names, patient }) {
  */
 async function familyTasks({ me, names }) {
   const family = await getAll(me, `/v1/people/${me.did}/represented`, {}, 'patients', 'after');
-  const waiting = family.filter(({ requests, until }) => requests > 0 && Date.parse(until) > nowS() * 1000);
+  const waiting = family.filter(({ activated, requests, until }) => !activated && requests > 0 && Date.parse(until) > nowS() * 1000);
   await names.lookPatients(waiting.map(({ patient }) => patient));
   return waiting.map(({ patient, requests: count }, i) => task(`family-requests-${i}`, '#acting',
     wordsWith('home.asksFor', { who: html`<strong>${names.patientName(patient) ?? names.represented(patient)}</strong>`, count })));
@@ -175,9 +179,10 @@ function successionCard(names, { member, successor, status, time, excluded }) {
 /**
  * What hospitals have added to the account's charts this week, by day. The ledger says that, so no record is opened.
  * @param {any} here
+ * @param {Promise<Account>} account
  */
-async function newRecords({ me, patient }) {
-  const charts = [patient, ...(await ownCharts({ me, patient })).activated.map((each) => each.patient)];
+async function newRecords({ me }, account) {
+  const { charts } = await account;
   /** @type {{ records: Line[], next?: string }[]} */
   const lists = await Promise.all(charts.map((chart) => get(me, '/v1/records', { patient: chart, limit: RECORDS_ASKED })));
   const cutOnMs = Math.max(...lists.filter(({ next }) => next).map(({ records }) => dayOf(records.at(-1)?.time ?? 0)));
@@ -204,13 +209,14 @@ const permitsIn = (provision) => (!isToRead(provision) ? [] : provision.effect =
 /**
  * Everybody whom an emergency, a consent, a treatment, a delegation or a research rule lets read.
  * @param {any} here
+ * @param {Promise<Account>} loadingAccount
  * @param {Promise<any>} person what the node says about the patient
  * @param {ReturnType<typeof loadWeek>} week
  */
-async function readerList({ me, names, patient }, person, week) {
+async function readerList({ me, names, patient }, loadingAccount, person, week) {
+  const account = await loadingAccount;
   const [{ delegates = [] }, { emergencies }, consents, { treatments }, research] = await Promise.all([
-    person, week,
-    getAll(me, '/v1/consents', { patient }, 'consents', 'before'), get(me, '/v1/treatments', { patient }), get(me, `/v1/research/${patient}`),
+    person, week, account.rules(), account.treatments(), get(me, `/v1/research/${patient}`),
   ]);
   const permits = consents.filter((each) => each.kind === 'consent' && isStanding(each)).flatMap(({ provision }) => permitsIn(provision));
   const helpers = delegates.filter((/** @type {any} */ { scopes }) => scopes.includes('read')).map((/** @type {any} */ { delegate }) => delegate);

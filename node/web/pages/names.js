@@ -18,6 +18,8 @@ export class Names {
   #people = new Map();
   #teams = new Map();
   #patients = new Map();
+  /** The hospital of each chart that the signed-in patient has activated. */
+  activated = new Map();
 
   /** `given` are the names that the person has given to others, by DID. */
   constructor(me, hospitals, given = new Map()) {
@@ -139,6 +141,7 @@ export class Names {
   }
   /** A patient for whom somebody acts, by the hospital's name for them if it has one. */
   represented(did) {
+    if (this.activated.has(did)) return words('acts.myself', { hospital: this.hospital(this.activated.get(did)) });
     return this.hasPatient(did) ? this.patient(did) : this.person(did).name;
   }
   /** A patient's name alone, if their hospital has told it. */

@@ -49,6 +49,17 @@ export function uncoveredNote({ names }, activated) {
 }
 
 /**
+ * Return a paragraph for a consent, an exclusion or a request that covers only an activated chart.
+ * @param {any} here
+ * @param {import('../js/account.js').Account} account
+ * @param {{ patient: string }} subject
+ */
+export function onlyThere({ names }, { activated }, { patient }) {
+  const chart = activated.find((each) => each.patient === patient);
+  return chart && h('p', {}, h('strong', {}, words('otherChart.only', { hospital: names.hospital(chart.member) })));
+}
+
+/**
  * Extend a consent that she has just granted. It is in force whatever happens here, so a failure is only a sentence.
  * @param {any} here
  * @param {any} proof of the grant

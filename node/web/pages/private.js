@@ -1,4 +1,5 @@
 // Keep private: a switch for each topic. A switch that is on is an exclusion of everybody.
+import { ownCharts } from '../js/account.js';
 import { LETTERS, parseDid, rawId } from '../js/bytes.js';
 import { readable } from '../js/fhir.js';
 import { resourceShown } from '../js/fhir_xml.js';
@@ -29,7 +30,7 @@ export async function show(here) {
   const { me, names, patient } = here;
   const [{ member: keeper }, { protocol }] = await Promise.all([keeperOf(here), get(me, '/v1/status')]);
   const isOwnHospital = keeper === here.hospitals.member;
-  const [consents, preview] = await Promise.all([consentsOf(here),
+  const [consents, elsewhere, preview] = await Promise.all([consentsOf(here), hospitalsOfOtherCharts(here),
     isOwnHospital && here.offers('records') ? previewOf(here) : null]);
   const unnamed = consents.filter((each) => each.provision.tags.length > 0 && !each.provision.labels.length);
   const hospital = names.hospital(keeper);
@@ -40,7 +41,7 @@ export async function show(here) {
       ${patient === me.did ? omitted : html`<p>${whose(here, patient)}</p>`}
       ${preview?.not_covered.length ? alarm(words('private.notCovered', { hospitals: names.hospitals(preview.not_covered) })) : omitted}
       ${unnamed.length ? alarm(words('private.unnamed')) : omitted}
-      <p id="other-charts">${words('private.otherCharts')}</p>
+      ${otherChartsWarning(here, elsewhere, preview)}
       ${topicList(here, { consents, preview, asking: '' })}
       ${isOwnHospital ? omitted : html`<p class="soft" id="no-preview">${words('private.previewElsewhere', { hospital })}</p>`}
     </div>
@@ -50,6 +51,29 @@ export async function show(here) {
       <details><summary>${words('private.moreLimits')}</summary>${limits(['others', 'visible', 'earlier'])}</details>
     </section>
     <p class="part"><a href="#allowed">${words('private.back')}</a></p>`;
+}
+
+/** @param {any} here */
+async function hospitalsOfOtherCharts(here) {
+  // She must be able to hide a topic also while this fails. The warning then names no hospital.
+  const { charts, activated } = await ownCharts(here).catch(() => ({ charts: [], activated: [] }));
+  const others = [...activated, ...charts.filter(({ status }) => status === 'unclaimed')];
+  return [...new Set(others.map(({ member }) => member))];
+}
+
+/** @type {(gap: import('./gaps.js').Gap) => boolean} */
+const isOtherChart = ({ cause }) => cause === 'linked';
+
+/**
+ * Everybody is told the rule, because a switch also closes the charts that hospitals make later.
+ * @param {any} here
+ * @param {string[]} members
+ * @param {Preview | null} preview
+ */
+function otherChartsWarning({ names }, members, preview) {
+  const rule = words(members.length ? 'private.otherChartsAt' : 'private.otherCharts', { hospitals: names.hospitals(members) });
+  const unlisted = preview?.incomplete?.some(isOtherChart) ? words('private.notListed') : '';
+  return html`<p id="other-charts" class=${members.length ? 'card alarm' : ''}>${rule} ${unlisted}</p>`;
 }
 
 /** @type {(here: any) => Promise<Preview>} */
@@ -66,11 +90,13 @@ function topicList(here, first) {
   return stateful(first, (state, update) => {
     const { preview } = state;
     const again = () => previewOf(here).then((current) => update({ preview: current }), (error) => say(troubleWords(error), true));
-    warning ??= preview?.incomplete ? gapWarning(here, here.patient, { kinds: [], incomplete: preview.incomplete }, again) : [];
+    const gaps = preview?.incomplete?.filter((gap) => !isOtherChart(gap));
+    warning ??= gaps?.length ? gapWarning(here, here.patient, { kinds: [], incomplete: gaps }, again) : [];
     const records = preview?.records.length ? preview.records : null;
     const note = records ? 'private.noDiagnosis' : preview && !preview.incomplete && 'private.nothingFound';
-    return html`<div class="stack">${warning}${note ? html`<p class="soft">${words(note)}</p>` : omitted}
-      <ul class="card topics">${TOPICS.map((topic) => row({ here, records, state, update }, topic))}</ul></div>`;
+    return html`<div class="stack">${warning}
+      <ul class="card topics">${TOPICS.map((topic) => row({ here, records, state, update }, topic))}</ul>
+      ${note ? html`<p class="soft">${words(note)}</p>` : omitted}</div>`;
   });
 }
 

@@ -1,6 +1,7 @@
 // Activity: emergencies first, then a card for each person and day. Programs, bookkeeping and one's own readings are folded.
+import { Account } from '../js/account.js';
 import { foldOf } from '../js/looks.js';
-import { get, getAll, HISTORY_MISSING, nowS } from '../js/node.js';
+import { get, HISTORY_MISSING, nowS } from '../js/node.js';
 import { loadMoreWords, locale, number, time, words } from '../words/words.js';
 import { personCard, personOf, teamCard, timeRows } from './activity/cards.js';
 import { unfolding } from './activity/folds.js';
@@ -29,9 +30,11 @@ export async function show(given) {
   const { me, names, patient, offers } = given;
   // The list goes as far as the node's last block, which says so before the list is read.
   const status = await get(me, '/v1/status');
+  // If this fails, the emergencies of her other charts are still among the accesses.
+  const account = Account.load(given).catch(() => new Account(given));
   const [history, cases, consents, { delegates }] = await Promise.all([
-    AccessHistory.open(given, status), getAll(me, '/v1/cases', { patient }, 'cases', 'before'),
-    offers('allowed') ? getAll(me, '/v1/consents', { patient }, 'consents', 'before') : [],
+    AccessHistory.open(given, status), account.then((loaded) => loaded.list('cases')),
+    offers('allowed') ? account.then((loaded) => loaded.rules()) : [],
     patient === me.did ? get(me, `/v1/people/${patient}`) : { delegates: [] },
   ]);
   names.learn(cases);
@@ -81,14 +84,16 @@ class ActivityPage {
 
   /** Draw everything from what is loaded now. */
   async #update() {
-    const [here, { trail, lines, accesses }] = [this.#here, this.#history];
+    const [here, { trail, lines, looks }] = [this.#here, this.#history];
     /** @type {Line[]} */
     const emergencies = trail.cases(this.#cases).sort(newestFirst);
+    const accesses = this.#history.accessesBeside(emergencies);
     const [recent, earlier] = await Promise.all([true, false].map((isWanted) =>
       Promise.all(emergencies.filter((each) => isRecent(each) === isWanted).map((each) => emergencyCard(here, each)))));
     this.#accesses = accesses;
     this.#parts = {
-      notices: [...recent, ...await noticesOf(here, lines)], others: await trail.others(this.#isPrinted), hasEmergencies: emergencies.length > 0,
+      notices: [...recent, ...await noticesOf(here, lines)], others: await trail.others(this.#isPrinted, looks.patients),
+      hasEmergencies: emergencies.length > 0,
       earlier: earlier.length > 0 ? this.#fold('emergencies', words('activity.earlier', { count: earlier.length }), () => earlier) : omitted,
     };
     this.#applyFilter({});

@@ -17,7 +17,7 @@ export default {
   'home.notChecked': 'Namen, die Zahl der Einträge und die eigenen Systeme der Krankenhäuser werden hier nicht geprüft. Jeden Vorgang prüft die Seite',
   'home.new': 'Neu in dieser Woche',
   'home.added': '{day}: {what}.',
-  'home.addedMany': '{time}: {what}, als Neuestes von mindestens {count} an diesem Tag.',
+  'home.addedMany': '{time}: {what}, als Neuestes von mindestens {count} Einträgen an diesem Tag.',
   'home.nothingNew': 'Es ist kein Eintrag hinzugekommen.',
   'home.toRecords': 'Meine Akte lesen, berichtigen oder löschen',
   'home.readers': 'Wer Zugriff hat',

@@ -17,7 +17,7 @@ export default {
   'home.notChecked': 'Names, numbers of records, and the hospitals\' own systems are not checked here. Each entry is checked under',
   'home.new': 'New this week',
   'home.added': '{day}: {what}.',
-  'home.addedMany': '{time}: {what}, the newest of at least {count} on that day.',
+  'home.addedMany': '{time}: {what}, the newest of at least {count} records on that day.',
   'home.nothingNew': 'No record was added.',
   'home.toRecords': 'Read, correct or erase my records',
   'home.readers': 'Who has access',

@@ -8,6 +8,7 @@ from tests.support.browser import browsing
 from tests.support.fixtures.delegates_in_a_browser_fixtures import NOT_CLOSE, register, sign_in
 from tests.support.fixtures.pages_in_a_browser_fixtures import check
 from tests.support.running_network import RunningNetwork
+from tests.support.second_chart import add_second_chart
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -19,6 +20,7 @@ def test_a_care_team_reads_what_the_patient_allows_until_somebody_is_taken_out(n
     ines = register(network, "ines", "north")
     ben = network.ask("key", "show", "ben")["did"]
     record = network.add_record("ines")
+    add_second_chart(network, "ines")
 
     def decision() -> str:
         network.settle()

@@ -8,6 +8,7 @@ from tests.support.browser import browsing
 from tests.support.fixtures.delegates_in_a_browser_fixtures import NOT_CLOSE, register, sign_in
 from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, PHONE, check, find_the_patient
 from tests.support.running_network import RunningNetwork, running_network
+from tests.support.second_chart import add_second_chart
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -18,6 +19,7 @@ SAID = "I see you on Monday and need your last blood tests"
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("ask") / "net"
     with running_network(folder, has_people=True, is_one_story=True) as running:
+        add_second_chart(running, "patient", wallet="people")
         yield running
 
 

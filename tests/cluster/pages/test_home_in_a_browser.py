@@ -14,6 +14,7 @@ from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
 from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, check
 from tests.support.fixtures.staff_logins_in_a_browser_fixtures import LOADED_BYTES, import_records
 from tests.support.running_network import RunningNetwork, running_network, until
+from tests.support.second_chart import add_second_chart
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -59,6 +60,7 @@ def live_the_week(network: RunningNetwork, ward: Browser, south: str) -> None:
     result = {"resourceType": "Observation", "status": "final", "effectiveDateTime": "2020-03-01"}
     results = [result | {"id": f"result-{each}", "code": {"text": f"Test {each}"}} for each in range(RECORDS)]
     import_records(network, "pia", "north", {"name": [{"given": ["Pia"], "family": "Weiss"}]}, *results)
+    second = add_second_chart(network)
 
     network.node("north").send("/v1/patient-numbers", Json, patient=did, number="|17", keep="true")
     begin = datetime.now(UTC) - timedelta(days=5)
@@ -82,7 +84,7 @@ def live_the_week(network: RunningNetwork, ward: Browser, south: str) -> None:
         "access",
         "ask",
         "--patient",
-        "pia",
+        second,
         "--purpose",
         "TREAT",
         "--until",

@@ -8,6 +8,7 @@ from tests.support.browser import Browser, browsing
 from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, PHONE, check, read
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
 from tests.support.running_network import RunningNetwork
+from tests.support.second_chart import UNKNOWN_MATCH, add_second_chart
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -41,6 +42,7 @@ def test_a_topic_is_withheld_at_every_hospital_until_its_switch_is_turned_off(ne
     as_pia = ("--as", "pia", "--node", "north")
     network.ask("staff", "name", "ben", "Dr Ben Osei", "--node", "south")
     network.ask("consent", "grant", "--to", "east", "--action", "correct", "--purpose", "TREAT", *as_pia)
+    add_second_chart(network)
     add(network, "north", "procedure", "Appendectomy")
     add(network, "north", "condition", "Major depressive disorder")
     add(network, "east", "condition", "Schizophrenia")
@@ -50,10 +52,10 @@ def test_a_topic_is_withheld_at_every_hospital_until_its_switch_is_turned_off(ne
         sign_in(phone, pages["north"], network, "pia")
         sign_in(ward, pages["south"], network, "ben")
         let_in_by_name(phone)
-        assert kinds_shown(ward, network, pages["south"]) == ["condition", "procedure"]
+        assert kinds_shown(ward, network, pages["south"]) == ["condition", "immunization", "procedure"]
 
         keep_private(phone)
-        assert kinds_shown(ward, network, pages["south"]) == ["procedure"]
+        assert kinds_shown(ward, network, pages["south"]) == ["immunization", "procedure"]
         (of_page,) = exclusions(network)
         network.ask("consent", "exclude", "--sensitivity", "MH", "--sensitivity", "EMOTDIS", *as_pia)
         of_command, _ = exclusions(network)
@@ -62,7 +64,6 @@ def test_a_topic_is_withheld_at_every_hospital_until_its_switch_is_turned_off(ne
         phone.press("#emergency-mental")
         phone.see(".question", "This can harm you")
         phone.see(".question", "all sensitive topics")
-        phone.see("#other-charts", "one switch hides all sensitive topics there")
         check(phone)
         phone.press("#emergency-mental-sure")
         phone.see("#said", "also in an emergency")
@@ -75,7 +76,7 @@ def test_a_topic_is_withheld_at_every_hospital_until_its_switch_is_turned_off(ne
         phone.see("#emergency-hiv[aria-checked=true]")
 
         turn_it_off_at_another_hospital(phone, network, pages["west"])
-        assert kinds_shown(ward, network, pages["south"]) == ["condition", "procedure"]
+        assert kinds_shown(ward, network, pages["south"]) == ["condition", "immunization", "procedure"]
         read(ward, "condition", "Schizophrenia")
 
 
@@ -109,7 +110,8 @@ def let_in_by_name(phone: Browser) -> None:
 
 def keep_private(phone: Browser) -> None:
     phone.press("#to-private")
-    phone.see("[data-topic=hiv]", "No records found")
+    phone.see("#other-charts", "at East Hospital, one switch hides all sensitive topics")
+    assert phone.run("return document.querySelectorAll('main .alarm').length") == 1
     phone.press(f"{MENTAL} summary", "2 diagnoses")
     assert "East Hospital" in phone.see(f"{MENTAL} .titles li", "Schizophrenia")
     phone.press("#topic-mental")
@@ -132,4 +134,4 @@ def turn_it_off_at_another_hospital(phone: Browser, network: RunningNetwork, pag
     phone.press("#topic-mental")
     phone.press("#topic-mental-sure")
     phone.see("#said", "no longer private")
-    check(phone)
+    check(phone, UNKNOWN_MATCH)

@@ -15,6 +15,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, check
 from tests.support.fixtures.staff_logins_in_a_browser_fixtures import import_records
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import RunningNetwork, running_network
+from tests.support.second_chart import add_second_chart
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -30,6 +31,8 @@ def network(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
     made = ("--nodes", "3", "--engine", "raft", "--protocol", request.param)
     with running_network(folder, *made, environment=settings) as running:
         prepare(running)
+        if request.param == str(RELEASED):
+            add_second_chart(running)
         yield running
 
 

@@ -10,6 +10,7 @@ from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
 from tests.support.fixtures.pages_in_a_browser_fixtures import check
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import running_network, until
+from tests.support.second_chart import add_second_chart
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -18,6 +19,7 @@ def test_a_patient_follows_her_physician_and_moves_with_the_new_hospitals_desk(t
     with running_network(tmp_path / "net", is_one_story=True) as network, browsing() as phone:
         pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
         network.enrol()
+        second = add_second_chart(network)
         network.ask("consent", "grant", "--patient", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north")
         hiding = ("consent", "exclude", "--patient", "pia", "--to", "south", "--sensitivity", "HIV")
         network.ask(*hiding, "--node", "north")
@@ -32,6 +34,8 @@ def test_a_patient_follows_her_physician_and_moves_with_the_new_hospitals_desk(t
         check(phone)
         phone.press("[data-moved] .yes")
         phone.see("#said", "may continue at West Hospital")
+        (copy,) = network.ask("consent", "list", "--patient", second, "--node", "east")["consents"]
+        assert not copy.get("paused_for")
 
         phone.press("nav a", "Account")
         phone.press("a", "My hospital")

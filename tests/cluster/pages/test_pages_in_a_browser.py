@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.client.http import Json
 from tests.support.browser import Browser, browsing
 from tests.support.firefox import browsing_with_firefox
 from tests.support.fixtures.pages_in_a_browser_fixtures import (
@@ -27,6 +28,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import (
 )
 from tests.support.lying_node import flipped
 from tests.support.running_network import RunningNetwork, running_network, until
+from tests.support.second_chart import UNKNOWN_MATCH, add_second_chart
 
 pytestmark = pytest.mark.cluster
 
@@ -60,6 +62,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
     with running_network(
         tmp_path_factory.mktemp("pages") / "net", environment=environment, has_people=True, is_one_story=True
     ) as running:
+        add_second_chart(running, "patient", wallet="people")
         yield running
 
 
@@ -218,7 +221,7 @@ def test_names_that_were_given_in_two_windows_are_all_kept(network: RunningNetwo
             ward.see("h1", name)
 
 
-def test_who_signs_in_at_another_hospital_is_told_where_to_read_and_leaves_no_trace(
+def test_who_signs_in_at_another_hospital_gets_messages_and_is_told_where_to_read(
     network: RunningNetwork, pages: dict[str, str]
 ) -> None:
     with browsing() as phone:
@@ -228,7 +231,13 @@ def test_who_signs_in_at_another_hospital_is_told_where_to_read_and_leaves_no_tr
         before = count_readings(network, patient)
         phone.press("nav a", "Records")
         phone.see("#incomplete [role=alert]", "only on the pages of North Hospital")
-        check(phone)
+        check(phone, UNKNOWN_MATCH)
+
+        (second,) = network.node("north").get("/v1/patient-files/own", Json, patient=patient)["activated"]
+        notice = {"patient": second["patient"], "look_time": "2026-03-01T02:47:00Z", "words": "We are sorry."}
+        network.node("east").post("/v1/officer/notice", notice, Json)
+        phone.press("nav a", "Home")
+        assert "About" not in phone.see("[data-news=unjustified]", "East Hospital")
     assert count_readings(network, patient) == before
 
 
@@ -284,7 +293,7 @@ def see_that_nothing_has_happened(phone: Browser, ward: Browser, pages: dict[str
         check(browser)
     phone.see("#week h2", "Nobody is listed for this week")
     phone.press("nav a", "Activity")
-    phone.see(".none", "No access by others through CareTrace")
+    phone.see(".none", "No read is listed here")
     ward.see(".none", "No patient has shared their record with you yet")
 
 
@@ -350,19 +359,19 @@ def take_everything_along(phone: Browser, folder: Path) -> None:
     phone.press("#download")
     check(phone)
     phone.press("#take")
-    phone.see("#taken", "Saved, with 18 records")
+    phone.see("#taken", "Saved, with 19 records")
     check(phone)
     until(lambda: any(folder.glob("health-records-*.json")))
     (saved,) = folder.glob("health-records-*.json")
     bundle = json.loads(saved.read_text("utf-8"))
-    # Each record has its resource, its bytes and its proof. They were registered together, so they share one receipt.
-    assert (bundle["resourceType"], len(bundle["entry"])) == ("Bundle", 3 * 18 + 2)
+    # Each record has its resource, its bytes and its proof. Those of one chart share a receipt.
+    assert (bundle["resourceType"], len(bundle["entry"])) == ("Bundle", 3 * 19 + 3)
     assert bundle["entry"][0]["resource"]["name"] == [{"text": "Ives Dummett"}]
     changed = folder / "changed.json"
     changed.write_text(saved.read_text("utf-8").replace('"final"', '"amended"', 1), "utf-8")
 
     phone.press("#foot a", "Verify a download")
     phone.write("#proof", str(saved))
-    phone.see("#genuine", "18 records. Each is as a hospital registered it")
+    phone.see("#genuine", "19 records. Each is as a hospital registered it")
     phone.write("#proof", str(changed))
     phone.see("#not-genuine")

@@ -7,6 +7,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import check
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import choose_key, sign_in
 from tests.support.patience import pause
 from tests.support.running_network import RunningNetwork, until
+from tests.support.second_chart import add_second_chart
 
 pytestmark = pytest.mark.cluster
 
@@ -56,6 +57,7 @@ KEEPS_NO_KEYS = """
 
 @pytest.fixture(scope="module")
 def page(own_network: RunningNetwork) -> str:
+    add_second_chart(own_network)
     return next(node["pages"] for node in own_network.ask("testnet", "status")["nodes"] if node["name"] == "north")
 
 

@@ -13,6 +13,7 @@ from tests.support.desk_page import register_phone
 from tests.support.fixtures.pages_in_a_browser_fixtures import PHONE, SAID, check
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import RunningNetwork, until
+from tests.support.second_chart import add_second_chart
 from tests.support.source_tree import ROOT
 from tests.support.store_damage import reading
 
@@ -302,6 +303,7 @@ def test_every_page_of_a_patient_is_accessible_on_a_phone(network: RunningNetwor
     network.ask("key", "new", name, "--no-passphrase")
     network.ask("patient", "register", "--as", name, "--node", "north")
     network.add_record(name)
+    add_second_chart(network, name)
     with browsing(language) as phone:
         phone.resize(*PHONE)
         phone.open(north)
@@ -314,4 +316,5 @@ def test_every_page_of_a_patient_is_accessible_on_a_phone(network: RunningNetwor
             phone.see(f"main[data-page={page}]:not([aria-busy])")
             phone.run("for (const each of document.querySelectorAll('main details')) each.open = true")
             assert phone.run("return document.querySelector('#again')") is None, page
+            assert "Person …" not in phone.see("main"), "her second chart is no stranger"
             check(phone)

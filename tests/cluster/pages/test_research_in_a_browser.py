@@ -9,6 +9,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import check
 from tests.support.research_ledger import rule
 from tests.support.research_participants import crowd
 from tests.support.running_network import running_network
+from tests.support.second_chart import add_second_chart
 from tests.support.studies import NAMED_RECORD, appoint_board, approved_on
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -20,6 +21,7 @@ def network(tmp_path_factory):
     with running_network(folder, is_one_story=True) as running:
         register(running, "hedda", "north")
         running.ask("record", "import", str(NAMED_RECORD), "--patient", "hedda", "--node", "north")
+        add_second_chart(running, "hedda")
         crowd(running, "north", 5, rule())
         appoint_board(running)
         yield running

@@ -8,6 +8,7 @@ from tests.support.browser import browsing
 from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, break_the_glass, check, read, sign_in
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import RunningNetwork, running_network
+from tests.support.second_chart import add_second_chart
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -15,6 +16,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 def test_the_physician_is_told_whom_to_call_and_the_patient_who_agreed(tmp_path: Path) -> None:
     with running_network(tmp_path / "net", has_people=True, is_one_story=True) as network, browsing() as browser:
         pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
+        add_second_chart(network, "patient", wallet="people")
         network.ask("key", "new", "dora", "--kind", "practitioner", "--no-passphrase")
         network.ask("practitioner", "enrol", "dora", "--role", "nurse", "--node", "east")
         sign_in(browser, pages["south"], "practitioner")
@@ -69,11 +71,12 @@ def declare_a_stay_after_a_consent_except_hiv(network: RunningNetwork) -> None:
     proposal = network.ask("members", "propose", "treatment-ground", *north)["proposal"]
     for key in others:
         network.ask("members", "vote", proposal, *key)
+    second = add_second_chart(network, "patient", wallet="people")
     wallet = ("--wallet", str(network.folder / "people"))
     grant = ("consent", "grant", "--patient", "patient", "--to", "south/physician", "--purpose", "TREAT")
     consent = network.ask(*grant, "--except", "HIV", *wallet, "--node", "north")["consent"]
     network.ask("consent", "revoke", consent, "--as", "patient", *wallet, "--node", "north")
-    stay = ("--patient", "patient", "--reason", "inpatient", "--until", "7d")
+    stay = ("--patient", second, "--reason", "inpatient", "--until", "7d")
     network.ask("treatment", "declare", *stay, *wallet, "--node", "south")
     network.settle()
 

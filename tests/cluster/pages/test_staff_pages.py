@@ -13,6 +13,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import PHONE, check
 from tests.support.fixtures.staff_pages_fixtures import FORGE, staff_pages
 from tests.support.invented_hospital import Habits, Hospital
 from tests.support.running_network import PATIENCE_S, RunningNetwork
+from tests.support.second_chart import add_second_chart
 
 pytestmark = pytest.mark.cluster
 
@@ -120,6 +121,7 @@ def read_in_an_emergency(network: RunningNetwork) -> str:
     network.ask("key", "new", "mia", "--no-passphrase")
     network.ask("key", "new", "tom", "--kind", "practitioner", "--no-passphrase")
     patient: str = network.ask("patient", "register", "--as", "mia", "--node", "north")["patient"]
+    add_second_chart(network, "mia")
     network.ask("practitioner", "enrol", "tom", "--role", "physician", "--node", "south")
     adding = ("--patient", "mia", "--category", "laboratory", "--date", "2026-11-03")
     record = network.ask("record", "add", str(result), *adding, "--node", "north")["record"]

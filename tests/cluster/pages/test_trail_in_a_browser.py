@@ -13,6 +13,7 @@ from tests.support.ehr_events import audit_event
 from tests.support.fixtures.delegates_in_a_browser_fixtures import NOT_CLOSE, sign_in
 from tests.support.fixtures.pages_in_a_browser_fixtures import check
 from tests.support.running_network import RunningNetwork, running_network, until
+from tests.support.second_chart import add_second_chart
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -57,6 +58,7 @@ def test_a_patient_proves_her_trail_notices_a_hidden_line_and_takes_a_copy_back(
 def read_and_copy(network: RunningNetwork) -> str:
     network.enrol()
     import_a_log(network)
+    add_second_chart(network)
     record = network.add_record()
     grant = ("consent", "grant", "--as", "pia", "--patient", "pia", "--purpose", "TREAT", "--node", "north")
     network.ask(*grant, "--to", "ben")

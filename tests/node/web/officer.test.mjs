@@ -52,6 +52,7 @@ test('the night in which clocks go back is an hour longer, and an old stay has n
 });
 
 const PIA = 'did:key:pia';
+const MERGED_CHART = 'did:key:pia-merged';
 const READ = {
   origin: 'ledger', action: 'read', outcome: 'ok', state: 'served', actor: 'did:key:ben', actor_name: 'Dr Ben Osei', member: 'north', patient: PIA,
   record: 'r-1', category: 'laboratory', purpose: 'TREAT', time: '2026-05-01T10:00:00Z', height: 77, transaction: 'ab',
@@ -61,7 +62,7 @@ const READ = {
 async function logOf(looks, { headers, known = [], ...more } = {}) {
   const patient = { id: PIA, did: PIA, name: 'Pia Weiss', numbers: ['http://hl7.org/fhir/sid/us-ssn|999-11-2222', 'urn:north|2196060'], number: '2196060', complaints: [] };
   const answers = {
-    '/v1/officer/patients': { patients: [patient] }, '/v1/officer/looks': { looks, next: null, patients: [PIA], logs: [], ...more },
+    '/v1/officer/patients': { patients: [patient] }, '/v1/officer/looks': { looks, next: null, patients: [PIA, MERGED_CHART], logs: [], ...more },
     '/v1/audit/network': { entries: looks }, '/v1/members': { members: [] }, '/v1/patient-names/show': { patients: known, unanswered: [] },
   };
   globalThis.fetch = async (path) => Response.json(answers[path.split('?')[0]], { headers });
@@ -71,7 +72,7 @@ async function logOf(looks, { headers, known = [], ...more } = {}) {
 }
 
 test('a patient is headed by the hospital\'s number alone, and reads count their records', async () => {
-  const page = await logOf(Array.from({ length: 128 }, (_, at) => ({ ...READ, record: `r-${at}` })));
+  const page = await logOf(Array.from({ length: 128 }, (_, at) => ({ ...READ, patient: at % 2 ? MERGED_CHART : PIA, record: `r-${at}` })));
 
   assert.equal(page.querySelector('#found h2').textContent, 'Pia Weiss, MRN 2196060');
   assert.match(page.querySelector('#list tbody').textContent, /CareTrace: 128 laboratory results · Treatment\s+77/);

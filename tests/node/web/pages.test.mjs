@@ -25,11 +25,19 @@ const PROVISION = {
 };
 const { privateKey: signing } = await crypto.subtle.generateKey('Ed25519', false, ['sign']);
 
-/** Draw a page for somebody; `answers` has what the node answers for each address without its query, or makes it. */
+const PIA_AT_SOUTH = 'did:key:pia-at-south';
+const TWO_CHARTS = { charts: [], activated: [{ member: 'south', patient: PIA_AT_SOUTH, copies: [], to_copy: [], uncopyable: [] }] };
+const EMPTY_CHART = { cases: [], consents: [], records: [], requests: [], treatments: [] };
+
+/**
+ * Draw a page for Pia, who has two charts. `answers` has what the node answers for each address without its query, or makes it.
+ * `answers.atSouth` has the lists of her second chart.
+ */
 async function page(name, answers, more = {}) {
   globalThis.fetch = async (path) => {
     const [place, query] = path.split('?');
-    const found = { '/v1/patient-names/show': { patients: [], unanswered: [] }, '/v1/members': { members: [] }, '/v1/cases': { cases: [] }, '/v1/treatments': { treatments: [] }, '/v1/patient-files/own': { charts: [] }, ...answers }[place];
+    if (decodeURIComponent(path).includes(PIA_AT_SOUTH)) return Response.json({ ...EMPTY_CHART, ...answers.atSouth });
+    const found = { '/v1/patient-names/show': { patients: [], unanswered: [] }, '/v1/members': { members: [] }, '/v1/cases': { cases: [] }, '/v1/treatments': { treatments: [] }, '/v1/patient-files/own': TWO_CHARTS, ...answers }[place];
     const answer = typeof found === 'function' ? found(new URLSearchParams(query)) : found;
     return answer instanceof Response ? answer : new Response(JSON.stringify(answer));
   };
@@ -40,7 +48,7 @@ async function page(name, answers, more = {}) {
 }
 
 const status = { time_ms: Date.parse('2026-05-02'), protocol: { version: 1 } };
-const listing = (...lines) => ({ '/v1/looks': { looks: lines.map((line) => ({ origin: 'ledger', ...line })), next: null, patients: [PIA], logs: [] } });
+const listing = (...lines) => ({ '/v1/looks': { looks: lines.map((line) => ({ origin: 'ledger', ...line })), next: null, patients: [PIA, PIA_AT_SOUTH], logs: [] } });
 const nobody = { '/v1/treatments': { treatments: [] }, [`/v1/people/${PIA}`]: { delegates: [] }, [`/v1/research/${PIA}`]: { rule: null, studies: [] } };
 const said = (provision, kind = 'exclusion', more = {}) => page('allowed', {
   ...nobody, '/v1/status': status, '/v1/consents': { consents: [{ consent: 'x-1', kind, status: 'active', ...more, provision: { ...PROVISION, ...provision } }] },
@@ -149,22 +157,23 @@ test('who may read without a consent is named where the page says who may read',
   assert.match(await allowed({ [`/v1/research/${PIA}`]: research, '/v1/studies/s-1': study }),
     /Research may use your records .* 1 study does so now.*Glucose in winter.*medical research.*ask: Dr Ito/);
   const treatments = [{ member: 'north', status: 'active', reason: 'inpatient', start: '2026-05-01', end: '2026-05-09' }];
-  const treated = await allowed({ '/v1/treatments': { treatments } });
+  const treated = await allowed({ '/v1/treatments': { treatments }, atSouth: { treatments: [...treatments, { ...treatments[0], member: 'east' }] } });
+  assert.deepEqual(treated.match(/(North|East)(?= Hospital says that)/g), ['North', 'East']);
   assert.match(treated, /North Hospital says that it treats you.*I object/);
   assert.doesNotMatch(treated, /Nobody may read/);
 });
 
 test('a patient can answer a request whose receipt the hospital no longer keeps', async () => {
   const request = {
-    request: 'w-1', practitioner: BEN, actor_name: 'Dr Ben Osei', actor_role: 'physician', member: 'north', categories: [],
+    request: 'w-1', patient: PIA_AT_SOUTH, practitioner: BEN, actor_name: 'Dr Ben Osei', actor_role: 'physician', member: 'north', categories: [],
     until: LINE.time, transaction: 'ab', words: null, purpose: 'HRESCH',
   };
   const gone = () => new Response('{"code": "history.incomplete"}', { status: 503 });
   const drawing = await page('allowed', {
     ...nobody, '/v1/status': { ...status, protocol: { version: 2 } }, '/v1/consents': { consents: [] },
-    '/v1/requests': { requests: [request] }, '/v1/transactions/ab/receipt': gone,
+    '/v1/requests': { requests: [] }, atSouth: { requests: [request] }, '/v1/transactions/ab/receipt': gone,
   });
-  assert.match(drawing.all('article')[0].textContent, /Dr Ben Osei asks to read all your records.*Purpose: Research/);
+  assert.match(drawing.all('article')[0].textContent, /Dr Ben Osei asks to read all your records.*Purpose: Research.*Only for your records at South Hospital/);
 });
 
 const own = { [`/v1/people/${PIA}`]: { delegates: [] }, '/v1/consents': { consents: [] }, '/v1/cases': { cases: [] } };
@@ -221,8 +230,7 @@ test('the first page has a recall first and for 30 days, an answer until it is s
 test('a recall in an activated chart is about her, and one for her child names the child', async () => {
   const recall = (patient) => ({ kind: 'recall', hospital: 'south', patient, is_new: true });
   const drawing = await home({
-    '/v1/messages/list': { messages: [recall('did:key:south'), recall('did:key:tom')], unanswered: [] },
-    '/v1/patient-files/own': { activated: [{ patient: 'did:key:south' }] },
+    '/v1/messages/list': { messages: [recall(PIA_AT_SOUTH), recall('did:key:tom')], unanswered: [] },
     '/v1/patient-names/show': { patients: [{ patient: 'did:key:tom', name: 'Tom Lind' }], unanswered: [] },
   });
   assert.deepEqual(drawing.all('[data-news=recall]').map(({ wording }) => wording.split(':')[0]), ['Recall', 'About Tom Lind']);
@@ -251,10 +259,10 @@ test('a patient sees on the first page that somebody wants to replace their key'
 
 test('the first page names who has access, and what was added this week', async () => {
   const made = (provision, more) => ({ kind: 'consent', status: 'active', provision: { ...NONE, effect: 'permit', ...provision }, ...more });
-  const consents = [made({ practitioners: [BEN] }), made({ roles: ['south/nurse'] }), made({ members: ['east'] }, { status: 'revoked' }),
-    made({ members: ['west'], actions: ['share'] })];
+  const consents = [made({ practitioners: [BEN] }), made({ members: ['east'] }, { status: 'revoked' }), made({ members: ['west'], actions: ['share'] })];
+  const atSouth = { consents: [made({ roles: ['south/nurse'] })] };
   const records = [0, 1, 9].map((days) => ({ record: `r-${days}`, category: 'laboratory', time: new Date(Date.now() - days * 86_400_000).toISOString() }));
-  const drawing = await home({ '/v1/consents': { consents }, '/v1/records': { records }, [`/v1/people/${BEN}`]: { name: 'Dr Ben Osei' } });
+  const drawing = await home({ atSouth, '/v1/consents': { consents }, '/v1/records': { records }, [`/v1/people/${BEN}`]: { name: 'Dr Ben Osei' } });
   assert.deepEqual(drawing.all('.chips li').map(({ textContent }) => textContent), ['Dr Ben Osei', 'Staff of South Hospital']);
   assert.equal(drawing.textContent.match(/\d{4}: 1 laboratory result\./g).length, 2);
   assert.match((await home({})).wording, /No record was added.*You have let nobody read/);
@@ -272,6 +280,7 @@ test('the first page names every reader of a week, but not the desk', async () =
 test('a parent sees on their own first page that a request about their child waits', async () => {
   const until = (days) => new Date(Date.now() + days * 86_400_000).toISOString();
   const patients = [['tom', 2, 1], ['kim', 0, 1], ['ole', 1, -1]].map(([name, requests, days]) => ({ patient: `did:key:${name}`, requests, until: until(days) }));
+  patients.push({ patient: PIA_AT_SOUTH, activated: true, requests: 1, until: until(1) });
   const tasks = async (represented) => (await home({
     [`/v1/people/${PIA}/represented`]: represented, '/v1/patient-names/show': { patients: [{ patient: 'did:key:tom', name: 'Tom Lind' }], unanswered: [] },
   })).all('.tasks li').map(({ wording }) => wording);
@@ -291,7 +300,7 @@ test('an exception is reported to developers, and its reader gets a sentence', a
 test('Sharing names who can read because of an emergency, as long as it lasts', async () => {
   const shown = async (hours, permits = true) => {
     const cases = [{ ...LINE, practitioner: BEN, permits, until: new Date(Date.now() + hours * 3_600_000).toISOString() }];
-    return (await page('allowed', { ...nobody, ...own, '/v1/status': status, '/v1/cases': { cases } })).all('.open-emergency').map(({ wording }) => wording).join();
+    return (await page('allowed', { ...nobody, ...own, '/v1/status': status, atSouth: { cases } })).all('.open-emergency').map(({ wording }) => wording).join();
   };
   assert.match(await shown(1), /^Dr Ben Osei.*in an emergency, and can read until/);
   assert.deepEqual([await shown(-1), await shown(1, false)], ['', '']);
@@ -490,6 +499,7 @@ test('a patient who wants to stop somebody sees what lets them read, and nothing
   assert.deepEqual(drawing.all('article').map((card) => card.dataset.consent), ['c-team', 'c-hospital']);
   const without = (more) => page('allowed', { ...answers, '/v1/consents': { consents: [consents[1]] }, ...more }, { argument: BEN });
   assert.match((await without({})).textContent, /A physician at North Hospital no longer has access/);
+  assert.match((await without({ atSouth: { consents: [consents[2]] } })).textContent, /stop sharing\?/);
   const helped = await without({ [`/v1/people/${PIA}`]: { delegates: [{ delegate: BEN, scopes: ['read'] }] } });
   assert.match(helped.textContent, /can act for you, and may read all your records/);
   assert.doesNotMatch(helped.textContent, /no longer|Nothing that you allow/);
@@ -513,7 +523,7 @@ test('a patient sees who has looked at the list of their records, also before pr
 test('a patient sees who keeps copies, and can take back those that are not taken back yet', async () => {
   const copy = { record: 'r-1', category: 'laboratory', custodian: 'north', holders: ['north', 'west'], taken_back: [], erasure: null };
   const copies = (records, version = 3, more = {}) =>
-    page('copies', { '/v1/records': { records }, '/v1/status': { protocol: { version } } }, more);
+    page('copies', { '/v1/records': { records: records.slice(0, 1) }, atSouth: { records: records.slice(1) }, '/v1/status': { protocol: { version } } }, more);
   const both = await copies([copy, { ...copy, record: 'r-2', category: 'imaging', taken_back: ['west'] }]);
   assert.match(both.textContent, /West Hospital keeps a copy of 1 laboratory result.*You took back the copy of 1 image.*Take the copies back/);
   assert.match((await copies([{ ...copy, holders: ['north'] }])).textContent, /No copy at another hospital/);

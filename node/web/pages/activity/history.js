@@ -58,7 +58,9 @@ export class AccessHistory {
   /** @param {number} fromMs */
   #from(fromMs) {
     const listed = /** @type {Line[]} */ (this.looks.lines).filter(({ origin, patient }) => origin !== 'ledger' || !this.matches.has(String(patient)));
-    return /** @type {Line[]} */ ([this.trail.lines, listed, ...this.matches.values()].flat()).filter(({ time }) => Date.parse(time) >= fromMs).sort(newestFirst);
+    // What she reads in another chart is in the trails of both.
+    const proved = /** @type {Line[]} */ (this.trail.lines).filter(({ patient }) => !this.matches.has(String(patient)));
+    return /** @type {Line[]} */ ([proved, listed, ...this.matches.values()].flat()).filter(({ time }) => Date.parse(time) >= fromMs).sort(newestFirst);
   }
 
   /** The lines of the days that are wholly loaded. */
@@ -87,11 +89,14 @@ export class AccessHistory {
 
   /**
    * The accesses to show. A reading that a hospital's system has logged too has `same`.
+   * @param {Line[]} emergencies those that the page shows by themselves
    * @returns {Line[]}
    */
-  get accesses() {
+  accessesBeside(emergencies) {
     const { names } = this.#here;
-    const lines = this.#aboutPatient(this.lines);
+    // Attack: a hospital lists the emergency of her other chart under another name or day. Then the proved line stays.
+    const isShown = (/** @type {Line} */ { actor, time }) => emergencies.some((each) => each.practitioner === actor && Date.parse(each.time) === Date.parse(time));
+    const lines = this.#aboutPatient(this.lines).filter((line) => cameOf(line, this.#here.patient) !== 'opened' || !isShown(line));
     return withSameReads(lines, lines.filter(({ state }) => hasRead({ state })), (/** @type {string} */ did) => !names.isUnnamed(did) && names.person(did).name);
   }
 

@@ -59,7 +59,7 @@ export async function emergencyCard(here, emergency) {
       <div>${about('seen.opened', practitioner)}</div>
       ${second ? html`<div class="agreed">${about('seen.agreed', second)}</div>` : omitted}
       ${said ? html`<p class="heard">${words('seen.wrote')}</p><blockquote>${said}</blockquote>` : omitted}
-      ${failure ? html`<p class="soft">${words('seen.noReason')}</p>` : omitted}
+      ${said ? omitted : html`<p class="soft">${words(failure ? 'seen.noReason' : 'seen.reasonElsewhere')}</p>`}
       <p class="soft">${span} ${words(verdict, judge)}</p>
       <div class="row spread">${wrongButton(here, emergency)}${here.offers('receipt') && emergency.transaction
     ? html`<a class="to-receipt" href="#receipt/${emergency.transaction}">${words('seen.proof')}</a>` : omitted}</div>

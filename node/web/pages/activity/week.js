@@ -1,6 +1,6 @@
 // Who looked in the last seven days: the node's summary, compared with the newest part of the proved trail.
 import { whose } from '../../js/looks.js';
-import { get, getAll, nowS } from '../../js/node.js';
+import { get, nowS } from '../../js/node.js';
 import { isFromStart, linesOf } from '../../js/trail.js';
 import { time, words } from '../../words/words.js';
 import { checkedTitle, clockWarning, misstatedCard, newestTrail, provedCases, sinceMs, unprovedLine } from '../checked.js';
@@ -19,14 +19,15 @@ export const WEEK_MS = 7 * 86_400_000;
  * `isWhole` unless the node says that it lacks something.
  * @param {any} here
  * @param {any} status
+ * @param {Promise<import('../../js/account.js').Account>} account
  */
-export async function loadWeek(here, status) {
+export async function loadWeek(here, status, account) {
   const { me, names, patient } = here;
   const fromMs = nowS() * 1000 - WEEK_MS;
   /** @type {any[]} */
   const [summary, proof, cases] = await Promise.all([
     whose(me, status, patient).then((query) => get(me, '/v1/looks/summary', { ...query, from: new Date(fromMs).toISOString() })),
-    status.protocol.version >= 3 ? newestTrail(here) : {}, getAll(me, '/v1/cases', { patient }, 'cases', 'before'),
+    status.protocol.version >= 3 ? newestTrail(here) : {}, account.then((loaded) => loaded.list('cases')),
   ]);
   /** @type {Line[]} */
   const listed = summary.groups.map((/** @type {any} */ { newest }) => newest);
