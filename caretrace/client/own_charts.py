@@ -105,9 +105,9 @@ def list_with_activated(
 ) -> dict[str, RecordListing]:
     """Return the listings of the charts that a patient's one key reads, by DID."""
     listings = {patient: list_chart(patient)}
-    if all(each.cause != "linked" for each in listings[patient].gaps):
-        return listings
     found = fetch_own_charts(session, patient)
+    if not found.activated and all(each.cause != "linked" for each in listings[patient].gaps):
+        return listings
     account = PatientAccount([], found.charts, tuple(found.activated))
     listings |= {each.patient: list_chart(each.patient) for each in account.activated}
     return {did: each._replace(gaps=name_other_charts(session, account, each.gaps)) for did, each in listings.items()}

@@ -27,7 +27,7 @@ export async function personOverview(me, query) {
   /** @type {(patient: string) => Promise<Matches>} */
   const matchesOf = (patient) => get(me, '/v1/patient-files/matches', { patient });
   const named = await list(query.patient);
-  if (!(named instanceof Error) && query.patient === me.did && hasMatches(named)) return accountOverview(me, query, named);
+  if (!(named instanceof Error) && query.patient === me.did) return accountOverview(me, query, named);
   if (!(named instanceof Error) && (me.kind !== 'practitioner' || !hasMatches(named))) return named;
   const matches = await matchesOf(query.patient);
   for (const gap of named instanceof Error ? [] : named.incomplete ?? []) {
@@ -55,7 +55,8 @@ export async function personOverview(me, query) {
 async function accountOverview(me, query, first) {
   // Without this list, the gap of the first overview stays.
   const own = await ownCharts({ me, patient: me.did }).catch(() => null);
-  if (!own || !(own.activated.length || own.charts.length)) return first;
+  // An activation is on the ledger, so it counts also where her hospital reports no match.
+  if (!own || !(own.activated.length || (own.charts.length && hasMatches(first)))) return first;
   const others = await Promise.all(own.activated.map(async ({ patient }) => {
     /** @type {Overview} */
     const overview = await get(me, '/v1/records', { ...query, patient });

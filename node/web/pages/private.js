@@ -72,7 +72,7 @@ const isOtherChart = ({ cause }) => cause === 'linked';
  */
 function otherChartsWarning({ names }, members, preview) {
   const rule = words(members.length ? 'private.otherChartsAt' : 'private.otherCharts', { hospitals: names.hospitals(members) });
-  const unlisted = preview?.incomplete?.some(isOtherChart) ? words('private.notListed') : '';
+  const unlisted = members.length || preview?.incomplete?.some(isOtherChart) ? words('private.notListed') : '';
   return html`<p id="other-charts" class=${members.length ? 'card alarm' : ''}>${rule} ${unlisted}</p>`;
 }
 

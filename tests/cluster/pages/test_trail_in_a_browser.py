@@ -58,7 +58,7 @@ def test_a_patient_proves_her_trail_notices_a_hidden_line_and_takes_a_copy_back(
 def read_and_copy(network: RunningNetwork) -> str:
     network.enrol()
     import_a_log(network)
-    add_second_chart(network)
+    add_second_chart(network)  # The matching adds two entries to north's log, which are not sealed yet.
     record = network.add_record()
     grant = ("consent", "grant", "--as", "pia", "--patient", "pia", "--purpose", "TREAT", "--node", "north")
     network.ask(*grant, "--to", "ben")
@@ -103,7 +103,7 @@ def see_and_prove_the_nurse(phone: Browser, folder: Path) -> None:
     phone.keep_downloads(folder)
     phone.press("nav a", "Activity")
     phone.press("#covered.passed summary")
-    phone.see("#covered", "match its seals: 2 of 2")
+    phone.see("#covered", "match its seals: 2 of 4")
     phone.see("[data-came=ehr]", "Nils Berg accessed your record")
     phone.press("#lists summary")
     phone.see("[data-came=inList]", "Wanda Ward")
@@ -155,7 +155,7 @@ def act_for_her(phone: Browser, network: RunningNetwork, page: str) -> None:
     phone.see("[data-came=ehr]", "Nils Berg")
     phone.press("#all-activity")
     phone.press("#covered.passed summary")
-    phone.see("#covered", "match its seals: 2 of 2")
+    phone.see("#covered", "match its seals: 2 of 4")
     phone.see("[data-came=ehr]", "Nils Berg")
     phone.press("#others summary")
     phone.see("#others li", "Took back the copy of 1")

@@ -27,7 +27,7 @@ const { privateKey: signing } = await crypto.subtle.generateKey('Ed25519', false
 
 const PIA_AT_SOUTH = 'did:key:pia-at-south';
 const TWO_CHARTS = { charts: [], activated: [{ member: 'south', patient: PIA_AT_SOUTH, copies: [], to_copy: [], uncopyable: [] }] };
-const EMPTY_CHART = { cases: [], consents: [], records: [], requests: [], treatments: [] };
+const EMPTY_CHART = { cases: [], consents: [], kinds: [], records: [], requests: [], treatments: [] };
 
 /**
  * Draw a page for Pia, who has two charts. `answers` has what the node answers for each address without its query, or makes it.
@@ -416,7 +416,7 @@ test('a patient who lets somebody in sees who has read before, and who only want
 // The page is of another hospital than the patient's.
 test('no file is saved if no record could be opened', async () => {
   const record = { record: 'r-1', newest: 'r-1', category: 'laboratory', custodian: 'north', servable: true };
-  const answers = { '/v1/records': { records: [record] }, [`/v1/people/${PIA}`]: { present_member: 'north' } };
+  const answers = { '/v1/records': { kinds: [], records: [record] }, '/v1/status': status, [`/v1/people/${PIA}`]: { present_member: 'north' } };
   const drawing = await page('take', answers, { opened: new Map(), hospitals: { member: 'south' } });
   await drawing.all('[id=take]')[0].happens('click');
   assert.doesNotMatch(drawing.textContent, /Saved/);
