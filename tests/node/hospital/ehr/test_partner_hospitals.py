@@ -4,7 +4,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from node.hospital.messages.store import PrivateMessageDetails, StoredMessage
-from tests.support.api_server import services_of
+from tests.support.api_server import operating, services_of
 from tests.support.deaths import record_death
 from tests.support.signing_clients import letting_people_in, signature
 from tests.support.two_ehrs import ELI, in_region
@@ -87,7 +87,9 @@ async def test_the_officer_sees_what_her_own_staff_have_read_in_the_other_hospit
     await transfer(north, south, allergy="Latex")
     assert await north.see("101") == await south.see("901") == ["Latex"]
 
-    listed = await south.desk(f"/v1/officer/looks?patient={encode_did(south.chart('901'))}")
+    async with operating(services_of(south.node, south.region.chain), south.region.folder / "node.sock") as client:
+        path = f"/v1/officer/looks?patient={encode_did(south.chart('901'))}"
+        listed = (await client.get(path, headers={"CareTrace-Viewer": "member"})).json()
 
     reads = [each for each in listed["looks"] if (each["origin"], each["action"]) == ("ledger", "read")]
     assert {each["member"] for each in reads if each["patient"] == encode_did(north.chart("101"))} == {"south"}
