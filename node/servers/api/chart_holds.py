@@ -13,6 +13,7 @@ from caretrace.operations import patient_names as operations
 from caretrace.operations.patient_names import FreezeChange, Separation, WrongClaim
 from node.formats.fhir.patient_matching import sanitise_text
 from node.hospital.member.threads import in_thread
+from node.hospital.people.person import person_of
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.release.chart_hold_store import StoredHold
 from node.hospital.services import NodeServices
@@ -37,11 +38,19 @@ class ChartHoldRoutes:
 
     @route(operations.CHANGE_FREEZE.name, reveals=DisclosureLevel.REGISTRATION, body=JSON.of(FreezeChange))
     async def freeze(self, request: Request) -> Freezes:
-        """Block all access to a chart at once, or lift this member's freeze. Return the chart's freezes."""
+        """Block all access to a chart at once, or lift this member's freeze. Return the chart's freezes.
+
+        Both cover the unclaimed charts that this hospital has merged with it.
+        """
         body = await read_body(request, FreezeChange)
         did = require_patient_did(self._services, body.patient)
         cause = build_change_attribution(self._services, request, body.by, body.reason)
         await self._chart_holds.freeze(did, cause, is_frozen=body.frozen)
+        state = self._services.ledger.state
+        person = await in_thread(person_of, self._charts, state, did, reads_only=True)
+        for merged in person.merged:
+            if is_unclaimed_patient(state, merged):
+                await self._chart_holds.freeze(merged, cause, is_frozen=body.frozen)
         log.warning("%s has %s the chart %s", cause.by, "frozen" if body.frozen else "unfrozen", body.patient)
         return self._shown(await in_thread(self._chart_holds.freezes, did, reads_only=True))
 
