@@ -214,7 +214,7 @@ def list_records(session: Session, who: str, linked: bool) -> CommandResult:
     dids = [find_did(session, who)] if is_did(who) else find_dids(session, who)
     list_chart = partial(record_lists.list_records, session, linked="true" if linked else None)
     lists = [each for did in dids for each in list_matched_charts(session, did, list_chart).values()]
-    if session.caller and session.caller in dids and any(gap.cause == "linked" for each in lists for gap in each.gaps):
+    if session.caller and session.caller in dids:
         lists = list_account(session, session.caller, lists)
     found = [record for each in lists for record in each.records]
     if linked or len(lists) > 1:
