@@ -128,7 +128,8 @@ class Ehr:
         return "\r".join(
             [
                 self._header("LAB", "ORU^R01"),
-                self.pid(fact.now.owner),
+                # Without PID-30: the model has the EHR's deaths, whose correction would not end that of a file.
+                self.pid(fact.now.owner).rpartition("|")[0],
                 f"OBR|1||o{serial}|4548-4^HbA1c^LN|||{day}{'|' * 18}{status}",
                 f"OBX|1|NM|4548-4^HbA1c^LN||{fact.now.marker}|%|||||{status}",
             ]

@@ -128,6 +128,8 @@ MEETINGS = {
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
+    "a freeze covers a merged duplicate": "identify_trauma_patient freeze_file",
+    "an activation needs no former hospital": "get_key admit@south activate_by_letter@south change_hospital outage",
     "the desk assigns a result": "admit admit:anna get_key post_during_wrong_merge",
     "the desk ends what the EHR cannot": "admit end_wrong_death end_merged_opt_out end_merged_protection",
     "a successor finds a restored file": "declare_treatment restore merge_hospital get_key",
