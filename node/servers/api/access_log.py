@@ -83,7 +83,7 @@ from node.hospital.access_log.store import END_MS, AccessLogStorageError
 from node.hospital.access_log.summary import group_access_events
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.member.threads import in_thread
-from node.hospital.people.person import person_of
+from node.hospital.people.person import Person, person_of
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import (
@@ -104,6 +104,7 @@ from node.servers.api import authorization
 from node.servers.api.authorization import caller_did, caller_may_read_for_patient, viewer_of
 from node.servers.api.delegates import caller_as_restricted_delegate, refuse_if_records_hidden, viewer_if_trail_filtered
 from node.servers.api.older_programs import client_may_miss_disclosures, refuse_old_client_repeats, to_unverified_look
+from node.servers.api.own_charts import find_activated_charts
 from node.servers.api.people import list_patient_links
 from node.servers.api.responses import (
     FHIR_MEDIA_TYPE,
@@ -546,6 +547,9 @@ class AccessHistoryRoutes:
                 viewer = delegate if is_withheld else self._viewer(request, who, did)
                 parts.append(await self._trail(viewer, parse_did(did), query))
         matches = {each for part in parts for each in part.matches if is_unclaimed_patient(self._ledger.state, each)}
+        if first and who.own_pass and any(each.state == "no-answer" for each in logs.values()):
+            # The silent hospital may be the one that knows her matches. The ledger knows those that she has activated.
+            matches.update(await find_activated_charts(self._services, Person(chart=first)))
         for did in sorted({*map(encode_did, matches)} - {*dids}):
             dids.append(did)
             await ask(sponsor_of_chart(self._ledger.state, parse_did(did)), did)
