@@ -3,6 +3,7 @@
 from caretrace.protocol.members import ReplaceKeys, Upgrade
 from caretrace.protocol.versions import NEWEST
 from node.hospital.ehr.fhir.workers import CHECK_S
+from node.hospital.member.workers import Worker
 from node.ledger.contracts.protocol import version_in_force
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS
 from tests.simulation.years.stories.model import Person
@@ -123,6 +124,8 @@ async def _start_from_the_past(s: Scene) -> None:
         is_resent = fact.is_from_feed and fact.now.owner.lets_add_records(s.at)
         fact.is_lost |= is_newer and fact.is_imported and not (fact.is_erased or is_resent)
         fact.awaits_review |= is_newer and len({each.owner for each in fact.versions}) > 1
+        # The desk may have moved it out of its duplicate since the backup.
+        fact.awaits_review |= fact.hospital == s.at and fact.is_in_duplicate and not fact.duplicate_mrn
         if not (fact.is_imported or fact.is_erased):
             fact.awaits_review |= (fact.hospital, fact.now.owner, fact.kind) in erased
         fact.was_restored |= fact.hospital == s.at
@@ -139,7 +142,8 @@ async def _start_from_the_past(s: Scene) -> None:
     assert (await network.send(s.town.sites["west"], new, site.officers, site.name)).code == "ok"
     await site.restart(keys)
     await network.until(f"{site.name} votes again", site.votes)
-    await s.town.let_pass(minutes=1, working_s=3)
+    # Workers that have met the store while it was still withheld pause before they try again.
+    await s.town.let_pass(minutes=1, working_s=Worker.retry_s)
     await _enter_numbers_again(s)
     refused = [each for each in s.ehr.messages[s.ehr.backed_up :] if not await s.ehr.deliver(each)]
     s.concerns_the_hospital()
