@@ -48,7 +48,7 @@ from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.record import show_record
 
 GapListener = Callable[[Sequence[RecordGap]], Awaitable[None]]
-"""Gets the hospitals' gaps at once, while the custodians still wait for the block that logs the listing."""
+"""Gets the hospitals' gaps early, while the custodians still wait for the block that logs the listing."""
 
 
 async def ignore_gaps(_gaps: Sequence[RecordGap]) -> None:
