@@ -98,6 +98,9 @@ def main() -> int:
             for story in filter(None, pool.imap_unordered(partial(_tell, options, deadline_s), seeds)):
                 journal.append(story)
                 stories[story.seed] = story
+        except KeyboardInterrupt:
+            _say("Stopped.")
+            return 1
         finally:
             for story in stories.values():
                 coverage.add(story)
