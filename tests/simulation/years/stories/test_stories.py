@@ -132,6 +132,8 @@ MEETINGS_WITH_READS = {
     "an activation needs no former hospital": "get_key admit@south activate_by_letter@south change_hospital outage",
     "the desk assigns a result": "admit admit:anna get_key post_during_wrong_merge",
     "the desk ends what the EHR cannot": "admit end_wrong_death end_merged_opt_out end_merged_protection",
+    "a restored duplicate moves": "admit@south admit discharge identify_trauma_patient back_up restore get_key",
+    "a duplicate moves again": "get_key admit discharge identify_trauma_patient back_up work_off_tasks roll_back",
     "a successor finds a restored file": "declare_treatment restore merge_hospital get_key",
     "a new number finds a restored file": "declare_treatment restore correct_number get_key",
     "a new number finds a file without a name": "declare_treatment forget restore correct_number get_key",
