@@ -142,6 +142,14 @@ def salvage_patients(message: bytes) -> list[Hl7Patient]:
     return patients
 
 
+def salvage_event_s(message: bytes) -> int:
+    """Return the ``event_s`` of a damaged message; 0 if it cannot be read."""
+    lines = (each for each in segments_of(message[:SEGMENTS_BYTES_MAX]) if each.startswith((b"MSH", b"EVN")))
+    with suppress(ValueError):
+        return parse_hl7_event(b"\r".join(lines)).event_s
+    return 0
+
+
 def is_for_training(message: bytes) -> bool:
     """Tell whether a message is for training or debugging (MSH-11)."""
     return msh_components_of(message, 11)[0] in ("T", "D")

@@ -70,7 +70,7 @@ class AdtHandler:
         self._progress = progress
         self._enqueue_sync = enqueue_sync
         self._store = store
-        self._visits = VisitTracker(context, index, synchroniser, progress.histories, config.source.time_zone)
+        self.visits = VisitTracker(context, index, synchroniser, progress.histories, config.source.time_zone)
 
     def check(self, notice: Hl7Event) -> tuple[str, ...]:
         """Return all of this hospital's MRNs in a message. This does no I/O.
@@ -113,7 +113,7 @@ class AdtHandler:
         subjects = [await self._read_subject(notice, event, each) for each in notice.subjects]
         for subject in subjects:
             update_index = partial(self._update_index, notice, subject, subjects)
-            await self._visits.follow(notice, subject, subjects.index(subject), update_index)
+            await self.visits.follow(notice, subject, subjects.index(subject), update_index)
             if self._synchroniser.kinds and (chart := await self._index.chart_of(*subject.mrns)):
                 await self._follow_news(notice, message, chart)
         return await self._store.store_message(message, notice, [(each.mrns, each.report) for each in subjects])

@@ -14,7 +14,7 @@ import trio
 from msgspec.structs import replace
 from typing_extensions import override
 
-from node.formats.hl7v2.events import Hl7Event, parse_hl7_event, salvage_patients
+from node.formats.hl7v2.events import Hl7Event, parse_hl7_event, salvage_event_s, salvage_patients
 from node.hospital.ehr.hl7.adt import AdtHandler
 from node.hospital.ehr.hl7.describer import MessageDescriber
 from node.hospital.ehr.hl7.errors import (
@@ -318,8 +318,9 @@ class Hl7Inbox(SingleJobWorker):
 
     async def _set_protections(self, unusable: bytes) -> None:
         patients = await in_thread(salvage_patients, unusable)
+        event_s = await in_thread(salvage_event_s, unusable)
         for mrn, reasons in self._describer.protections_in(patients).items():
-            await self._registrar.protections.learn([mrn], dict.fromkeys(reasons, True))
+            await self._handler.visits.protect(mrn, reasons, event_s)
 
     async def _carry_out(self, entry: InboxEntry, notice: Hl7Event, message: bytes) -> str:
         outcome = await self._handler.carry_out(notice, message)

@@ -72,6 +72,20 @@ class VisitTracker:
                 return
         await self._review(*subject.mrns, *subject.former)
 
+    async def protect(self, mrn: str, reasons: Sequence[str], event_s: int) -> None:
+        """Set the protections of an unusable message. As after any other, no older message ends them."""
+        flags = dict.fromkeys(reasons, True)
+
+        def record() -> _Identity:
+            with self._histories.transaction():
+                person, history, key = self._load_visits([mrn], "an unusable message")
+                history.apply_protections(flags, event_s)
+                history.messages[key] = self._context.wall_ms()  # A history without messages expires.
+                self._histories.store(person.mrns, history)
+            return person
+
+        await self._registrar.protections.learn((await in_thread(record)).own_mrns, flags)
+
     async def _review(self, *mrns: str) -> None:
         for chart in filter(None, dict.fromkeys([await self._index.chart_of(each) for each in mrns])):
             await self._index.treatments.review(chart)

@@ -179,6 +179,11 @@ async def test_an_unusable_message_sets_a_protection_once_and_ends_none(north, m
         await check_parked(north)
         assert policy_for(mrn) == "open", defect
 
+    damage, _ = DEFECTS["a name in code page 850"]
+    await send(north, damage(build("ADT^A08", "154", f"EVN||202603011000\rPD1{'|' * 12}Y")))
+    await send(north, build("ADT^A31", "154", f"EVN||202603010900\rPD1{'|' * 12}N"))
+    assert policy_for("154") == "closed", "a delayed message has ended it"
+
 
 @in_region
 async def test_unusable_messages_leave_room_for_good_ones_and_stay_gaps(north):
