@@ -99,4 +99,4 @@ class LinkedChartFinder:
         links = decrypt_chart_links(self._context.custodian, self._context.state, patient)
         linked = [link.other for link in links if link.other is not None]
         charts = [*dict.fromkeys((*linked, *await in_thread(self.matches, patient, reads_only=True)))]
-        return visible_matches(self._context, entry.practitioner, patient, charts)
+        return visible_matches(self._context, entry.practitioner, patient, charts, linked)

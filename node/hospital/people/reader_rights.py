@@ -186,7 +186,7 @@ RightsLoader = Callable[[bytes, bytes], ReaderRights]
 
 
 def visible_matches(
-    context: MemberContext, reader: bytes, chart: bytes, matches: Sequence[bytes], linked: Sequence[bytes] = ()
+    context: MemberContext, reader: bytes, chart: bytes, matches: Sequence[bytes], linked: Sequence[bytes]
 ) -> list[bytes]:
     """Return those of a person's other charts that a practitioner may learn of. Each shows a hospital that she uses."""
     blocking = tuple(each for each in {chart, *matches, *linked} if ReaderRights(context, reader, each).is_blocked)

@@ -126,7 +126,8 @@ class IdentityWorklistRoutes:
         response = LinkedFiles(linked=self._show_charts(shown), unanswered=sorted({each.member for each in waiting}))
         if any(each.cause == "possible_match" for each in gaps):
             person = await in_thread(self._services.ehr.index.person_of, chart, reads_only=True)
-            visible = visible_matches(self._services.context, reader, chart, (*person.same, *person.possible))
+            others = (*person.same, *person.possible)
+            visible = visible_matches(self._services.context, reader, chart, others, person.linked)
             possible = [each for each in person.possible if each in visible]
             response.possible_at = sorted({each.member for each in self._show_charts(possible)})
         return response

@@ -130,6 +130,20 @@ async def test_a_revocation_that_comes_while_the_serving_is_ordered_withholds_th
     assert len(hospitals.servings(access)) == is_served_first
 
 
+async def test_a_freeze_that_comes_while_the_serving_is_ordered_withholds_the_key(hospitals: Hospitals) -> None:
+    access = hospitals.permit()
+    hospitals.chain.is_holding = True
+
+    async def freeze() -> None:
+        await all_is_done()
+        await hospitals.north.chart_holds.freeze(PIA.key, None)
+        hospitals.chain.order_held()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(freeze)
+        assert await refusal_of(hospitals.south, access) == "file.frozen"
+
+
 async def test_a_serving_that_is_not_committed_in_time_gives_no_key(
     hospitals: Hospitals, autojump_clock: trio.testing.MockClock
 ) -> None:

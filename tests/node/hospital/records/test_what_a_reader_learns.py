@@ -41,6 +41,7 @@ from node.hospital.records.release.read_messages import (
 )
 from node.hospital.records.search.record_search import RecordRelevanceRequest
 from node.hospital.records.search.unlisted import UnlistedRequest
+from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.servers.api.app import declared_routes
 from node.servers.api.routes import DisclosureLevel
 from node.servers.gateway.app import declare_fhir_routes
@@ -52,7 +53,7 @@ from tests.support.deaths import record_death
 from tests.support.provisions import provision
 from tests.support.signing_clients import letting_people_in, signature
 from tests.support.small_ledger import Actor
-from tests.support.two_ehrs import ALLERGY, ELI, Site, in_region
+from tests.support.two_ehrs import ALLERGY, DIAGNOSIS, ELI, Site, in_region
 
 # --- What a reader can learn ------------------------------------------------------------------------------------------
 
@@ -62,7 +63,7 @@ AT_SOUTH = {"address", "link"}
 """South's own knowledge: where she lives, and that she has a chart at north."""
 ELSEWHERE = AT_SOUTH | {"matches"}
 """North also names her other charts, which may be open."""
-ALL = IDENTITY | CHART | ELSEWHERE | {"phone", "recall"}
+ALL = IDENTITY | CHART | ELSEWHERE | {"phone", "recall", "diagnosis"}
 NOTHING = set[str]()
 REFUSED_AS_FROZEN = "refused as frozen"
 """A search that can read nothing fails, and names the freeze in place of lists and gaps."""
@@ -202,6 +203,7 @@ async def freeze_the_activating_account(case: Case) -> None:
 
 
 FROZEN = ELSEWHERE | {"list", "news"}
+ONLY_ALLERGIES = ALL - {"recall", "diagnosis"} | {"discovery"}
 TABLE = [
     # The reason, where she has an account, what a treating physician learns, and what one who breaks the glass.
     (leave_open, "north", ALL | {"discovery"}, ALL | {"discovery"}),
@@ -215,7 +217,7 @@ TABLE = [
     (block, "south", NOTHING, ALL),
     (block_in_emergencies_too, "north", NOTHING, NOTHING),
     (block_in_emergencies_too, "south", NOTHING, NOTHING),
-    (block_except_allergies, "north", ALL - {"recall"} | {"discovery"}, ALL - {"recall"} | {"discovery"}),
+    (block_except_allergies, "north", ONLY_ALLERGIES, ONLY_ALLERGIES),
     (close_the_chart, "north", NOTHING, NOTHING),
     (leave_out_of_a_consent, "north", NOTHING, ALL),
     (block_in_a_chart_linked_by_keys, "north", AT_SOUTH, ALL),  # South cannot read that link.
@@ -246,6 +248,7 @@ TELLS = {
     "GET /v1/patient-recalls": {"recall"},
     "custody.recalls": {"recall"},
     "custody.recalls_with_reasons": {"recall"},
+    "custody.relevance": {"diagnosis"},
     "custody.keys": {"content"},
     "custody.content": {"content"},
     "POST /v1/accesses/{access}/key": {"content"},
@@ -275,7 +278,7 @@ NOT_ASKED = {
         custody.keys_of_readers
     """,
     "it concerns only records that the custodian would release to the reader": """
-        custody.relevance, custody.statuses
+        custody.statuses
     """,
     "it tells what the ledger says about an id that the reader has": """
         GET /v1/records/{record}, POST /permits, POST /fhir/DocumentReference/{id}/$request-access,
@@ -395,6 +398,9 @@ async def ask_north(case: Case) -> dict[str, set[str]]:
     note("custody.unlisted", "list", is_told=case.chart() not in unlisted and record not in unlisted)
     for service in ("custody.recalls", "custody.recalls_with_reasons"):
         learned[service] = found_in(str(await ask(service, RecordRelevanceRequest(case.chart(), ELI.key, 0, ()))))
+    records = tuple(iter_chart_versions(chain.kept.state, case.chart()))
+    relevance = await ask("custody.relevance", RecordRelevanceRequest(case.chart(), ELI.key, 0, records))
+    note("custody.relevance", "diagnosis", is_told=b"lasting" in relevance)
     permit = request_permit(case)
     height = chain.kept.head.height
     key = KEY_ANSWER.decode(await ask("custody.key", RecordKeyRequest(permit, height)))
@@ -411,7 +417,7 @@ async def ask_north(case: Case) -> dict[str, set[str]]:
 
 async def transfer(north: Site, south: Site, home: str) -> Case:
     feed = {"mllp": "127.0.0.1:2575", "mllp_store": ("RDE",)}
-    source = EhrSettings(fhir=north.ehr.base, fresh_seconds=3600, searches=(ALLERGY,), **feed)
+    source = EhrSettings(fhir=north.ehr.base, fresh_seconds=3600, searches=(ALLERGY, DIAGNOSIS), **feed)
     north.start(source=source, activation_by_letter=True)
     south.start(discovery_partners=("north",))
     account = None
@@ -422,6 +428,7 @@ async def transfer(north: Site, south: Site, home: str) -> Case:
         site.put_patient(mrn, name, national="X123")
         assert await site.send("A01", f"{site.pid(mrn)}||||1 Elm Row^^Leith||{phone}", "PV1|1|I") == "AA"
     north.put_fact(MRNS["north"], "Penicillin")
+    north.put_fact(MRNS["north"], "Asthma", DIAGNOSIS)
     south.put_fact(MRNS["south"], "Latex")
     await north.region.settle()
     gateway = await south.gateway()
