@@ -276,7 +276,8 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
     updated = entry.changed(baseline=baseline, is_reported=True, updated_s=max(state.updated_s, event.event_s))
     if event.person.death == "no" and event.event_s:
         updated = updated.changed(alive_s=state.alive_s | {event.source: event.event_s})
-    has_changed = replace(person, address="") != replace(entry.person, address="")
+    # No match depends on a death. If two sources disagree about one, each report would look like a change.
+    has_changed = replace(person, address="", death="") != replace(entry.person, address="", death="")
     return _release_mrn(replace(updated, person=person), has_changed=has_changed)
 
 
