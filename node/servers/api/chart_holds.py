@@ -40,19 +40,27 @@ class ChartHoldRoutes:
     async def freeze(self, request: Request) -> Freezes:
         """Block all access to a chart at once, or lift this member's freeze. Return the chart's freezes.
 
-        Both cover the unclaimed charts that this hospital has merged with it.
+        A freeze also covers the unclaimed charts that this hospital has merged with it. The response has theirs too.
         """
         body = await read_body(request, FreezeChange)
         did = require_patient_did(self._services, body.patient)
         cause = build_change_attribution(self._services, request, body.by, body.reason)
-        await self._chart_holds.freeze(did, cause, is_frozen=body.frozen)
         state = self._services.ledger.state
-        person = await in_thread(person_of, self._charts, state, did, reads_only=True)
-        for merged in person.merged:
-            if is_unclaimed_patient(state, merged):
-                await self._chart_holds.freeze(merged, cause, is_frozen=body.frozen)
-        log.warning("%s has %s the chart %s", cause.by, "frozen" if body.frozen else "unfrozen", body.patient)
-        return self._shown(await in_thread(self._chart_holds.freezes, did, reads_only=True))
+        merged = (await in_thread(person_of, self._charts, state, did, reads_only=True)).merged
+        others = merged if body.frozen else await in_thread(self._frozen_with, did, reads_only=True)
+        for chart in (did, *(each for each in others if is_unclaimed_patient(state, each))):
+            await self._chart_holds.freeze(chart, cause, is_frozen=body.frozen)
+            log.warning("%s has %s the chart %s", cause.by, "frozen" if body.frozen else "unfrozen", encode_did(chart))
+        freezes = []
+        for chart in (did, *merged):
+            freezes += await in_thread(self._chart_holds.freezes, chart, reads_only=True)
+        return self._shown(freezes)
+
+    def _frozen_with(self, chart: bytes) -> set[bytes]:
+        """Return the other charts that the same request has frozen. Their merge may be undone by now. This blocks."""
+        causes = [each.cause for each in self._chart_holds.freezes(chart) if each.cause]
+        holds = (each for each in self._chart_holds.frozen_charts() if each.cause in causes)
+        return {each.signed.closure.subject for each in holds} - {chart}
 
     @route(operations.FREEZES.name, reveals=DisclosureLevel.REGISTRATION)
     async def freezes(self) -> Freezes:

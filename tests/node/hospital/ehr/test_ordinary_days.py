@@ -2,6 +2,7 @@
 
 import pytest
 
+from caretrace.keys.did import encode_did
 from tests.support.fixtures.transfers_fixtures import BOTH, transfer
 from tests.support.two_ehrs import in_region
 
@@ -85,6 +86,27 @@ async def test_a_transferred_patient_keeps_the_match_under_a_new_mrn(north, sout
     assert await south.send("A47", south.pid("901"), "MRG|901") == "AA"
     assert (await south.see("902"), await south.see("901"), await south.tasks()) == (BOTH, BOTH, [])
     assert south.node.patient_search.names.by_did(south.chart("901")).number == f"{south.system}|902"
+
+
+@pytest.mark.parametrize(("has_own_freeze", "is_undone"), [(False, True), (True, False)])
+@in_region
+async def test_a_merged_chart_is_unfrozen_with_its_survivor_unless_it_has_its_own_reason(
+    north, has_own_freeze, is_undone
+):
+    async def change(mrn, frozen):
+        did = encode_did(north.chart(mrn))
+        await north.desk("/v1/patient-files/freezes", patient=did, reason=f"about {mrn}", frozen=frozen, by="desk")
+        return [north.node.chart_holds.is_frozen(north.chart(each)) for each in ("101", "102")]
+
+    for mrn in ("101", "102"):
+        await north.admit(mrn, "Ada Berg")
+    await change("102", has_own_freeze)
+    await north.send("A40", north.pid("101"), "MRG|102")
+
+    assert await change("101", True) == [True, True]
+    if is_undone:
+        await north.send("A37", north.pid("101"), north.pid("102"))
+    assert await change("101", False) == [False, has_own_freeze]
 
 
 @pytest.mark.parametrize(("event", "moved"), [("A45", "MRG|101||||V1"), ("A44", "MRG|101||K1")])
