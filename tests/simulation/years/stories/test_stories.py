@@ -128,6 +128,7 @@ MEETINGS = {
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
+    "a disputed death starts no discovery": "admit:anna end_wrong_death:anna",
     "a freeze covers a merged duplicate": "identify_trauma_patient freeze_file",
     "an activation needs no former hospital": "get_key admit@south activate_by_letter@south change_hospital outage",
     "the desk assigns a result": "admit admit:anna get_key post_during_wrong_merge",
