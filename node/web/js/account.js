@@ -13,6 +13,8 @@ import { get, getAll } from './node.js';
 
 // The same as ACTIVATION_END_S in node/ledger/contracts/signers.py.
 const ACTIVATION_END_S = 7_258_162_861;
+/** The statuses of a treatment, from the least access to the most. */
+const BY_ACCESS = ['excluded', 'pending', 'active'];
 
 /**
  * Whether a guardianship with this end stands for an activation.
@@ -63,7 +65,7 @@ export class Account {
   async treatments() {
     const responses = await Promise.all(this.charts.map((patient) => get(this.#me, '/v1/treatments', { patient })));
     const widestLast = responses.flatMap(({ treatments }) => treatments)
-      .sort((a, b) => Number(b.status === 'excluded') - Number(a.status === 'excluded') || Date.parse(a.end) - Date.parse(b.end));
+      .sort((a, b) => BY_ACCESS.indexOf(a.status) - BY_ACCESS.indexOf(b.status) || Date.parse(a.end) - Date.parse(b.end));
     const byMember = new Map(widestLast.map((each) => [each.member, each]));
     return { ...responses[0], treatments: [...byMember.values()] };
   }

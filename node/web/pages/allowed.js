@@ -21,10 +21,11 @@ const RESEARCH = 'HRESCH';
 
 export async function show(here) {
   const { me, names, patient } = here;
-  // She must be able to end consents also while this fails. The part that closes the file says so.
+  // She must be able to end consents also while this fails.
   const loaded = await Account.load(here).catch(() => null);
   const account = loaded ?? new Account(here);
   const { activated } = account;
+  const gap = !loaded && h('p', { class: 'card alarm' }, words('otherChart.unknown'));
   const consents = await (here.argument ? account.rules() : getAll(me, '/v1/consents', { patient }, 'consents', 'before'));
   const requests = await canAsk(me) ? await account.list('requests', { open: true }) : [];
   names.learn(requests.map((each) => ({ ...each, actor: each.practitioner })));
@@ -32,7 +33,7 @@ export async function show(here) {
   const isOfTeams = consents.some(({ provision }) => provision.care_teams.length > 0);
   if (isOfTeams && here.offers('care-team')) await names.teams(patient);
   const { treatments, is_ground: isGround, exceptions = [] } = await account.treatments();
-  if (here.argument) return [...await stopping(here, account, consents, treatments), !loaded && h('p', {}, words('otherChart.unknown'))];
+  if (here.argument) return [...await stopping(here, account, consents, treatments), gap];
   const [{ member, delegates = [] }, moved] = await Promise.all([get(me, `/v1/people/${patient}`), account.movedPractitioners()]);
   if (patient === me.did) await noteMember(me, member);
   await names.look(moved.map(({ practitioner }) => practitioner));
@@ -41,7 +42,7 @@ export async function show(here) {
     ...await withoutConsent(here, consents, delegates), ...(await Promise.all(activated.map((chart) => cardsOnlyOf(here, account, chart, consents)))).flat()];
   const past = consents.filter((consent) => !isStanding(consent));
   return [
-    h('h1', {}, words('page.allowed')), lead(words('allowed.lead')),
+    h('h1', {}, words('page.allowed')), lead(words('allowed.lead')), gap,
     moved.length > 0 && h('div', { class: 'stack' }, moved.map((each) => movedCard(here, each))),
     requests.length > 0 && h('div', { class: 'stack' }, await Promise.all(requests.map((each) => requestCard(here, account, each)))),
     h('p', { class: requests.length + moved.length > 0 ? 'row part' : 'row' },

@@ -53,10 +53,10 @@ export async function personOverview(me, query) {
  * @param {Overview} first
  */
 async function accountOverview(me, query, first) {
-  // Without this list, the gap of the first overview stays.
   const own = await ownCharts({ me, patient: me.did }).catch(() => null);
+  if (!own) return { ...first, incomplete: [...first.incomplete ?? [], { member: me.member, cause: 'unreachable', types: [] }] };
   // An activation is on the ledger, so it counts also where her hospital reports no match.
-  if (!own || !(own.activated.length || (own.charts.length && hasMatches(first)))) return first;
+  if (!(own.activated.length || (own.charts.length && hasMatches(first)))) return first;
   const others = await Promise.all(own.activated.map(async ({ patient }) => {
     /** @type {Overview} */
     const overview = await get(me, '/v1/records', { ...query, patient });

@@ -65,6 +65,10 @@ test('a patient is sent to the hospital that has her other chart, and not to the
   const { personOverview } = await load('pages/matched_charts.js');
   const overview = await personOverview({ kind: 'staff', did: PIA }, { patient: PIA, overview: 'true' });
   assert.deepEqual(overview.incomplete, gapAt('south'));
+
+  globalThis.fetch = async (path) => Response.json({ kinds: [] }, { status: path.startsWith('/v1/records') ? 200 : 500 });
+  const unsure = await personOverview({ kind: 'staff', did: PIA, member: 'north' }, { patient: PIA, overview: 'true' });
+  assert.deepEqual(unsure.incomplete, [{ member: 'north', cause: 'unreachable', types: [] }]);
 });
 
 test('a hospital that the log knows only by its id is shown by its name', async () => {
@@ -157,10 +161,11 @@ test('who may read without a consent is named where the page says who may read',
   assert.match(await allowed({ [`/v1/research/${PIA}`]: research, '/v1/studies/s-1': study }),
     /Research may use your records .* 1 study does so now.*Glucose in winter.*medical research.*ask: Dr Ito/);
   const treatments = [{ member: 'north', status: 'active', reason: 'inpatient', start: '2026-05-01', end: '2026-05-09' }];
-  const treated = await allowed({ '/v1/treatments': { treatments }, atSouth: { treatments: [...treatments, { ...treatments[0], member: 'east' }] } });
+  const planned = { ...treatments[0], status: 'pending', start: '2026-07-01', end: '2026-07-09' };
+  const treated = await allowed({ '/v1/treatments': { treatments }, atSouth: { treatments: [planned, { ...treatments[0], member: 'east' }] } });
   assert.deepEqual(treated.match(/(North|East)(?= Hospital says that)/g), ['North', 'East']);
   assert.match(treated, /North Hospital says that it treats you.*I object/);
-  assert.doesNotMatch(treated, /Nobody may read/);
+  assert.doesNotMatch(treated, /Nobody may read|July/);
 });
 
 test('a patient can answer a request whose receipt the hospital no longer keeps', async () => {
