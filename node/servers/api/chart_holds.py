@@ -46,11 +46,18 @@ class ChartHoldRoutes:
         did = require_patient_did(self._services, body.patient)
         cause = build_change_attribution(self._services, request, body.by, body.reason)
         state = self._services.ledger.state
-        merged = (await in_thread(person_of, self._charts, state, did, reads_only=True)).merged
-        others = merged if body.frozen else await in_thread(self._frozen_with, did, reads_only=True)
-        for chart in (did, *(each for each in others if is_unclaimed_patient(state, each))):
+
+        async def change(chart: bytes) -> None:
             await self._chart_holds.freeze(chart, cause, is_frozen=body.frozen)
             log.warning("%s has %s the chart %s", cause.by, "frozen" if body.frozen else "unfrozen", encode_did(chart))
+
+        frozen_with = () if body.frozen else await in_thread(self._frozen_with, did, reads_only=True)
+        await change(did)  # Before its links are read, because they may be damaged.
+        merged = (await in_thread(person_of, self._charts, state, did, reads_only=True)).merged
+        others = merged if body.frozen else frozen_with
+        for chart in others:
+            if is_unclaimed_patient(state, chart):
+                await change(chart)
         freezes = []
         for chart in (did, *merged):
             freezes += await in_thread(self._chart_holds.freezes, chart, reads_only=True)
