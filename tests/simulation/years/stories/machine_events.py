@@ -124,8 +124,9 @@ async def _start_from_the_past(s: Scene) -> None:
         is_resent = fact.is_from_feed and fact.now.owner.lets_add_records(s.at)
         fact.is_lost |= is_newer and fact.is_imported and not (fact.is_erased or is_resent)
         fact.awaits_review |= is_newer and len({each.owner for each in fact.versions}) > 1
-        # The desk may have moved it out of its duplicate since the backup.
-        fact.awaits_review |= fact.hospital == s.at and fact.is_in_duplicate and not fact.duplicate_mrn
+        # The EHR or the desk may have moved it out of its duplicate since the backup.
+        has_stayed = fact.is_only_in_duplicate and fact.duplicate_mrn
+        fact.awaits_review |= fact.hospital == s.at and fact.is_in_duplicate and not has_stayed
         if not (fact.is_imported or fact.is_erased):
             fact.awaits_review |= (fact.hospital, fact.now.owner, fact.kind) in erased
         fact.was_restored |= fact.hospital == s.at
