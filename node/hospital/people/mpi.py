@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.treatment import Reason
 from node.formats.fhir.patient_matching import KEPT_MAX, Demographics, name_tokens
-from node.hospital.people.deaths import UNKNOWN_SOURCE, DeathStatement
+from node.hospital.people.deaths import UNKNOWN_SOURCE, DeathReport, DeathStatement
 from node.hospital.people.identity_rules import (
     LinkGrade,
     apply_demographics_update,
@@ -32,7 +32,8 @@ class SuspectedOverlayHold(Struct, frozen=True):
 
     If only a FHIR read has shown this (``is_read``), a read that fits again ends it. Otherwise only the desk does.
     The desk must see the person as she was admitted, so a later ``correction`` of her waits too.
-    ``updated_s`` is the event time of the newest message about her.
+    ``updated_s`` is the event time of the newest message about her. ``death_reports`` has each sender's last word on
+    her death.
     """
 
     person: Demographics
@@ -40,6 +41,7 @@ class SuspectedOverlayHold(Struct, frozen=True):
     admission: Reason | None = None
     correction: Demographics | None = None
     updated_s: int = 0
+    death_reports: tuple[DeathReport, ...] = ()
 
 
 class MrnReview(Struct, frozen=True):
@@ -339,13 +341,22 @@ def _hold_mrn(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     before = entry.state.hold or SuspectedOverlayHold(NOBODY, is_read=True)
     hold = replace(before, is_read=before.is_read and event.is_read)
     if not _is_alike(event.person, before.person):
-        hold = replace(hold, person=event.person, correction=None, updated_s=event.event_s)
+        hold = replace(hold, person=event.person, correction=None, updated_s=event.event_s, death_reports=())
     elif event.is_older_than(before.updated_s):
         hold = replace(hold, person=_with_versions_of(before.person, event.real))
     else:
         person = _with_versions_of(event.person, before.person)
         hold = replace(hold, person=person, correction=None, updated_s=max(before.updated_s, event.event_s))
-    return MpiTransition((entry.changed(hold=hold),))
+    return MpiTransition((entry.changed(hold=_with_death_report(hold, event)),))
+
+
+def _with_death_report(hold: SuspectedOverlayHold, event: DemographicsReceived) -> SuspectedOverlayHold:
+    """Keep what a message says of the held person's death. A FHIR server is read again after the hold."""
+    reports = {each.source: each for each in hold.death_reports}
+    is_late = event.source in reports and event.is_older_than(reports[event.source].event_s)
+    if event.person.death and not (event.is_read or is_late):
+        reports[event.source] = DeathReport(event.mrn, event.source, event.person.death, event.event_s)
+    return replace(hold, death_reports=(*reports.values(),))
 
 
 def _update_hold(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
@@ -357,6 +368,7 @@ def _update_hold(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
             return _hold_mrn(entry, event)
         correction = apply_demographics_update(hold.correction, event.real) if hold.correction else event.real
         hold = replace(hold, correction=correction, updated_s=max(hold.updated_s, event.event_s))
+        hold = _with_death_report(hold, event)
     return MpiTransition((entry.changed(hold=replace(hold, person=_with_versions_of(hold.person, event.real))),))
 
 

@@ -41,6 +41,7 @@ from node.hospital.people.identity_rules import (
 from node.hospital.people.mpi import (
     NOBODY,
     DemographicsReceived,
+    IdentityConfirmedAtDesk,
     IndexEffect,
     IndexEvent,
     MpiEntry,
@@ -102,6 +103,8 @@ class MpiStore:
         """Store what an event changes, in one transaction. Return its effects."""
         with self.names.transaction(), self.cached_reads():
             mrns = (event.mrn, event.other) if isinstance(event, MrnRelationReported) else (event.mrn,)
+            if isinstance(event, IdentityConfirmedAtDesk):
+                self._record_held_deaths(event)
             report = self._death_report_in(event)
             if report or isinstance(event, MrnRelationReported):
                 self.settle_deaths(mrns)
@@ -330,6 +333,13 @@ class MpiStore:
             on_file=self.mrn_index.check_traits(entry.chart, entry.mrn, traits_of([real.resource()])),
             describes_another=any(each.get("given name") and each.get("family name") for each in others),
         )
+
+    def _record_held_deaths(self, event: IdentityConfirmedAtDesk) -> None:
+        """Let the reports that came during a hold count, if the desk confirms the held person."""
+        hold = self.load(event.mrn).state.hold
+        if hold and event.person == hold.person:
+            for report in hold.death_reports:
+                self.record_death(report._replace(mrn=event.mrn))
 
     def _death_report_in(self, event: IndexEvent) -> DeathReport | None:
         if isinstance(event, DemographicsReceived):

@@ -102,6 +102,33 @@ async def test_a_merge_shares_a_death_and_its_correction_until_it_is_undone(nort
             assert [entry_of(north, each).person.has_died for each in mrns] == dead, "release 0.9.0 reads this"
 
 
+@pytest.mark.parametrize(
+    ("before", "during", "decision", "is_dead"),
+    [
+        ("Y", "EHR:N", "same", False),
+        ("Y", "EHR:N", "different", True),
+        ("Y", "LAB:N", "same", True),
+        ("Y", "EHR:N EHR:Y", "same", True),
+        ("N", "EHR:Y LAB:N", "same", True),
+        ("N", "EHR:Y", "different", False),
+    ],
+)
+@in_region
+async def test_what_is_said_of_a_death_during_a_hold_counts_if_the_desk_confirms_the_person(
+    north, before, during, decision, is_dead
+):
+    north.start(source=FEED_ONLY)
+    await north.admit("1", "Tom Berg")
+    await state(north, "1", f"|{before}")
+    north.put_patient("1", "Carl Dahl")
+    for sender, said in (each.split(":") for each in during.split()):
+        await state(north, "1", f"|{said}", sender)
+
+    await north.decide("overlay", decision)
+
+    assert (death_of(north, "1") is not None) == is_dead
+
+
 @in_region
 async def test_only_its_own_source_takes_a_death_back_and_not_by_a_late_message(north):
     await north.admit("1", "Tom Berg")
