@@ -149,7 +149,7 @@ class DemographicsStore:
 
     def by_did(self, did: bytes) -> PatientWithDemographics | None:
         """Return the patient with a DID; None if they have no MRN here."""
-        mrns = self._mrn_index.with_retired_last(self._mrn_index.mrns_of(did))
+        mrns = self._mrn_index.mrns_of(did)
         return PatientWithDemographics(did, tuple(mrns), self._newest(mrns).person) if mrns else None
 
     def by_typed_mrn(self, typed: str) -> list[PatientWithDemographics]:

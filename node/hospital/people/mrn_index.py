@@ -213,16 +213,6 @@ class MrnIndex:
         """Return the MRNs that belong to a patient now, the oldest first."""
         return [each for each in self._listed(patient) if self.owner(each) == patient]
 
-    def with_retired_last(self, mrns: Sequence[str]) -> list[str]:
-        """Sort a patient's MRNs. Within a system, those come last that the EHR has replaced, or merged into another."""
-        systems = [Mrn.parse(each).system for each in mrns]
-        if len({*systems}) == len(mrns):
-            return [*mrns]  # The usual case needs no read.
-        about = {each: self._about(each) for each in mrns}
-        retired = {each.replaces for each in about.values()}
-        retired.update(each for each in mrns if about[each].merged_into in about)
-        return sorted(mrns, key=lambda each: (systems.index(Mrn.parse(each).system), each in retired))
-
     def current_chart(self, patient: bytes) -> bytes:
         """Return the one chart to which all MRNs of a chart have moved; otherwise that chart itself."""
         owners = {*filter(None, map(self.owner, self._listed(patient)))}

@@ -85,7 +85,6 @@ async def test_a_transferred_patient_keeps_the_match_under_a_new_mrn(north, sout
 
     assert await south.send("A47", south.pid("901"), "MRG|901") == "AA"
     assert (await south.see("902"), await south.see("901"), await south.tasks()) == (BOTH, BOTH, [])
-    assert south.node.patient_search.names.by_did(south.chart("901")).number == f"{south.system}|902"
 
 
 @pytest.mark.parametrize(("has_own_freeze", "is_undone"), [(False, True), (True, False)])
