@@ -550,9 +550,17 @@ class AccessHistoryRoutes:
         if first and who.own_pass and any(each.state == "no-answer" for each in logs.values()):
             # The silent hospital may be the one that knows her matches. The ledger knows those that she has activated.
             matches.update(await find_activated_charts(self._services, Person(chart=first)))
-        for did in sorted({*map(encode_did, matches)} - {*dids}):
+        state = self._ledger.state
+        direct = {*map(encode_did, matches)}
+        while unlisted := {*map(encode_did, matches)} - {*dids}:
+            did = min(unlisted)
             dids.append(did)
-            await ask(sponsor_of_chart(self._ledger.state, parse_did(did)), did)
+            sponsor = sponsor_of_chart(state, parse_did(did))
+            await ask(sponsor, did)
+            if did in direct:
+                # Only that hospital can vouch for the duplicates that it has merged with her chart.
+                its_own = (each for each in parts[-1].matches if sponsor_of_chart(state, each) == sponsor)
+                matches.update(each for each in its_own if is_unclaimed_patient(state, each))
             if trails != "none":
                 parts.append(await self._trail(self._viewer(request, who, did), parse_did(did), query))
         if not is_withheld and client_may_miss_disclosures(request, trails):
