@@ -348,7 +348,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             await self.request(chart, is_visit=True, is_first=True)
         relations = await in_thread(self._relations.relations, chart)
         asked = relations.to_ask | self.unsearched_partners(relations)
-        left = await run_jobs_concurrently(sorted(asked), partial(self._ask, chart, relations, silent))
+        traits = await self._traits_of(chart) if asked else None
+        left = await run_jobs_concurrently(sorted(asked), partial(self._ask, chart, traits, relations, silent))
         try:
             if is_own and not await in_thread(self._index.is_held, chart):
                 await self._treatments.review(chart)
@@ -360,21 +361,23 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             to_ask = frozenset(left) if now.revision == relations.revision else now.to_ask
             answered = asked - {*left}
             too_old = (now.too_old - answered) | (answered & self._outdated)
-            if answered and self.partners_without_chart(now) <= answered:
+            # Without traits, as during a protection, nobody has looked for her. The next reader asks again.
+            if traits and answered and self.partners_without_chart(now) <= answered:
                 now = replace(now, discovered_ms=self._context.wall_ms())
             return replace(now, to_ask=to_ask, discovered_at=now.discovered_at | answered, too_old=too_old)
 
         await in_thread(self._relations.change, chart, settled)
         return not left
 
-    async def _ask(self, chart: bytes, relations: StoredChartRelations, silent: set[str], member: str) -> bool:
+    async def _ask(
+        self, chart: bytes, traits: PatientTraits | None, relations: StoredChartRelations, silent: set[str], member: str
+    ) -> bool:
         """Store one hospital's response. Return whether it is complete."""
         context = self._context
         if member in silent or member not in other_treating_members(context.state, context.member):
             return member not in silent
         links = (each for each in relations.graded if is_hospital_of_chart(context.state, member, each.chart))
         decided = tuple((each.chart, each.grade) for each in links if each.by or each.grade == "ended")
-        traits = await self._traits_of(chart)
         needs_desk = await in_thread(self.needs_desk, chart)
         request = DiscoveryRequest(chart, context.ledger.head.height, traits, decided[-LINKS_MAX:], needs_desk)
         if not (traits or decided):
