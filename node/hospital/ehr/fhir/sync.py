@@ -41,7 +41,7 @@ from node.hospital.ehr.fhir.ingest import (
     SyncResult,
     resource_digest,
 )
-from node.hospital.ehr.fhir.merges import PatientMergeReconciler
+from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
 from node.hospital.ehr.fhir.patients import EhrPerson, PatientIdentityError, find_patient_candidates
 from node.hospital.ehr.fhir.references import STAYS, ReferencedResourceFetcher
 from node.hospital.ehr.fhir.replaced_server import (
@@ -656,8 +656,9 @@ class ChartSynchroniser:
     async def _leave(self, patient: bytes) -> None:
         """Stop synchronising a chart. The next sync trigger finds its problems again."""
         async with self._progress.change(patient) as progress:
-            # Without a search, they are those of an export.
-            progress.problems = [] if progress.readings or progress.failed_ms else progress.problems
+            # Without a search, they are those of an export. An undone merge is the desk's task in any case.
+            if progress.readings or progress.failed_ms:
+                progress.problems = [each for each in progress.problems if each.code == UNMERGED]
             progress.readings = {}
             progress.notices = {}
             progress.is_requested = False
