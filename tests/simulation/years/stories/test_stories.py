@@ -100,6 +100,8 @@ def answers(report: Report, command: str) -> list[dict]:
 
 
 MEETINGS = {
+    "an unread chart keeps its task": "admit discharge merge_and_undo pass_hours work_off_tasks get_key",
+    "a replayed protection hides no match": "admit@south protect_during_stay@south restore@south",
     "one account covers two charts": "get_key grant admit@south activate_by_letter@south revoke grant",
     "an activation outlasts a restore": "get_key admit@south activate_by_letter@south restore@south grant",
     "an activation outlasts her hospital's restore": "get_key admit@south activate_by_letter@south grant restore",
@@ -128,6 +130,7 @@ MEETINGS = {
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
+    "her list has a duplicate's reads": "get_key identify_trauma_patient@south activate_by_letter@south",
     "a disputed death starts no discovery": "admit:anna end_wrong_death:anna",
     "a freeze covers a merged duplicate": "identify_trauma_patient freeze_file",
     "an activation needs no former hospital": "get_key admit@south activate_by_letter@south change_hospital outage",
