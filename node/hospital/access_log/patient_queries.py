@@ -104,7 +104,7 @@ class EntriesResponse(msgspec.Struct, frozen=True, kw_only=True):
         knows_number: whether the member knows an MRN of this patient.
         logs: the short names of the patient's ids that have entries.
         sources: the days that each of the member's systems has delivered. Release 0.5.0 does not say that.
-        matches: the unclaimed charts that the member has matched with the patient. Releases up to 0.7.0 know none.
+        matches: the unclaimed charts that the member has matched with this one. Releases up to 0.7.0 know none.
         chart: the matched chart that was asked for. Release 0.8.0 answers for the pass's own patient instead.
     """
 
@@ -249,7 +249,9 @@ class PatientLogService:
             if request.chart is None or request.chart not in charts:
                 return None
             entries = await self.own(encode_did(request.chart), query)
-            return msgspec.structs.replace(entries, chart=request.chart, matches=charts)
+            person = await in_thread(person_of, self._relations, self._context.state, request.chart, reads_only=True)
+            duplicates = tuple(each for each in charts if each in (*person.merged, *person.emptied_with))
+            return msgspec.structs.replace(entries, chart=request.chart, matches=duplicates)
         # A proof is asked for by its log or its entry, whichever of her charts has it.
         for chart in charts:
             if found := await self.own(encode_did(chart), query):

@@ -404,7 +404,10 @@ def _confirm_patient(entry: MpiEntry, event: IdentityConfirmedAtDesk) -> MpiTran
     person = apply_demographics_update(entry.person, event.person)
     hold = entry.state.hold
     if hold and event.person == hold.person:
-        confirmed = confirmed.changed(updated_s=max(entry.state.updated_s, hold.updated_s))
+        alive_s = {each.source: each.event_s for each in hold.death_reports if each.death == "no" and each.event_s}
+        confirmed = confirmed.changed(
+            updated_s=max(entry.state.updated_s, hold.updated_s), alive_s=entry.state.alive_s | alive_s
+        )
         if hold.correction:
             person = apply_demographics_update(person, hold.correction)
     return _release_mrn(replace(confirmed, person=person), has_changed=True)
