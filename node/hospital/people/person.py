@@ -74,7 +74,9 @@ def person_of(store: ChartRelationStore, state: StateReader, chart: bytes) -> Pe
     possible = dict.fromkeys(each.chart for each in links if each.grade == "possible" and each.chart not in same)
     linked = tuple(store.linked(state, chart)[0][1:]) if own.links else ()
     verified = dict.fromkeys(each.chart for each in links if _is_verified(each))
-    activated = [each for each in same if each not in verified and is_activated_by(state, each, chart)]
+    activated = [each for each in same if is_activated_by(state, each, chart)]
+    duplicates = (duplicate for each in activated for duplicate in _with_duplicates(store, each))
+    auditable = dict.fromkeys((*verified, *duplicates))
     return Person(
         chart=chart,
         same=same,
@@ -83,7 +85,7 @@ def person_of(store: ChartRelationStore, state: StateReader, chart: bytes) -> Pe
         linked=linked,
         possible=tuple(possible),
         emptied_with=tuple(each.chart for each in links if each.is_emptied_duplicate),
-        auditable=tuple(each for each in (*verified, *activated) if is_unclaimed_patient(state, each)),
+        auditable=tuple(each for each in auditable if is_unclaimed_patient(state, each)),
         restricting=_restricting_charts(store, state, chart, own, same, linked),
     )
 
@@ -100,6 +102,13 @@ def merged_group(store: ChartRelationStore, chart: bytes) -> dict[bytes, StoredC
                 group[link.chart] = store.relations(link.chart)
                 pending.append(link.chart)
     return group
+
+
+def _with_duplicates(store: ChartRelationStore, chart: bytes) -> Iterator[bytes]:
+    """Yield a chart, and those that this hospital has merged with it or emptied into it."""
+    for member, relations in merged_group(store, chart).items():
+        yield member
+        yield from (each.chart for each in relations.graded if each.is_emptied_duplicate)
 
 
 def has_direct_match(group: Iterable[StoredChartRelations], other: bytes) -> bool:

@@ -156,6 +156,7 @@ class Person:
 
     known_at: set[str] = field(default_factory=set)
     """The hospitals that a link or a search has told of each other's files."""
+    restored_at: set[str] = field(default_factory=set)
     forgotten_at: set[str] = field(default_factory=set)
     undecided: set[Asker | str] = field(default_factory=set)
     """Askers and hospitals for which the file is neither clearly open nor closed. Both answers are right."""

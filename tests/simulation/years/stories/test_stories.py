@@ -130,7 +130,7 @@ MEETINGS = {
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
-    "her list has a duplicate's reads": "get_key identify_trauma_patient@south activate_by_letter@south",
+    "her list has a duplicate's reads": "get_key identify_trauma_patient@south activate_by_letter@south admit",
     "a disputed death starts no discovery": "admit:anna end_wrong_death:anna",
     "a freeze covers a merged duplicate": "identify_trauma_patient freeze_file",
     "an activation needs no former hospital": "get_key admit@south activate_by_letter@south change_hospital outage",
