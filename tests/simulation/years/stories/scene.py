@@ -159,12 +159,16 @@ class Scene:
 
     async def _ask(self, way: WayOut, person: Person) -> None:
         """Ask, and ask once more if a hospital says that it is still at work."""
+        passing = {*PASSING_CAUSES}
+        if any(each.is_in_duplicate for each in self.world.facts_of(person)):
+            # An entry that the EHR has just moved to the survivor is refused there until the duplicate is read again.
+            passing.add("refused")
         for is_last in (False, True):
             answer = Answer(way.name, way.asker, person)
             await way.ask(self.town, self.world, answer)
             self.judge.check(answer)
             self.remember(answer)
-            is_at_work = any(each.cause in PASSING_CAUSES for each in answer.gaps)
+            is_at_work = any(each.cause in passing for each in answer.gaps)
             if is_last or not is_at_work or not any(self.judge.needless_lacks(answer)):
                 break
             await self.town.let_pass(minutes=0, working_s=PATIENCE_S)
