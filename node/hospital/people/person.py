@@ -76,7 +76,7 @@ def person_of(store: ChartRelationStore, state: StateReader, chart: bytes) -> Pe
     verified = dict.fromkeys(each.chart for each in links if _is_verified(each))
     activated = [each for each in same if is_activated_by(state, each, chart)]
     duplicates = (duplicate for each in activated for duplicate in _with_duplicates(store, each))
-    auditable = dict.fromkeys((*verified, *duplicates))
+    auditable = verified | dict.fromkeys(each for each in duplicates if own.grade_of(each) != "distinct")
     return Person(
         chart=chart,
         same=same,
@@ -108,7 +108,9 @@ def _with_duplicates(store: ChartRelationStore, chart: bytes) -> Iterator[bytes]
     """Yield a chart, and those that this hospital has merged with it or emptied into it."""
     for member, relations in merged_group(store, chart).items():
         yield member
-        yield from (each.chart for each in relations.graded if each.is_emptied_duplicate)
+        emptied = (each.chart for each in relations.graded if each.is_emptied_duplicate)
+        # One that has an MRN again is somebody's chart again.
+        yield from (each for each in emptied if not store.has_mrn(each))
 
 
 def has_direct_match(group: Iterable[StoredChartRelations], other: bytes) -> bool:

@@ -192,6 +192,7 @@ class Person:
     def begin_stay(self, hospital: str) -> None:
         """Note an admission, at which the hospital asks its partner for the person."""
         self.treated_at.add(hospital)
+        self.restored_at.discard(hospital)
         self.asked_by.add(WARDS[hospital])
         self.undecided.discard(WARDS[hospital])
         if not any(each.closes_chart for each in self.exclusions):
