@@ -101,7 +101,6 @@ def answers(report: Report, command: str) -> list[dict]:
 
 MEETINGS = {
     "an unread chart keeps its task": "admit discharge merge_and_undo pass_hours work_off_tasks get_key",
-    "a replayed protection hides no match": "admit@south protect_during_stay@south restore@south",
     "one account covers two charts": "get_key grant admit@south activate_by_letter@south revoke grant",
     "an activation outlasts a restore": "get_key admit@south activate_by_letter@south restore@south grant",
     "an activation outlasts her hospital's restore": "get_key admit@south activate_by_letter@south grant restore",
@@ -130,7 +129,6 @@ MEETINGS = {
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
-    "her list has a duplicate's reads": "get_key identify_trauma_patient@south activate_by_letter@south admit",
     "a disputed death starts no discovery": "admit:anna end_wrong_death:anna",
     "a freeze covers a merged duplicate": "identify_trauma_patient freeze_file",
     "an activation needs no former hospital": "get_key admit@south activate_by_letter@south change_hospital outage",
@@ -154,6 +152,31 @@ def test_the_laws_hold_where_features_meet(name: str) -> None:
     report = short_story(events, seed=seed)
 
     assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
+
+
+EXACT_STORIES = {
+    "her list has the reads in a duplicate": """
+        720120 --steps identify_trauma_patient:annie:south:371 post_result:annie:south:683
+        import_hl7_result:annie:south:731 admit:annie:north:27 import_record:annie:north:721
+        correct_entry:annie:north:455 discharge:annie:north:221 change_phone:anna:north:569
+        end_merged_opt_out:annie:south:738 get_key:annie:north:975 activate_by_letter:annie:south:984
+        restore:annie:north:600 repeat_message:annie:north:262 end_merged_protection:annie:south:652
+        bring_to_emergency_ward:anna:north:480 add_entry:annie:north:331 merge_duplicate:anna:north:659
+        declare_treatment:annie:south:958 pre_admit:annie:north:980
+    """,
+    "a replayed protection hides no match": """
+        720121 --steps merge_duplicate:vera:south:299 correct_birth_date:vera:north:749 pre_admit:vera:south:17
+        change_phone:vera:north:666 import_ccda:vera:south:567 protect_during_stay:vera:south:352 admit:vera:north:722
+        bring_to_emergency_ward:vera:north:708 protect_during_stay:vera:north:535 restore:vera:south:154
+        get_key:vera:south:398
+    """,
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", EXACT_STORIES)
+def test_the_laws_hold_where_the_order_of_background_work_matters(name: str) -> None:
+    assert "The ledger ends with" in replayed(EXACT_STORIES[name])
 
 
 @pytest.mark.slow
