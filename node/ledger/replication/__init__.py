@@ -6,7 +6,7 @@ A transaction passes these files in order:
 * ``driver``: drafts, checks and executes its block, and runs the engine that agrees on the block.
 * ``chain``: commits the block.
 
-A node that is behind uses ``catch_up`` for new blocks, and ``snapshot`` for the state and old blocks.
+A node that is behind uses ``catch_up`` for new blocks, ``snapshot`` for the state, and ``history`` for old blocks.
 Observers get all their blocks through ``catch_up``.
 ``wire`` has their messages, and ``pace`` sizes them by time.
 ``system_transactions`` and ``peer_info`` are tasks that run beside agreement.

@@ -1,0 +1,269 @@
+"""The blocks below a node's lowest one: fetches them after a snapshot, and prunes them (docs/spec/snapshot.md).
+
+While they are missing, the node fetches single ones for readers.
+"""
+
+import logging
+from bisect import bisect_left
+from collections import OrderedDict
+from collections.abc import Callable
+
+import trio
+
+from caretrace.protocol.block import OUTCOME, faults_tolerated
+from caretrace.protocol.codec import DecodeError, encode
+from caretrace.protocol.epochs import Epochs
+from caretrace.protocol.transaction import decode_transaction
+from node.ledger.execution.transition import trail_index_entries
+from node.ledger.network.peers import PeerMessaging, PeerRequestError
+from node.ledger.replication.chain import Blockchain
+from node.ledger.replication.snapshot import REQUEST_TIMEOUT_S
+from node.ledger.replication.wire import (
+    HISTORY,
+    HISTORY_SERVICE,
+    BackfillRequest,
+)
+from storage.blocks import ReceiptBuilder, height_key
+from storage.database import BODY, CERTIFICATE, HEADER, OUTCOMES, RESULT
+from storage.snapshot import (
+    HistoryMismatchError,
+    VerifiedBackfillBlock,
+    backfill_block,
+    prune_lowest_block,
+    verify_backfill_block,
+)
+
+log = logging.getLogger("caretrace.history")
+
+
+# --- Fetching the blocks below a snapshot -----------------------------------------------------------------------------
+
+
+# Spend at most a quarter of the time on history that nobody has requested.
+REST_PER_WORK = 3.0
+REST_S_MIN = 0.02
+NOBODY_HAS_IT_S = 5.0
+HASTE_S = 10.0
+DAY_MS = 24 * 3600 * 1000
+LOG_EVERY_BLOCKS = 1000
+
+
+class HistoryBackfill:
+    """Fetches the blocks below this node's lowest one, from the newest downwards. Each is proven by the one above it.
+
+    It works slowly, so that consensus never waits for it. It hurries for a while after somebody requests a missing
+    block.
+    """
+
+    def __init__(
+        self, chain: Blockchain, network: PeerMessaging, on_complete: Callable[[], None], history_days: int
+    ) -> None:
+        """Fetch over ``network``. ``on_complete`` is called once the history is complete, also if it always was.
+
+        The history is complete if it has all blocks of the last ``history_days`` days. 0 means all blocks.
+        """
+        self._chain = chain
+        self._network = network
+        self._on_whole = on_complete
+        self._history_days = history_days
+        self._hasty_until = 0.0
+
+    async def run(self) -> None:
+        """Fetch until the history is complete."""
+        ledger = self._chain.ledger
+        if not self._is_whole():
+            log.info("history is stored from block %d on; fetching the older blocks", ledger.history_from)
+        while not self._is_whole():
+            gained = False
+            for peer in self._network.statuses():
+                if peer.connected and not self._is_whole():
+                    gained |= await self._fetch_from(peer.name)
+            if not gained:
+                await trio.sleep(NOBODY_HAS_IT_S)
+        self._on_whole()
+
+    def _is_whole(self) -> bool:
+        ledger = self._chain.ledger
+        if ledger.history_from == 1 or not self._history_days or ledger.history_from > ledger.head.height:
+            return ledger.history_from == 1
+        return ledger.header(ledger.history_from).time_ms < ledger.head.header.time_ms - self._history_days * DAY_MS
+
+    async def _fetch_from(self, peer: str) -> bool:
+        """Store the blocks of one peer's response. Return whether it had any."""
+        ledger = self._chain.ledger
+        before = self._chain.ledger.history_from
+        began = trio.current_time()
+        try:
+            request = encode(BackfillRequest(before - 1))
+            blocks = HISTORY.decode(await self._network.request(peer, HISTORY_SERVICE, request, REQUEST_TIMEOUT_S))
+            for block in blocks:
+                if not self._is_whole():
+                    self._take(block)
+                    await trio.lowlevel.checkpoint()
+        except PeerRequestError as error:
+            log.debug("%s did not send historical blocks: %s", peer, error)
+        except (DecodeError, HistoryMismatchError) as error:
+            self._network.drop(peer, f"sent an invalid historical block: {error}")
+        if ledger.history_from < before:
+            await self._rest(trio.current_time() - began)
+        return ledger.history_from < before
+
+    def _take(self, data: bytes) -> None:
+        ledger = self._chain.ledger
+        past = verify_backfill_block(data, ledger.link_below, ledger.epochs)
+        ids = [transaction.id for transaction in past.transactions]
+        backfill_block(ledger, past.block, ids, trail_index_entries(past.transactions, past.outcomes))
+        height = past.block.header.height
+        if height % LOG_EVERY_BLOCKS == 0 or height == 1:
+            log.info("history is stored from block %d on", height)
+
+    async def _rest(self, worked_s: float) -> None:
+        ledger = self._chain.ledger
+        now = trio.current_time()
+        if ledger.is_history_missed:
+            ledger.is_history_missed = False
+            self._hasty_until = now + HASTE_S
+        if now > self._hasty_until:
+            await trio.sleep(max(REST_S_MIN, REST_PER_WORK * worked_s))
+
+
+# --- Single blocks for readers ----------------------------------------------------------------------------------------
+
+
+READER_TIMEOUT_S = 5.0
+BLOCKS_KEPT_MAX = 4
+RECEIPTS_KEPT_MAX = 4096
+
+
+async def _request_block(
+    network: PeerMessaging, peer: str, height: int, link: tuple[bytes, bytes] | None, epochs: Epochs, timeout_s: float
+) -> VerifiedBackfillBlock:
+    """Request one past block from a member, and check it as ``verify_backfill_block`` does.
+
+    Raises:
+        PeerRequestError: the member does not send it.
+        DecodeError, HistoryMismatchError: the member sent something else.
+    """
+    response = HISTORY.decode(await network.request(peer, HISTORY_SERVICE, encode(BackfillRequest(height)), timeout_s))
+    past = verify_backfill_block(response[0], link, epochs) if response else None
+    if past is None or past.block.header.height != height:
+        raise HistoryMismatchError("it is not the block of that height")
+    return past
+
+
+class PastTransactionFetcher:
+    """Finds transactions in blocks of other members, and keeps their receipts for a while.
+
+    A node lacks old blocks if it removed them (``HistoryPruner``), or while it fetches its history. The ledger's state
+    names what an old block created, such as a record, but only the block has the transaction.
+    """
+
+    def __init__(self, chain: Blockchain, network: PeerMessaging) -> None:
+        self._chain = chain
+        self._network = network
+        self._blocks: OrderedDict[int, VerifiedBackfillBlock] = OrderedDict()
+        self._proofs = ReceiptBuilder(lambda height: self._blocks[height].block)
+        self._receipts: OrderedDict[bytes, bytes] = OrderedDict()
+
+    async def creator(self, thing: bytes, height: int) -> bytes | None:
+        """Return the transaction that created something at a height, or None if no connected member gives its block."""
+        past = self._blocks.get(height) or await self._fetch(height)
+        if past is None:
+            return None
+        index = next(
+            index for subject, index in trail_index_entries(past.transactions, past.outcomes) if subject == thing
+        )
+        tx_id = past.outcomes[index].id
+        self._receipts[tx_id] = self._proofs.receipt(tx_id, height, index)
+        if len(self._receipts) > RECEIPTS_KEPT_MAX:
+            self._receipts.popitem(last=False)
+        return tx_id
+
+    def receipt(self, tx_id: bytes) -> bytes | None:
+        """Return the receipt of a transaction that ``creator`` has found lately."""
+        return self._receipts.get(tx_id)
+
+    async def _fetch(self, height: int) -> VerifiedBackfillBlock | None:
+        for peer in self._network.statuses():
+            if not peer.connected:
+                continue
+            try:
+                epochs = self._chain.ledger.epochs
+                past = await _request_block(self._network, peer.name, height, None, epochs, READER_TIMEOUT_S)
+            except PeerRequestError as error:
+                log.debug("%s did not send block %d: %s", peer.name, height, error)
+            except (DecodeError, HistoryMismatchError) as error:
+                self._network.drop(peer.name, f"sent an invalid historical block: {error}")
+            else:
+                self._blocks[height] = past
+                if len(self._blocks) > BLOCKS_KEPT_MAX:
+                    self._blocks.popitem(last=False)
+                return past
+        return None
+
+
+# --- Pruning ----------------------------------------------------------------------------------------------------------
+
+
+class HistoryPruner:
+    """Removes old blocks that enough other members keep, if the node's settings limit its history.
+
+    The state, the newest blocks and the chain of epochs stay. Removed blocks can be fetched again from other members,
+    as after a snapshot.
+    """
+
+    def __init__(self, chain: Blockchain, network: PeerMessaging, history_days: int) -> None:
+        """Keep blocks for ``history_days`` days. 0 keeps all."""
+        self._chain = chain
+        self._network = network
+        self.history_days = history_days
+
+    def wanted_from(self) -> int:
+        """Return the lowest height to keep.
+
+        The newest block that is too old stays: it marks that the blocks below it need not be fetched.
+        """
+        ledger = self._chain.ledger
+        if not self.history_days:
+            return ledger.history_from
+        heights = range(ledger.history_from, ledger.head.height)
+        oldest_ms = ledger.head.header.time_ms - self.history_days * DAY_MS
+        too_old = bisect_left(heights, oldest_ms, key=lambda height: ledger.header(height).time_ms)
+        return ledger.history_from + max(0, too_old - 1)
+
+    @property
+    def copies_needed(self) -> int:
+        """How many other members must have a block: one more than may be dishonest."""
+        return faults_tolerated(len(self._chain.ledger.validators.validators)) + 1
+
+    async def find_copies(self) -> list[str]:
+        """Return the validators that have proven that they have all blocks that would be removed."""
+        ledger = self._chain.ledger
+        lowest = ledger.history_from
+        validators = ledger.validators.validators
+        link = ledger.header(lowest).digest(), ledger.result(lowest).digest()
+        holders = []
+        for peer in self._network.statuses():
+            if peer.connected and peer.name in {validator.name for validator in validators}:
+                try:
+                    # A member that has a block also has all blocks above it.
+                    await _request_block(self._network, peer.name, lowest, link, ledger.epochs, REQUEST_TIMEOUT_S)
+                    holders.append(peer.name)
+                except (PeerRequestError, DecodeError, HistoryMismatchError):
+                    continue
+        return holders
+
+    def run(self, progress: Callable[[int, int], None]) -> int:
+        """Remove the blocks below ``wanted_from``, and return how many. Call this in a thread of its own."""
+        ledger = self._chain.ledger
+        first = ledger.history_from
+        last = self.wanted_from()
+        while ledger.history_from < last:
+            height = ledger.history_from
+            transactions = [decode_transaction(envelope) for envelope in ledger.block(height).envelopes]
+            outcomes = [OUTCOME.decode(outcome) for outcome in ledger.outcomes(height)]
+            prune_lowest_block(ledger, transactions, trail_index_entries(transactions, outcomes))
+            progress(height + 1 - first, last - first)
+        for area in (HEADER, RESULT, CERTIFICATE, BODY, OUTCOMES):
+            ledger.database.compact(area, height_key(last))
+        return last - first
