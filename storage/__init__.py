@@ -7,6 +7,7 @@ Where to find what:
 * ``subtrees``, ``tree_files``: find and store the tree over the state.
 * ``index_store``: the indexes that a node derives from its ledger.
 * ``snapshot``: sends and receives the state in chunks, and then the older blocks.
+* ``replaced_ledgers``: reads the older blocks from the ledgers that snapshots have replaced.
 * ``integrity``: verifies all of a ledger.
 * ``vote_log``, ``accepted_log``: write-ahead logs of votes and of pending transactions.
 * ``files``: the paths in the data folder, and crash-safe ways to create and replace them.

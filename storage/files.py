@@ -4,7 +4,7 @@
 |---|---|
 | ``ledger`` | the ledger |
 | ``ledger.created`` | a ledger was created here; if the folder is missing, it was lost |
-| ``ledger.before`` | the ledger that a snapshot has replaced, kept until its history is stored again |
+| ``ledger.before``, ``ledger.before-2``, … | the ledgers that snapshots have replaced (``storage.replaced_ledgers``) |
 | ``votes-<key>.log`` | the vote log of a node key (``storage.vote_log``) |
 | ``votes-<key>.lost`` | the vote log of this key was lost |
 | ``accepted.log`` | the transactions that were accepted here and are not committed yet (``storage.accepted_log``) |
@@ -16,7 +16,7 @@ crash between any two steps, the next start continues.
 """
 
 import os
-import shutil
+import re
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -118,20 +118,20 @@ def quarantined_ledgers(ledger: Path) -> tuple[QuarantinedLedger, ...]:
 
 def replace_ledger_with_snapshot(ledger: Path) -> None:
     """Replace the ledger by the fetched snapshot. The old one is kept until its history is stored again."""
-    before = ledger.with_name(ledger.name + ".before")
-    if ledger.exists() and before.exists():
-        # This ledger began with a snapshot too. Its blocks are fetched again; the kept ledger has older ones.
-        shutil.rmtree(ledger)
-    elif ledger.exists():
-        rename_durably(ledger, before)
+    if ledger.exists():
+        place = ledger.with_name(f"{ledger.name}.before")
+        number = 1
+        while place.exists():
+            number += 1
+            place = ledger.with_name(f"{ledger.name}.before-{number}")
+        rename_durably(ledger, place)
     rename_durably(incoming_snapshot_folder(ledger), ledger)
 
 
-def remove_replaced_ledger(ledger: Path) -> None:
-    """Remove the replaced ledger, because all of its history is stored again."""
-    before = ledger.with_name(ledger.name + ".before")
-    if before.exists():
-        shutil.rmtree(before)
+def replaced_ledger_folders(ledger: Path) -> list[Path]:
+    """Return the folders of the ledgers that snapshots have replaced, but no copy that an operator has named alike."""
+    name = re.compile(rf"{re.escape(ledger.name)}\.before(-[0-9]{{1,3}})?")
+    return sorted(folder for folder in ledger.parent.glob("*") if name.fullmatch(folder.name))
 
 
 def _write(path: Path, text: str) -> None:

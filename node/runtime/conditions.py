@@ -11,6 +11,7 @@ from node.runtime.wiring import NodeComponents, wall_ms
 
 CLOCK_OFF_MS_MAX = 2_000
 FLAPS_MIN = 3
+HISTORY_STALLED_S_MAX = 60
 
 
 def link_conditions(node: NodeComponents, readiness: NodeReadiness) -> Iterator[NodeCondition]:
@@ -74,6 +75,15 @@ def member_conditions(node: NodeComponents, readiness: NodeReadiness) -> Iterato
     for peer in node.twins.doubled:
         text = f"two machines use the node key of {peer}"
         yield NodeCondition.warning("member_key_used_twice", peer, text, "call that hospital")
+
+
+def history_conditions(node: NodeComponents) -> Iterator[NodeCondition]:
+    """Report old blocks that this node lacks, and that no connected member sends."""
+    if node.replica.history.stalled_s > HISTORY_STALLED_S_MAX:
+        lowest = node.replica.chain.ledger.history_from
+        text = f"no connected member has sent the blocks below {lowest}, which older audit trails need"
+        remedy = "ask the other hospitals who has them: docs/operating/repair.md"
+        yield NodeCondition.warning("history_missing", "ledger", text, remedy)
 
 
 def background_conditions(node: NodeComponents) -> Iterator[NodeCondition]:

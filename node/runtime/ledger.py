@@ -31,6 +31,7 @@ from storage.files import (
     move_to_quarantine,
     quarantined_ledgers,
     replace_ledger_with_snapshot,
+    replaced_ledger_folders,
     vote_log_file,
 )
 from storage.integrity import REPLAY_PREFIX, LedgerIntegrityReport, Progress
@@ -273,7 +274,9 @@ def writing_fault_file_on_crash(home: Home, data: Path) -> Iterator[None]:
 
 
 def _read_all(data: Path) -> None:
-    for path in sorted([*(data / LEDGER_FOLDER).glob("*"), *data.glob("votes-*.log")]):
+    ledger = data / LEDGER_FOLDER
+    files = [file for folder in (ledger, *replaced_ledger_folders(ledger)) for file in folder.glob("*")]
+    for path in sorted([*files, *data.glob("votes-*.log")]):
         try:
             with path.open("rb", buffering=0) as file:
                 while file.read(_CHUNK_BYTES):

@@ -6,7 +6,7 @@ While they are missing, the node fetches single ones for readers.
 import logging
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import trio
 
@@ -18,13 +18,10 @@ from node.ledger.execution.transition import trail_index_entries
 from node.ledger.network.peers import PeerMessaging, PeerRequestError
 from node.ledger.replication.chain import Blockchain
 from node.ledger.replication.snapshot import REQUEST_TIMEOUT_S
-from node.ledger.replication.wire import (
-    HISTORY,
-    HISTORY_SERVICE,
-    BackfillRequest,
-)
+from node.ledger.replication.wire import HISTORY, HISTORY_SERVICE, BackfillRequest
 from storage.blocks import ReceiptBuilder, height_key
 from storage.database import BODY, CERTIFICATE, HEADER, OUTCOMES, RESULT
+from storage.replaced_ledgers import ReplacedLedger, find_replaced_ledgers
 from storage.snapshot import (
     HistoryMismatchError,
     VerifiedBackfillBlock,
@@ -51,68 +48,98 @@ LOG_EVERY_BLOCKS = 1000
 class HistoryBackfill:
     """Fetches the blocks below this node's lowest one, from the newest downwards. Each is proven by the one above it.
 
-    It works slowly, so that consensus never waits for it. It hurries for a while after somebody requests a missing
-    block.
+    They come from the node's replaced ledgers, and otherwise from other members. It works slowly, so that consensus
+    never waits for it. It hurries for a while after somebody requests a missing block.
+
+    Attributes:
+        is_running: whether it may still add blocks.
+        stalled_s: for how long nobody has supplied the next block.
     """
 
-    def __init__(
-        self, chain: Blockchain, network: PeerMessaging, on_complete: Callable[[], None], history_days: int
-    ) -> None:
-        """Fetch over ``network``. ``on_complete`` is called once the history is complete, also if it always was.
-
-        The history is complete if it has all blocks of the last ``history_days`` days. 0 means all blocks.
-        """
+    def __init__(self, chain: Blockchain, network: PeerMessaging, history_days: int) -> None:
+        """Fetch the blocks of the last ``history_days`` days, and all that this node had before. 0 means all blocks."""
         self._chain = chain
         self._network = network
-        self._on_whole = on_complete
         self._history_days = history_days
+        self._replaced: list[ReplacedLedger] = []
         self._hasty_until = 0.0
+        self.is_running = True
+        self.stalled_s = 0.0
 
     async def run(self) -> None:
         """Fetch until the history is complete."""
         ledger = self._chain.ledger
+        self._replaced = await trio.to_thread.run_sync(find_replaced_ledgers, ledger.database.path)
         if not self._is_whole():
             log.info("history is stored from block %d on; fetching the older blocks", ledger.history_from)
+        await self._use_replaced_ledgers()
         while not self._is_whole():
-            gained = False
+            before = ledger.history_from
             for peer in self._network.statuses():
                 if peer.connected and not self._is_whole():
-                    gained |= await self._fetch_from(peer.name)
-            if not gained:
+                    await self._fetch_from(peer.name)
+            await self._use_replaced_ledgers()
+            if ledger.history_from == before:
                 await trio.sleep(NOBODY_HAS_IT_S)
-        self._on_whole()
+                self.stalled_s += NOBODY_HAS_IT_S
+        self.is_running = False
+        self.stalled_s = 0.0
 
     def _is_whole(self) -> bool:
         ledger = self._chain.ledger
         if ledger.history_from == 1 or not self._history_days or ledger.history_from > ledger.head.height:
             return ledger.history_from == 1
+        # Only ``HistoryPruner`` gives up a block, because it checks that other members have it.
+        if any(each.heights and each.heights.start < ledger.history_from for each in self._replaced):
+            return False
         return ledger.header(ledger.history_from).time_ms < ledger.head.header.time_ms - self._history_days * DAY_MS
 
-    async def _fetch_from(self, peer: str) -> bool:
-        """Store the blocks of one peer's response. Return whether it had any."""
+    async def _use_replaced_ledgers(self) -> None:
+        """Copy blocks while one of them has the next. Then remove those that are no longer needed."""
         ledger = self._chain.ledger
-        before = self._chain.ledger.history_from
+        while sources := [each for each in self._replaced if ledger.history_from - 1 in each.heights]:
+            await self._copy_from(sources[0])
+        for replaced in list(self._replaced):
+            if ledger.history_from <= replaced.heights.start:
+                await trio.to_thread.run_sync(replaced.remove, ledger)
+                self._replaced.remove(replaced)
+
+    async def _copy_from(self, replaced: ReplacedLedger) -> None:
+        ledger = self._chain.ledger
+        height = ledger.history_from - 1
         began = trio.current_time()
         try:
-            request = encode(BackfillRequest(before - 1))
-            blocks = HISTORY.decode(await self._network.request(peer, HISTORY_SERVICE, request, REQUEST_TIMEOUT_S))
-            for block in blocks:
-                if not self._is_whole():
-                    self._take(block)
-                    await trio.lowlevel.checkpoint()
+            await self._store(await trio.to_thread.run_sync(replaced.read, height), began)
+        except HistoryMismatchError as error:
+            log.warning("%s has an invalid block %d: %s", replaced.folder, ledger.history_from - 1, error)
+        if ledger.history_from > height:
+            replaced.skip(height)
+
+    async def _fetch_from(self, peer: str) -> None:
+        began = trio.current_time()
+        request = encode(BackfillRequest(self._chain.ledger.history_from - 1))
+        try:
+            response = await self._network.request(peer, HISTORY_SERVICE, request, REQUEST_TIMEOUT_S)
+            await self._store(HISTORY.decode(response), began)
         except PeerRequestError as error:
             log.debug("%s did not send historical blocks: %s", peer, error)
         except (DecodeError, HistoryMismatchError) as error:
             self._network.drop(peer, f"sent an invalid historical block: {error}")
-        if ledger.history_from < before:
+
+    async def _store(self, blocks: Sequence[bytes], began: float) -> None:
+        for block in blocks:
+            if not self._is_whole():
+                self._take(block)
+                await trio.lowlevel.checkpoint()
+        if blocks and not self._is_whole():
             await self._rest(trio.current_time() - began)
-        return ledger.history_from < before
 
     def _take(self, data: bytes) -> None:
         ledger = self._chain.ledger
         past = verify_backfill_block(data, ledger.link_below, ledger.epochs)
         ids = [transaction.id for transaction in past.transactions]
         backfill_block(ledger, past.block, ids, trail_index_entries(past.transactions, past.outcomes))
+        self.stalled_s = 0.0
         height = past.block.header.height
         if height % LOG_EVERY_BLOCKS == 0 or height == 1:
             log.info("history is stored from block %d on", height)
@@ -212,10 +239,11 @@ class HistoryPruner:
     as after a snapshot.
     """
 
-    def __init__(self, chain: Blockchain, network: PeerMessaging, history_days: int) -> None:
+    def __init__(self, chain: Blockchain, network: PeerMessaging, backfill: HistoryBackfill, history_days: int) -> None:
         """Keep blocks for ``history_days`` days. 0 keeps all."""
         self._chain = chain
         self._network = network
+        self._backfill = backfill
         self.history_days = history_days
 
     def wanted_from(self) -> int:
@@ -255,6 +283,10 @@ class HistoryPruner:
 
     def run(self, progress: Callable[[int, int], None]) -> int:
         """Remove the blocks below ``wanted_from``, and return how many. Call this in a thread of its own."""
+        if self._backfill.is_running:
+            # Both move the lowest block, so together they could leave a hole.
+            log.warning("no block is pruned, because this node is still fetching old blocks")
+            return 0
         ledger = self._chain.ledger
         first = ledger.history_from
         last = self.wanted_from()

@@ -102,6 +102,8 @@ READY = [
     ),
     ({"node.twins.reports": {"east": "10.0.4.7"}}, "warning key_reported_elsewhere", "10.0.4.7"),
     ({"node.twins.doubled": ["east"]}, "warning member_key_used_twice", "node key of east"),
+    ({"replica.history.stalled_s": 65}, "warning history_missing", "no connected member has sent the blocks below"),
+    ({"replica.history.stalled_s": 60}, "", ""),
     ({"status.ports._failures": {"metrics_tcp": "in use"}}, "fault port_not_served", "metrics_tcp"),
     ({"status.ports._failures": {"source.mllp": "in use"}}, "fault feed_not_served", "source.mllp"),
     ({"logins.provider.problem": "status 502"}, "fault provider_down", "status 502"),

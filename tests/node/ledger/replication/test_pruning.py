@@ -118,6 +118,7 @@ async def test_the_last_copies_that_the_network_needs_are_known_as_such(make: Ma
 @pytest.mark.usefixtures("chain")
 async def test_who_keeps_everything_gives_nothing_up(make: Make) -> None:
     node = make("west")
+    await node.history.run()
 
     assert node.pruning.run(ignored) == 0
     assert node.ledger.history_from == 1

@@ -1,0 +1,79 @@
+"""The ledgers that snapshots have replaced. Each stays until the node's ledger has all of its blocks again.
+
+They may have the only copy of a block, because every other member may have fetched a snapshot too.
+"""
+
+import logging
+import shutil
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from storage.blocks import BlockReader, load_lowest_height
+from storage.database import Database, DatabaseError, DiskFailedError, DiskFullError
+from storage.files import replaced_ledger_folders
+from storage.ledger import Ledger, head_height
+
+log = logging.getLogger("caretrace.history")
+
+READ_BYTES = 2 << 20
+
+
+@dataclass(slots=True)
+class ReplacedLedger:
+    """A replaced ledger, and the heights of the blocks that it can still supply."""
+
+    folder: Path
+    heights: range
+
+    def read(self, height: int) -> list[bytes]:
+        """Return some encoded blocks from a height downwards, up to the first damage. The caller must verify them."""
+        blocks = []
+        size_bytes = 0
+        # Opened each time, because LevelDB keeps every table in memory that it has read.
+        with _logging_damage(self.folder), closing(Database.open(self.folder)) as database:
+            reader = BlockReader(database)
+            while height in self.heights and size_bytes < READ_BYTES:
+                blocks.append(reader.encoded_whole_block(height))
+                size_bytes += len(blocks[-1])
+                height -= 1
+        return blocks
+
+    def skip(self, height: int) -> None:
+        """Leave a damaged block to the other members. The blocks below it may still be intact."""
+        self.heights = range(self.heights.start, height)
+
+    def remove(self, ledger: Ledger) -> None:
+        """Sync the ledger that has these blocks again, and then remove the folder."""
+        assert ledger.history_from <= self.heights.start, "the ledger has all of its blocks"
+        ledger.database.write(ledger.database.batch(sync=True))
+        shutil.rmtree(self.folder)
+
+
+def find_replaced_ledgers(ledger_folder: Path) -> list[ReplacedLedger]:
+    """Return the replaced ledgers beside a ledger, and remove those without any block."""
+    found = []
+    for folder in replaced_ledger_folders(ledger_folder):
+        heights = None
+        with _logging_damage(folder), closing(Database.open(folder)) as database:
+            heights = range(load_lowest_height(database), head_height(database) + 1)
+        if heights is None:
+            # It supplies nothing, but stays until the ledger has block 1.
+            found.append(ReplacedLedger(folder, range(1, 1)))
+        elif heights:
+            found.append(ReplacedLedger(folder, heights))
+        else:
+            shutil.rmtree(folder)
+    return found
+
+
+@contextmanager
+def _logging_damage(folder: Path) -> Iterator[None]:
+    """Log damage of a replaced ledger. If it were raised, the node would move its intact ledger to quarantine."""
+    try:
+        yield
+    except (DiskFullError, DiskFailedError):
+        raise
+    except (DatabaseError, OSError) as error:
+        log.warning("%s cannot be read: %s", folder, error)
