@@ -5,8 +5,7 @@ They may have the only copy of a block, because every other member may have fetc
 
 import logging
 import shutil
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -32,12 +31,15 @@ class ReplacedLedger:
         blocks = []
         size_bytes = 0
         # Opened each time, because LevelDB keeps every table in memory that it has read.
-        with _logging_damage(self.folder), closing(Database.open(self.folder)) as database:
-            reader = BlockReader(database)
-            while height in self.heights and size_bytes < READ_BYTES:
-                blocks.append(reader.encoded_whole_block(height))
-                size_bytes += len(blocks[-1])
-                height -= 1
+        try:
+            with closing(Database.open(self.folder)) as database:
+                reader = BlockReader(database)
+                while height in self.heights and size_bytes < READ_BYTES:
+                    blocks.append(reader.encoded_whole_block(height))
+                    size_bytes += len(blocks[-1])
+                    height -= 1
+        except (DatabaseError, OSError) as error:
+            _report(self.folder, error)
         return blocks
 
     def skip(self, height: int) -> None:
@@ -55,9 +57,7 @@ def find_replaced_ledgers(ledger_folder: Path) -> list[ReplacedLedger]:
     """Return the replaced ledgers beside a ledger, and remove those without any block."""
     found = []
     for folder in replaced_ledger_folders(ledger_folder):
-        heights = None
-        with _logging_damage(folder), closing(Database.open(folder)) as database:
-            heights = range(load_lowest_height(database), head_height(database) + 1)
+        heights = _stored_heights(folder)
         if heights is None:
             # It supplies nothing, but stays until the ledger has block 1.
             found.append(ReplacedLedger(folder, range(1, 1)))
@@ -68,12 +68,17 @@ def find_replaced_ledgers(ledger_folder: Path) -> list[ReplacedLedger]:
     return found
 
 
-@contextmanager
-def _logging_damage(folder: Path) -> Iterator[None]:
-    """Log damage of a replaced ledger. If it were raised, the node would move its intact ledger to quarantine."""
+def _stored_heights(folder: Path) -> range | None:
     try:
-        yield
-    except (DiskFullError, DiskFailedError):
-        raise
+        with closing(Database.open(folder)) as database:
+            return range(load_lowest_height(database), head_height(database) + 1)
     except (DatabaseError, OSError) as error:
-        log.warning("%s cannot be read: %s", folder, error)
+        _report(folder, error)
+        return None
+
+
+def _report(folder: Path, error: Exception) -> None:
+    """Raise a failure of the disk. Only log damage, or the node would move its intact ledger to quarantine."""
+    if isinstance(error, DiskFullError | DiskFailedError):
+        raise error
+    log.warning("%s cannot be read: %s", folder, error)
