@@ -108,7 +108,8 @@ class _MedicineComparison:
             return ""
         if other.entry.title.lower() != medicine.entry.title.lower():
             return f"Also current: {other.entry.title} ({hospital})"
-        return "" if other.regimen == medicine.regimen else f"Also current in another dose ({hospital})"
+        # Instructions that read differently may mean the same dose.
+        return "" if other.regimen == medicine.regimen else f"Also current ({hospital}): compare the doses"
 
 
 def _find_restart(halt: MedicineEntry, same: Sequence[MedicineEntry]) -> MedicineEntry | None:

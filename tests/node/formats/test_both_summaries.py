@@ -263,13 +263,15 @@ SAME_DOSES = {
     "at bedtime": (dosed("2.5 mg; at bedtime", 2.5), {"text": "2.50 MG at bedtime"}),
     "with a decimal": (AS_IN_HL7, dosed("TID", 5.0, period=8, periodUnit="h")),
 }
-OTHER_DOSES = {
+DOSES_TO_COMPARE = {
     "another number": (AS_IN_HL7, {"text": "0.5 mg three times daily"}),
     "tenfold": (AS_IN_HL7, {"text": "50 mg three times daily"}),
     "another unit": (AS_IN_HL7, {"text": "5 ml three times daily"}),
     "by weight": (AS_IN_HL7, {"text": "5 mg/kg three times daily"}),
     "less often": (AS_IN_HL7, {"text": "5 mg twice daily"}),
     "further words": (AS_IN_HL7, {"text": "5 mg three times daily on dialysis days"}),
+    "one dose with further words": (AS_IN_HL7, {"text": "5 mg three times daily with water"}),
+    "no dose": (AS_IN_HL7, {"text": "as directed"}),
     "another coded dose": (AS_IN_HL7, dosed("5 mg three times daily", 10)),
     "another written dose": (AS_IN_HL7, dosed("10 mg three times daily")),
     "another coded schedule": (AS_IN_HL7, dosed("5 mg three times daily", period=1, periodUnit="wk")),
@@ -309,7 +311,7 @@ EXAMPLES = {name: at_north(*resources) for name, resources in DELIBERATE_DIFFERE
 }
 EXAMPLES |= {
     name: at_north(*(medicine("Baclofen", dosageInstruction=[each]) for each in dosages))
-    for name, dosages in (SAME_DOSES | OTHER_DOSES).items()
+    for name, dosages in (SAME_DOSES | DOSES_TO_COMPARE).items()
 }
 
 
@@ -361,12 +363,15 @@ def test_a_single_dose_keeps_its_status_and_has_the_day_on_which_it_was_due(scre
     assert (row.heading, row.status, row.date) == ("Ordered once", "active", "2026-09-03")
 
 
-@pytest.mark.parametrize("name", SAME_DOSES | OTHER_DOSES)
-def test_only_another_dose_is_called_one(screens, name):
+@pytest.mark.parametrize("name", SAME_DOSES | DOSES_TO_COMPARE)
+def test_instructions_share_a_line_or_the_reader_is_asked_to_compare_them(screens, name):
     warnings = [False] if name in SAME_DOSES else [True, True]
 
     assert [bool(line["mark"]) for line in screens[name]["medicines"]] == warnings
     assert [row.has_warning for row in rows_of(name, "medicines")] == warnings
+    advice = "current (North): compare the doses"
+    assert [f"also {advice}" in line["stressed"] for line in screens[name]["medicines"]] == warnings
+    assert [f"Also {advice}" in row.details for row in rows_of(name, "medicines")] == warnings
 
 
 @pytest.mark.parametrize(

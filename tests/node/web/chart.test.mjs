@@ -187,7 +187,7 @@ test('units and micrograms of a dose are written in full', async () => {
 test('a second current order of a substance has its own dose and notes', async () => {
   assert.match(otto.line('Morphine 30 mg'), /release tablet 30 mg, twice daily.*also current: Morphine 10 mg/);
   const page = await pageOf([order({ dosageInstruction: [{ text: 'one' }] }), order({ authoredOn: '2026-11-30', dosageInstruction: [{ text: 'two' }], note: [{ text: 'at night' }] })]);
-  assert.match(page.summary.wording, /Digoxin one.*Digoxin two 30 Nov 2026 North at night also current in another dose/);
+  assert.match(page.summary.wording, /Digoxin one.*Digoxin two 30 Nov 2026 North at night also current \(North\): compare the doses/);
 });
 
 const tagsOf = (page, section) => page.summary.all(`.warnings [data-section=${section}] li`).map((each) => each.textContent);

@@ -50,7 +50,7 @@ test('results have a heading for each day, the newest first', async () => {
 test('a prescription that is only renewed is one row', async () => {
   const order = (authoredOn, text) => ({ resourceType: 'MedicationRequest', status: 'active', authoredOn, medicationCodeableConcept: { text: 'Ramipril' }, dosageInstruction: [{ text }] });
   const page = await opened(order('2024-01-01', '5 mg'), order('2025-01-01', '5 mg'), order('2026-01-01', '10 mg'));
-  assert.deepEqual(page.all('tr').slice(1).map((row) => row.all('th')[0].textContent), ['Ramipril10 mgalso current in another dose (North)', 'Ramipril5 mgalso current in another dose (North)Prescribed 2 times since 1 Jan 2024']);
+  assert.deepEqual(page.all('tr').slice(1).map((row) => row.all('th')[0].textContent), ['Ramipril10 mgalso current (North): compare the doses', 'Ramipril5 mgalso current (North): compare the dosesPrescribed 2 times since 1 Jan 2024']);
 });
 
 test('what was entered by mistake is named as withdrawn, and is no value of anybody', async () => {

@@ -40,14 +40,17 @@ function doseOf({ resource, state, regimen, now }) {
   return regimenOf(undated, now);
 }
 
+/** @type {(a: Medicine, b: Medicine) => boolean} */
+const areOneProduct = (a, b) => a.products.some((/** @type {string} */ each) => b.products.includes(each));
+
 /** @type {(a: Medicine, b: Medicine) => boolean} A missing dose is no change. */
-const areSame = (a, b) => a.products.some((/** @type {string} */ each) => b.products.includes(each)) && (doseOf(a) === doseOf(b) || !doseOf(a) || !doseOf(b));
+const areSame = (a, b) => areOneProduct(a, b) && (doseOf(a) === doseOf(b) || !doseOf(a) || !doseOf(b));
 
 /** @type {(kind: string, medicine: Medicine, earlier?: Medicine[]) => Change} */
 const changeOf = (kind, medicine, earlier = []) => ({
   kind,
   title: medicine.title,
-  value: ['new', 'changed'].includes(kind) ? medicine.dosage : '',
+  value: ['new', 'changed', 'rewritten'].includes(kind) ? medicine.dosage : '',
   before: unique(earlier.map((each) => unique([each.title !== medicine.title && each.title, each.regimen !== medicine.regimen && each.dosage]).join(', '))).join('; '),
   // Only the list's own hospital knows all of it.
   isInferred: kind === 'unlisted' && !medicine.omission,
@@ -76,7 +79,9 @@ function medicineChanges(stay, medicines) {
     if (earlier.some((each) => areSame(each, medicine))) return [];
     // A second strength does not replace one that goes on.
     const replaced = earlier.filter((each) => !after.some((other) => areSame(each, other)));
-    if (replaced.length) return [changeOf('changed', medicine, replaced)];
+    // Instructions that read differently may mean the same dose.
+    const kind = replaced.every((each) => areOneProduct(each, medicine)) ? 'rewritten' : 'changed';
+    if (replaced.length) return [changeOf(kind, medicine, replaced)];
     // Without a start or an earlier list, it may have been taken for years.
     const hasStart = medicine.start.when && !extensionsOf(medicine.resource, 'continued').length;
     const isNew = hasStart ? !isBefore(medicine.start, stay) : before.length > 0;

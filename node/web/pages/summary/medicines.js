@@ -189,7 +189,7 @@ function conflictWords(entry, other) {
   // The line of the older entry says what the newer list has instead.
   if (state !== 'current' || other.missingFrom.some((each) => isOnList(entry, each)) || entry.missingFrom.some((each) => isOnList(other, each))) return '';
   if (other.title.toLowerCase() !== entry.title.toLowerCase()) return words('chart.alsoCurrent', { name: other.title, hospital });
-  return other.regimen === entry.regimen ? '' : words('chart.otherDose', { hospital });
+  return other.regimen === entry.regimen ? '' : words('chart.compareDoses', { hospital });
 }
 
 /** An exclusion may hide the medicine from that list. The words are the same without one, or they would reveal it. */
