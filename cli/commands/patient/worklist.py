@@ -17,7 +17,10 @@ from cli.summary import format_count
 from node.formats.fhir.mrn import Mrn
 
 _QUESTIONS = {
-    "overlay": "The EHR reports another person under this MRN. If they differ, repair the EHR first.",
+    "overlay": (
+        "The EHR reports another person under this MRN. If they differ, repair the EHR first. "
+        "Changes to the patient's details may be missing: have the EHR send them again after you decide."
+    ),
     "message": "Messages, such as results, name the second person under this MRN. If they differ, they are discarded.",
     "match": "Another hospital may know this patient. Check a photo ID, and ask the patient.",
     "merge": "The EHR has merged two patients with charts. If both have keys, use: caretrace patient move-number",

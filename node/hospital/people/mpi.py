@@ -276,24 +276,40 @@ def _report_patient(entry: MpiEntry, event: DemographicsReceived) -> MpiTransiti
         baseline, real if real.birth_date or baseline.birth_date else replace(real, given="")
     )
     updated = entry.changed(baseline=baseline, is_reported=True, updated_s=max(state.updated_s, event.event_s))
-    if event.person.death == "no" and event.event_s:
-        updated = updated.changed(alive_s=state.alive_s | {event.source: event.event_s})
+    updated = _with_sign_of_life(updated, event)
     # No match depends on a death. If two sources disagree about one, each report would look like a change.
     has_changed = replace(person, address="", death="") != replace(entry.person, address="", death="")
     return _release_mrn(replace(updated, person=person), has_changed=has_changed)
 
 
-def is_overtaken_death(entry: MpiEntry, event: IndexEvent) -> bool:
-    """Tell whether a message is too late for the demographics, but is still its source's last word on a death."""
+def _with_sign_of_life(entry: MpiEntry, event: DemographicsReceived) -> MpiEntry:
+    alive_s = entry.state.alive_s
+    if event.person.death == "no" and event.event_s > alive_s.get(event.source, 0):
+        return entry.changed(alive_s=alive_s | {event.source: event.event_s})
+    return entry
+
+
+def is_last_word_on_death(entry: MpiEntry, event: IndexEvent) -> bool:
+    """Tell whether a message that changes no demographics, because it is late or its MRN is held, decides a death."""
     state = entry.state
-    if not (isinstance(event, DemographicsReceived) and event.person.has_died and event.is_older_than(state.updated_s)):
+    if not (isinstance(event, DemographicsReceived) and entry.may_store and _is_about_own_patient(entry, event)):
         return False
-    if not entry.may_store or state.hold or _is_overlay(entry, event):
-        return False
+    stated_s = (each.event_s for each in state.deaths if each.source == event.source)
+    newest_s = max([state.alive_s.get(event.source, 0), *stated_s])
+    if not event.is_older_than(state.updated_s):
+        return state.hold is not None and not event.is_older_than(newest_s)
     if entry.person.death == "no" and not state.alive_s:
         return False  # Nobody knows who has said so, or when.
-    stated_s = (each.event_s for each in state.deaths if each.source == event.source)
-    return event.event_s > max([state.alive_s.get(event.source, 0), *stated_s])
+    return event.person.has_died and event.event_s > newest_s
+
+
+def _is_about_own_patient(entry: MpiEntry, event: DemographicsReceived) -> bool:
+    """Tell whether a message fits the entry's patient. During a hold it must name her, and not fit the held person."""
+    if hold := entry.state.hold:
+        is_named = compare_traits(entry.person, event.real).get("given name")
+        if event.is_read or not is_named or _fits_held_person(entry, hold, event):
+            return False
+    return not _is_overlay(entry, event)
 
 
 def _updates_held_person(entry: MpiEntry, event: DemographicsReceived) -> bool:
@@ -301,6 +317,10 @@ def _updates_held_person(entry: MpiEntry, event: DemographicsReceived) -> bool:
     hold = entry.state.hold
     if not hold or event.is_read or not (event.may_hold and event.real.birth_date):
         return False
+    return _fits_held_person(entry, hold, event)
+
+
+def _fits_held_person(entry: MpiEntry, hold: SuspectedOverlayHold, event: DemographicsReceived) -> bool:
     held = filter(None, (hold.person, hold.correction))
     return any(not _is_overlay(replace(entry.changed(baseline=each), person=each), event) for each in held)
 
@@ -363,7 +383,11 @@ def _update_hold(entry: MpiEntry, event: DemographicsReceived) -> MpiTransition:
     hold = entry.state.hold
     if hold is None:
         return MpiTransition()
-    if _updates_held_person(entry, event) and not event.is_older_than(hold.updated_s):
+    if _is_about_own_patient(entry, event):
+        # If the desk finds that both are one person, this sender's earlier word on the held one must not return.
+        hold = _with_death_report(hold, event)
+        entry = _with_sign_of_life(entry, event)
+    elif _updates_held_person(entry, event) and not event.is_older_than(hold.updated_s):
         if not hold.admission:
             return _hold_mrn(entry, event)
         correction = apply_demographics_update(hold.correction, event.real) if hold.correction else event.real
@@ -393,7 +417,9 @@ def _release_mrn(entry: MpiEntry, *, has_changed: bool = False) -> MpiTransition
         effects.append(StartTreatmentEffect(PatientAdmitted(entry.mrn, hold.admission)))
     if entry.chart and (hold or has_changed):
         effects.append(RematchChartEffect(entry.chart, was_held=hold is not None))
-    return MpiTransition((entry.changed(hold=None),), tuple(effects))
+    # A late report of a death must not overrule a correction that came during the hold.
+    updated_s = max([entry.state.updated_s, *entry.state.alive_s.values()])
+    return MpiTransition((entry.changed(hold=None, updated_s=updated_s),), tuple(effects))
 
 
 def _confirm_patient(entry: MpiEntry, event: IdentityConfirmedAtDesk) -> MpiTransition:
@@ -410,6 +436,9 @@ def _confirm_patient(entry: MpiEntry, event: IdentityConfirmedAtDesk) -> MpiTran
         )
         if hold.correction:
             person = apply_demographics_update(person, hold.correction)
+        if person.has_died and {each.death for each in hold.death_reports} == {"no"}:
+            # Its sender has taken the held person's death back.
+            person = replace(person, death=entry.person.death)
     return _release_mrn(replace(confirmed, person=person), has_changed=True)
 
 

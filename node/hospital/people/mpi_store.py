@@ -49,7 +49,7 @@ from node.hospital.people.mpi import (
     MrnState,
     apply_mpi_event,
     find_demographic_conflicts,
-    is_overtaken_death,
+    is_last_word_on_death,
 )
 from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.people.mrn_states import MRN_STATES, MRNS_WITH_TASKS, store_mrn_state
@@ -115,7 +115,7 @@ class MpiStore:
             for entry in entries:
                 self._save(before[entry.mrn], entry)
             is_accepted = entries and not entries[0].state.hold
-            if report and (is_accepted or is_overtaken_death(before[event.mrn], event)):
+            if report and (is_accepted or is_last_word_on_death(before[event.mrn], event)):
                 self._apply_death_report(report)
             elif before[event.mrn].state.deaths:
                 # An MRN that has left a chart gets new demographics, which need the copy too.

@@ -13,7 +13,7 @@ export default {
   'trouble.patient.not_discoverable': 'Die Anfrage ist nicht möglich: Das Krankenhaus behandelt niemanden oder braucht ein Update, oder die Person ist unbekannt, geschützt oder hat widersprochen.',
   'worklist.title': 'Zu prüfende Personen: {total}',
   'worklist.failed': 'Die zu prüfenden Personen lassen sich gerade nicht anzeigen. Laden Sie die Seite neu.',
-  'worklist.kind.overlay': 'Das KIS meldet unter dieser Patientennummer eine andere Person, daher ist sie für die Station gesperrt. Sind es verschiedene Personen, lassen Sie zuerst das KIS berichtigen.',
+  'worklist.kind.overlay': 'Das KIS meldet unter dieser Patientennummer eine andere Person, daher ist sie für die Station gesperrt. Sind es verschiedene Personen, lassen Sie zuerst das KIS berichtigen. Änderungen der Stammdaten können fehlen: Lassen Sie sie nach Ihrer Entscheidung erneut senden.',
   'worklist.kind.message': 'Befunde oder andere Nachrichten kamen unter dieser Patientennummer mit anderem Namen oder Geburtsdatum. Sie warten auf Ihre Entscheidung. Gehören sie zu einer anderen Person, werden sie verworfen, und der Absender muss sie korrigieren.',
   'worklist.kind.match': 'Ein anderes Krankenhaus kennt diese Person vielleicht. Prüfen Sie den Ausweis, und fragen Sie nach.',
   'worklist.kind.merge': 'Das KIS hat zwei Personen mit je einer Akte zusammengeführt. Haben beide ein Konto, kann nur die IT sie vereinen.',

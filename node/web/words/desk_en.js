@@ -13,7 +13,7 @@ export default {
   'trouble.patient.not_discoverable': 'This hospital cannot be asked: it treats no patients or needs an upgrade, or the patient is unidentified, protected or has opted out.',
   'worklist.title': 'Patients to check: {total}',
   'worklist.failed': 'The patients to check cannot be listed now. Load the page again.',
-  'worklist.kind.overlay': 'The EHR reports another person under this MRN, so the ward cannot use it. If they are different people, have the EHR repaired first.',
+  'worklist.kind.overlay': 'The EHR reports another person under this MRN, so the ward cannot use it. If they are different people, have the EHR repaired first. Changes to the patient’s details may be missing: have the EHR send them again after you decide.',
   'worklist.kind.message': 'Results or other messages came under this MRN with another name or birth date. They wait for your decision. If they are another person’s, they are discarded, and their sender must correct them.',
   'worklist.kind.match': 'Another hospital may know this patient. Check a photo ID, and ask the patient.',
   'worklist.kind.merge': 'The EHR has merged two patients who each have a chart. If both have accounts, only the operator can join them.',

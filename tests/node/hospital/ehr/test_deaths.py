@@ -111,22 +111,50 @@ async def test_a_merge_shares_a_death_and_its_correction_until_it_is_undone(nort
         ("Y", "EHR:N EHR:Y", "same", True),
         ("N", "EHR:Y LAB:N", "same", True),
         ("N", "EHR:Y", "different", False),
+        ("N", "Tom EHR:Y", "", True),
+        ("N", "Tom EHR:Y", "different", True),
+        ("Y", "Tom EHR:N", "different", False),
+        ("N", "EHR:N Tom EHR:Y", "same", True),
+        ("N", "EHR:Y Tom EHR:N", "same", False),
+        ("N", "EHR:Y Tom LAB:N", "same", True),
+        ("N", "Tom EHR:Y Carl EHR:N", "different", True),
+        ("N", "Tom EHR:N:20260305 EHR:Y:20260304", "different", False),
+        ("N", "Tom LAB:Y:20260301", "different", True),
     ],
 )
 @in_region
-async def test_what_is_said_of_a_death_during_a_hold_counts_if_the_desk_confirms_the_person(
+async def test_what_is_said_of_a_death_during_a_hold_counts_for_the_person_whom_it_describes(
     north, before, during, decision, is_dead
 ):
     north.start(source=FEED_ONLY)
     await north.admit("1", "Tom Berg")
-    await state(north, "1", f"|{before}")
-    north.put_patient("1", "Carl Dahl")
-    for sender, said in (each.split(":") for each in during.split()):
-        await state(north, "1", f"|{said}", sender)
+    await state(north, "1", f"|{before}", at="20260302")
+    names = {"Tom": "Tom Berg", "Carl": "Carl Dahl"}
+    for step in ("Carl", "EHR:", *during.split()):
+        if step in names:
+            north.put_patient("1", names[step])
+        else:
+            sender, said, *at = step.split(":")
+            await state(north, "1", f"|{said}", sender, *at)
 
-    await north.decide("overlay", decision)
+    if decision:
+        await north.decide("overlay", decision)
 
     assert (death_of(north, "1") is not None) == is_dead
+
+
+@in_region
+async def test_a_late_death_does_not_overrule_a_correction_that_came_during_a_hold(north):
+    north.start(source=FEED_ONLY)
+    await north.admit("1", "Tom Berg")
+    for name in ("Carl Dahl", "Tom Berg"):
+        north.put_patient("1", name)
+        await state(north, "1", "|N", at="20260305")
+    await north.decide("overlay", "different")
+
+    await state(north, "1", "|Y", at="20260304")
+
+    assert death_of(north, "1") is None
 
 
 @in_region
