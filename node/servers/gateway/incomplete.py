@@ -21,14 +21,14 @@ _ERASED = "record.erased"
 _OBJECTED = "registration.objected"
 _NOT_RELEASED = "record.not_released"
 _NOT_PERMITTED = ("consent.denied", "record.misfiled", RAW_MESSAGE, _OBJECTED)
+_LOST = ("record.damaged", "record.not_held")
 _CAUSES = {
+    **dict.fromkeys(_LOST, "lost"),
     "consent.denied": "not_permitted",
     "custodian.unreachable": "unreachable",
     "file.frozen": "withheld",
-    "record.damaged": "lost",
     "record.in_doubt": "identity",
     "record.not_converted": "not_searched",
-    "record.not_held": "lost",
     _NOT_RELEASED: "not_released",
     "vault.unreachable": "unreachable",
 }
@@ -81,8 +81,8 @@ class SearchGaps:
 
     @property
     def has_unread(self) -> bool:
-        """Whether a hospital has refused records, or has not listed them."""
-        return self._refusal is not None or any(code in _UNLISTED.values() for code, _ in self._issues)
+        """Whether a hospital has refused or lost records, or has not listed them."""
+        return self._refusal is not None or any(code in (*_LOST, *_UNLISTED.values()) for code, _ in self._issues)
 
     def add_ehr_gaps(self, gaps: Iterable[RecordGap], copies: Iterable[EhrCopy]) -> None:
         """Add those gaps of the hospitals' EHRs that may hide a match. Every record has a DocumentReference."""
@@ -156,8 +156,8 @@ class SearchGaps:
         detail = f"these records of {member} cannot be read now: {problem.detail[:1000]}"
         self._add(problem.code, member, cause, detail, f"{shown_as}/{record}")
         self.is_counted &= self._kind == DOCUMENT
-        # A client would take "not found" for an empty result.
-        if problem.status not in (404, 410):
+        # A client would take "not found" for an empty result. A loss lasts, so it must not fail every such search.
+        if problem.status not in (404, 410) and problem.code not in _LOST:
             self._refusal = self._refusal or problem
 
     def add_unsearched(self, member: str, record: str) -> None:

@@ -10,15 +10,17 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.release.permit_checks import PermitChecker
+from node.hospital.vault.vault import blob_row_name
 from node.servers.api.app import create_app
 from node.servers.api.responses import ProblemError
-from node.servers.gateway.incomplete import GAP_EXTENSION, may_omit_refused_record
+from node.servers.gateway.incomplete import GAP_EXTENSION, SearchGaps, may_omit_refused_record
 from tests.support.api_server import services_of
 from tests.support.fhir_gateways import DID, PIA
 from tests.support.fixtures.searching_by_fhir_fixtures import OF_SOUTH, PATIENT, result, store
 from tests.support.governance_ledger import vote_out
 from tests.support.small_ledger import Actor
 
+LOSSES = {"record.not_held": 404, "record.damaged": 500}
 ALLERGY = {"resourceType": "AllergyIntolerance", "patient": PATIENT, "code": {"text": "Cefazolin"}}
 
 
@@ -35,19 +37,37 @@ async def search(hospital, kind):
     return [each["id"] for each in found if "issue" not in each], gaps
 
 
+def lose(node, record, code):
+    raw = IdKind.RECORD.parse(record)
+    if code == "record.damaged":
+        node.store.change({blob_row_name(node.held_records.kept(raw).location.blob): b"other bytes"})
+    else:
+        node.data_keys.destroy(raw)
+
+
+@pytest.mark.parametrize("code", LOSSES)
 @pytest.mark.parametrize("was_searched", [False, True])
-async def test_a_lost_record_makes_a_search_incomplete_and_is_named(north, south, chain, nodes, was_searched):
+async def test_a_lost_record_makes_a_search_incomplete_and_is_named(north, south, chain, nodes, was_searched, code):
     allergy, kept, lost = await store(north, ALLERGY, result(1, "2025-01-01"), result(2, "2025-01-02"))
     chain.grant(PIA, OF_SOUTH)
     if was_searched:
         await search(south, "Observation")
     for record in (allergy, lost):
-        nodes["north"].data_keys.destroy(IdKind.RECORD.parse(record))
-    gap = {"member": "north", "cause": "lost", "code": "record.not_held"}
+        lose(nodes["north"], record, code)
+    gap = {"member": "north", "cause": "lost", "code": code}
 
     assert await search(south, "AllergyIntolerance") == ([], [gap | {"type": "AllergyIntolerance", "record": allergy}])
     found, (of_results,) = await search(south, "Observation")
     assert (found, of_results["cause"]) == ([kept], "lost")
+
+
+@pytest.mark.parametrize("code", LOSSES)
+def test_a_lost_medicine_counts_as_unread_so_that_no_list_is_said_to_lack_it(code):
+    gaps = SearchGaps("MedicationRequest")
+
+    gaps.add_refused("north", "r-1", ProblemError(LOSSES[code], code, "it is lost"))
+
+    assert gaps.has_unread
 
 
 async def test_a_refusal_that_this_release_does_not_know_is_a_gap(north, south, chain, nodes, monkeypatch):
