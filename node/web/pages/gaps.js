@@ -1,6 +1,7 @@
 // Says what a list of records lacks and how old the hospitals' copies are, and asks again until the rest has arrived.
 import { nowS, pause } from '../js/node.js';
 import { hasWords, listed, time, words } from '../words/words.js';
+import { changeNotice } from './chart/changes.js';
 import { personOverview } from './matched_charts.js';
 import { h, present } from './view.js';
 
@@ -113,6 +114,15 @@ const hasGap = ({ incomplete = [] }, cause) => incomplete.some((gap) => gap.caus
 const contentsOf = ({ kinds, newest }) => [newest, ...kinds.map(({ category, count }) => `${category} ${count}`)].join();
 
 /**
+ * What a chart must be drawn again for. A correction that could not be stored leaves only a lasting gap.
+ * @param {Overview} overview
+ */
+function stateOf(overview) {
+  const lasting = (overview.incomplete ?? []).filter(({ cause }) => !AGAIN_MS.has(cause));
+  return [contentsOf(overview), ...lasting.map(({ member, cause, types }) => `${member} ${cause} ${types}`).sort()].join();
+}
+
+/**
  * Return the warning above a patient's records, the notes, and the ages of recent copies. Each is hidden while it has nothing to say.
  * @param {Here} here
  * @param {string} patient
@@ -175,19 +185,24 @@ export function gapWarning(here, patient, first, onRecords) {
 
 /**
  * Return a file's records below their warning. Those that arrive appear by themselves until the reader opens any.
- * @param {Here} here
+ * @param {Here & { show: () => unknown }} here
  * @param {string} patient
  * @param {Overview} first
  * @param {(overview: Overview) => unknown[]} draw returns the records of an overview
  * @returns {HTMLElement[]}
  */
 export function arrivingRecords(here, patient, first, draw) {
-  const records = h('div', { class: 'stack' }, draw(first));
+  /** @param {Overview} overview */
+  function drawWithNotice(overview) {
+    const hasChanged = async () => stateOf(await overviewOf(here, patient)) !== stateOf(overview);
+    return [...draw(overview), changeNotice(hasChanged, () => here.show())];
+  }
+  const records = h('div', { class: 'stack' }, drawWithNotice(first));
   const more = h('button', { class: 'main no-print', id: 'arrived' }, words('gap.arrived'));
   let isInUse = false;
   records.addEventListener('click', () => { isInUse = true; });
   const [warning, notes, recent] = gapWarning(here, patient, first, (overview, hasMore) => {
-    more.onclick = () => records.replaceChildren(...present(draw(overview)));
+    more.onclick = () => records.replaceChildren(...present(drawWithNotice(overview)));
     if (!isInUse) more.onclick();
     else if (hasMore) records.prepend(more);
   });

@@ -292,8 +292,8 @@ test('a medicine that is stopped and ordered again is among the changes only if 
   const order = (status, text, boundsPeriod) => medicine('Ramipril', { status, authoredOn: boundsPeriod.start, dosageInstruction: [{ text, timing: { repeat: { boundsPeriod } } }] });
   const after = async (dose) => (await seen([STAY, order('stopped', '5 mg', { start: BEFORE, end: '2026-12-11' }), order('active', dose, { start: DISCHARGE })].map(north))).text;
   assert.doesNotMatch(await after('5 mg'), /Changed/);
-  assert.match(await after('10 mg'), /Changed or reworded Ramipril 10 mg before: 5 mg/);
-  assert.match(await after('5 mg with water'), /Changed or reworded Ramipril 5 mg with water before: 5 mg/);
+  assert.match(await after('10 mg'), /Changed or reworded Ramipril 10 mg before: ended: 5 mg/);
+  assert.match(await after('5 mg with water'), /Changed or reworded Ramipril 5 mg with water before: ended: 5 mg/);
 });
 
 test('a continued medicine is not new for the day of its prescription', async () => {

@@ -41,6 +41,7 @@ test('the records are drawn again when the copying ends, although another gap st
   const first = { ...EMPTY, incomplete: [gap('copying'), gap('in_doubt')] };
   const page = drawn(arrivingRecords(here, PIA, first, ({ incomplete }) => [`gaps: ${incomplete.length}`]));
   document.body.append(page);
+  context.after(() => page.remove());
   answer({ ...EMPTY, incomplete: [gap('in_doubt')] });
 
   context.mock.timers.tick(1000);
@@ -54,6 +55,7 @@ test('a reader of an outdated copy is offered the correction that arrives, altho
   const kinds = [{ category: 'allergy', count: 1 }];
   const page = drawn(arrivingRecords(here, PIA, { kinds, newest: 'r-old', incomplete: [gap('outdated')] }, ({ newest }) => [newest]));
   document.body.append(page);
+  context.after(() => page.remove());
   page.lastChild.previousSibling.click();
   answer({ kinds, newest: 'r-new' });
 
@@ -64,6 +66,38 @@ test('a reader of an outdated copy is offered the correction that arrives, altho
   page.all('button')[0].click();
   assert.equal(page.wording, 'r-new');
 });
+
+Object.defineProperty(document, 'visibilityState', { value: 'visible' });
+const SHOWN = { kinds: [{ category: 'laboratory', count: 1 }], newest: 'r-old' };
+const CORRECTED = { ...SHOWN, newest: 'r-new' };
+for (const [name, event, afterMs, now, notice, requests] of [
+  ['a return to the window after a correction', 'focus', 0, CORRECTED, /have changed/, 1],
+  ['a return to the tab after a correction', 'visibilitychange', 0, CORRECTED, /have changed/, 1],
+  ['another view after a correction', 'click', 0, CORRECTED, /have changed/, 1],
+  ['use after a minute', 'pointermove', 60_000, CORRECTED, /have changed/, 1],
+  ['use within a minute', 'pointermove', 1000, CORRECTED, /^$/, 0],
+  ['a return after an unusable message', 'focus', 0, { ...SHOWN, incomplete: [gap('refused')] }, /have changed/, 1],
+  ['a return to the same records', 'focus', 0, SHOWN, /^$/, 1],
+  ['a return after the access has ended', 'focus', 0, { code: 'http.not_yours' }, /cannot check/, 1],
+]) {
+  test(`an open chart says whether it is out of date, and draws nothing by itself: ${name}`, async (context) => {
+    const view = document.createElement('button');
+    view.dataset.view = 'timeline';
+    const draw = context.mock.fn(() => [view]);
+    const page = drawn(arrivingRecords(here, PIA, SHOWN, draw));
+    document.body.append(page);
+    context.after(() => page.remove());
+    const later = Date.now() + afterMs;
+    context.mock.method(Date, 'now', () => later);
+    globalThis.fetch = context.mock.fn(async () => Response.json(now, { status: now.code ? 403 : 200 }));
+
+    view.dispatchEvent(new document.defaultView.Event(event, { bubbles: true }));
+    for (let turn = 0; turn < 20; turn += 1) await new Promise(setImmediate);
+
+    assert.match(page.all('[role=alert]:not([hidden])').map((each) => each.wording).join(), notice);
+    assert.deepEqual([fetch.mock.calls.length, draw.mock.calls.length], [requests, 1]);
+  });
+}
 
 for (const name of ['my_records', 'take']) {
   test(`the page ${name} says that there are no records only if nothing is missing`, async () => {
@@ -94,6 +128,7 @@ test('Keep private does not say that nothing was found while the hospital copies
   globalThis.fetch = async (address) => new Response(JSON.stringify(String(address).includes('sensitive-records') ? preview : others));
   const page = drawn(await show({ ...here, me: { ...me, did: PIA }, offers: () => true }));
   document.body.append(page);
+  context.after(() => page.remove());
   assert.match(page.wording, /is still copying/);
   assert.doesNotMatch(page.wording, /No record was found/);
 

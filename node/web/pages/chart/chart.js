@@ -52,7 +52,7 @@ export class Chart {
   warnings = placeOf('warnings');
   #progress = placeOf('progress no-print');
   #state = { isStarted: false, isOpening: false, wasTried: false, view: 'summary', query: '', years: Infinity, problem: '' };
-  /** The chart does not notice later records by itself, so it shows its age. */
+  /** The chart does not load later records by itself, so it shows its age. */
   #listedMs = nowS() * 1000;
   #file;
   #lists;
