@@ -15,6 +15,9 @@ from node.hospital.records.conversion import planner
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.planner import ConversionPlanner
 from node.hospital.records.corrections.withdrawal import withdraw_record
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
+from node.hospital.records.ingest.executor import IngestExecutor
+from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
@@ -174,6 +177,32 @@ async def test_a_withdrawal_that_a_restore_has_lost_applies_when_it_is_sent_agai
     await town.ingest(withdrawal)
 
     assert await search(town, "Observation") == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("which", "removed_labels", "is_copied"),
+    [("result", (), True), ("result", ("HIV",), False), ("message", (), False)],
+)
+async def test_the_withdrawal_of_a_lost_version_copies_only_a_derived_one_that_keeps_its_labels(
+    town, which, removed_labels, is_copied
+):
+    records = {"message": await town.ingest(report(1, CRITICAL), "HIV")}
+    records["result"] = await town.record_of("Observation", "K 6.8")
+
+    async def revise(**change):
+        components = town.north.ingest_components
+        chart = IngestRecordLookup(components.fact_store, PIA.key)
+        about = RecordMetadata(patient=PIA.key, categories=(), **change)
+        made = await IngestExecutor(components).register_again(chart, IdKind.RECORD.id(records[which]), about)
+        await town.settle()
+        return made is not None
+
+    with town.town.losing():
+        assert await revise(not_about=removed_labels)
+    await town.start()
+
+    assert await revise(withdraws=True) == is_copied
 
 
 @pytest.mark.slow
