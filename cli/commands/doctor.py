@@ -38,7 +38,7 @@ from cli.diagnostics.bundle import write_support_bundle
 from cli.diagnostics.finding import DiagnosticFinding, without_overruled
 from cli.diagnostics.purpose import diagnose_purpose
 from cli.environment import describe_unknown_variables
-from cli.home import RETENTION_UNSET, SET_RETENTION, format_home_option, running_pid
+from cli.home import RETENTION_UNSET, SET_RETENTION, format_home_option, load_genesis, running_pid
 from cli.layout import ColouredVerdict, format_table, is_brief
 from cli.options import FILE, with_read_only_session
 from cli.running import check_membership, last_node_failure
@@ -148,7 +148,7 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Diagno
         yield from _ports(config, is_running=False)
         yield from _dial_peers(home, config)
         yield _stopped(home)
-        yield from _missed_upgrade(home, config)
+        yield from _stopped_ledger(home, config)
     else:
         yield from without_overruled(_running(home, config, pid, ask_status))
 
@@ -462,16 +462,24 @@ def _stopped(home: Home) -> DiagnosticFinding:
     return DiagnosticFinding("node", "bad", found, ending.hint or start)
 
 
-def _missed_upgrade(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
-    """Look for the upgrade at which an older release has stopped: release 0.1.0 cannot name it."""
+def _stopped_ledger(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
+    """Look for unknown partners, and for the upgrade at which an older release has stopped: 0.1.0 cannot name it."""
     # Imported late: it loads the contracts and LevelDB, which no other command needs.
     from node.runtime import ledger as stored_ledger
 
+    genesis = None
+    with suppress(CareTraceError):  # The check of the keys has reported it.
+        genesis = load_genesis(home)
     try:
-        upgrade = stored_ledger.missed_upgrade(home.resolve(config.data), round(time.time() * 1000))
+        with stored_ledger.stopped_state(home.resolve(config.data), genesis) as state:
+            upgrade = stored_ledger.missed_upgrade(state, round(time.time() * 1000))
+            conditions = stored_ledger.check_settings(state, config)
     except stored_ledger.LedgerInspectionError as error:
         yield DiagnosticFinding("ledger", "bad", str(error), "start the node: it fetches a damaged ledger again")
         return
+    for each in conditions:
+        advice = f"{each.remedy}, unless the members have changed while the node was stopped"
+        yield DiagnosticFinding(each.subject, "doubtful", each.text, advice, each.code)
     if upgrade is not None:
         since = f"the network follows protocol version {upgrade.version} since {rfc3339_from_ms(upgrade.at_ms)}"
         found = f"{since}, and this node has no block of it: an older release stops there"

@@ -13,14 +13,18 @@ from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
+from caretrace.answers.status import NodeCondition
 from caretrace.protocol.block import Header, faults_tolerated
 from caretrace.protocol.codec import tagged_digest
+from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.genesis import Genesis, load_file
 from caretrace.protocol.members import Upgrade
 from caretrace.protocol.transaction import Transaction
+from node.hospital.ehr.identity.partners import check_partners
 from node.ledger.contracts.members import genesis_state
 from node.ledger.contracts.protocol import scheduled_upgrade
 from node.ledger.execution.transition import BlockExecution, execute_block, trail_index_entries
+from node.settings.config import Config
 from node.settings.home import Home
 from storage import integrity
 from storage.database import STATE, Database, DatabaseCorruptError, DatabaseError, opened_copy
@@ -178,24 +182,34 @@ class _StoredState:
         return self._database.get(STATE + sha256(key).digest())
 
 
-def missed_upgrade(data: Path, now_ms: int) -> Upgrade | None:
-    """Return the upgrade that a stopped node has missed: it is due, but the ledger has no block after it.
-
-    Return None if there is none. This does not change the folder.
+@contextmanager
+def stopped_state(data: Path, genesis: Genesis | None) -> Iterator[StateReader]:
+    """Open the state of a stopped node, or that of its genesis if it has no ledger. This does not change the folder.
 
     Raises:
         LedgerInspectionError: the ledger cannot be read.
     """
     folder = data / LEDGER_FOLDER
     if not folder.is_dir():
-        return None
+        yield genesis_state(genesis) if genesis else {}
+        return
     try:
         with opened_copy(folder) as database:
-            upgrade = scheduled_upgrade(_StoredState(database))
+            yield _StoredState(database)
     except DatabaseError as error:
         raise LedgerInspectionError(error.code, str(error)) from None
     except OSError as error:
         raise LedgerInspectionError("ledger.unreadable", str(error)) from None
+
+
+def check_settings(state: StateReader, config: Config) -> list[NodeCondition]:
+    """Return what a stopped node would report about settings that do not fit its ledger."""
+    return [*check_partners(state, config.name, config.discovery_partners)]
+
+
+def missed_upgrade(state: StateReader, now_ms: int) -> Upgrade | None:
+    """Return the upgrade that a stopped node has missed, if any: it is due, but the ledger has no block after it."""
+    upgrade = scheduled_upgrade(state)
     return upgrade if upgrade is not None and upgrade.at_ms <= now_ms else None
 
 

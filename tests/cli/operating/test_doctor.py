@@ -18,6 +18,7 @@ from caretrace.protocol.members import Upgrade
 from caretrace.protocol.product_state import COMPANY_PREFIXES, CompanyPrefix
 from caretrace.protocol.versions import RELEASED
 from cli.diagnostics.finding import DiagnosticFinding, without_overruled
+from cli.home import save_settings
 from node.hospital.backup.sets import read_backup_status
 from node.hospital.vault.mounts import MARKER, mount_guards
 from node.ledger.contracts.entries import PROPOSAL_LIST, PROPOSALS, ProposalEntry, ProposalIndex
@@ -106,6 +107,20 @@ def test_a_node_that_an_error_has_ended_is_shown_with_that_error(folder: Path) -
     assert ended["code"] == "trade.damaged"
     assert (found["state"], found["try_this"]) == ("bad", ended["hint"])
     assert ended["code"] in found["detail"]
+
+
+def test_a_stopped_node_names_a_misspelt_partner_before_and_after_its_first_start(folder: Path) -> None:
+    home = Home(folder / "north")
+
+    def warnings(*partners: str) -> list[str]:
+        save_settings(home, {"discovery_partners": partners})
+        return [each.detail for each in cli.commands.doctor.diagnose_node(home, dict) if each.subject == "sharing"]
+
+    misspelt = ["discovery_partners names no member that treats patients: suoth"]
+    assert warnings("east", "suoth") == misspelt
+    open_ledger(home.path / "data", load_file(home.genesis_file.read_bytes())).close()
+    assert warnings("east", "suoth") == misspelt
+    assert warnings("east", "north", "south") == []
 
 
 def accept_upgrade(home: Path, upgrade: Upgrade) -> None:

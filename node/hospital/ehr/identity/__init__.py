@@ -4,6 +4,7 @@
 |---|---|
 | ``patient_index`` | runs the master patient index |
 | ``discovery`` | matches charts between hospitals, by ``discovery_messages`` |
+| ``partners`` | checks the setting that names the hospitals to ask |
 | ``consenting`` | remembers other hospitals' patients who have given this one a consent |
 | ``matched_charts`` | tells readers of a chart's matches |
 | ``activation`` | lets a patient add a matched chart to her account by letter; ``activation_upkeep`` ends that |

@@ -29,6 +29,7 @@ from node.hospital.ehr.identity.discovery_messages import (
     PatientTraits,
     name_birth_and_sex_of,
 )
+from node.hospital.ehr.identity.partners import check_partners
 from node.hospital.ehr.stays.worker import TreatmentWorker
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
@@ -301,12 +302,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         state = self._context.state
         member = self._context.member
         hospitals = {member, *other_treating_members(state, member)}
-        unknown = [
-            each for each in self._config.discovery_partners if latest_successor_or_self(each, state) not in hospitals
-        ]
-        if unknown:
-            text = f"discovery_partners names no member that treats patients: {', '.join(unknown)}"
-            yield NodeCondition.warning("partners_unknown", "sharing", text, "correct that setting")
+        yield from check_partners(state, member, self._config.discovery_partners)
         partners = self.partners()
         if outdated := ", ".join(sorted(partners & self._outdated)):
             text = f"admissions find no charts at these partners until they upgrade: {outdated}"
