@@ -97,9 +97,9 @@ class Ehr:
         self.server.put(before | {"deceasedBoolean": False} | self.patient_of(person))
 
     def merge(self, duplicate: Json, person: Person) -> None:
-        links = self.server.resources[f"Patient/{person.nickname}"].get("link", [])
+        survivor = self.server.resources[f"Patient/{person.nickname}"] | self.patient_of(person)
         self.server.put(
-            self.patient_of(person) | {"link": links + patient_link("replaces", duplicate["id"])["link"]},
+            survivor | {"link": survivor.get("link", []) + patient_link("replaces", duplicate["id"])["link"]},
             duplicate | {"active": False} | patient_link("replaced-by", person.nickname),
         )
 

@@ -162,6 +162,7 @@ async def correct_wrong_claim(s: Scene) -> None:
     for fact in s.world.facts_of(person):
         if fact.hospital == s.at:
             fact.record = fact.original = ""
+            fact.moved_s = s.now_s
     s.judge.note_misfiled(person, s.at, s.now_s)
     s.person.take_key(s.at, Key(s.town.dids[own], own, s.at))
     person.asked_by.add(Asker.IMPOSTOR)

@@ -123,6 +123,8 @@ async def _start_from_the_past(s: Scene) -> None:
         is_newer = fact.hospital == s.at and fact.now.since_s > s.world.backed_up_s[s.at]
         is_resent = fact.is_from_feed and fact.now.owner.lets_add_records(s.at)
         fact.is_lost |= is_newer and fact.is_imported and not (fact.is_erased or is_resent)
+        is_moved_since = fact.hospital == s.at and fact.moved_s > s.world.backed_up_s[s.at]
+        fact.is_lost |= is_moved_since and fact.is_imported and not (fact.is_erased or is_newer)
         fact.awaits_review |= is_newer and len({each.owner for each in fact.versions}) > 1
         # The EHR or the desk may have moved it out of its duplicate since the backup.
         has_stayed = fact.is_only_in_duplicate and fact.duplicate_mrn
@@ -168,7 +170,8 @@ async def _enter_numbers_again(s: Scene) -> None:
             s.remarks.append(f"the desk enters {person}'s number again")
             if (found or await named_file(s, person)) not in ("", key.did):
                 await s.town.run(f"patient move-number {number} --to {key.did} --reason restored --all", s.at)
-            await s.town.run(f"patient name {name_options(person, s.at)} --patient {key.did}", s.at)
+            # The backup may have a birth date that has been corrected since.
+            await s.town.run(f"patient name {name_options(person, s.at)} --patient {key.did} --confirm", s.at)
         elif key and person.impostor and person.impostor.node == s.at:
             # A tombstone has moved the MRN again, but not its records. The node asks about them.
             await s.town.run(pull := f"source pull {person.numbers[s.at]}", s.at)

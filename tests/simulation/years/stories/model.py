@@ -64,6 +64,8 @@ class Fact:
     """Its label key was lost while an exclusion needed it, so the label may be one that delays a patient's access."""
     awaits_review: bool = False
     """The node may ask staff about it: the EHR has moved it, or it resembles a record that is erased and lost."""
+    moved_s: float = 0
+    """When the desk has moved it to another chart, which makes a new record."""
     record: str = ""
     original: str = ""
     """The id of the imported document or message that states it."""
