@@ -354,6 +354,16 @@ class Database(DatabaseReader):
             self._failure = error
             raise translate_leveldb_error(error, FILES_AREA) from None
 
+    def flush(self) -> None:
+        """Put all earlier batches on the disk. A synced batch is not enough, because it syncs only the newest log.
+
+        Raises:
+            DatabaseError: as ``write``.
+        """
+        # No key is in this range, so LevelDB only writes its logs into tables. The next write reports a failure.
+        self._source.compact_range(start=b"\xff", stop=b"\xff")
+        self.write(self.batch())
+
     def compact(self, area: bytes, stop: bytes) -> None:
         """Free the space of removed entries of an area, from its beginning up to key ``stop``."""
         self._source.compact_range(start=area, stop=area + stop)

@@ -5,6 +5,7 @@
 | ``ledger`` | the ledger |
 | ``ledger.created`` | a ledger was created here; if the folder is missing, it was lost |
 | ``ledger.before``, ``ledger.before-2``, … | the ledgers that snapshots have replaced (``storage.replaced_ledgers``) |
+| ``removing`` | one of these that is being removed |
 | ``votes-<key>.log`` | the vote log of a node key (``storage.vote_log``) |
 | ``votes-<key>.lost`` | the vote log of this key was lost |
 | ``accepted.log`` | the transactions that were accepted here and are not committed yet (``storage.accepted_log``) |
@@ -17,6 +18,7 @@ crash between any two steps, the next start continues.
 
 import os
 import re
+import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,6 +30,7 @@ The node then stops, and its operator must check the disk.
 
 _WHY = "why"
 _VOTES = "votes"
+_REMOVING = "removing"
 
 
 class LedgerQuarantineFullError(Exception):
@@ -132,6 +135,18 @@ def replaced_ledger_folders(ledger: Path) -> list[Path]:
     """Return the folders of the ledgers that snapshots have replaced, but no copy that an operator has named alike."""
     name = re.compile(rf"{re.escape(ledger.name)}\.before(-[0-9]{{1,3}})?")
     return sorted(folder for folder in ledger.parent.glob("*") if name.fullmatch(folder.name))
+
+
+def remove_replaced_ledger(folder: Path) -> None:
+    """Remove one of these folders. It is renamed first, so that a crash leaves nothing that looks like damage."""
+    rename_durably(folder, folder.with_name(_REMOVING))
+    finish_removal(folder.parent)
+
+
+def finish_removal(data: Path) -> None:
+    """Remove the rest of a replaced ledger, if its removal has begun."""
+    if (data / _REMOVING).exists():
+        shutil.rmtree(data / _REMOVING)
 
 
 def _write(path: Path, text: str) -> None:

@@ -4,14 +4,13 @@ They may have the only copy of a block, because every other member may have fetc
 """
 
 import logging
-import shutil
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from storage.blocks import BlockReader, load_lowest_height
 from storage.database import Database, DatabaseError, DiskFailedError, DiskFullError
-from storage.files import replaced_ledger_folders
+from storage.files import finish_removal, remove_replaced_ledger, replaced_ledger_folders
 from storage.ledger import Ledger, head_height
 
 log = logging.getLogger("caretrace.history")
@@ -21,10 +20,15 @@ READ_BYTES = 2 << 20
 
 @dataclass(slots=True)
 class ReplacedLedger:
-    """A replaced ledger, and the heights of the blocks that it can still supply."""
+    """A replaced ledger, and the heights of the blocks in it. ``damaged`` are left to the other members."""
 
     folder: Path
     heights: range
+    damaged: set[int] = field(default_factory=set)
+
+    def has(self, height: int) -> bool:
+        """Tell whether it may supply a block."""
+        return height in self.heights and height not in self.damaged
 
     def read(self, height: int) -> list[bytes]:
         """Return some encoded blocks from a height downwards, up to the first damage. The caller must verify them."""
@@ -42,43 +46,36 @@ class ReplacedLedger:
             _report(self.folder, error)
         return blocks
 
-    def skip(self, height: int) -> None:
-        """Leave a damaged block to the other members. The blocks below it may still be intact."""
-        self.heights = range(self.heights.start, height)
+    def is_covered_by(self, ledger: Ledger) -> bool:
+        """Tell whether a ledger has all of these blocks. A new one, after a quarantine, lacks the highest."""
+        return ledger.history_from <= self.heights[0] and self.heights[-1] <= ledger.head.height
 
     def remove(self, ledger: Ledger) -> None:
-        """Sync the ledger that has these blocks again, and then remove the folder."""
-        assert ledger.history_from <= self.heights.start, "the ledger has all of its blocks"
-        ledger.database.write(ledger.database.batch(sync=True))
-        shutil.rmtree(self.folder)
+        """Remove the folder, once the ledger that covers it is on the disk."""
+        ledger.database.flush()
+        remove_replaced_ledger(self.folder)
 
 
 def find_replaced_ledgers(ledger_folder: Path) -> list[ReplacedLedger]:
-    """Return the replaced ledgers beside a ledger, and remove those without any block."""
+    """Return the replaced ledgers beside a ledger. Remove those without a block, and leave those that do not open."""
+    finish_removal(ledger_folder.parent)
     found = []
     for folder in replaced_ledger_folders(ledger_folder):
-        heights = _stored_heights(folder)
-        if heights is None:
-            # It supplies nothing, but stays until the ledger has block 1.
-            found.append(ReplacedLedger(folder, range(1, 1)))
-        elif heights:
+        try:
+            with closing(Database.open(folder)) as database:
+                heights = range(load_lowest_height(database), head_height(database) + 1)
+        except (DatabaseError, OSError) as error:
+            _report(folder, error)
+            continue
+        if heights:
             found.append(ReplacedLedger(folder, heights))
         else:
-            shutil.rmtree(folder)
+            remove_replaced_ledger(folder)
     return found
-
-
-def _stored_heights(folder: Path) -> range | None:
-    try:
-        with closing(Database.open(folder)) as database:
-            return range(load_lowest_height(database), head_height(database) + 1)
-    except (DatabaseError, OSError) as error:
-        _report(folder, error)
-        return None
 
 
 def _report(folder: Path, error: Exception) -> None:
     """Raise a failure of the disk. Only log damage, or the node would move its intact ledger to quarantine."""
     if isinstance(error, DiskFullError | DiskFailedError):
         raise error
-    log.warning("%s cannot be read: %s", folder, error)
+    log.warning("%s cannot be read; you may delete it once status shows no history_from: %s", folder, error)

@@ -149,6 +149,11 @@ class BlockPruner(Protocol):
         ...
 
     @property
+    def must_wait(self) -> bool:
+        """Whether the node is still fetching old blocks."""
+        ...
+
+    @property
     def copies_needed(self) -> int:
         """How many other members must have the blocks."""
         ...

@@ -79,7 +79,8 @@ def member_conditions(node: NodeComponents, readiness: NodeReadiness) -> Iterato
 
 def history_conditions(node: NodeComponents) -> Iterator[NodeCondition]:
     """Report old blocks that this node lacks, and that no connected member sends."""
-    if node.replica.history.stalled_s > HISTORY_STALLED_S_MAX:
+    is_connected = any(peer.connected for peer in node.replica.network.statuses())
+    if is_connected and node.replica.history.stalled_s > HISTORY_STALLED_S_MAX:
         lowest = node.replica.chain.ledger.history_from
         text = f"no connected member has sent the blocks below {lowest}, which older audit trails need"
         remedy = "ask the other hospitals who has them: docs/operating/repair.md"

@@ -76,6 +76,16 @@ def test_a_scan_can_be_given_up_after_the_database_is_closed(database: Database)
         next(continued)
 
 
+def test_after_a_flush_no_earlier_batch_depends_on_a_log(database: Database, folder: Path) -> None:
+    batch = database.batch(sync=False)
+    batch.put(HEADER + b"1", b"an old block")
+    database.write(batch)
+
+    database.flush()
+
+    assert [file.suffix for file in folder.iterdir() if b"an old block" in file.read_bytes()] == [".ldb"]
+
+
 def test_what_was_written_is_read_after_opening_again(database: Database, folder: Path) -> None:
     put(database, {HEADER + b"1": b"one"})
     database.close()

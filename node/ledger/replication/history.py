@@ -90,17 +90,17 @@ class HistoryBackfill:
         if ledger.history_from == 1 or not self._history_days or ledger.history_from > ledger.head.height:
             return ledger.history_from == 1
         # Only ``HistoryPruner`` gives up a block, because it checks that other members have it.
-        if any(each.heights and each.heights.start < ledger.history_from for each in self._replaced):
+        if any(each.heights.start < ledger.history_from for each in self._replaced):
             return False
         return ledger.header(ledger.history_from).time_ms < ledger.head.header.time_ms - self._history_days * DAY_MS
 
     async def _use_replaced_ledgers(self) -> None:
         """Copy blocks while one of them has the next. Then remove those that are no longer needed."""
         ledger = self._chain.ledger
-        while sources := [each for each in self._replaced if ledger.history_from - 1 in each.heights]:
+        while sources := [each for each in self._replaced if each.has(ledger.history_from - 1)]:
             await self._copy_from(sources[0])
         for replaced in list(self._replaced):
-            if ledger.history_from <= replaced.heights.start:
+            if replaced.is_covered_by(ledger):
                 await trio.to_thread.run_sync(replaced.remove, ledger)
                 self._replaced.remove(replaced)
 
@@ -113,7 +113,7 @@ class HistoryBackfill:
         except HistoryMismatchError as error:
             log.warning("%s has an invalid block %d: %s", replaced.folder, ledger.history_from - 1, error)
         if ledger.history_from > height:
-            replaced.skip(height)
+            replaced.damaged.add(height)
 
     async def _fetch_from(self, peer: str) -> None:
         began = trio.current_time()
@@ -260,6 +260,11 @@ class HistoryPruner:
         return ledger.history_from + max(0, too_old - 1)
 
     @property
+    def must_wait(self) -> bool:
+        """Whether older blocks may still arrive. ``find_copies`` would not cover them."""
+        return self._backfill.is_running
+
+    @property
     def copies_needed(self) -> int:
         """How many other members must have a block: one more than may be dishonest."""
         return faults_tolerated(len(self._chain.ledger.validators.validators)) + 1
@@ -283,10 +288,7 @@ class HistoryPruner:
 
     def run(self, progress: Callable[[int, int], None]) -> int:
         """Remove the blocks below ``wanted_from``, and return how many. Call this in a thread of its own."""
-        if self._backfill.is_running:
-            # Both move the lowest block, so together they could leave a hole.
-            log.warning("no block is pruned, because this node is still fetching old blocks")
-            return 0
+        assert not self.must_wait, "only one task moves the lowest block"
         ledger = self._chain.ledger
         first = ledger.history_from
         last = self.wanted_from()

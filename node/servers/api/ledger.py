@@ -641,6 +641,10 @@ class VerificationRoutes:
             detail = "pruning is disabled on this node: history_days is 0"
             hint = "history_days = 2192 in config.toml keeps six years; restart the node, then prune"
             raise ProblemError(409, "history.kept", detail, field="history_days", hint=hint)
+        if pruning.must_wait:
+            detail = "this node is still fetching old blocks"
+            hint = "try again later. If the disk is too small, or status warns: docs/operating/repair.md"
+            raise ProblemError(409, "history.kept", detail, hint=hint)
         copies = await pruning.find_copies()
         if len(copies) < pruning.copies_needed:
             held = f"{pruning.copies_needed} other members must have these blocks, and {len(copies)} have proved it"

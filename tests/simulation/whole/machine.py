@@ -238,6 +238,13 @@ class WatchedLevelDb:
     def apply(self, operations: list[tuple[Any, ...]], *, sync: bool) -> None:
         self._machine.write_batch(self, operations, sync=sync)
 
+    def compact_range(self, **bounds: bytes) -> None:
+        """Write the log into a table, and begin a new one."""
+        self._machine.act("blocks")
+        self.source.compact_range(**bounds)
+        self.log_path = max(self.log_path.parent.glob("*.log"))
+        self.note_synced()
+
     def close(self) -> None:
         self._machine.close_database(self)
         self.source.close()

@@ -11,7 +11,7 @@ import trio
 from node.ledger.network.peers import PeerStatus
 from storage.blocks import height_key
 from storage.database import BODY, Database
-from storage.files import replace_ledger_with_snapshot
+from storage.files import move_to_quarantine, replace_ledger_with_snapshot
 from tests.support.persistent_ledger import KeptLedger
 from tests.support.snapshot_imports import arrive, held, on, opened
 from tests.support.wired_nodes import registration
@@ -123,7 +123,7 @@ async def test_an_unreadable_ledger_stays_and_the_stall_shows_until_a_copy_suppl
 ):
     east, west = members({"east": {8}, "west": {1, 2, 3, 4}})
     (east.folder / "ledger.before" / "CURRENT").write_text("nothing")
-    (east.folder / "ledger.before-upgrade").mkdir()
+    shutil.copytree(tmp_path / "chain" / "ledger", east.folder / "ledger.before-upgrade")
 
     await backfill(east, west)
 
@@ -134,14 +134,34 @@ async def test_an_unreadable_ledger_stays_and_the_stall_shows_until_a_copy_suppl
     east = make("east")
     await backfill(east)
 
-    assert (east.ledger.history_from, replaced(east)) == (1, ["ledger.before-upgrade"])
+    assert (east.ledger.history_from, replaced(east)) == (1, ["ledger.before", "ledger.before-upgrade"])
+
+
+async def test_a_replaced_ledger_outlasts_the_quarantine_of_its_successor(members, make, autojump_clock):
+    (east,) = members({"east": {8}})
+    east.close()
+    move_to_quarantine(east.folder / "ledger", "first", "a damaged table", "")
+    east = make("east")
+
+    await backfill(east)
+
+    assert (east.height, replaced(east)) == (0, ["ledger.before"])
+
+
+async def test_a_removal_that_a_crash_has_interrupted_is_finished(members, autojump_clock):
+    (east,) = members({"east": {8}})
+    (east.folder / "ledger.before").rename(east.folder / "removing")
+
+    await backfill(east)
+
+    assert not (east.folder / "removing").exists()
 
 
 async def test_nothing_is_pruned_while_old_blocks_are_being_fetched(members, autojump_clock):
     east, west = members({"east": {4}, "west": set()}, history_days=30)
 
     await backfill(east)
-    while_stalled = east.pruning.run(lambda *_: None)
+    while_stalled = east.pruning.must_wait
     await backfill(east, west)
 
-    assert (while_stalled, east.pruning.run(lambda *_: None)) == (0, 7)
+    assert (while_stalled, east.pruning.run(lambda *_: None)) == (True, 7)

@@ -111,6 +111,7 @@ class Kept:
     history_days: int
     copies: list[str]
     copies_needed: int = 2
+    must_wait: bool = False
 
     async def find_copies(self) -> list[str]:
         return self.copies
@@ -122,8 +123,12 @@ class Kept:
 
 @pytest.mark.parametrize(
     ("pruning", "code"),
-    [(Kept(0, ["east", "south"]), "history.kept"), (Kept(30, ["east"]), "history.too_few_copies")],
-    ids=["where the settings keep all", "where too few others hold it"],
+    [
+        (Kept(0, ["east", "south"]), "history.kept"),
+        (Kept(30, ["east"]), "history.too_few_copies"),
+        (Kept(30, ["east", "south"], must_wait=True), "history.kept"),
+    ],
+    ids=["where the settings keep all", "where too few others hold it", "while old blocks arrive"],
 )
 async def test_no_block_is_given_up(
     chain: LiveChain, north: MemberNode, tmp_path: Path, pruning: Kept, code: str
