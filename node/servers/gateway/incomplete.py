@@ -156,8 +156,8 @@ class SearchGaps:
         detail = f"these records of {member} cannot be read now: {problem.detail[:1000]}"
         self._add(problem.code, member, cause, detail, f"{shown_as}/{record}")
         self.is_counted &= self._kind == DOCUMENT
-        # A client would take "not found" for an empty result. A loss lasts, so it must not fail every such search.
-        if problem.status not in (404, 410) and problem.code not in _LOST:
+        # A client would take "not found" for an empty result.
+        if problem.status not in (404, 410):
             self._refusal = self._refusal or problem
 
     def add_unsearched(self, member: str, record: str) -> None:

@@ -242,8 +242,7 @@ async def test_results_that_may_belong_to_an_excluded_report_are_no_empty_answer
     else:
         damage_row(node.store.place, node.data_keys._known(b"wholes " + PIA.key))
 
-    bundle = await south.ask("ito", "GET", f"/Observation?patient={DID['value']}")
+    answer = await south.ask("ito", "GET", f"/Observation?patient={DID['value']}", status=500)
 
-    (answer,) = (each["resource"] for each in bundle["entry"])
-    assert (code_of(answer), "total" in bundle) == ("record.damaged", False)
+    assert code_of(answer) == "record.damaged"
     assert "the custodian has lost data" in answer["issue"][0]["diagnostics"]
