@@ -120,7 +120,7 @@ class EhrConnector:
         self.activations = ChartActivationService(
             context, data_keys, index, holds, is_offered=config.activation_by_letter
         )
-        self.discovery.on_link_changed = self.activations.worker.on_link_changed
+        self.discovery.on_link_changed.append(self.activations.worker.on_link_changed)
         mover = MrnMover(ingest)
         self.moves = MrnMoveService(mover, index, search.on_move)
         self.merges = merges = PatientMergeReconciler(index, intake, targets, progress, restrictions)

@@ -16,6 +16,7 @@ from node.hospital.member.custodian import Custodian
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
+from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.people.name_requests import REQUEST_TIMEOUT_S
 from node.hospital.people.reader_rights import visible_matches
 from node.ledger.contracts.emergency import CASES, EmergencyEntry, emergency_permits_reads
@@ -62,8 +63,9 @@ class LinkedChartFinder:
     matches = RequiredHook[Callable[[bytes], list[bytes]]]()
     """Returns the charts that the master patient index has matched with one. It blocks."""
 
-    def __init__(self, context: MemberContext) -> None:
+    def __init__(self, context: MemberContext, relations: ChartRelationStore) -> None:
         self._context = context
+        self._relations = relations
 
     async def find(self, emergency_id: bytes, entry: EmergencyEntry) -> tuple[list[bytes], list[str]]:
         """Return the DIDs of the patient's other charts, and the name of the member that did not answer, if any."""
@@ -99,4 +101,7 @@ class LinkedChartFinder:
         links = decrypt_chart_links(self._context.custodian, self._context.state, patient)
         linked = [link.other for link in links if link.other is not None]
         charts = [*dict.fromkeys((*linked, *await in_thread(self.matches, patient, reads_only=True)))]
-        return visible_matches(self._context, entry.practitioner, patient, charts, linked)
+        stored = await in_thread(
+            self._relations.linked_with_each, self._context.state, (patient, *charts), reads_only=True
+        )
+        return visible_matches(self._context, entry.practitioner, patient, charts, stored)

@@ -27,6 +27,9 @@ from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
 from node.ledger.contracts.people import LINKS, was_registered_without_key
 from node.ledger.views.rendering import walk_linked_list
 
+KeyLinks = dict[bytes, tuple[bytes, ...]]
+"""For each chart, those that its patient has linked with it."""
+
 
 class ChartLink(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """How the master patient index relates a chart to another ``chart``.
@@ -370,6 +373,10 @@ class ChartRelationStore:
                 links[link] = None
                 charts += [each for each in link.charts if each not in charts]
         return charts, [*links]
+
+    def linked_with_each(self, state: StateReader, charts: Iterable[bytes]) -> KeyLinks:
+        """Return, for each of some charts, the others that active links join with it."""
+        return {chart: tuple(self.linked(state, chart)[0][1:]) for chart in charts}
 
 
 def has_active_exclusion(state: StateReader, patient: bytes) -> bool:

@@ -1,4 +1,4 @@
-"""Sends the links between a person's charts to their record holders, once one chart has an exclusion.
+"""Sends the links between a person's charts to the hospitals that know her, once one chart has an exclusion.
 
 Only the patient's hospital can decrypt a link. Without an exclusion, no other member learns of it (docs/adr/0079).
 """
@@ -23,6 +23,7 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, run_jobs_concurrently
 from node.hospital.people.linked_charts import ChartRelationStore, SignedChartLink, has_active_exclusion
+from node.hospital.people.person import person_of
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Drop
 from node.hospital.vault.tables import MARK, ValueFamily
@@ -105,6 +106,11 @@ class ChartLinkExchange(PersistentPatientWorker):
     def _with_links(self) -> list[bytes]:
         return [did for did, _ in all_patients(self._context.ledger) if LINKS.get(self._context.state, did)]
 
+    def on_match_changed(self, chart: bytes) -> None:
+        """Tell the hospital of a linked chart's new match."""
+        if self._linked and chart in self._linked:
+            self.enqueue(chart)
+
     def on_connected(self, member: str) -> None:
         """Tell a member again when it is back: it may have been restored from an older backup."""
         self._told = {each for each in self._told if each[0] != member}
@@ -121,7 +127,9 @@ class ChartLinkExchange(PersistentPatientWorker):
         charts, links = await in_thread(self._opened, patient)
         self._linked = (self._linked or set()) | ({*charts} if links else set())
         own = tuple(each for each in links if _keeps_links(context.state, context.member, each.patient))
-        members = await in_thread(_holders_to_tell, context.state, charts, reads_only=True) if own else set()
+        if not own:
+            return True
+        members = await in_thread(_holders_to_tell, self._relation_store, context.state, charts, reads_only=True)
 
         async def tell(member: str) -> bool:
             notice = ChartLinkNotice(own[:LINKS_TOLD_MAX], context.ledger.head.height)
@@ -174,13 +182,15 @@ def _keeps_links(state: StateReader, member: str, patient: bytes) -> bool:
     return any(is_member_or_successor(member, each, state) for each in hospitals)
 
 
-def _holders_to_tell(state: StateReader, charts: Sequence[bytes]) -> set[str]:
-    """Return the members that hold records of one chart, or may soon, while another chart has an exclusion."""
-    people = {did: person for did in charts if isinstance(person := PEOPLE.get(state, did), Patient)}
-    excluding = {did for did in people if has_active_exclusion(state, did)}
+def _holders_to_tell(store: ChartRelationStore, state: StateReader, charts: Sequence[bytes]) -> set[str]:
+    """Return the members that hold records of one chart or its matches, or may soon, while another has an exclusion."""
+    excluding = {did for did in charts if has_active_exclusion(state, did)}
+    restricted = {did for did in charts if excluding - {did}}
+    # A hospital must not learn a link by merely stating a match.
+    matches = {match for did in restricted for match in person_of(store, state, did).verified}
     members = set[str]()
-    for did, person in people.items():
-        if excluding - {did}:
+    for did in restricted | matches:
+        if isinstance(person := PEOPLE.get(state, did), Patient):
             members.update(active_members_or_successors((person.member, *CUSTODIANS.get(state, did)), state))
             for record, entry in walk_linked_list(person.newest_record, partial(RECORDS.get, state), _ALL):
                 members.update(serving_members(state, load_holders(state, record, entry)))

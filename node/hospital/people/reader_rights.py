@@ -13,6 +13,7 @@ import msgspec
 
 from caretrace.protocol.codes import EMERGENCY_PURPOSE
 from node.hospital.member.context import MemberContext
+from node.hospital.people.linked_charts import KeyLinks
 from node.hospital.people.person import RelatedCharts
 from node.hospital.people.protections import remaining_rights
 from node.ledger.contracts.entries import PEOPLE, Practitioner, is_member_or_successor
@@ -186,16 +187,18 @@ RightsLoader = Callable[[bytes, bytes], ReaderRights]
 
 
 def visible_matches(
-    context: MemberContext, reader: bytes, chart: bytes, matches: Sequence[bytes], linked: Sequence[bytes]
+    context: MemberContext, reader: bytes, chart: bytes, matches: Sequence[bytes], linked: KeyLinks
 ) -> list[bytes]:
     """Return those of a person's other charts that a practitioner may learn of. Each shows a hospital that she uses."""
-    blocking = tuple(each for each in {chart, *matches, *linked} if ReaderRights(context, reader, each).is_blocked)
+    charts = {chart, *matches}.union(*linked.values())
+    blocking = tuple(each for each in charts if ReaderRights(context, reader, each).is_blocked)
     if not blocking:
         return [*matches]
 
     def is_visible(match: bytes) -> bool:
         # As in ``person``, only a chart that began without a key is under the exclusions of its matches.
-        related = RelatedCharts(possible=blocking if was_registered_without_key(context.state, match) else ())
+        possible = blocking if was_registered_without_key(context.state, match) else ()
+        related = RelatedCharts(linked=linked.get(match, ()), possible=possible)
         rights = ReaderRights(context, reader, match, ChartRestrictions(related_charts=related))
         if rights.may_read or not rights.is_blocked:
             return True

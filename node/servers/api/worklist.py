@@ -15,7 +15,6 @@ from node.hospital.ehr.identity.matched_charts import LINKED
 from node.hospital.ehr.worklist import WorklistError
 from node.hospital.member.threads import in_thread
 from node.hospital.people.person import Person
-from node.hospital.people.reader_rights import visible_matches
 from node.hospital.people.search_quotas import PatientSearchError
 from node.hospital.services import NodeServices
 from node.servers.api import authorization
@@ -125,10 +124,7 @@ class IdentityWorklistRoutes:
         )
         response = LinkedFiles(linked=self._show_charts(shown), unanswered=sorted({each.member for each in waiting}))
         if any(each.cause == "possible_match" for each in gaps):
-            person = await in_thread(self._services.ehr.index.person_of, chart, reads_only=True)
-            others = (*person.same, *person.possible)
-            visible = visible_matches(self._services.context, reader, chart, others, person.linked)
-            possible = [each for each in person.possible if each in visible]
+            possible = await in_thread(finder.possible_matches, chart, reader, reads_only=True)
             response.possible_at = sorted({each.member for each in self._show_charts(possible)})
         return response
 

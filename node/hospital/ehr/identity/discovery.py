@@ -130,7 +130,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         self._notices = notices
         self._relations = ChartRelationStore(data_keys)
         self._tombstones = tombstones
-        self.on_link_changed: Callable[[bytes], None] = lambda _: None
+        self.on_link_changed: list[Callable[[bytes], None]] = []
         self._outdated = set[str]()
         self._asked_by = dict[tuple[bytes, str], str]()
         self._refresh_locks = WeakValueDictionary[bytes, trio.Lock]()
@@ -274,8 +274,9 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             for pair in await in_thread(self._relations.set_link, state, chart, link):
                 await self._tombstones.record_possible_match(*pair)
         self._treatments.enqueue(chart, link.chart)
-        for each in (chart, link.chart):
-            self.on_link_changed(each)
+        for notify in self.on_link_changed:
+            notify(chart)
+            notify(link.chart)
         if link.grade in ("match", "possible") and not link.is_suspected_duplicate:
             for own, other in ((chart, link.chart), (link.chart, chart)):
                 if sponsor_of_chart(state, own) == member and is_unclaimed_patient(state, other):

@@ -23,7 +23,7 @@ from node.hospital.ehr.sync_triggers import SyncTriggers, may_add_records
 from node.hospital.member.batching import run_both
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.people.linked_charts import StoredChartRelations
+from node.hospital.people.linked_charts import KeyLinks, StoredChartRelations
 from node.hospital.people.name_requests import is_clinician
 from node.hospital.people.reader_rights import ReaderRights, visible_matches
 from node.ledger.contracts.entries import PEOPLE, is_member_or_successor
@@ -46,13 +46,23 @@ class MatchedChartFinder:
 
     def known_matches(self, chart: bytes) -> list[bytes]:
         """Return the matches that this hospital has stored, unless either side is held. This blocks."""
-        return self._matched_and_linked(chart)[0]
-
-    def _matched_and_linked(self, chart: bytes) -> tuple[list[bytes], tuple[bytes, ...]]:
         with self._index.store.cached_reads():
             person = self._index.person_of(chart)
             is_held = self._index.store.is_held
-            return [each for each in person.same if not is_held(each) and not is_held(chart)][:LINKS_MAX], person.linked
+            return [each for each in person.same if not is_held(each) and not is_held(chart)][:LINKS_MAX]
+
+    def _matched_and_linked(self, chart: bytes) -> tuple[list[bytes], KeyLinks]:
+        with self._index.store.cached_reads():
+            matches = self.known_matches(chart)
+            return matches, self._index.relations.linked_with_each(self._context.state, (chart, *matches))
+
+    def possible_matches(self, chart: bytes, reader: bytes) -> list[bytes]:
+        """Return the charts about which a desk has yet to decide, if a clinician may learn of them. This blocks."""
+        person = self._index.person_of(chart)
+        others = (*person.same, *person.possible)
+        linked = self._index.relations.linked_with_each(self._context.state, (chart, *others))
+        visible = visible_matches(self._context, reader, chart, others, linked)
+        return [each for each in person.possible if each in visible]
 
     def own_match(self, chart: bytes) -> bytes | None:
         """Return this hospital's chart of the person who has another hospital's chart. This blocks."""

@@ -10,8 +10,10 @@ from msgspec.structs import replace
 
 from caretrace.answers.gaps import RecordGap
 from caretrace.keys.did import encode_did
+from caretrace.keys.encryption import Same, make_link
+from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.own_log import log_fetch_grant_signing_bytes
-from caretrace.protocol.people import Delegate
+from caretrace.protocol.people import Delegate, LinkIdentity
 from caretrace.protocol.signatures import sign
 from node.hospital.ehr.identity.discovery_messages import MATCHES_SERVICE, ChartIdentityRequest
 from node.hospital.member.custodian import PeerUnreachableError
@@ -164,6 +166,26 @@ async def test_the_other_hospitals_mrn_in_the_admission_matches_the_charts(north
     await south.report("A01", "901")
 
     assert await south.see("901") == ["Penicillin"]
+
+
+@in_region
+async def test_a_hospital_that_finds_a_patient_learns_the_link_to_her_chart_with_a_block(north, south):
+    chain = north.region.chain
+    ada = await north.register_with_key("101", "Ada Berg", "X123")
+    chain.register(second := Actor("Ada at east"), "east")
+    same = Same(chain.genesis.chain_id, ada.key, second.key)
+    link = make_link(same, second.seed, second.key, [north.node.custodian.encryption_key])
+    assert chain.do("identity.link", LinkIdentity(link), [ada], "north").code == "ok"
+    block = Exclude(Provision(effect="deny", practitioners=(ELI.key,)), False)
+    assert chain.do("consent.exclude", block, [second], "east").code == "ok"
+    await north.node.link_exchange.step()
+    assert south.node.ehr.index.person_of(ada.key).linked == ()
+
+    await transfer(north, south)
+    await north.region.settle()
+    await north.node.link_exchange.step(retries=False)
+
+    assert not south.node.release_policies.rights_of(ELI.key, south.chart("901")).may_read
 
 
 @in_region

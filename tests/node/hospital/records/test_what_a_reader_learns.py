@@ -171,8 +171,8 @@ async def block_in_a_chart_linked_by_keys(case: Case) -> None:
     same = Same(chain.genesis.chain_id, first.key, second.key)
     link = make_link(same, second.seed, second.key, [case.north.node.custodian.encryption_key])
     assert chain.do("identity.link", LinkIdentity(link), [first], "north").code == "ok"
-    await case.north.node.link_exchange.step()
     await block(case)
+    await case.north.node.link_exchange.step()
 
 
 async def block_in_a_possible_match(case: Case) -> None:
@@ -220,7 +220,7 @@ TABLE = [
     (block_except_allergies, "north", ONLY_ALLERGIES, ONLY_ALLERGIES),
     (close_the_chart, "north", NOTHING, NOTHING),
     (leave_out_of_a_consent, "north", NOTHING, ALL),
-    (block_in_a_chart_linked_by_keys, "north", AT_SOUTH, ALL),  # South cannot read that link.
+    (block_in_a_chart_linked_by_keys, "north", NOTHING, ALL),
     (block_in_a_possible_match, "nowhere", ELSEWHERE, ALL),
     (protect_and_consent_by_activation, "south", ALL - {"phone"}, ALL - {"phone"}),
     (freeze_the_activating_account, "south", FROZEN, FROZEN),
