@@ -118,8 +118,8 @@ async def list_search_candidates(
         ehr_copies=tuple(ehr_copies),
         height=hits.height,
         unanswered=tuple(hits.unanswered),
-        asked_nobody=bool(not_asked) and not services.ehr.discovery.has_partners,
-        not_asked=tuple(not_asked),
+        asked_nobody=not_asked.asked_nobody,
+        not_asked=tuple(not_asked.members),
     )
     await add_custodian_fields(services, [each.entry for each in (*response.sorted, *response.unsorted) if each.entry])
     return response

@@ -156,9 +156,9 @@ class RecordRoutes:
         context: AuthorizationContext | None = request.scope.get("asked")
         if context and not is_own and (access := context.treatment(did)):
             shown.scope = UNSET if access.scope is None else sorted(access.scope)
-            shown.not_asked = await self._services.ehr.discovery.hospitals_not_asked(did) or UNSET
-            if shown.not_asked and not self._services.ehr.discovery.has_partners:
-                shown.asked_nobody = True
+            not_asked = await self._services.ehr.discovery.hospitals_not_asked(did)
+            shown.not_asked = not_asked.members or UNSET
+            shown.asked_nobody = not_asked.asked_nobody or UNSET
             if overview == "early" and any(
                 access.is_counted(IdKind.RECORD.parse(each.record)) for each in shown.records
             ):

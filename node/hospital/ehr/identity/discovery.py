@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import trio
@@ -69,6 +70,13 @@ log = logging.getLogger("caretrace.source")
 
 class PatientDiscoveryError(Exception):
     """A hospital that the desk has named cannot be asked for a patient."""
+
+
+class NotAsked(NamedTuple):
+    """Hospitals that were not asked for a patient. ``asked_nobody``: for lack of partners, which is a warning."""
+
+    members: list[str]
+    asked_nobody: bool = False
 
 
 def sponsor_of_chart(state: StateReader, chart: bytes) -> str:
@@ -231,12 +239,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         matched = {sponsor_of_chart(self._context.state, each) for each in relations.matched}
         return (self.partners() & relations.too_old) - matched
 
-    @property
-    def has_partners(self) -> bool:
-        """Whether the settings name any. If not, the ``hospitals_not_asked`` are a warning, and no mere note."""
-        return bool(self._config.discovery_partners)
-
-    async def hospitals_not_asked(self, chart: bytes) -> list[str]:
+    async def hospitals_not_asked(self, chart: bytes) -> NotAsked:
         """Return the hospitals that this one does not ask for a patient's other charts.
 
         This uses no result of a discovery, which would reveal a protection.
@@ -245,13 +248,15 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         member = self._context.member
         others = {*other_treating_members(state, member)} - {sponsor_of_chart(state, chart)}
         is_treated = self._treatments.current(chart) and is_hospital_of_chart(state, member, chart)
-        if self.has_partners:
-            return sorted(others - self.partners() if is_treated else others)
+        if self._config.discovery_partners:
+            return NotAsked(sorted(others - self.partners() if is_treated else others))
         expects_sharing = self._config.expect_sharing and self._config.patient_number_system
         if not (expects_sharing and is_treated and sponsor_of_chart(state, chart) == member):
-            return []
+            return NotAsked([])
         relations = await in_thread(self._relations.relations, chart, reads_only=True)
-        return [] if relations.discovered_at or relations.to_ask else sorted(others)
+        if relations.discovered_at or relations.to_ask:
+            return NotAsked([])
+        return NotAsked(sorted(others), asked_nobody=bool(others))
 
     def partners(self) -> set[str]:
         """Return the other hospitals that this one asks for each admitted patient."""

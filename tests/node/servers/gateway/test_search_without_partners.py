@@ -82,5 +82,5 @@ async def test_a_partner_is_not_asked_for_a_patient_who_is_not_admitted(north, s
     await north.admit("301", "Ada Berg")
     discovery = south.node.ehr.discovery
 
-    assert await discovery.hospitals_not_asked(north.chart("301")) == ["east", "west"]
+    assert (await discovery.hospitals_not_asked(north.chart("301"))).members == ["east", "west"]
     assert [*discovery.conditions()] == []
