@@ -39,7 +39,7 @@ class PatientWithDemographics(NamedTuple):
 
     @property
     def number(self) -> str:
-        """The MRN that lists show."""
+        """The MRN by which they were found, or else the oldest. It may be retired: see ``shown_mrn``."""
         return preferred_mrn(self.mrns)
 
 
@@ -151,6 +151,10 @@ class DemographicsStore:
         """Return the patient with a DID; None if they have no MRN here."""
         mrns = self._mrn_index.mrns_of(did)
         return PatientWithDemographics(did, tuple(mrns), self._newest(mrns).person) if mrns else None
+
+    def shown_mrn(self, patient: PatientWithDemographics) -> str:
+        """Return the MRN that people see: the one that the EHR uses now."""
+        return self._mrn_index.current_mrn(patient.number) if len(patient.mrns) > 1 else patient.number
 
     def by_typed_mrn(self, typed: str) -> list[PatientWithDemographics]:
         """Return the patients with an MRN. It needs no system; case, separators and leading zeros do not count."""

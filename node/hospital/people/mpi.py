@@ -491,7 +491,10 @@ def _merge_entries(
     elif survivor.chart and duplicate.chart and survivor.chart != duplicate.chart:
         needs_review = is_renumbering or has_two_ids or duplicate.has_key
         effects += [LinkCharts(duplicate.chart, survivor.chart, "possible" if needs_review else "match")]
-    elif is_renumbering and not duplicate.chart:
+    elif is_renumbering and duplicate.chart:
+        # The chart has both MRNs: the EHR may have taken a renumbering back.
+        effects += [AttachMrn(duplicate.chart, survivor.mrn, duplicate.mrn, "renumbered")]
+    elif is_renumbering:
         # Otherwise a search by name would register a second chart, for an MRN that the EHR no longer has.
         if survivor.person == NOBODY and survivor.may_store and not survivor.chart:
             survivor = replace(survivor, person=replace(duplicate.person, death=""))

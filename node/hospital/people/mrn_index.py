@@ -295,9 +295,29 @@ class MrnIndex:
                 self._confirmed.put(renamed, MARK)
 
     def record_renumbering(self, old: str, new: str) -> None:
-        """Store that the EHR has given a patient a new MRN."""
-        with self._changing:
-            self._info.put(new, msgspec.structs.replace(self._about(new), replaces=old))
+        """Store that the EHR has given a patient a new MRN. One that she gets back becomes the newest again."""
+        with self._changing, self._info.transaction():
+            about = self._about(new)
+            if about.replaces == old:
+                return
+            if successor := self._replacement_of(new):
+                self._info.put(successor, replace(self._about(successor), replaces=about.replaces))
+            self._info.put(new, replace(about, replaces=old))
+
+    def current_mrn(self, mrn: str) -> str:
+        """Return the MRN of the same chart that the EHR uses now in place of this one. It is only for display."""
+        retired = set[str]()
+        while mrn not in retired:
+            retired.add(mrn)
+            successor = self._replacement_of(mrn) or self._about(mrn).merged_into
+            if successor and self.owner(successor) == self.owner(mrn):
+                mrn = successor
+        return mrn
+
+    def _replacement_of(self, mrn: str) -> str | None:
+        if (patient := self.owner(mrn)) is None:
+            return None
+        return next((each for each in self.mrns_of(patient) if self._about(each).replaces == mrn), None)
 
     def record_merge(self, duplicate: str, survivor: str) -> None:
         """Store that the EHR has merged one of a chart's MRNs into another."""

@@ -19,8 +19,10 @@ from node.formats.fhir.patient_matching import (
     sanitise_text,
 )
 from node.hospital.member.context import MemberContext
+from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.people.death_register import DeathRegister
+from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.name_requests import (
     CONTACTS_SERVICE,
     DEATHS_SERVICE,
@@ -52,6 +54,9 @@ log = logging.getLogger("caretrace.custody")
 class PatientDetails:
     """Reads this hospital's demographics, asks other hospitals for theirs, and answers them."""
 
+    identified_as = RequiredHook[Callable[[PatientWithDemographics], PatientWithDemographics | None]]()
+    """Returns the named patient with whom a placeholder's chart is merged. It blocks."""
+
     def __init__(
         self, context: MemberContext, search: PatientSearch, rights_of: RightsLoader, deaths: DeathRegister
     ) -> None:
@@ -66,7 +71,7 @@ class PatientDetails:
 
         Without ``who``, return the names that this hospital has.
         """
-        found = await in_thread(self._own, patients)
+        found = await in_thread(self._own, patients, who)
         if who is None:
             return found, []
         treated = await in_thread(self._treated, who, patients)
@@ -145,10 +150,21 @@ class PatientDetails:
         told = ((each, known.get((each.member, each.did), (each.sex, each.number))) for each in matches)
         return [replace(each, sex=sex, number=mrn) for each, (sex, mrn) in told]
 
-    def _own(self, patients: Iterable[bytes]) -> list[MatchedPatient]:
+    def own_patient(self, chart: bytes, who: bytes | None) -> PatientWithDemographics | None:
+        """Return a chart's patient. A merged placeholder has her name if a clinician may learn that. This blocks."""
+        known = self._names.by_did(chart)
+        if who is None or known is None or not known.person.name:
+            return known
+        named = self.identified_as(known)
+        if named and named.did and self._rights_of(who, named.did).may_learn_identity:
+            return named._replace(did=chart)
+        return known
+
+    def _own(self, patients: Iterable[bytes], who: bytes | None) -> list[MatchedPatient]:
+        known = (self.own_patient(each, who) for each in patients)
         return [
-            MatchedPatient.of(self._context.member, each)
-            for each in map(self._names.by_did, patients)
+            replace(MatchedPatient.of(self._context.member, each), number=self._names.shown_mrn(each))
+            for each in known
             if each and each.person.name
         ]
 
@@ -179,7 +195,7 @@ class PatientDetails:
             return None
 
     async def _released_matches(self, request: NameRequest) -> list[MatchedPatient]:
-        return await in_thread(lambda: self._own(self._released(request)))
+        return await in_thread(lambda: self._own(self._released(request), request.practitioner))
 
     @NAMES_SERVICE.handler
     async def on_names_request(self, peer: str, request: NameRequest) -> NamesResponse:

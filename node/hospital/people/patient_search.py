@@ -116,7 +116,13 @@ class PatientSearch:
         await self._note(who, self._context.member, found, everywhere=everywhere, **msgspec.structs.asdict(query))
         if isinstance(who, bytes):
             self._remember(who, found)
+        if not query.number:
+            found = await in_thread(lambda: [*map(self._with_shown_mrn, found)], reads_only=True)
         return found, silent
+
+    def _with_shown_mrn(self, match: MatchedPatient) -> MatchedPatient:
+        known = self.names.by_mrn(match.number) if match.number else None
+        return replace(match, number=self.names.shown_mrn(known)) if known else match
 
     async def find_for_consent(self, query: PatientQuery, who: bytes) -> tuple[list[MatchedPatient], list[str]]:
         """Like ``find``, with the exact matches of other hospitals whom a clinician can ask for a consent."""

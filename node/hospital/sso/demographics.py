@@ -23,7 +23,7 @@ async def find_demographics(services: NodeServices, user: LoggedInPerson, did: s
     deaths = await details.deaths(readable, user.did)
     for chart in sorted({patient, *(each for each, _, _ in deaths)}):
         await services.listing_logger.log_listing(chart, user.did)
-    own = await in_thread(services.patient_search.names.by_did, patient)
+    own = await in_thread(details.own_patient, patient, user.did)
     return PatientDemographics(
         name=match.name,
         given=own.person.given if own else "",

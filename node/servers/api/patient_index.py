@@ -625,8 +625,8 @@ class PatientNameRoutes:
             shown.death = UNSET if death is None else death
             merged = index.matched_mrns(known.did) if known.did else []
             shown.protected = self._services.registrar.protections.policy_for([*known.mrns, *merged]) != "open" or UNSET
-            if known.did:
-                shown.identified_as = index.identified_as(known.did) or UNSET
+            if named := index.identified_as(known):
+                shown.identified_as = self._search.names.shown_mrn(named)
         return shown
 
     @route(

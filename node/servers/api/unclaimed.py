@@ -121,7 +121,7 @@ class UnclaimedChartRoutes:
             unclaimed=unclaimed,
             name=(known.person.name or None) if known else None,
             birth_date=(known.person.birth_date or None) if known else None,
-            number=known.number if known else None,
+            number=await in_thread(self._names.shown_mrn, known, reads_only=True) if known else None,
             claimed_height=CLAIMS.get(state, did),
             second_member_needed=unclaimed and not sponsor_and_custodians(state, did) <= own,
             objected=await self._registrar.has_objected(did),

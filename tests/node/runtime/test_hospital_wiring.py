@@ -19,6 +19,7 @@ GUARDS = [
     "MasterPatientIndex.separate_records",
     "MasterPatientIndex.withhold_since",
     "MrnIndex.check_document",
+    "PatientDetails.identified_as",
     "PatientErasureService.on_objection",
     "PatientProtections.on_flagged",
     "PatientRegistrar.record_registration",

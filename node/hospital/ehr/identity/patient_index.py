@@ -21,6 +21,7 @@ from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
 from node.hospital.people.deaths import DELIVERIES
+from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.identity_rules import LinkGrade
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore
 from node.hospital.people.mpi_store import MpiStore, find_chart_by_mrns, mrn_without_hospital_system
@@ -163,12 +164,14 @@ class MasterPatientIndex:
         """Return the MRNs of this hospital's other charts of the same person. This blocks."""
         return [mrn for other in self.person_of(chart).merged for mrn in self.store.mrns_of(other)]
 
-    def identified_as(self, chart: bytes) -> str | None:
-        """Return the MRN of the named patient with whom a chart under a placeholder name is merged. This blocks."""
-        for each in (chart, *self.person_of(chart).merged):
+    def identified_as(self, patient: PatientWithDemographics) -> PatientWithDemographics | None:
+        """Return the named patient with whom a chart under a placeholder name is merged. This blocks."""
+        if patient.did is None or self.store.real_traits(patient.person).given:
+            return None
+        for each in self.person_of(patient.did).merged:
             known = self.store.names.by_did(each)
             if known and self.store.real_traits(known.person).given:
-                return None if each == chart else known.number
+                return known
         return None
 
     def find_shown_did(self, chart: bytes) -> bytes | None:
