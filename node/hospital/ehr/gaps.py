@@ -30,6 +30,7 @@ from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
+from node.hospital.people.linked_charts import ChartRelationStore
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Drop
@@ -131,17 +132,20 @@ class ChartGapExchange:
     """Requests a chart's gaps from the other hospitals, and serves their requests.
 
     Attributes:
-        own: returns this hospital's coverage. It is None, or returns None, without an EHR connection.
+        own: returns this hospital's coverage. Without an EHR connection it returns None, or the gaps of matches.
+        has_mrn_system: without one, this hospital has neither an EHR connection nor a feed.
         has_feed: this hospital takes HL7 v2 messages, so its inbox may have some that the ledger lacks.
         awaited: returns the hospitals for which this one's gap ``matching`` waits. It blocks.
     """
 
     awaited = RequiredHook[Callable[[bytes], frozenset[str]]]()
+    own = RequiredHook[Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]]]()
 
-    def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore, relations: ChartRelationStore) -> None:
         self._context = context
         self._data_keys = data_keys
-        self.own: Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]] | None = None
+        self._relations = relations
+        self.has_mrn_system = False
         self.has_feed = False
         self._sources: set[str] | None = None
         self._without_ehr: set[str] = set()
@@ -219,9 +223,19 @@ class ChartGapExchange:
             return ChartSyncCoverage(lacks=(CoverageGap("copying", ()),))
         return ChartSyncCoverage(lacks=coverage.lacks)
 
+    async def _may_have_gaps(self, patient: bytes) -> bool:
+        """Other hospitals also match the charts of one without a system of MRNs. Its other charts wait for no block."""
+        if self.has_mrn_system:
+            return True
+        try:
+            relations = await in_thread(self._relations.relations, patient, reads_only=True)
+        except VaultError:
+            return True  # ``own`` reads the same row, and its failure becomes a gap.
+        return bool(relations.graded)
+
     async def _own_coverage(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage | None:
         try:
-            return await self.own(patient, query) if self.own else None
+            return await self.own(patient, query) if await self._may_have_gaps(patient) else None
         except VaultError as error:
             log.error("cannot determine the gaps in a patient's chart: %s", error)
             return _UNREACHABLE
@@ -266,7 +280,7 @@ class ChartGapExchange:
         return ChartCoverageResponseV1(response.coverage is not None, response.height, tuple(map(_as_v1, gaps)))
 
     async def _answer(self, peer: str, request: ChartCoverageRequest) -> ChartCoverageResponse:
-        if self.own is None:
+        if not await self._may_have_gaps(request.patient):
             return ChartCoverageResponse(0, None)
         context = self._context
         patient = request.patient

@@ -193,9 +193,10 @@ class EhrConnector:
             self.activations,
             DiscoveryResponder(context, config, index, self.discovery, search, directory),
         )
+        coverage = self.coverage.of if self.settings.fhir else self.coverage.of_exports
+        gaps.own = partial(self.matches.add_identity_gaps, partial(self.unprocessed.add_gaps, coverage))
         if self.system:
-            coverage = self.coverage.of if self.settings.fhir else self.coverage.of_exports
-            gaps.own = partial(self.matches.add_identity_gaps, partial(self.unprocessed.add_gaps, coverage))
+            gaps.has_mrn_system = True
             gaps.has_feed = self.settings.mllp != "off"
             self.workers += [self.activations.worker]
             self.workers += [self.discovery, *([self.discovery.consenting] if registrar.is_on else ())]

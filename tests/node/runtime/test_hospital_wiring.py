@@ -12,6 +12,7 @@ from tests.support.source_tree import ROOT
 
 GUARDS = [
     "ChartGapExchange.awaited",
+    "ChartGapExchange.own",
     "ChartHolds.on_freeze",
     "LinkedChartFinder.matches",
     "MasterPatientIndex.on_change",

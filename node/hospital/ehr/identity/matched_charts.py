@@ -145,7 +145,7 @@ class MatchedChartFinder:
         if is_own:
             # The merge may be older than her key, or than this release.
             await self._index.request_record_moves(chart)
-        elif self._index.treatments.current(chart) is not None:
+        elif self._index.store.system and self._index.treatments.current(chart) is not None:
             await self._index.discovery.refresh(chart)
 
     def awaited_hospitals(self, chart: bytes) -> frozenset[str]:
