@@ -10,7 +10,7 @@ from caretrace.protocol.people import EndDelegation
 from caretrace.protocol.transaction import derived_id
 from node.hospital.ehr.identity import activation, activation_upkeep
 from node.hospital.member.custodian import PeerUnreachableError, ReleaseRefusedError
-from node.hospital.people.linked_charts import StoredChartRelations
+from node.hospital.people.linked_charts import ChartLink, StoredChartRelations
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.release.read_messages import RecordKeyRequest
 from node.ledger.contracts.entries import CONSENTS, PEOPLE, RECORDS
@@ -353,3 +353,24 @@ async def test_a_topic_that_her_account_keeps_private_is_not_counted_in_the_acti
     assert await is_counted_and_has_gap() == (True, False)
     await north.keep_private(ada)
     assert await is_counted_and_has_gap() == (False, True)
+
+
+@in_region
+async def test_her_list_has_an_emptied_duplicate_unless_it_is_somebody_elses_chart(north, south):
+    ada = await transferred(north, south)
+    assert await ask(north, ada, code=await posted_code(north, south, ada)) == "activated"
+    index = south.node.ehr.index
+    state = south.region.chain.ledger.state
+    charts = {}
+    for mrn in ("emptied", "refused", "reused"):
+        await south.admit(mrn, "Unknown Female", "1900-01-01")
+        charts[mrn] = south.chart(mrn)
+        emptied = ChartLink(chart=charts[mrn], grade="ended", is_emptied_duplicate=True)
+        index.relations.set_link(state, south.chart("901"), emptied)
+    for mrn in ("emptied", "refused"):
+        south.node.mrn_index.unlink(f"{south.system}|{mrn}")
+    index.relations.set_link(state, ada.key, ChartLink(chart=charts["refused"], grade="distinct", by="Carla Roth"))
+
+    listed = south.node.patient_logs.auditable_charts(ada.key)
+
+    assert [mrn for mrn, chart in charts.items() if chart in listed] == ["emptied"]
