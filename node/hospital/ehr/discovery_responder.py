@@ -197,7 +197,7 @@ class DiscoveryResponder:
             is_confirmed_there=is_confirmed,
         )
         if queried is None or (own := await discoverable_demographics(self._store, chart)) is None:
-            return link if is_confirmed else before
+            return link if decided == "match" else before
         has_mrn = bool({*self._own_mrns_in(queried)} & {*await in_thread(self._store.mrns_of, chart)})
         # If this hospital has the peer's MRN, only its own request has shown that.
         has_mrn |= bool(before and ("MRN", True) in before.traits)

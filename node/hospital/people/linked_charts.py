@@ -343,6 +343,20 @@ class ChartRelationStore:
 
         self.change(patient, added)
 
+    def restore_match(self, chart: bytes, other: bytes) -> None:
+        """Apply a match's tombstone. It has no grade, so a match that was lost waits for the other hospital."""
+        with _CHANGING:
+            if other not in self.relations(chart).namesakes:
+                self._unsettled.put(chart, MARK)
+                self.add_source(chart, other)
+
+    def finish_restoring(self, chart: bytes, namesakes: tuple[bytes, ...]) -> None:
+        """Store that the hospitals of a chart's ``namesakes`` have answered, unless it has got more meanwhile."""
+        with _CHANGING:
+            known = self.relations(chart)
+            if known.namesakes == namesakes and not known.is_unsettled and self._unsettled.get(chart):
+                self._unsettled.remove(chart)
+
     def copy_possible_matches(self, state: StateReader, source: bytes, target: bytes) -> None:
         """Copy one chart's possible matches to another. They matched the name, which follows the MRN."""
         old = self.relations(source)

@@ -219,6 +219,7 @@ class PatientErasureService(Worker[str]):
     Attributes:
         exchange: the worker that talks to the other members.
         replayed: set once this run has asked each member, and has tried to carry out what they keep.
+        on_replay: called after tombstones were applied, which may have brought matches back.
     """
 
     name = "forgetting"
@@ -243,6 +244,7 @@ class PatientErasureService(Worker[str]):
         self._warned_on_day: dict[str, int] = {}
         self._has_large_quota = False
         self.replayed = trio.Event()
+        self.on_replay: Callable[[], None] = lambda: None
         data.names.are_withheld = is_restored
         data.mrn_index.on_move = self.announce_changes_soon
         self.exchange = TombstoneExchange(
@@ -387,6 +389,8 @@ class PatientErasureService(Worker[str]):
         self._update_quota()
         has_asked_all = self.exchange.has_asked_all
         is_replayed = _REPLAY not in keys or await self._replay_unfinished(sweeps=_SWEEP in keys)
+        if _REPLAY in keys:
+            self.on_replay()
         if has_asked_all and _REPLAY in keys:
             self.replayed.set()
         await self._announce()

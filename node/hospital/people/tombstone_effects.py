@@ -42,7 +42,7 @@ class TombstoneEffects:
                 if each.subject == "move" and key not in blocked:
                     self._mrn_index.repeat_move(_as_move(each), map(_as_move, history))
                 elif each.subject == "namesake":
-                    self._relations.add_source(each.did, parse_did(each.numbers[0]))
+                    self._relations.restore_match(each.did, parse_did(each.numbers[0]))
                 elif each is history[-1] and each.subject in ("protection", "release"):
                     self._protections.merge(map(_as_flag, history))
                 elif each is history[-1] and each.subject in ("objection", "withdrawal"):

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import trio
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 from typing_extensions import override
 
 from caretrace.answers.status import NodeCondition
@@ -342,7 +342,58 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
         """Work on the newest charts first. A hospital that does not respond is asked once in a round."""
         silent = set[str]()
-        return [chart for chart in reversed(patients) if not await self._update_chart(chart, silent)]
+        unfinished = [chart for chart in reversed(patients) if not await self._update_chart(chart, silent)]
+        return unfinished + [chart for chart in patients if not await self._recover_links(chart, silent)]
+
+    async def _recover_links(self, chart: bytes, silent: set[str]) -> bool:
+        """Fetch the links of which a restore has left only tombstones. Return whether all hospitals have answered."""
+        state = self._context.state
+        relations = await in_thread(self._relations.relations, chart, reads_only=True)
+        lost = [each for each in relations.namesakes if not relations.link_to(each)]
+        # A tombstone is about the chart without a key, which may be either hospital's.
+        pairs = (pair for each in lost for pair in ((chart, each), (each, chart)))
+        questions = {
+            (own, member)
+            for own, other in pairs
+            if is_hospital_of_chart(state, self._context.member, own)
+            for member in present_and_former_sponsors(state, other)
+            if member in other_treating_members(state, self._context.member)
+        }
+        if not all([await self._fetch_links(own, member, silent) for own, member in sorted(questions)]):
+            return False
+        await in_thread(self._relations.finish_restoring, chart, relations.namesakes)
+        return True
+
+    async def _fetch_links(self, chart: bytes, member: str, silent: set[str]) -> bool:
+        """Ask without traits, so that a hospital only repeats its links. The name may be lost too, or protected."""
+        context = self._context
+        if member in silent:
+            return False
+        request = DiscoveryRequest(chart, context.ledger.head.height, None, (), await in_thread(self.needs_desk, chart))
+        try:
+            response = await DISCOVERY_SERVICE.request(context.peers, member, request)
+        except (PeerUnreachableError, DecodeError) as error:
+            return self._note_failure(member, error, silent)
+        if response is None or not await context.catch_up(response.height):
+            return False
+        known = await in_thread(self._relations.relations, chart)
+        for other, grade, traits in map(astuple, response.charts):
+            if other == chart or known.link_to(other) or not is_hospital_of_chart(context.state, member, other):
+                continue
+            link = ChartLink(chart=other, grade=grade, traits=traits, is_review=grade == "possible")
+            # Without compared traits, a match is only that hospital's word.
+            await self.store_link(chart, replace(link, is_confirmed_there=grade == "match" and not traits))
+            # Compare again only then, because the backup may lack the trait on which a match rests.
+            if not any(each.traits for each in response.charts):
+                await self.request(chart, is_visit=False)
+        return True
+
+    def _note_failure(self, member: str, error: Exception, silent: set[str]) -> bool:
+        """Note why a hospital has not answered. Return whether that is final."""
+        log.debug("%s has not compared a patient: %s", member, error)
+        # Releases up to 0.7.0 cannot compare, and must not keep sensitive records withheld.
+        (self._outdated if str(error) == NO_SUCH_SERVICE else silent).add(member)
+        return member not in silent
 
     async def _update_chart(self, chart: bytes, silent: set[str]) -> bool:
         is_own = bool(await in_thread(self._index.mrns_of, chart))
@@ -387,10 +438,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         try:
             response = await self._send(member, request)
         except (PeerUnreachableError, DecodeError) as error:
-            log.debug("%s has not compared an admitted patient: %s", member, error)
-            # Releases up to 0.7.0 cannot compare, and must not keep sensitive records withheld.
-            (self._outdated if str(error) == NO_SUCH_SERVICE else silent).add(member)
-            return member not in silent
+            return self._note_failure(member, error, silent)
         self._outdated.discard(member)
         if response is None or not await context.catch_up(response.height):
             return False

@@ -22,6 +22,7 @@ from node.hospital.people.unclaimed import RegistrationOptOut
 from node.hospital.sso import person_search
 from node.hospital.sso.search_candidates import list_search_candidates
 from node.ledger.network.peers import NO_SUCH_SERVICE
+from node.settings.config import EhrSettings
 from tests.support.ehr_network import FOR_SOUTH
 from tests.support.fixtures.transfers_fixtures import BOTH, transfer
 from tests.support.patience import PATIENCE_S
@@ -198,6 +199,55 @@ async def test_the_exclusions_of_a_match_outlast_a_restore(north, south):
     await south.node.patient_erasure.step()
 
     assert south.node.ehr.index.relations.relations(south.chart("901")).possible_charts == [north.chart("101")]
+
+
+@pytest.mark.parametrize(
+    ("restored", "national", "decision", "grade"),
+    [
+        ("north", "X123", None, "match"),
+        ("south", "X123", None, "match"),
+        ("north", "", None, "possible"),
+        ("north", "", "same", "match"),
+        ("south", "", "different", "distinct"),
+    ],
+)
+@in_region
+async def test_a_restored_hospital_gets_its_links_back_from_the_other_one(
+    north, south, restored, national, decision, grade
+):
+    site = getattr(north.region, restored)
+    ada = await north.register_with_key("101", "Ada Berg", "X123")
+    await south.admit("901", "Ada Berg", national=national)
+    await north.region.settle()
+    backup = dict(site.node.store.rows())
+    await south.node.ehr.discovery.ask_hospital(south.chart("901"), "north", "Carla Roth")
+    if decision:
+        await south.decide("match", decision)
+    await north.region.settle()
+    site.node.store.change(dict.fromkeys(dict(site.node.store.rows())) | backup)
+
+    await site.node.patient_erasure.step()
+    await north.region.settle()
+
+    for index in (north.node.ehr.index, south.node.ehr.index):
+        assert index.relations.relations(ada.key).grade_of(south.chart("901")) == grade
+        assert index.person_of(ada.key).auditable == ((south.chart("901"),) if grade == "match" else ())
+        assert bool(index.relations.unsettled_charts()) == (grade == "possible")
+
+
+@in_region
+async def test_a_hospital_without_a_system_of_mrns_reports_a_match_and_no_other_gap(north, south):
+    north.start(patient_number_system="", source=EhrSettings(), register_without_key=False)
+    ada = await north.register_with_key("101", "Ada Berg")
+    north.region.chain.grant(ada, FOR_SOUTH)
+    assert (await south.node.chart_gaps.find(ada.key)).gaps == []
+
+    await south.admit("901", "Ada Berg")
+    await south.decide("match", "same")
+    await north.region.settle()
+
+    for site in (north, south):
+        assert (await site.node.chart_gaps.find(ada.key)).gaps == [RecordGap(member="north", cause="linked", types=[])]
 
 
 @in_region

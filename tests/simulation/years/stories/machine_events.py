@@ -152,7 +152,6 @@ async def _start_from_the_past(s: Scene) -> None:
     s.concerns_the_hospital()
     for person in s.concerned:
         person.reviews.add(s.at)
-        person.restored_at.add(s.at)
     await s.town.let_pass(minutes=0, working_s=1)
     await s.work_off_tasks()
     for message in refused:

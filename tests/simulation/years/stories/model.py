@@ -158,7 +158,6 @@ class Person:
 
     known_at: set[str] = field(default_factory=set)
     """The hospitals that a link or a search has told of each other's files."""
-    restored_at: set[str] = field(default_factory=set)
     forgotten_at: set[str] = field(default_factory=set)
     undecided: set[Asker | str] = field(default_factory=set)
     """Askers and hospitals for which the file is neither clearly open nor closed. Both answers are right."""
@@ -194,7 +193,6 @@ class Person:
     def begin_stay(self, hospital: str) -> None:
         """Note an admission, at which the hospital asks its partner for the person."""
         self.treated_at.add(hospital)
-        self.restored_at.discard(hospital)
         self.asked_by.add(WARDS[hospital])
         self.undecided.discard(WARDS[hospital])
         if not any(each.closes_chart for each in self.exclusions):

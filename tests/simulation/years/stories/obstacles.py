@@ -107,8 +107,6 @@ def is_refusal_expected(event: str, person: Person, hospital: str, code: str, re
         labels = record.now.labels
         return person.is_child and ("NOPAT" in labels or (bool(labels) and record.was_restored))
     causes = {
-        # A restore loses the matches of a patient who is not treated there. The message says what she can do.
-        "activation.no_chart": person.home in person.restored_at - person.treated_at,
         "registration.objected": hospital in person.objections | person.undecided,
         "patient.unknown": hospital not in {*person.keys, *person.treated_at} - person.objections,
         "record.not_permitted": person.has_left(hospital),

@@ -102,6 +102,7 @@ def answers(report: Report, command: str) -> list[dict]:
 MEETINGS = {
     "an unread chart keeps its task": "admit discharge merge_and_undo pass_hours work_off_tasks get_key",
     "one account covers two charts": "get_key grant admit@south activate_by_letter@south revoke grant",
+    "a match outlasts a restore": "get_key admit@south restore activate_by_letter@south",
     "an activation outlasts a restore": "get_key admit@south activate_by_letter@south restore@south grant",
     "an activation outlasts her hospital's restore": "get_key admit@south activate_by_letter@south grant restore",
     "a consent is asked of her account": "get_key admit@south activate_by_letter@south search_for_consent",
