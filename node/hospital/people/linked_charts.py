@@ -109,6 +109,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         extended_to: only release 0.8.0 used it, for its treatments on matched charts.
         follows_restore: it was registered while ``lost_mrns`` listed patients.
         unassigned: records that came during a wrong merge, each after the chart whose patient it may be about.
+        lost_links: the ``namesakes`` that came back from tombstones, until their hospitals have stated the grade.
     """
 
     links: tuple[SignedChartLink, ...] = ()
@@ -129,6 +130,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
     follows_restore: bool = False
     discovered_ms: int = 0
     unassigned: tuple[tuple[bytes, bytes], ...] = ()
+    lost_links: frozenset[bytes] = frozenset()
 
     @property
     def matched(self) -> list[bytes]:
@@ -138,7 +140,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
     @property
     def is_unsettled(self) -> bool:
         """Whether it waits for another hospital, or for the desk."""
-        return bool(self.to_ask or self.unassigned) or any(each.is_review for each in self.graded)
+        return bool(self.to_ask or self.lost_links or self.unassigned) or any(each.is_review for each in self.graded)
 
     @property
     def awaits_peers(self) -> bool:
@@ -177,7 +179,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         return self.search.members - self.compared_by if self.search else frozenset()
 
 
-_JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "too_old", "extended_to")
+_JOINED_SETS = ("told_of", "former", "to_ask", "discovered_at", "too_old", "extended_to", "lost_links")
 _NONE = StoredChartRelations()
 _CHANGING = RLock()
 _INDEXES = "chart relation indexes"
@@ -345,17 +347,14 @@ class ChartRelationStore:
 
     def restore_match(self, chart: bytes, other: bytes) -> None:
         """Apply a match's tombstone. It has no grade, so a match that was lost waits for the other hospital."""
-        with _CHANGING:
-            if other not in self.relations(chart).namesakes:
-                self._unsettled.put(chart, MARK)
-                self.add_source(chart, other)
 
-    def finish_restoring(self, chart: bytes, namesakes: tuple[bytes, ...]) -> None:
-        """Store that the hospitals of a chart's ``namesakes`` have answered, unless it has got more meanwhile."""
-        with _CHANGING:
-            known = self.relations(chart)
-            if known.namesakes == namesakes and not known.is_unsettled and self._unsettled.get(chart):
-                self._unsettled.remove(chart)
+        def restored(known: StoredChartRelations) -> StoredChartRelations:
+            if other in known.namesakes:
+                return known
+            lost_links = known.lost_links | {other}
+            return msgspec.structs.replace(known, namesakes=(*known.namesakes, other), lost_links=lost_links)
+
+        self.change(chart, restored)
 
     def copy_possible_matches(self, state: StateReader, source: bytes, target: bytes) -> None:
         """Copy one chart's possible matches to another. They matched the name, which follows the MRN."""

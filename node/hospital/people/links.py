@@ -186,7 +186,7 @@ def _holders_to_tell(store: ChartRelationStore, state: StateReader, charts: Sequ
     """Return the members that hold records of one chart or its matches, or may soon, while another has an exclusion."""
     excluding = {did for did in charts if has_active_exclusion(state, did)}
     restricted = {did for did in charts if excluding - {did}}
-    # A hospital must not learn a link by merely stating a match.
+    # A hospital that was not asked must not learn a link by merely stating a match.
     matches = {match for did in restricted for match in person_of(store, state, did).verified}
     members = set[str]()
     for did in restricted | matches:

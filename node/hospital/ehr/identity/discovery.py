@@ -11,7 +11,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 import trio
-from msgspec.structs import astuple, replace
+from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.answers.status import NodeCondition
@@ -348,25 +348,28 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
     async def _recover_links(self, chart: bytes, silent: set[str]) -> bool:
         """Fetch the links of which a restore has left only tombstones. Return whether all hospitals have answered."""
         state = self._context.state
-        relations = await in_thread(self._relations.relations, chart, reads_only=True)
-        lost = [each for each in relations.namesakes if not relations.link_to(each)]
+        lost = (await in_thread(self._relations.relations, chart, reads_only=True)).lost_links
+        if not lost:
+            return True
         # A tombstone is about the chart without a key, which may be either hospital's.
-        pairs = (pair for each in lost for pair in ((chart, each), (each, chart)))
-        questions = {
-            (own, member)
+        pairs = (pair for each in sorted(lost) for pair in ((chart, each), (each, chart)))
+        have_answered = [
+            await self._fetch_link(own, other, member, silent)
             for own, other in pairs
             if is_hospital_of_chart(state, self._context.member, own)
-            for member in present_and_former_sponsors(state, other)
+            for member in sorted(present_and_former_sponsors(state, other))
             if member in other_treating_members(state, self._context.member)
-        }
-        if not all([await self._fetch_links(own, member, silent) for own, member in sorted(questions)]):
+        ]
+        if not all(have_answered):
             return False
-        await in_thread(self._relations.finish_restoring, chart, relations.namesakes)
+        await in_thread(self._relations.change, chart, lambda now: replace(now, lost_links=now.lost_links - lost))
         return True
 
-    async def _fetch_links(self, chart: bytes, member: str, silent: set[str]) -> bool:
+    async def _fetch_link(self, chart: bytes, other: bytes, member: str, silent: set[str]) -> bool:
         """Ask without traits, so that a hospital only repeats its links. The name may be lost too, or protected."""
         context = self._context
+        if (await in_thread(self._relations.relations, chart)).link_to(other):
+            return True
         if member in silent:
             return False
         request = DiscoveryRequest(chart, context.ledger.head.height, None, (), await in_thread(self.needs_desk, chart))
@@ -377,15 +380,16 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         if response is None or not await context.catch_up(response.height):
             return False
         known = await in_thread(self._relations.relations, chart)
-        for other, grade, traits in map(astuple, response.charts):
-            if other == chart or known.link_to(other) or not is_hospital_of_chart(context.state, member, other):
-                continue
-            link = ChartLink(chart=other, grade=grade, traits=traits, is_review=grade == "possible")
+        # Attack: a hospital adds a match that no tombstone names.
+        found = next((each for each in response.charts if each.chart == other), None)
+        if found and not known.link_to(other):
+            link = ChartLink(chart=other, grade=found.grade, traits=found.traits, is_review=found.grade == "possible")
             # Without compared traits, a match is only that hospital's word.
-            await self.store_link(chart, replace(link, is_confirmed_there=grade == "match" and not traits))
-            # Compare again only then, because the backup may lack the trait on which a match rests.
-            if not any(each.traits for each in response.charts):
-                await self.request(chart, is_visit=False)
+            await self.store_link(chart, replace(link, is_confirmed_there=found.grade == "match" and not found.traits))
+        # Compare again only if need be, because the backup may lack the trait on which a match rests.
+        lacks_traits = found and not any(each.traits for each in response.charts)
+        if lacks_traits or any(known.grade_of(each.chart) not in (None, each.grade) for each in response.charts):
+            await self.request(chart, is_visit=False)
         return True
 
     def _note_failure(self, member: str, error: Exception, silent: set[str]) -> bool:

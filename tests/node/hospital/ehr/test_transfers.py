@@ -11,12 +11,15 @@ from msgspec.structs import replace
 from caretrace.answers.gaps import RecordGap
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import Same, make_link
+from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.own_log import log_fetch_grant_signing_bytes
 from caretrace.protocol.people import Delegate, LinkIdentity
 from caretrace.protocol.signatures import sign
+from node.hospital.ehr.gaps import ChartCoverageRequest, SyncCoverageQuery
 from node.hospital.ehr.identity.discovery_messages import MATCHES_SERVICE, ChartIdentityRequest
 from node.hospital.member.custodian import PeerUnreachableError
+from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.unclaimed import RegistrationOptOut
 from node.hospital.sso import person_search
@@ -233,6 +236,41 @@ async def test_a_restored_hospital_gets_its_links_back_from_the_other_one(
         assert index.relations.relations(ada.key).grade_of(south.chart("901")) == grade
         assert index.person_of(ada.key).auditable == ((south.chart("901"),) if grade == "match" else ())
         assert bool(index.relations.unsettled_charts()) == (grade == "possible")
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+@in_region
+async def test_a_hospital_cannot_add_a_match_that_no_tombstone_names(north, south, is_restored):
+    await north.admit("101", "Ada Berg")
+    await south.admit("901", "Eva Lund")
+    await south.admit("902", "Ida Holm")
+    await north.region.settle()
+    ada = north.chart("101")
+    invented = ChartLink(chart=south.chart("902"), grade="match", traits=(("MRN", True),))
+    south.node.ehr.index.relations.change(ada, lambda now: now.with_link(invented, restricts=False))
+    relations = north.node.ehr.index.relations
+    add_namesake = relations.restore_match if is_restored else relations.add_source
+    add_namesake(ada, south.chart("901"))
+
+    north.node.ehr.discovery.enqueue(ada)
+    await north.region.settle()
+
+    assert relations.relations(ada).matched == []
+    assert not relations.unsettled_charts()
+
+
+@in_region
+async def test_a_hospital_without_a_system_of_mrns_reveals_no_link_of_a_closed_chart(north, south):
+    north.start(patient_number_system="", source=EhrSettings(), register_without_key=False)
+    ada = await north.register_with_key("101", "Ada Berg")
+    await south.admit("901", "Eva Lund")
+    request = encode(ChartCoverageRequest(ada.key, 0, SyncCoverageQuery()))
+    before = await north.node.chart_gaps.on_request("east", request)
+
+    link = ChartLink(chart=south.chart("901"), grade="match")
+    north.node.ehr.index.relations.change(ada.key, lambda now: now.with_link(link, restricts=False))
+
+    assert await north.node.chart_gaps.on_request("east", request) == before
 
 
 @in_region
