@@ -279,27 +279,24 @@ class ChartGapExchange:
     async def _answer(self, peer: str, request: ChartCoverageRequest) -> ChartCoverageResponse:
         context = self._context
         patient = request.patient
-        if not self.has_mrn_system:
-            # Neither the height nor a wait for blocks may tell the peer whether a closed chart has links.
-            return ChartCoverageResponse(0, await self._own_coverage(patient, self._believed_query(peer, request)))
         is_current = False
         # Without the asker's blocks, this node may not know of the emergency yet.
         with trio.move_on_after(REQUEST_TIMEOUT_S / 2):
             is_current = await context.catch_up(request.height)
         is_concerned = context.member in self._hospitals_of(patient)
-        query = self._believed_query(peer, request)
+        # Attack: a member falsely claims that the patient is reading, so that a sync puts the chart's categories on the
+        # ledger.
+        is_believed = self._sponsors_patient_or_delegate(peer, patient)
+        query = request.question if is_believed else SyncCoverageQuery(fresh=request.question.fresh)
+        if not self.has_mrn_system:
+            # It copies no records for which the peer must wait. Only the gaps may show that a chart has links.
+            return ChartCoverageResponse(0, await self._own_coverage(patient, query))
         coverage = await self._own_coverage(patient, query) if is_current or not is_concerned else _UNREACHABLE
         if coverage == ChartSyncCoverage() and is_concerned and query != request.question:
             coverage = ChartSyncCoverage(lacks=(CoverageGap("not_copied", ()),))
         if coverage is None and self.has_feed:
             coverage = ChartSyncCoverage()  # After None, the peer would not take this node's silence for a gap.
         return ChartCoverageResponse(context.ledger.head.height, coverage)
-
-    def _believed_query(self, peer: str, request: ChartCoverageRequest) -> SyncCoverageQuery:
-        # Attack: a member falsely claims that the patient is reading, so that a sync puts the chart's categories on the
-        # ledger.
-        is_believed = self._sponsors_patient_or_delegate(peer, request.patient)
-        return request.question if is_believed else SyncCoverageQuery(fresh=request.question.fresh)
 
     def _sponsors_patient_or_delegate(self, member: str, patient: bytes) -> bool:
         state = self._context.state

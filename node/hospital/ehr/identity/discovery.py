@@ -387,7 +387,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             # Without compared traits, a match is only that hospital's word.
             await self.store_link(chart, replace(link, is_confirmed_there=found.grade == "match" and not found.traits))
         # Compare again only if need be, because the backup may lack the trait on which a match rests.
-        lacks_traits = found and not any(each.traits for each in response.charts)
+        lacks_traits = found and found.grade == "match" and not any(each.traits for each in response.charts)
         if lacks_traits or any(known.grade_of(each.chart) not in (None, each.grade) for each in response.charts):
             await self.request(chart, is_visit=False)
         return True
