@@ -1,4 +1,4 @@
-from functools import partial
+from itertools import product
 
 import pytest
 from hypothesis import Phase, find, given, settings
@@ -31,9 +31,10 @@ def test_what_is_made_to_be_accepted_sometimes_is(decoder: Decoder) -> None:
 
 @pytest.mark.parametrize("decoder", DECODERS, ids=repr)
 def test_what_is_announced_and_never_comes_takes_no_memory(decoder: Decoder) -> None:
-    for announced in ANNOUNCED:
-        for before in (b"", b"\x91", b"\x92\x00", b"\x93\x00\x00", bytes(4)):
-            data = before + announced
+    beginnings = (b"", b"\x91", b"\x92\x00", b"\x93\x00\x00", bytes(4))
 
-            assert not decoder.accepts(data) or decoder.name == "frames"
-            assert peak_bytes(partial(decoder.accepts, data)) < 64 * 1024, data.hex()
+    def decode_all() -> None:
+        for before, announced in product(beginnings, ANNOUNCED):
+            assert not decoder.accepts(before + announced) or decoder.name == "frames"
+
+    assert peak_bytes(decode_all) < 64 * 1024

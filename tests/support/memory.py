@@ -5,13 +5,17 @@ from collections.abc import Callable
 
 
 def peak_bytes(work: Callable[[], object]) -> int:
-    """Return the lowest peak of three runs: a peak also counts other threads, and tables of Python that just grow."""
+    """Return the lowest peak of three runs: a peak also counts other threads, and tables of Python that just grow.
+
+    Do not call this in a long loop. Python 3.11 can crash if another thread frees memory while tracing starts or stops.
+    """
     peaks = []
-    for _ in range(3):
-        tracemalloc.start()
-        try:
+    tracemalloc.start()
+    try:
+        for _ in range(3):
+            tracemalloc.clear_traces()
             work()
             peaks.append(tracemalloc.get_traced_memory()[1])
-        finally:
-            tracemalloc.stop()
+    finally:
+        tracemalloc.stop()
     return min(peaks)
