@@ -220,6 +220,7 @@ async def change_name(s: Scene) -> None:
 async def correct_birth_date(s: Scene) -> None:
     """The day of {s.person}'s birth is corrected"""
     s.person.born = with_corrected_day(s.person.born)
+    s.person.is_birth_date_corrected = True
     await _update_everywhere(s)
 
 

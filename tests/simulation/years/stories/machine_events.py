@@ -170,7 +170,8 @@ async def _enter_numbers_again(s: Scene) -> None:
             if (found or await named_file(s, person)) not in ("", key.did):
                 await s.town.run(f"patient move-number {number} --to {key.did} --reason restored --all", s.at)
             # The backup may have a birth date that has been corrected since.
-            await s.town.run(f"patient name {name_options(person, s.at)} --patient {key.did} --confirm", s.at)
+            confirm = " --confirm" * person.is_birth_date_corrected
+            await s.town.run(f"patient name {name_options(person, s.at)} --patient {key.did}{confirm}", s.at)
         elif key and person.impostor and person.impostor.node == s.at:
             # A tombstone has moved the MRN again, but not its records. The node asks about them.
             await s.town.run(pull := f"source pull {person.numbers[s.at]}", s.at)

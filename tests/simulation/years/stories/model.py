@@ -153,6 +153,7 @@ class Person:
     phones: list[str] = field(default_factory=list)
     """The last one is current."""
     died_at: str = ""
+    is_birth_date_corrected: bool = False
     has_recovered_key: bool = False
     impostor: Key | None = None
 

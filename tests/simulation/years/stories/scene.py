@@ -192,6 +192,8 @@ class Scene:
                 len({(each["name"].split()[0], each["birth_date"][:4]) for each in entries if each.get("birth_date")})
                 == 1
             )
+            # A forgotten patient has neither, but the EHR shows the desk whose duplicate it is.
+            is_same |= bool(moving) and not any(each.get("birth_date") for each in entries)
             decision = "done" if "done" in task["decisions"] else "same" if is_same else "different"
             exit_code, left = await self.town.run(f"patient worklist --{decision} {task['task']}", self.at)
             if not exit_code:

@@ -166,8 +166,9 @@ async def read_in_emergency(town: Town, _world: World, answer: Answer) -> None:
     if not person.is_in_emergency:
         return
     files, silent = await find_everywhere(town, person)
-    # An exception to law 4: a warning would reveal the protection of a patient without a key.
-    answer.hospitals = {*person.numbers} - ({person.protected_at} - {*person.keys})
+    # An exception to law 4: a warning would reveal the protection of a patient without a key. A child has none.
+    has_own_key = person.protected_at in person.keys and not person.is_child
+    answer.hospitals = {each for each in person.numbers if has_own_key or each != person.protected_at}
     answer.gaps += [Gap(each, cause="unreachable") for each in silent]
     for did in files:
         line = f"access emergency --patient {did} --reason OVRER --words collapsed --as eli"
