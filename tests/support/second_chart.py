@@ -1,6 +1,8 @@
 """Gives a patient of north a second chart, as a transferred patient has one. The tests of the pages use her."""
 
 import json
+from datetime import date, timedelta
+from zlib import crc32
 
 from caretrace.client.http import Json
 from cli.settings_file import with_settings
@@ -10,7 +12,7 @@ from tests.support.running_network import RunningNetwork
 UNKNOWN_MATCH = r"/v1/audit/matched-charts/.* 403"
 """A third hospital does not know the match, so its pages verify her trail only in part."""
 CLOSED_MATCH = r"/v1/records\?patient=.* 403"
-"""A clinician's page also asks for the second chart, which needs its own consent."""
+"""A clinician's page also asks for the second chart, which an emergency on the first does not open."""
 _NORTH = ("--node", "north")
 _EAST = ("--node", "east")
 _SETTINGS = {("patient_number_system",): "urn:east", ("register_without_key",): True, ("activation_by_letter",): True}
@@ -54,10 +56,15 @@ def _name_at_north(network: RunningNetwork, key: str, account: str) -> tuple[str
     shown = network.node("north").post("/v1/patient-names/show", {"patients": [account]}, Json)
     known = next(iter(shown["patients"]), {})
     given, family = (known.get("name") or f"{key.title()} Weiss").split()
-    options = ("--given", given, "--family", family, "--born", known.get("birth_date") or "1960-01-02")
+    options = ("--given", given, "--family", family, "--born", known.get("birth_date") or _birth_date(key))
     if not known.get("birth_date"):
         network.ask("patient", "name", known.get("number") or f"N-{key}", *options, "--patient", account, *_NORTH)
     return options
+
+
+def _birth_date(key: str) -> str:
+    """Give each patient another one, or east would ask its desk whether two of them are one person."""
+    return str(date(1960, 1, 2) + timedelta(days=0 if key == "pia" else crc32(key.encode()) % 9000))
 
 
 def _decide_task(network: RunningNetwork, decision: str) -> Json:

@@ -28,7 +28,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import (
 )
 from tests.support.lying_node import flipped
 from tests.support.running_network import RunningNetwork, running_network, until
-from tests.support.second_chart import UNKNOWN_MATCH, add_second_chart
+from tests.support.second_chart import CLOSED_MATCH, UNKNOWN_MATCH, add_second_chart
 
 pytestmark = pytest.mark.cluster
 
@@ -80,7 +80,8 @@ def test_a_patient_sees_an_emergency_lets_the_physician_in_and_takes_it_back(
         see_that_nothing_has_happened(phone, ward, pages)
 
         break_the_glass(ward)
-        read(ward, "laboratory", "Glucose")
+        read(ward, "laboratory", "Glucose", CLOSED_MATCH)
+        ward.see("#gaps", "has another chart of this patient")
         see_the_emergency(phone)
         let_the_physician_in(phone)
         # The page keeps what the emergency has opened. After a reload, it reads by the consent.
@@ -88,6 +89,7 @@ def test_a_patient_sees_an_emergency_lets_the_physician_in_and_takes_it_back(
         ward.open(pages["south"])
         find_the_patient(ward)
         read(ward, "condition", "Type 2 diabetes")
+        ward.see("[data-kind=immunization]", "1 record")
         take_it_back(phone)
         see_what_was_done(ward)
         take_everything_along(phone, tmp_path)
