@@ -8,7 +8,7 @@ from tests.support.browser import browsing
 from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, break_the_glass, check, read, sign_in
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import RunningNetwork, running_network
-from tests.support.second_chart import add_second_chart
+from tests.support.second_chart import CLOSED_MATCH, add_second_chart
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -33,7 +33,7 @@ def test_the_physician_is_told_whom_to_call_and_the_patient_who_agreed(tmp_path:
         network.settle()
         browser.press("#glass button")
         browser.see("#said", "Emergency access has begun")
-        read(browser, "laboratory", "Glucose")
+        read(browser, "laboratory", "Glucose", CLOSED_MATCH)
 
         sign_in(browser, pages["north"], "patient")
         browser.see(".emergency .agreed", "East Hospital")
