@@ -78,4 +78,6 @@ def _report(folder: Path, error: Exception) -> None:
     """Raise a failure of the disk. Only log damage, or the node would move its intact ledger to quarantine."""
     if isinstance(error, DiskFullError | DiskFailedError):
         raise error
-    log.warning("%s cannot be read; you may delete it once status shows no history_from: %s", folder, error)
+    log.warning(
+        "%s cannot be read; keep it until the node is ready, and status shows no history_from: %s", folder, error
+    )
