@@ -140,6 +140,7 @@ def prune_old_blocks(session: Session) -> CommandResult:
 
     Only blocks that enough other members have are removed. If you raise the setting, the node fetches them again. The
     state stays, and existing receipts stay valid. This node can no longer show older transactions; other nodes can.
+    Nothing is removed while the node is still fetching old blocks.
     """
     with _hint("history.too_few_copies", "when more members are connected; some members must keep all blocks"):
         report = run_node_job(session.node, PRUNE_LEDGER.path(), "removed", "blocks")

@@ -641,19 +641,18 @@ class VerificationRoutes:
             detail = "pruning is disabled on this node: history_days is 0"
             hint = "history_days = 2192 in config.toml keeps six years; restart the node, then prune"
             raise ProblemError(409, "history.kept", detail, field="history_days", hint=hint)
-        if pruning.must_wait:
-            detail = "this node is still fetching old blocks"
-            hint = "try again later. If the disk is too small, or status warns: docs/operating/repair.md"
-            raise ProblemError(409, "history.kept", detail, hint=hint)
+        must_wait = pruning.must_wait  # Read first, because the proof does not cover blocks that arrive during it.
         copies = await pruning.find_copies()
         if len(copies) < pruning.copies_needed:
             held = f"{pruning.copies_needed} other members must have these blocks, and {len(copies)} have proved it"
             raise ProblemError(409, "history.too_few_copies", f"{held}: {', '.join(copies) or 'nobody'}")
-        return self._answer("ledger", partial(self._tell_pruning, copies))
+        return self._answer("ledger", partial(self._tell_pruning, copies, must_wait=must_wait))
 
-    async def _tell_pruning(self, copies: list[str], write: Write) -> None:
-        async with self._busy["ledger"]:
-            blocks = await _Run(self._services.runtime.block_pruner.run).run_with_progress(write)
+    async def _tell_pruning(self, copies: list[str], write: Write, *, must_wait: bool) -> None:
+        blocks = 0
+        if not must_wait:
+            async with self._busy["ledger"]:
+                blocks = await _Run(self._services.runtime.block_pruner.run).run_with_progress(write)
         await write(
             _line(answers.PruningReport(blocks=blocks, from_=self._services.ledger.history_from, kept_by=copies))
         )

@@ -126,9 +126,8 @@ class Kept:
     [
         (Kept(0, ["east", "south"]), "history.kept"),
         (Kept(30, ["east"]), "history.too_few_copies"),
-        (Kept(30, ["east", "south"], must_wait=True), "history.kept"),
     ],
-    ids=["where the settings keep all", "where too few others hold it", "while old blocks arrive"],
+    ids=["where the settings keep all", "where too few others hold it"],
 )
 async def test_no_block_is_given_up(
     chain: LiveChain, north: MemberNode, tmp_path: Path, pruning: Kept, code: str
@@ -137,6 +136,16 @@ async def test_no_block_is_given_up(
         answer = await client.post("/v1/ledger/prune")
 
     assert (answer.status_code, answer.json()["code"]) == (409, code)
+
+
+async def test_pruning_reports_no_removed_block_while_old_blocks_arrive(
+    chain: LiveChain, north: MemberNode, tmp_path: Path
+) -> None:
+    pruning = Kept(30, ["east", "south"], must_wait=True)
+    async with operating(services_of(north, chain, block_pruner=pruning), tmp_path / "n.sock") as client:
+        answer = await client.post("/v1/ledger/prune")
+
+    assert (answer.status_code, answer.json()["blocks"]) == (200, 0)
 
 
 async def test_who_would_prune_without_saying_what_may_go_is_told_the_setting(
