@@ -641,12 +641,14 @@ class VerificationRoutes:
             detail = "pruning is disabled on this node: history_days is 0"
             hint = "history_days = 2192 in config.toml keeps six years; restart the node, then prune"
             raise ProblemError(409, "history.kept", detail, field="history_days", hint=hint)
-        must_wait = pruning.must_wait  # Read first, because the proof does not cover blocks that arrive during it.
+        if pruning.must_wait:
+            # A proof would not cover the blocks that arrive, and just after a snapshot there is no block to prove.
+            return self._answer("ledger", partial(self._tell_pruning, [], must_wait=True))
         copies = await pruning.find_copies()
         if len(copies) < pruning.copies_needed:
             held = f"{pruning.copies_needed} other members must have these blocks, and {len(copies)} have proved it"
             raise ProblemError(409, "history.too_few_copies", f"{held}: {', '.join(copies) or 'nobody'}")
-        return self._answer("ledger", partial(self._tell_pruning, copies, must_wait=must_wait))
+        return self._answer("ledger", partial(self._tell_pruning, copies, must_wait=False))
 
     async def _tell_pruning(self, copies: list[str], write: Write, *, must_wait: bool) -> None:
         blocks = 0

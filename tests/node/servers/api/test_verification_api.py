@@ -141,7 +141,7 @@ async def test_no_block_is_given_up(
 async def test_pruning_reports_no_removed_block_while_old_blocks_arrive(
     chain: LiveChain, north: MemberNode, tmp_path: Path
 ) -> None:
-    pruning = Kept(30, ["east", "south"], must_wait=True)
+    pruning = Kept(30, [], must_wait=True)
     async with operating(services_of(north, chain, block_pruner=pruning), tmp_path / "n.sock") as client:
         answer = await client.post("/v1/ledger/prune")
 
