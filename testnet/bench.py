@@ -401,7 +401,7 @@ def bench(
                 fields["divergence"] = fields["divergence"] or _settle(_clients(cluster))
         if TRANSACTIONS in cases and not fields["divergence"]:
             with network(place / "t" if of_records or of_pilot else place, has_gateways=False) as cluster:
-                fields |= _measure(cluster, machine, LoadPlan(warm_up_s, seconds, rate, signers))
+                fields |= measure_transactions(cluster, machine, LoadPlan(warm_up_s, seconds, rate, signers))
     finally:
         shutil.rmtree(place, ignore_errors=True)
     return _result(fields)
@@ -471,7 +471,8 @@ def _tell(message: str) -> None:
     click.echo(message, err=True)
 
 
-def _measure(cluster: Cluster, machine: MachineProfile, plan: LoadPlan) -> dict[str, Any]:
+def measure_transactions(cluster: Cluster, machine: MachineProfile, plan: LoadPlan) -> dict[str, Any]:
+    """Register new patients in a running network, and return the metrics of a load of their transactions."""
     nodes = _clients(cluster)
     genesis = cluster.genesis()
     _tell(f"setting up {plan.signers} patients, each with a record and a consent")

@@ -13,7 +13,7 @@ from collections import Counter
 from contextlib import closing
 from pathlib import Path
 
-from benchmarks.measure_figures import read_ledger_size
+from benchmarks.figures.steps import read_ledger_size
 from testnet.cluster import ClusterNode, interrupting_on_termination
 from testnet.commands import create_or_start_network, stop_network
 from testnet.histories.hl7 import result_message

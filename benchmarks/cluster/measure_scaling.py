@@ -22,7 +22,7 @@ from statistics import mean
 import trio
 
 from benchmarks.cluster import measure_idle_peers
-from benchmarks.measure_figures import describe_hardware
+from benchmarks.figures.tables import describe_hardware
 from benchmarks.scaling_model import SIGNATURE, WATCHED_PEERS, Costs, Network, country
 from caretrace.client.http import NodeClient
 from caretrace.protocol.versions import RELEASED

@@ -43,6 +43,8 @@ class PilotOptions(NamedTuple):
     seconds: float
     victim: str | None
     results: int
+    has_single_messages: bool = True
+    """Whether ``feed`` also compares the cost of new results and of their final versions."""
 
 
 def run_pilot_case(case: str, ward: Ward, options: PilotOptions, run_command: RunCommand) -> Metrics:
@@ -51,7 +53,9 @@ def run_pilot_case(case: str, ward: Ward, options: PilotOptions, run_command: Ru
         return PeakLoad(ward, options.seconds, options.victim, run_command).run()
     with closing(MllpSender(ward.north.mllp)) as sender:
         feed = _SerialFeed(ward, sender)
-        return feed.measure_rate() if case == "feed" else feed.measure_growth(options.results, run_command)
+        if case == "feed":
+            return feed.measure_rate(has_single_messages=options.has_single_messages)
+        return feed.measure_growth(options.results, run_command)
 
 
 class _SerialFeed:
@@ -61,7 +65,7 @@ class _SerialFeed:
         self._ward = ward
         self._sender = sender
 
-    def measure_rate(self) -> Metrics:
+    def measure_rate(self, *, has_single_messages: bool) -> Metrics:
         """Send without a pause. Then compare the cost of single messages: new results, and their final versions."""
         ward = self._ward
         patients = [ward.new_patient() for _ in range(_FED_PATIENTS)]
@@ -70,24 +74,36 @@ class _SerialFeed:
         physician = ward.new_physician(patients[0])
         await_backlogs(ward.cluster)
         burst = list(zip(cycle(patients), (ward.new_panel() for _ in range(_FED_MESSAGES))))
-        preliminary = [(each, ward.new_panel("preliminary")) for each in patients[:_REPEATS]]
+        singly_fed = patients[:_REPEATS] if has_single_messages else []
+        preliminary = [(patient, ward.new_panel("preliminary")) for patient in singly_fed]
         final = [(patient, ward.final_version(panel)) for patient, panel in preliminary]
         with distant_hospitals(ward.cluster):
+            cpu_before_s = self._cpu_seconds()
             began = time.monotonic()
             waits_s = [self._send(*each) for each in burst]
             await_backlogs(ward.cluster)
             took_s = time.monotonic() - began
-            idle_ms = self._idle_cpu_ms()
-            new_ms = self._median_cpu_ms([partial(self._send, *each) for each in preliminary], idle_ms)
-            final_ms = self._median_cpu_ms([partial(self._send, *each) for each in final], idle_ms)
+            metrics = {
+                "ack_ms": round(statistics.median(waits_s) * 1000, 1),
+                "per_second": round(len(burst) / took_s, 1),
+                "cpu_ms": round((self._cpu_seconds() - cpu_before_s) / len(burst) * 1000, 1),
+            }
+            if has_single_messages:
+                metrics |= self._compare_versions(preliminary, final)
         for patient in patients:
             sent = facts_of(*(panel for each, panel in burst + final if each is patient))
             found = [each.fact for each in ward.final_search(patient, physician, RESULTS).delivered]
             if sorted(found) != sorted(sent):
                 raise CareTraceError("bench.failed", f"the results of {patient.mrn} are not those that were sent")
+        return metrics
+
+    def _compare_versions(
+        self, preliminary: list[tuple[Inpatient, Panel]], final: list[tuple[Inpatient, Panel]]
+    ) -> Metrics:
+        idle_ms = self._idle_cpu_ms()
+        new_ms = self._median_cpu_ms([partial(self._send, *report) for report in preliminary], idle_ms)
+        final_ms = self._median_cpu_ms([partial(self._send, *report) for report in final], idle_ms)
         return {
-            "ack_ms": round(statistics.median(waits_s) * 1000, 1),
-            "per_second": round(len(burst) / took_s, 1),
             "new_cpu_ms": new_ms,
             "final_cpu_ms": final_ms,
             "final_ratio": round(final_ms / new_ms, 2),
@@ -139,6 +155,9 @@ class _SerialFeed:
         self._sender.send(message)
         return time.monotonic() - began
 
+    def _cpu_seconds(self) -> float:
+        return sum(cpu_seconds_by_process(self._ward.cluster).values())
+
     def _idle_cpu_ms(self) -> float:
         return self._median_gross_cpu_ms([lambda: None] * _IDLE_REPEATS)
 
@@ -147,14 +166,13 @@ class _SerialFeed:
         return round(max(_RESOLUTION_MS, self._median_gross_cpu_ms(operations) - idle_ms), 1)
 
     def _median_gross_cpu_ms(self, operations: list[Callable[[], object]]) -> float:
-        cluster = self._ward.cluster
         used_s = []
         for operation in operations:
-            before_s = sum(cpu_seconds_by_process(cluster).values())
+            before_s = self._cpu_seconds()
             operation()
             time.sleep(_USUAL_BACKLOG_S)  # Asking for the backlog costs processor time too.
-            await_backlogs(cluster)
-            used_s.append(sum(cpu_seconds_by_process(cluster).values()) - before_s)
+            await_backlogs(self._ward.cluster)
+            used_s.append(self._cpu_seconds() - before_s)
         return statistics.median(used_s) * 1000
 
 
@@ -169,7 +187,7 @@ def format_pilot_rows(metrics: dict[str, Metrics]) -> list[tuple[str, str]]:
     """Return the name and the text of each metric, and of each rule of the history check."""
     in_the_long_chart = " times the cost, with {long[results]} results against {short[results]}"
     templates = (
-        ("peak", "peak: a chart, p95 in s", "{chart_p95_s}"),
+        ("peak", "peak: a chart, p95 in s", "{chart_p95_s}, of {timed[chart]} charts"),
         ("peak", "peak: longest emergency in s", "{emergency_longest_s}"),
         ("peak", "peak: an ACK, p95 in s", "{ack_p95_s}"),
         ("peak", "peak: searches", "{searches}; {searches_with_gaps} with a gap, {searches_unavailable} unavailable"),

@@ -122,10 +122,11 @@ class PeakLoad:
             "drained_after_s": round(max(0, took_s - self._seconds), 1),
             "custodian_cores": round(cpu_s / self._seconds, 3),
             "custodian_mib": memory_mib(ward.north.pid, "VmHWM"),
-            "chart_p50_s": _quantile(self._times_s["chart"], 0.5),
-            "chart_p95_s": _quantile(self._times_s["chart"], 0.95),
-            "emergency_longest_s": _quantile(self._times_s["emergency"], 1),
-            "ack_p95_s": _quantile(self._times_s["adt"] + self._times_s["oru"], 0.95),
+            "chart_p50_s": quantile(self._times_s["chart"], 0.5),
+            "chart_p95_s": quantile(self._times_s["chart"], 0.95),
+            "chart_times_s": [round(seconds, 3) for seconds in self._times_s["chart"]],
+            "emergency_longest_s": quantile(self._times_s["emergency"], 1),
+            "ack_p95_s": quantile(self._times_s["adt"] + self._times_s["oru"], 0.95),
             "timed": {name: len(times) for name, times in self._times_s.items()},
             "searches": len(searches),
             "searches_with_gaps": sum(bool(each.gaps) for each in searches),
@@ -386,7 +387,8 @@ def _write(patient: Inpatient, panels: list[Panel], send: Callable[[], object]) 
     return True
 
 
-def _quantile(times_s: list[float], share: float) -> float | None:
+def quantile(times_s: list[float], share: float) -> float | None:
+    """Return the shortest of the times that this share of them does not exceed."""
     if not times_s:
         return None
     return round(sorted(times_s)[math.ceil(len(times_s) * share) - 1], 3)
