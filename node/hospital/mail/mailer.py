@@ -777,6 +777,7 @@ class Mailer:
         pages: the address of the node's pages, for the link; empty if it has none.
         waiting: the number of unsent messages.
         problem: why the last attempt failed; empty if it did not.
+        logins: whether the server has rejected the password. The node's other logins must share it.
     """
 
     def __init__(
@@ -797,6 +798,7 @@ class Mailer:
         self.pages = ""
         self.waiting = 0
         self.problem = ""
+        self.logins = server.logins
         self._store = store
         self._server = server
         self._staff = staff

@@ -6,6 +6,7 @@
 import re
 import smtplib
 import ssl
+import threading
 import unicodedata
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Sequence
@@ -16,6 +17,8 @@ from email.message import EmailMessage
 from email.policy import SMTP
 from email.utils import formatdate
 from functools import partial
+from pathlib import Path
+from time import monotonic
 from typing import Literal, NamedTuple, get_args
 
 from caretrace.keys.certificates import CertificateError, read_certificates
@@ -263,14 +266,61 @@ def format_email_address(address: str) -> str:
 # Sending blocks on the network.
 
 
+REJECTED_LOGIN_PAUSE_S = 3600.0
+
+
+class _Rejection(NamedTuple):
+    text: str
+    password_saved_ns: int
+    until_s: float
+
+
+class LoginBackoff:
+    """Tries a rejected password only once an hour, because failed logins lock accounts. Threads may share it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._rejection: _Rejection | None = None
+
+    @property
+    def is_rejected(self) -> bool:
+        """Whether the server has rejected a password, and has accepted none since."""
+        return self._rejection is not None
+
+    @contextmanager
+    def attempt(self, server: str, password_file: Path) -> Iterator[None]:
+        """Surround one login.
+
+        Raises:
+            MailError: the password is rejected, or was within the last hour and has not been saved since.
+        """
+        with self._lock:
+            saved_ns = password_file.stat().st_ctime_ns
+            last = self._rejection
+            if last and last.password_saved_ns == saved_ns and monotonic() < last.until_s:
+                raise MailError("mail.server_failed", last.text)
+            try:
+                yield
+            except smtplib.SMTPAuthenticationError as error:
+                if error.smtp_code < 500:  # The server could not check the password.
+                    raise
+                text = f"{server}: {_reason(error)}. A node tries again hourly, and when that file is saved"
+                self._rejection = _Rejection(text, saved_ns, monotonic() + REJECTED_LOGIN_PAUSE_S)
+                raise MailError("mail.server_failed", text) from None
+            self._rejection = None
+
+
 class SmtpMailSender:
     """The server that the settings name. A node of a test network that has none writes its messages to files."""
 
-    def __init__(self, home: Home, settings: MailSettings, timeout_s: float = TIMEOUT_S) -> None:
+    def __init__(
+        self, home: Home, settings: MailSettings, timeout_s: float = TIMEOUT_S, logins: LoginBackoff | None = None
+    ) -> None:
         """Use the settings. Each connection reads the password and the certificate again."""
         self._home = home
         self._settings = settings
         self._timeout_s = timeout_s
+        self.logins = logins or LoginBackoff()
         self.is_set_up = bool(settings.server) or home.is_in_test_network
         self.name = settings.server or str(home.test_mail_folder)
 
@@ -326,14 +376,8 @@ class SmtpMailSender:
         if not settings.user:
             return
         password = self._password()
-        if (settings.user + password).isascii():
-            server.login(settings.user, password)
-            return
-        # smtplib encodes only ASCII, but PLAIN is defined for UTF-8 (RFC 4616).
-        plain = b64encode(f"\0{settings.user}\0{password}".encode()).decode()
-        number, reply = server.docmd("AUTH", f"PLAIN {plain}")
-        if number != 235:
-            raise smtplib.SMTPAuthenticationError(number, reply)
+        with self.logins.attempt(self.name, self._home.resolve(settings.password_file)):
+            _authenticate(server, settings.user, password)
 
     def _password(self) -> str:
         path = self._home.resolve(self._settings.password_file)
@@ -362,6 +406,17 @@ class SmtpMailSender:
         part = folder / f"{message.id}.part"
         part.write_bytes(_encode(Address("CareTrace", "caretrace", "testnet.invalid"), message))
         part.rename(part.with_suffix(".eml"))
+
+
+def _authenticate(server: smtplib.SMTP, user: str, password: str) -> None:
+    if (user + password).isascii():
+        server.login(user, password)
+        return
+    # smtplib encodes only ASCII, but PLAIN is defined for UTF-8 (RFC 4616).
+    plain = b64encode(f"\0{user}\0{password}".encode()).decode()
+    number, reply = server.docmd("AUTH", f"PLAIN {plain}")
+    if number != 235:
+        raise smtplib.SMTPAuthenticationError(number, reply)
 
 
 def _encode(sender: Address, message: OutgoingMail) -> bytes:
