@@ -6,13 +6,12 @@ import shlex
 import signal
 import time
 import tomllib
-from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, BinaryIO, Literal
+from typing import TYPE_CHECKING, BinaryIO, Literal
 
 import click
 import msgspec
@@ -23,11 +22,10 @@ from caretrace.hosts import is_loopback
 from caretrace.keys.keyfile import KeyFile, create_key_file, load_key_file, new_secrets
 from caretrace.keys.private_file import sync_folder, user_name_of_uid, write_private
 from caretrace.protocol.codec import MemberName
-from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, GenesisError, Member, load_file
-from cli.command import read_file_bounded
 from cli.settings_file import with_settings
 from node.settings.config import format_multiaddr, parse_config, parse_multiaddr
 from node.settings.home import Home, load_config
+from node.settings.membership import MemberCard, encode_rotated_public_keys, load_card
 
 USUAL_PORT = 4101
 YEARS = click.IntRange(0, 200)
@@ -184,36 +182,8 @@ def refuse_root_in_others_home(home: Path) -> None:
 # --- Creating and reading a home --------------------------------------------------------------------------------------
 
 
-_CARD_BYTES_MAX = 16 * 1024
-PROVE_APPOINTED = "if the node's keys are appointed, another member proves it: caretrace members rekey --appointed"
 RETENTION_UNSET = "nobody has set how long records must be kept, so a patient's signature destroys a record at once"
 SET_RETENTION = "set retain_years in config.toml to the years that your law requires, or to 0"
-_Key = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
-
-
-class MemberCard(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The public data that the other founders need of a hospital. Compare it by telephone."""
-
-    schema: Literal["caretrace.card/1"]
-    name: MemberName
-    organisation_key: _Key
-    node_key: _Key
-    service_key: _Key
-    encryption_key: _Key
-    addresses: tuple[str, ...]
-    roles: tuple[Literal["observer", "validator"], ...]
-
-    def member(self) -> Member:
-        """Return the founding member that this card describes."""
-        return Member(
-            name=self.name,
-            organisation_key=bytes.fromhex(self.organisation_key),
-            node_key=bytes.fromhex(self.node_key),
-            service_key=bytes.fromhex(self.service_key),
-            encryption_key=bytes.fromhex(self.encryption_key),
-            addresses=self.addresses,
-            roles=self.roles,
-        )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -413,45 +383,6 @@ def _config_text(settings: NewHomeSettings) -> str:
     return "\n".join(lines) + "\n"
 
 
-def load_genesis(home: Home) -> Genesis:
-    """Read the genesis file of a home.
-
-    Raises:
-        CareTraceError: it is missing, or its signatures are invalid.
-    """
-    hint = "copy it there from any member; it is public"
-    try:
-        return load_file(read_file_bounded(home.genesis_file, GENESIS_BYTES_MAX))
-    except FileNotFoundError:
-        hint += ", or --genesis FILE; a new network: caretrace found"
-        raise CareTraceError("genesis.not_found", f"there is no {home.genesis_file}", hint=hint) from None
-    except GenesisError as error:
-        raise CareTraceError(error.code, f"{home.genesis_file}: {error}", hint=hint) from None
-
-
-class _Appointment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    schema: Literal["caretrace.appointed/1"]
-    node: _Key
-    service: _Key
-    encryption: _Key
-
-
-def load_rotated_public_keys(home: Home) -> dict[str, bytes] | None:
-    """Read the keys that the organisation appointed last; None if those of the founding are still valid.
-
-    Raises:
-        CareTraceError: the file is damaged.
-    """
-    try:
-        appointed = msgspec.json.decode(home.appointed_file.read_bytes(), type=_Appointment)
-    except FileNotFoundError:
-        return None
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        detail = f"{home.appointed_file} is damaged: {error}"
-        raise CareTraceError("appointed.damaged", detail, hint=PROVE_APPOINTED) from None
-    return {name: bytes.fromhex(getattr(appointed, name)) for name in ("node", "service", "encryption")}
-
-
 def install_rotated_node_keys(home: Home, new_keys: KeyFile) -> None:
     """Replace the node's keys by those that the ledger has appointed; after a crash, call it again.
 
@@ -474,21 +405,5 @@ def write_card_with_keys(home: Home, keys: KeyFile, path: Path) -> None:
 
 def save_rotated_public_keys(home: Home, public: Mapping[str, bytes]) -> None:
     """Record the keys with which the node may start from now on."""
-    keys = {name: key.hex() for name, key in public.items()}
-    noted = _Appointment("caretrace.appointed/1", **keys)
     with run_as_home_owner(home.path):
-        write_private(home.appointed_file, msgspec.json.encode(noted) + b"\n", replace=True)
-
-
-def load_card(path: Path) -> MemberCard:
-    """Read a founder's card.
-
-    Raises:
-        CareTraceError: it is not a card.
-    """
-    # Editors on Windows put a mark before the text when somebody saves a card from a mail.
-    data = read_file_bounded(path, _CARD_BYTES_MAX).removeprefix(BOM_UTF8)
-    try:
-        return msgspec.json.decode(data, type=MemberCard)
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise CareTraceError("card.damaged", f"{path} is not a member's card: {error}") from None
+        write_private(home.appointed_file, encode_rotated_public_keys(public), replace=True)

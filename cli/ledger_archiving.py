@@ -14,7 +14,7 @@ from caretrace.keys.keyfile import KeyFileError
 from caretrace.protocol.epochs import EpochError
 from cli.backup_bucket import open_backup_bucket
 from cli.command import CommandResult
-from cli.home import drop_root_to_write_backups, load_genesis, run_as_home_owner, running_pid
+from cli.home import drop_root_to_write_backups, run_as_home_owner, running_pid
 from cli.progress import Progress
 from node.hospital.backup.backups import check_folder_owner
 from node.hospital.backup.encryption import parse_recipient
@@ -28,6 +28,7 @@ from node.hospital.backup.sets import BackupError, BackupFolder
 from node.hospital.vault.mounts import required_writable_folders
 from node.settings.config import Config, ConfigError
 from node.settings.home import Home
+from node.settings.membership import load_genesis
 
 _ERRORS = (BackupError, CareTraceError, ConfigError, EpochError, KeyFileError, OSError)
 _HEIGHT_TIMEOUT_S = 2.0

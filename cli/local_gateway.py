@@ -8,7 +8,6 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from caretrace.client.errors import CareTraceError, usage_error
-from cli.addresses import is_port_open
 from cli.gateway_command import (
     GENERATED_MARK,
     gateway_arguments,
@@ -20,6 +19,7 @@ from cli.gateway_command import (
 from cli.prompts import print_status
 from cli.service import GATEWAY, BackgroundProcess, SystemdService, find_installed_service
 from cli.settings_file import with_settings, write_if_changed
+from node.settings.addresses import is_port_open
 from node.settings.config import parse_host_port
 from node.settings.gateway_config import FILE_VARIABLE, GATEWAY_PREFIX, GatewayConfig, parse_gateway_config
 from node.settings.home import Home

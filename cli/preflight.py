@@ -18,11 +18,11 @@ from caretrace.client.session import Session
 from caretrace.operations.members import REMOVAL_EFFECT, OneMember
 from caretrace.operations.node import STATUS
 from caretrace.protocol.block import majority, quorum
-from cli.addresses import find_peer_at, is_port_open, is_port_taken
 from cli.conditions import conditions_of
 from cli.prompts import print_status
 from cli.session import CliNodeLocator, find_running_settings
 from cli.summary import format_count, format_list
+from node.settings.addresses import find_peer_at, is_port_open, is_port_taken
 from node.settings.config import Config, ConfigError, parse_config, parse_multiaddr
 from node.settings.home import Home
 from node.settings.running import find_changed_settings

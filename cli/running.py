@@ -11,22 +11,17 @@ from typing import TYPE_CHECKING, BinaryIO
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.keys.keyfile import KeyFile, load_key_file
+from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.merkle.list_tree import IS_COMPILED
 from cli.command import CommandResult
 from cli.environment import warn_of_unknown_variables
-from cli.home import (
-    PROVE_APPOINTED,
-    load_card,
-    load_genesis,
-    load_rotated_public_keys,
-    refuse_root_in_others_home,
-    start_with_pid_file,
-)
+from cli.home import refuse_root_in_others_home, start_with_pid_file
 from cli.passphrases import CliPassphraseSource
-from node.settings.config import Config
 from node.settings.home import Home, load_config, load_http_certificate
+from node.settings.membership import (
+    check_membership,
+)
 
 if TYPE_CHECKING:
     import subprocess
@@ -131,42 +126,6 @@ def _record_failure(home: Home, ending: NodeFailure) -> None:
 
 def _ending_file(home: Home) -> Path:
     return home.run_folder / "ending.json"
-
-
-def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
-    """Check that a home's keys and genesis belong together, as far as the home shows it.
-
-    Raises:
-        CareTraceError: there is no genesis or no such member, or the keys are not the appointed ones.
-    """
-    genesis = load_genesis(home)
-    member = genesis.member(config.name)
-    if member is None and not home.invite_file.exists() and not home.reopening_file.exists():
-        detail = f"{config.name} is not a founder of the network {genesis.body.name}"
-        raise CareTraceError("member.unknown", detail, hint="others join with an invite: caretrace join INVITE")
-    if keys.kind != "node":
-        detail = f"{home.key_file} has {keys.kind} keys, not a node's"
-        raise CareTraceError("member.keys_differ", detail, hint="put the node's own file back, or restore a backup")
-    member = member or load_card(home.card_file).member()
-    first = {"node": member.node_key, "service": member.service_key, "encryption": member.encryption_key}
-    appointed = load_rotated_public_keys(home)
-    if dict(keys.public) != (appointed or first):
-        stated = "that the organisation appointed last" if appointed else "in the genesis file or the member card"
-        hint = "finish it: caretrace members rekey" if home.next_key_file.exists() else PROVE_APPOINTED
-        if not appointed and _is_new(home, config, keys):
-            hint = (
-                f"have them appointed: send {home.card_file} to another member for caretrace members rekey --card "
-                "(docs/operating/restore.md); or caretrace members recover apply"
-            )
-        raise CareTraceError("member.keys_differ", f"the keys in {home.key_file} are not those {stated}", hint=hint)
-
-
-def _is_new(home: Home, config: Config, keys: KeyFile) -> bool:
-    """Return whether a home still has the keys with which ``caretrace init`` made it."""
-    if not home.card_file.exists():
-        return False
-    card = load_card(home.card_file)
-    return (card.name, card.node_key) == (config.name, keys.public["node"].hex())
 
 
 def start_in_background(home: Home, output: BinaryIO) -> "subprocess.Popen[bytes] | None":

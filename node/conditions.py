@@ -211,6 +211,34 @@ _MACHINE = {
         "other users can read the node's key file",
         "chmod 600 FILE; if somebody may have read it: caretrace members rekey",
     ),
+    "key_folder_open": ConditionKind(
+        "warning", "keys", "other users can open the folder with the node's keys", "chmod 700 that folder"
+    ),
+    "keys_unusable": ConditionKind(
+        "fault",
+        "keys",
+        "the node would not start with its key file and genesis",
+        "restore the file from a backup, or: caretrace members rekey",
+    ),
+    "keys_pending": ConditionKind(
+        "warning",
+        "keys",
+        "new node keys were created, and are not in use yet",
+        "run caretrace members rekey again (after members send), then restart the node",
+    ),
+    "variable_unknown": ConditionKind(
+        "warning",
+        "variable",
+        "a CARETRACE_ variable in the node's environment has no effect",
+        "correct or remove it: docs/reference/settings.md",
+        no_alarm_because="Kubernetes and scripts set their own",
+    ),
+    "address_wrong": ConditionKind(
+        "fault",
+        "address",
+        "the node announces another member's address, or a loopback address at which nothing answers",
+        "caretrace members move --host HOST --port PORT",
+    ),
     "port_not_served": ConditionKind(
         "fault",
         "listener",
@@ -267,6 +295,12 @@ _DATA = {
         "a file, a row of the store or commissioned goods are missing or damaged, or a disk is full",
         "see docs/operating/repair.md, A missing or damaged file",
         alarm="CareTraceFilesDamaged",
+    ),
+    "store_unusable": ConditionKind(
+        "fault",
+        "store",
+        "the store's files cannot be opened again, or do not belong together",
+        "see docs/operating/repair.md; until then, a node that starts can neither add nor read records",
     ),
     "mrns_lost": ConditionKind(
         "fault", "duty", "a restore may have lost patients' MRNs", "have the desk enter each MRN, or close its task"
@@ -347,7 +381,7 @@ _PEOPLE = {
     "mail_down": ConditionKind(
         "fault",
         "mail",
-        "the mail server has failed the check that doctor starts",
+        "the mail server rejects the node's password, or has failed the check that doctor starts",
         "see docs/operating/mail.md; messages wait for seven days",
     ),
     "mail_late": ConditionKind(

@@ -17,9 +17,9 @@ from typing import NamedTuple
 
 from benchmarks.cluster.measure_start import BLOCK_MS, LedgerOfOne, calls_of, filled, signed
 from caretrace.keys.keyfile import load_key_file
-from cli.home import load_genesis
 from node.hospital.backup.encryption import create_backup_key
 from node.settings.home import Home
+from node.settings.membership import load_genesis
 from storage.files import LEDGER_FOLDER
 
 # A child's peak memory includes that of the process that has forked it, so a small process measures the command.

@@ -15,7 +15,7 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.keys.keyfile import KeyFile
 from cli.backup_bucket import open_backup_bucket
 from cli.command import CommandGroup, CommandResult
-from cli.home import drop_root_to_write_backups, load_genesis, run_as_home_owner
+from cli.home import drop_root_to_write_backups, run_as_home_owner
 from cli.layout import format_fields, format_table
 from cli.ledger_archiving import LedgerBackup
 from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase_options, passphrase_option
@@ -43,6 +43,7 @@ from node.hospital.backup.sets import (
 from node.hospital.vault.store_files import StorePaths
 from node.settings.config import BucketSettings, Config
 from node.settings.home import Home
+from node.settings.membership import load_genesis
 
 # --- Backups and restoration ------------------------------------------------------------------------------------------
 

@@ -18,24 +18,22 @@ from caretrace.client.http import Json, convert_response
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
-from caretrace.keys.keyfile import KeyFileError, KeyFileNotPrivateError, load_key_file
-from caretrace.keys.private_file import rights_of_others
+from caretrace.keys.keyfile import KeyFileError, load_key_file
 from caretrace.operations.node import CHECK_MACHINE, STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.versions import FIRST_PROGRAMS, how_to_support
 from cli.command import CliCommand, CommandResult
 from cli.conditions import conditions_of
 from cli.diagnostics.bundle import write_support_bundle
-from cli.diagnostics.connections import check_announced_addresses, check_ports, describe_connection, dial_peers
+from cli.diagnostics.connections import check_ports, describe_connection, dial_announced_addresses, dial_peers
 from cli.diagnostics.disks import check_storage, check_store_files, measure_disk, measure_disk_use
 from cli.diagnostics.finding import not_listed_yet, with_former_subjects, without_overruled
 from cli.diagnostics.purpose import diagnose_purpose
-from cli.environment import describe_unknown_variables
 from cli.founding.new_member import session_for_home
-from cli.home import RETENTION_UNSET, SET_RETENTION, format_home_option, load_genesis, running_pid
+from cli.home import RETENTION_UNSET, SET_RETENTION, format_home_option, running_pid
 from cli.layout import ColouredVerdict, format_table, is_brief
 from cli.options import FILE, with_read_only_session
-from cli.running import check_membership, last_node_failure
+from cli.running import last_node_failure
 from cli.service import home_and_service
 from cli.session import find_running_settings, home_of_node
 from cli.summary import StatusMark, format_count
@@ -49,6 +47,7 @@ from node.settings.config import (
     ConfigError,
 )
 from node.settings.home import Home, load_config
+from node.settings.membership import load_genesis
 from node.settings.running import running_settings_file
 
 _CAUSED_BY_OLD_KEYS = ("key_refused", "keys_replaced", "no_quorum", "not_voting", "reopening", "stalled", "starting")
@@ -124,17 +123,20 @@ def diagnose_node(home: Home, ask_status: Callable[[], Json]) -> Iterator[Diagno
     else:
         config = config or stored
         yield DiagnosticFinding("settings", "good", f"{config.name}, in {home.path}")
-    yield from _variables(home)
     yield _retention(config, running.text if running else home.config_text())
     pid = running_pid(home)
     if pid is None:
+        yield from _variables(home)
         yield from _machine_without_node(home, config)
         yield from check_ports(config, is_running=False)
         yield from dial_peers(home, config)
         yield _stopped(home)
         yield from _stopped_ledger(home, config)
     else:
-        yield from without_overruled(_running(home, config, pid, ask_status))
+        findings = without_overruled(_running(home, config, pid, ask_status))
+        of_node = "; ".join(found.detail for found in findings if found.code == "variable_unknown")
+        yield from (found for found in _variables(home) if found.detail not in of_node)
+        yield from findings
 
 
 def _machine_without_node(home: Home, config: Config) -> list[DiagnosticFinding]:
@@ -142,7 +144,7 @@ def _machine_without_node(home: Home, config: Config) -> list[DiagnosticFinding]
     # Imported late, like all of a node's runtime.
     from node.runtime.machine_checks import check_machine, check_mail_server
 
-    findings = [*_keys(home, config), *check_storage(home, config), measure_disk_use(home, config)]
+    findings = [*check_storage(home, config), measure_disk_use(home, config)]
     findings += check_machine(home, config, asks_provider=True)
     findings += check_mail_server(home, config)
     return without_overruled(findings)
@@ -151,33 +153,41 @@ def _machine_without_node(home: Home, config: Config) -> list[DiagnosticFinding]
 def _machine(home: Home, config: Config, status: Status) -> Iterator[DiagnosticFinding]:
     """Have a running node check its machine now, and measure its disks."""
     # Imported late, like all of a node's runtime.
-    from node.runtime.machine_checks import check_machine, check_mail_server, check_release
+    from node.runtime.machine_checks import check_announced_addresses, check_machine, check_mail_server, check_release
 
-    release = status.release or FIRST_PROGRAMS[0]
+    other_release = list(check_release(status.release or FIRST_PROGRAMS[0]))
     if status.conditions is UNSET:
         yield from _machine_without_node(home, config)
-        yield from check_release(release)
+        yield from check_announced_addresses(home, config, config.advertise)
+        yield from other_release
         return
-    yield from _keys(home, config)
-    if not any(condition.code in (*STORAGE_FAULTS, "disk_full", "disk_hangs") for condition in status.conditions):
+    disks_work = not any(found.code in (*STORAGE_FAULTS, "disk_full", "disk_hangs") for found in status.conditions)
+    if disks_work:
         if isinstance(config.vault, BucketSettings):
             yield DiagnosticFinding("vault", "good", f"{config.vault.url} answers")
-        yield from check_store_files(StorePaths.of(home, config))
         yield from (measure_disk(name, folder) for name, folder in measured_folders(home, config).items())
     yield measure_disk_use(home, config)
-    try:
-        yield from call_operation(session_for_home(home), CHECK_MACHINE, NoQuestion())[0].findings
-    except CareTraceError:
-        # Release 0.10.0 has no such route.
-        yield from check_machine(home, config, asks_provider=False)
-        yield from check_mail_server(home, config)
-        yield from check_release(release)
+    with suppress(CareTraceError):  # Release 0.10.0 has no such route.
+        checks = call_operation(session_for_home(home), CHECK_MACHINE, NoQuestion())[0]
+        if not other_release:
+            yield from checks.findings
+            return
+    # An older release makes fewer checks.
+    yield from check_machine(home, config, asks_provider=False)
+    yield from check_announced_addresses(home, config, config.advertise)
+    if disks_work:
+        yield from check_store_files(StorePaths.of(home, config))
+    yield from check_mail_server(home, config)
+    yield from other_release
 
 
 def _variables(home: Home) -> Iterator[DiagnosticFinding]:
+    """Check the variables of this shell and of the service's next start. A node sees only its own."""
+    # Imported late, like all of a node's runtime.
+    from node.runtime.machine_checks import check_variables
+
     service = home_and_service(home.path)[1]
-    for found in describe_unknown_variables(dict(os.environ) | (service.environment if service else {})):
-        yield DiagnosticFinding("variable", "doubtful", found, "correct or remove it: docs/reference/settings.md")
+    return check_variables(dict(os.environ) | (service.environment if service else {}))
 
 
 def _retention(config: Config, text: str) -> DiagnosticFinding:
@@ -190,29 +200,6 @@ def _retention(config: Config, text: str) -> DiagnosticFinding:
     if "retain_years" in stated or f"{ENVIRONMENT_PREFIX}RETAIN_YEARS" in os.environ:
         return DiagnosticFinding("retention", "good", "records are erased as soon as their patient asks")
     return DiagnosticFinding("retention", "doubtful", RETENTION_UNSET, SET_RETENTION)
-
-
-def _keys(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
-    """Check the keys with which the node would start. A running node has its own in memory."""
-    try:
-        check_membership(home, config, load_key_file(home.key_file))
-    except KeyFileNotPrivateError:
-        return  # The checks of the machine report it.
-    except (KeyFileError, CareTraceError) as error:
-        hint = error.hint if isinstance(error, CareTraceError) else None
-        remedy = hint or "restore the file from a backup, or: caretrace members rekey"
-        yield DiagnosticFinding("keys", "bad", str(error), remedy)
-        return
-    if home.next_card_file.exists():
-        yield DiagnosticFinding("keys", "doubtful", "new keys wait for a reopening", "see docs/operating/reopen.md")
-    elif home.next_key_file.exists():
-        found = "new keys are pending: caretrace members rekey was interrupted, or was run with --out"
-        yield DiagnosticFinding("keys", "doubtful", found, "run it again (after members send), then restart the node")
-    elif mode := rights_of_others(home.key_file.parent.stat()):
-        found = f"other users can open their folder (mode {mode:03o})"
-        yield DiagnosticFinding("keys", "doubtful", found, "chmod 700 its folder")
-    else:
-        yield DiagnosticFinding("keys", "good", "private, and they match the keys that the network knows")
 
 
 def _stopped(home: Home) -> DiagnosticFinding:
@@ -279,7 +266,7 @@ def _running(home: Home, config: Config, pid: int, ask_status: Callable[[], Json
     ]
     yield from not_listed_yet(of_machine, conditions)
     yield from check_ports(config, is_running=True)
-    yield from check_announced_addresses(home, config)
+    yield from dial_announced_addresses(home, config)
     yield from (describe_connection(peer) for peer in status.peers if peer.connected)
     if status.ready:
         yield DiagnosticFinding("node", "good", f"process {pid} is ready at height {status.height}")

@@ -41,16 +41,13 @@ from cli.founding.draft import (
 from cli.founding.first_start import start_founder
 from cli.founding.invitation import is_invitation
 from cli.founding.new_member import NewHospitalOptions, new_hospital_options, prepare_member_home
-from cli.home import (
-    card_path_beside_key,
-    load_card,
-    load_genesis,
-)
+from cli.home import card_path_beside_key
 from cli.layout import printable
 from cli.options import FILE, allow_fewer, engine, passphrase_option, protocol
 from cli.passphrases import CliPassphraseSource
 from cli.session import resolve_home
 from cli.summary import StatusMark, format_count
+from node.settings.membership import load_card, load_genesis
 
 _USUAL_DRAFT = Path("genesis.draft.json")
 

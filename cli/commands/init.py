@@ -19,7 +19,6 @@ from cli.home import (
     card_path_beside_key,
     create_home,
     listen_addresses_for,
-    load_card,
     require_member_name,
     require_same_home,
     save_settings,
@@ -30,6 +29,7 @@ from cli.passphrases import CliPassphraseSource
 from cli.prompts import ask_briefly, has_terminal
 from cli.session import resolve_home
 from node.settings.config import format_multiaddr
+from node.settings.membership import load_card
 
 _ANSWER_S = 25
 """How long ``init`` waits for the retention period. It is below the 30 s after which pexpect gives up."""

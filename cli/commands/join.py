@@ -25,14 +25,7 @@ from cli.founding.first_start import start_founder, start_if_needed
 from cli.founding.invitation import is_invitation, read_invitation
 from cli.founding.new_member import NewHospitalOptions, new_hospital_options, prepare_member_home
 from cli.founding.spoken_words import card_fingerprint_words
-from cli.home import (
-    format_home_option,
-    load_card,
-    load_genesis,
-    run_as_home_owner,
-    running_pid,
-    save_settings,
-)
+from cli.home import format_home_option, run_as_home_owner, running_pid, save_settings
 from cli.layout import format_fields
 from cli.options import FILE
 from cli.passphrases import CliPassphraseSource
@@ -42,6 +35,7 @@ from cli.session import resolve_home
 from cli.sharing import format_sharing_command
 from cli.summary import Summary
 from node.settings.home import Home, load_config
+from node.settings.membership import load_card, load_genesis
 
 
 @click.command(

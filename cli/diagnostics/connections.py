@@ -10,8 +10,9 @@ from pathlib import Path
 from caretrace.answers.checks import DiagnosticFinding
 from caretrace.answers.status import Peer
 from caretrace.hosts import is_loopback
-from cli.addresses import DIAL_S, find_peer_at, is_port_open, load_peer_addresses
+from node.conditions import CONDITIONS
 from node.proxy import ConnectTunnel, Proxy, ProxyError, ProxyTargetError, configured_proxy
+from node.settings.addresses import DIAL_S, is_port_open, load_peer_addresses
 from node.settings.config import (
     Config,
     parse_multiaddr,
@@ -41,24 +42,21 @@ def check_ports(config: Config, *, is_running: bool) -> Iterator[DiagnosticFindi
             )
 
 
-def check_announced_addresses(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
-    """Dial the node as the other members do. Open connections hide a wrong address until they end."""
-    move = "caretrace members move --host HOST --port PORT"
+def dial_announced_addresses(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
+    """Dial the node as the other members do. Silence is no condition, because NAT can hide a correct address.
+
+    The node itself reports an address that is certainly wrong.
+    """
     for address in config.advertise:
-        host, port = parse_multiaddr(address)
-        silent = f"the node announces {address}, and nothing answers there"
-        if other := find_peer_at(home, config.name, address):
-            yield DiagnosticFinding("address", "bad", f"the node announces {address}, the address of {other}", move)
-        elif address in config.listen:
+        if address in config.listen:
             continue  # The check of the ports has tried it.
-        elif is_port_open(host, port):
+        host, port = parse_multiaddr(address)
+        if is_port_open(host, port):
             yield DiagnosticFinding("address", "good", f"{address} answers")
-        elif is_loopback(host):
-            yield DiagnosticFinding("address", "bad", silent, move)
-        elif configured_proxy(home, config) is None:
-            yield DiagnosticFinding(
-                "address", "doubtful", silent, f"unless a firewall hides it from this machine: {move}"
-            )
+        elif not is_loopback(host) and configured_proxy(home, config) is None:
+            found = f"the node announces {address}, and nothing answers there"
+            advice = f"unless NAT or a firewall hides it from this machine: {CONDITIONS['address_wrong'].remedy}"
+            yield DiagnosticFinding("address", "doubtful", found, advice)
 
 
 def describe_connection(peer: Peer) -> DiagnosticFinding:

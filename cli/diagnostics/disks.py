@@ -11,7 +11,7 @@ from statistics import median
 
 from caretrace.answers.checks import DiagnosticFinding
 from cli.summary import format_size
-from node.conditions import CONDITIONS
+from node.conditions import CONDITIONS, report_finding
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.folder import why_not_writable
 from node.hospital.vault.mounts import SYNC_PROBE, measured_folders, mount_guards, required_writable_folders
@@ -100,7 +100,7 @@ def check_store_files(place: StorePaths) -> Iterator[DiagnosticFinding]:
                 StoreFiles(place, writable=False).close()
                 yield DiagnosticFinding("store", "good", "its database and its key file belong together")
     except VaultError as error:
-        yield DiagnosticFinding("store", "bad", str(error), "until then the node can neither add nor read records")
+        yield report_finding("store_unusable", str(error))
 
 
 def measure_fsync_ms(folder: Path) -> float:

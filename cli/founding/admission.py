@@ -23,9 +23,9 @@ from cli.founding.meeting import (
 )
 from cli.founding.new_member import JoiningMember
 from cli.founding.spoken_words import NONCE_BYTES, authentication_words, commit_to_nonce
-from cli.home import MemberCard
 from cli.prompts import print_status
 from node.proxy import Proxy
+from node.settings.membership import MemberCard
 
 _HOSPITAL = "hospital"
 _MEMBER = "member"

@@ -30,10 +30,11 @@ from cli.founding.meeting import (
 )
 from cli.founding.new_member import JoiningMember
 from cli.founding.spoken_words import NONCE_BYTES, authentication_words, commit_to_nonce
-from cli.home import MemberCard, run_as_home_owner
+from cli.home import run_as_home_owner
 from cli.prompts import ask_until_valid, print_status
 from node.proxy import configured_proxy
 from node.settings.config import is_multiaddr
+from node.settings.membership import MemberCard
 
 _FETCH_S = 600.0
 """How long the inviting hospital keeps the genesis ready for a founder whose connection broke."""

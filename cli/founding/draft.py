@@ -30,10 +30,8 @@ from caretrace.protocol.genesis import (
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from caretrace.protocol.versions import FOUNDING, LIMITS_OF_OLDER_PROGRAMS, RELEASED
 from cli.command import read_file_bounded
-from cli.home import (
-    MemberCard,
-)
 from cli.layout import format_fields
+from node.settings.membership import MemberCard
 
 
 @dataclass(frozen=True, slots=True)

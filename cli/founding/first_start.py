@@ -11,7 +11,7 @@ from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.command import CommandResult
 from cli.founding.first_vote import vote_for_sharing, vote_for_versions
 from cli.founding.new_member import JoiningMember, NewHospitalOptions, await_readiness, session_for_home
-from cli.home import load_genesis, running_pid, save_settings
+from cli.home import running_pid, save_settings
 from cli.prompts import ask_briefly, discard_typed_input, has_terminal, print_status
 from cli.sharing import (
     ABOUT_SHARING,
@@ -24,6 +24,7 @@ from cli.sharing import (
     save_sharing_settings,
 )
 from cli.summary import StatusMark, Summary, format_count
+from node.settings.membership import load_genesis
 
 _ANSWER_S = 90
 """Less than the time for which the other founders wait until their nodes are ready."""

@@ -11,9 +11,9 @@ from typing import Annotated, Protocol, TypeVar
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit
-from cli.home import MemberCard
 from cli.prompts import ask_yes_or_no, print_status
 from node.proxy import Proxy
+from node.settings.membership import MemberCard
 
 PATIENCE_S = 24 * 3600.0
 """How long an invitation lasts, and how long a command waits for the people at another one."""

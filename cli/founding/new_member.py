@@ -21,12 +21,10 @@ from cli.home import (
     ABOUT_RETENTION,
     USUAL_PORT,
     YEARS,
-    MemberCard,
     NewHomeSettings,
     create_home,
     format_home_option,
     listen_addresses_for,
-    load_card,
     require_member_name,
     require_same_home,
     save_settings,
@@ -39,6 +37,7 @@ from cli.service import BackgroundProcess, SystemdService, home_and_service, nod
 from cli.session import CliNodeLocator
 from node.settings.config import Config, format_multiaddr, is_multiaddr
 from node.settings.home import Home, load_config
+from node.settings.membership import MemberCard, load_card
 
 _READY_S = 180.0
 _POLL_S = 0.25

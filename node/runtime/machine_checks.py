@@ -6,19 +6,24 @@ an older release, ``doctor`` makes them.
 
 import shlex
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from importlib import metadata
 from urllib.parse import urlsplit
 
 from caretrace.answers.checks import DiagnosticFinding
+from caretrace.client.errors import CareTraceError
+from caretrace.hosts import is_loopback
 from caretrace.keys.keyfile import KeyFileError, KeyFileNotPrivateError, load_key_file
-from caretrace.keys.private_file import user_name_of_uid
+from caretrace.keys.private_file import rights_of_others, user_name_of_uid
 from node.conditions import report_finding
-from node.hospital.mail.messages import MailError, SmtpMailSender
+from node.hospital.mail.messages import LoginBackoff, MailError, SmtpMailSender
 from node.hospital.vault.mounts import SYNC_PROBE, measured_folders
-from node.settings.config import Config, ConfigError
+from node.settings.addresses import find_peer_at, is_port_open
+from node.settings.config import Config, ConfigError, parse_multiaddr
 from node.settings.home import Home, load_http_certificate
+from node.settings.membership import check_membership
+from node.settings.unknown_variables import describe_unknown_variables
 
 FREE_BYTES_MIN = 1 << 30
 _NOT_THE_NODES = (SYNC_PROBE, "lost+found")
@@ -28,7 +33,7 @@ _MAIL_S = 15.0
 def check_machine(home: Home, config: Config, *, asks_provider: bool) -> Iterator[DiagnosticFinding]:
     """Make the checks that need no other server, apart from the OpenID provider if it ``asks_provider``."""
     yield from _check_owners(home, config)
-    yield from _check_key_file_mode(home)
+    yield _check_keys(home, config)
     yield from _check_free_space(home, config)
     if config.http_certificate:
         yield _check_certificate(home, config)
@@ -36,17 +41,36 @@ def check_machine(home: Home, config: Config, *, asks_provider: bool) -> Iterato
         yield _check_gateway(home, config, asks_provider=asks_provider)
 
 
-def check_mail_server(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
+def check_mail_server(home: Home, config: Config, logins: LoginBackoff | None = None) -> Iterator[DiagnosticFinding]:
     """Connect to the mail server and log in, without sending anything."""
     if not config.mail.server:
         return
     try:
-        with SmtpMailSender(home, config.mail, _MAIL_S).connected():
+        with SmtpMailSender(home, config.mail, _MAIL_S, logins).connected():
             found = f"the node can connect to {config.mail.server}"
     except MailError as error:
         yield report_finding("mail_down", str(error))
     else:
         yield DiagnosticFinding("mail", "good", found, "to try a delivery: caretrace mail test ADDRESS")
+
+
+def check_announced_addresses(home: Home, config: Config, announced: Sequence[str]) -> Iterator[DiagnosticFinding]:
+    """Find the addresses of a running node that are certainly wrong. Open connections hide that until they end.
+
+    Only a loopback address is dialled: behind NAT, a node often cannot reach its own public address.
+    """
+    for address in announced:
+        host, port = parse_multiaddr(address)
+        if other := find_peer_at(home, config.name, address):
+            yield report_finding("address_wrong", f"the node announces {address}, the address of {other}")
+        elif is_loopback(host) and address not in config.listen and not is_port_open(host, port):
+            yield report_finding("address_wrong", f"the node announces {address}, and nothing answers there")
+
+
+def check_variables(environment: Mapping[str, str]) -> Iterator[DiagnosticFinding]:
+    """Name each ``CARETRACE_`` variable that has no effect."""
+    for text in describe_unknown_variables(environment):
+        yield report_finding("variable_unknown", text)
 
 
 def check_release(running: str) -> Iterator[DiagnosticFinding]:
@@ -81,13 +105,31 @@ def _check_owners(home: Home, config: Config) -> Iterator[DiagnosticFinding]:
                 return
 
 
-def _check_key_file_mode(home: Home) -> Iterator[DiagnosticFinding]:
+def _check_keys(home: Home, config: Config) -> DiagnosticFinding:
+    """Check the keys with which the node would start. A running node has its own in memory."""
     try:
-        load_key_file(home.key_file)
+        check_membership(home, config, load_key_file(home.key_file))
     except KeyFileNotPrivateError as error:
-        yield report_finding("keys_not_private", str(error))
-    except (KeyFileError, PermissionError):
-        return  # A file that is missing, damaged or another user's is another condition.
+        return report_finding("keys_not_private", str(error))
+    except PermissionError as error:
+        return report_finding("keys_unusable", str(error), remedy="check that file's owner and mode")
+    except KeyFileError as error:
+        return report_finding("keys_unusable", str(error))
+    except CareTraceError as error:
+        return report_finding("keys_unusable", str(error), remedy=error.hint or "")
+    return _check_key_folder(home)
+
+
+def _check_key_folder(home: Home) -> DiagnosticFinding:
+    if home.next_card_file.exists():
+        return report_finding("keys_pending", "new keys wait for a reopening", remedy="see docs/operating/reopen.md")
+    if home.next_key_file.exists():
+        text = "new keys are pending: caretrace members rekey was interrupted, or was run with --out"
+        return report_finding("keys_pending", text)
+    folder = home.key_file.parent
+    if mode := rights_of_others(folder.stat()):
+        return report_finding("key_folder_open", f"other users can open {folder} (mode {mode:03o})")
+    return DiagnosticFinding("keys", "good", "private, and they match the keys that the network knows")
 
 
 def _check_certificate(home: Home, config: Config) -> DiagnosticFinding:

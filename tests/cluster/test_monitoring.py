@@ -46,6 +46,24 @@ def test_doctor_and_the_list_agree_on_a_fault_of_the_machine_and_on_its_repair(n
         ] == codes
 
 
+@pytest.mark.parametrize(
+    ("file", "code", "exit_code"), [("node.key", "keys_unusable", 8), ("node.next.key", "keys_pending", 0)]
+)
+def test_the_node_lists_wrong_and_pending_keys(network: RunningNetwork, file, code, exit_code) -> None:
+    keys = network.place("north").home / "keys"
+    own = (keys / "node.key").read_bytes()
+    (keys / file).write_bytes((network.place("south").home / "keys" / "node.key").read_bytes())
+
+    findings = network.ask("doctor", "--node", "north", exit_code=exit_code)["findings"]
+    listed = network.status("north")["conditions"]
+    (keys / "node.next.key").unlink(missing_ok=True)
+    (keys / "node.key").write_bytes(own)
+    repaired = network.ask("doctor", "--node", "north")["findings"]
+
+    assert [found["code"] for found in findings + listed if found["subject"] == "keys"] == [code, code]
+    assert [found["state"] for found in repaired if found["subject"] == "keys"] == ["good"]
+
+
 def test_the_help_desk_revokes_by_name_and_the_nodes_log_says_who_did(network: RunningNetwork, tmp_path) -> None:
     # The help desk's wallet knows nobody.
     desk = ("--node", "south", "--wallet", str(tmp_path))

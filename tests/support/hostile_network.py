@@ -13,9 +13,10 @@ from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.versions import FOUNDING
 from cli.founding.draft import draft_genesis, sign_draft
-from cli.home import MemberCard, NewHomeSettings, create_home
+from cli.home import NewHomeSettings, create_home
 from node.settings.config import format_multiaddr
 from node.settings.home import Home
+from node.settings.membership import MemberCard
 from testnet.cluster import Cluster, ClusterNode
 from tests.support.chain import seed_of
 from tests.support.hostile_member import HostileMember, running

@@ -60,7 +60,6 @@ from cli.commands.members.transactions import (
 )
 from cli.commands.members.upgrades import fetch_upgrade_planner
 from cli.founding.spoken_words import card_fingerprint_words
-from cli.home import load_card
 from cli.layout import format_fields, format_table, is_brief, short_id, shorten_ids_and_times
 from cli.lookup import find_equivocation_evidence
 from cli.options import FILE, allow_fewer, if_needed_option, normalise_id_or_member_name, with_read_only_session
@@ -77,6 +76,7 @@ from cli.voting import (
     submit_if_needed,
 )
 from cli.writing import with_summary_sentence
+from node.settings.membership import load_card
 
 _PROPOSAL_COLUMNS = ("PROPOSAL", "CHANGE", "BY", "STATUS", "FOR", "AGAINST", "NEEDED", "UNTIL", "EVIDENCE")
 

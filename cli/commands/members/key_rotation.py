@@ -33,16 +33,7 @@ from cli.commands.members.transactions import (
     signing_officers_of,
     submit_member_transaction,
 )
-from cli.home import (
-    MemberCard,
-    format_home_option,
-    install_rotated_node_keys,
-    load_card,
-    load_genesis,
-    run_as_home_owner,
-    running_pid,
-    write_card_with_keys,
-)
+from cli.home import format_home_option, install_rotated_node_keys, run_as_home_owner, running_pid, write_card_with_keys
 from cli.layout import format_fields
 from cli.lifecycle import format_restart_command
 from cli.options import FILE, FOLDER, INPUT, with_signing_session
@@ -51,6 +42,7 @@ from cli.preflight import find_rekey_risks, force_option, is_node_answering, war
 from cli.service import find_stored_passphrase
 from cli.session import home_of_node
 from node.settings.home import Home, load_config
+from node.settings.membership import MemberCard, load_card, load_genesis
 
 # This needs only the member's own officers. After an interruption, either the old keys or the new ones are in use, and
 # the same command finishes the change. The new keys are on disk before the ledger learns of them, and replace the old

@@ -37,12 +37,12 @@ from cli.commands.members.transactions import (
     submit_member_transaction,
     submit_signed_transaction,
 )
-from cli.home import MemberCard, load_card
 from cli.layout import format_for_stderr
 from cli.options import FILE, INPUT, passphrase_option, with_transaction_session
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import find_rekey_risks, warn_or_refuse_on_risks
 from cli.writing import await_commit_result, with_summary_sentence
+from node.settings.membership import MemberCard, load_card
 
 _FINISH_REKEY = (
     "Now run caretrace members rekey again on the node's machine. It puts the new keys in place. "

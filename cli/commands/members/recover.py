@@ -46,12 +46,8 @@ from cli.commands.members.transactions import signing_officers_of
 from cli.conditions import conditions_of
 from cli.founding.draft import describe_fault_tolerance
 from cli.home import (
-    MemberCard,
     format_home_option,
     install_rotated_node_keys,
-    load_card,
-    load_genesis,
-    load_rotated_public_keys,
     run_as_home_owner,
     running_pid,
     save_rotated_public_keys,
@@ -70,6 +66,7 @@ from cli.passphrases import CliPassphraseSource
 from cli.session import resolve_home
 from cli.summary import format_count
 from node.settings.home import Home, load_config
+from node.settings.membership import MemberCard, load_card, load_genesis, load_rotated_public_keys
 
 # --- The file ---------------------------------------------------------------------------------------------------------
 

@@ -14,7 +14,7 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.epochs import EpochError, Epochs, load_epochs
 from caretrace.protocol.genesis import Genesis
 from cli.commands.members.key_rotation import prepare_keys_for_reopening
-from cli.home import format_home_option, load_genesis, running_pid
+from cli.home import format_home_option, running_pid
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
 from cli.service import find_stored_passphrase
@@ -22,6 +22,7 @@ from node.hospital.backup.ledger.keys import load_archive_keys
 from node.hospital.backup.ledger.segments import ARCHIVE_FOLDER
 from node.hospital.backup.sets import BackupFolder
 from node.settings.home import Home, load_config
+from node.settings.membership import load_genesis
 from storage.files import are_votes_lost
 
 if TYPE_CHECKING:

@@ -52,6 +52,7 @@ _PARTS = {
 _LOCAL_FAULTS = (
     *("feed_not_served", "port_not_served", "provider_down", "login_settings_wrong", "certificate_unusable"),
     *("mail_down", "owner_wrong", "keys_not_private", "clock_wrong", "disk_low", "disk_full", *STORAGE_FAULTS),
+    *("keys_unusable", "store_unusable", "address_wrong"),
 )
 """The conditions for which setup has failed. It only shows the others, such as a lost quorum."""
 _QUORUM_CHECKS = 30

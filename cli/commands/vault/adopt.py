@@ -9,7 +9,7 @@ import click
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from cli.command import CliCommand, CommandResult
 from cli.commands.backup import build_damage_report
-from cli.home import load_genesis, run_as_home_owner
+from cli.home import run_as_home_owner
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase_option
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
@@ -22,6 +22,7 @@ from node.hospital.vault.mounts import mount_guards
 from node.hospital.vault.vault import Vault
 from node.settings.config import Config
 from node.settings.home import Home, load_config
+from node.settings.membership import load_genesis
 
 
 @click.command(

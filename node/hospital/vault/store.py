@@ -323,6 +323,19 @@ class CustodyStore:
         self.get_metadata("")
         self._require_repaired()
 
+    def check_reopening(self) -> bool:
+        """Check that the files in use could be opened at the next start. Return False if none are in use.
+
+        Raises:
+            VaultError: they could not, as after one was overwritten with an old copy.
+        """
+        # A write changes one file after the other.
+        with translate_store_errors(), self._writing:
+            if not self._files or not self._files.are_in_place():
+                return False
+            StoreFiles(self.place, writable=False).close()
+            return True
+
     def _row(self, name: str) -> bytes | None:
         row = self._repairing(self._tagged, name)
         return row[1] if row else None

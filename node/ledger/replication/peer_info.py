@@ -272,7 +272,7 @@ class AddressBook:
         self._network = network
         self._moves = {move.stated.member: move for move in _load_moves(file)}
         self._saved = encode_addresses(self._moves.values())
-        self._advertised: tuple[str, ...] = ()
+        self.advertised: tuple[str, ...] = ()
         self._signed_s = float("-inf")
         self._unasked: set[str] = set()
         self._wake = trio.Event()
@@ -294,7 +294,7 @@ class AddressBook:
 
     def advertise(self, addresses: Sequence[str]) -> None:
         """Announce these addresses if the members know different ones. If there are none, announce nothing."""
-        self._advertised = tuple(addresses)
+        self.advertised = tuple(addresses)
         self._wake.set()
 
     def on_members_changed(self) -> None:
@@ -324,15 +324,15 @@ class AddressBook:
     def _announce(self) -> None:
         own = next((peer for peer in self._members() if peer.name == self._name), None)
         # Nobody accepts addresses from a key that is not on the ledger.
-        if not self._advertised or own is None or own.node_key != public_key_of(self._seed):
+        if not self.advertised or own is None or own.node_key != public_key_of(self._seed):
             return
-        if self.locate(own).addresses == self._advertised or trio.current_time() < self._signed_s + SIGN_EVERY_S:
+        if self.locate(own).addresses == self.advertised or trio.current_time() < self._signed_s + SIGN_EVERY_S:
             return
         self._signed_s = trio.current_time()
         former = self._moves.get(self._name)
         number = former.stated.number + 1 if former and former.is_valid(self._chain_id, own.node_key) else 1
-        stated = NodeAddress(self._chain_id, self._name, number, self._advertised)
-        log.info("announcing to the members that this node is now at %s", ", ".join(self._advertised))
+        stated = NodeAddress(self._chain_id, self._name, number, self.advertised)
+        log.info("announcing to the members that this node is now at %s", ", ".join(self.advertised))
         self._take([sign_address(self._seed, stated)])
 
     def _take(self, moves: Iterable[SignedAddress]) -> None:

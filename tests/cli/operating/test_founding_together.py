@@ -24,9 +24,9 @@ from cli.founding.draft import GenesisDraft, draft_genesis, load_draft, sign_dra
 from cli.founding.invitation import Invitation, read_invitation
 from cli.founding.new_member import JoiningMember, NewHospitalOptions, prepare_member_home
 from cli.founding.spoken_words import WORDS, authentication_words, commit_to_nonce
-from cli.home import MemberCard
 from node.settings.config import parse_multiaddr
 from node.settings.home import load_config
+from node.settings.membership import MemberCard
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, until
 

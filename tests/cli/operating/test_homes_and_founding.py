@@ -8,8 +8,9 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import load_file
 from caretrace.protocol.versions import FOUNDING
 from cli.founding.invitation import Invitation
-from cli.home import load_card, save_settings
+from cli.home import save_settings
 from node.settings.home import Home, load_config
+from node.settings.membership import load_card
 from tests.support.fixtures.homes_and_founding_fixtures import NAMES, founded, init
 from tests.support.full_disk import files_no_larger_than
 from tests.support.program import answer_of, caretrace

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
-from cli.addresses import is_port_open
 from cli.settings_file import with_settings
+from node.settings.addresses import is_port_open
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S, until
 from tests.support.running_network import running_network

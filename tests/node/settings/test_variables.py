@@ -6,9 +6,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cli.environment import describe_unknown_variables
 from node.settings.config import BucketSettings, Config, ConfigError, parse_config
 from node.settings.gateway_config import GATEWAY_PREFIX, GatewayConfig, parse_gateway_config
+from node.settings.unknown_variables import describe_unknown_variables
 from node.settings.variables import variables_of
 from tests.support.source_tree import ROOT
 

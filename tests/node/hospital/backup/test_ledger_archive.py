@@ -16,7 +16,6 @@ from pyrage import x25519
 from caretrace.client.errors import Exit
 from caretrace.keys.keyfile import create_key_file, new_secrets
 from caretrace.protocol.codec import encode
-from cli.home import load_card
 from node.hospital.backup.ledger import disk_space, segments, writer
 from node.hospital.backup.ledger.keys import NO_ENCRYPTION
 from node.hospital.backup.ledger.segments import SegmentEncoder, checksum_of, list_segments, read_segment
@@ -28,6 +27,7 @@ from node.runtime.alerts import archive_alerts
 from node.runtime.block_sources import VerifiedBlockSource
 from node.runtime.scheduled_backups import BackupScheduler
 from node.settings.home import Home, load_config
+from node.settings.membership import load_card
 from storage.blocks import height_key
 from storage.database import BODY
 from storage.snapshot import PAST_BLOCK

@@ -10,9 +10,9 @@ from caretrace.client.errors import CareTraceError
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.invite import Contact
 from caretrace.protocol.members import decode_addresses
-from cli.home import load_genesis
 from node.settings.config import is_multiaddr, parse_multiaddr
 from node.settings.home import Home
+from node.settings.membership import load_genesis
 
 DIAL_S = 2.0
 
