@@ -15,6 +15,7 @@ from tests.support.tiers import may_have_fast_tests, tier_of
         ("cluster", "cluster smoke", "fast"),
         ("cluster", "cluster long", "long"),
         ("compatibility", "cluster long", "slow"),
+        ("compatibility", "cluster long intermediate_release", "long"),
     ],
 )
 def test_markers_and_folder_give_each_test_one_tier(folder: str, markers: str, tier: str) -> None:

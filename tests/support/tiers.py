@@ -33,8 +33,10 @@ INTEGRATION_MODULES = {
 
 
 def tier_of(test_id: str, markers: Collection[str]) -> str:
-    """Return the one tier of a test. CI runs "fast" and "slow", and so also the long tests of compatibility."""
+    """Return the one tier of a test. CI runs "fast" and "slow", and so most long tests of compatibility."""
     file = test_id.partition("::")[0]
+    if "intermediate_release" in markers:
+        return "long"
     if "long" in markers:
         return "slow" if file.startswith("tests/compatibility/") else "long"
     if "smoke" in markers:

@@ -1,0 +1,370 @@
+"""A network of 0.8.0 to 0.10.0 upgrades node by node, while two hospitals treat one patient and send HL7 v2."""
+
+import os
+import shutil
+import signal
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass, field, replace
+from datetime import date
+from itertools import count
+from pathlib import Path
+
+import pytest
+import tomlkit
+
+from node.settings.home import Home
+from testnet.chart_page import ChartPageClient
+from testnet.cluster import await_gateways, choose_ports, gateway_pid, physician_token, start_gateways
+from testnet.demo_runner import DemoRunner
+from testnet.demo_transfer import send_by_mllp, vote_for_treatment_based_access
+from tests.support.past_release import RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9, RELEASE_0_10, past_release
+from tests.support.running_network import RunningNetwork, installed_program, running_network, until
+from tests.support.settled_charts import UnhurriedReader, await_charts
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+ALLERGIES = {"north": "Penicillin", "south": "Latex"}
+MRNS = {"north": "4711", "south": "90210"}
+NATIONAL = "2.999.9"
+SERIALS = count(1)
+CRP = "1988-5^CRP^LN"
+VIRAL_LOAD = "20447-9^HIV 1 RNA^LN"
+OPT_OUT = f"CON|1|001{'|' * 9}R"
+PHYSICIANS = {"north": "nora", "south": "sven"}
+
+
+def hl7_time(time_s: float) -> str:
+    return time.strftime("%Y%m%d%H%M%S+0000", time.gmtime(time_s))
+
+
+@dataclass
+class Hospital:
+    """A hospital's feed and its physician, for one patient. ``results`` are her current values, by order."""
+
+    network: RunningNetwork
+    name: str
+    mrn: str
+    given_name: str = "Vera"
+    born: str = "19800405"
+    port: int = 0
+    chart: str = ""
+    results: dict[int, int] = field(default_factory=dict)
+    sent: list[bytes] = field(default_factory=list)
+    admitted_s: float = field(default_factory=lambda: time.time() - 3600)
+
+    def connect_feed(self) -> None:
+        self.port = choose_ports(1, None)[0]
+        path = Home(self.network.place(self.name).home).config_file
+        settings = tomlkit.parse(path.read_text())
+        settings.update(
+            patient_number_system=f"urn:{self.name}",
+            register_without_key=True,
+            national_identifier_system=f"urn:oid:{NATIONAL}",
+            discovery_partners=[*MRNS.keys() - {self.name}],
+            source={"mllp": f"127.0.0.1:{self.port}", "mllp_authority": self.name, "mllp_store": ["ADT", "ORU"]},
+        )
+        path.write_text(tomlkit.dumps(settings))
+        self.network.restart(self.name)
+
+    def message(self, kind: str, *segments: str) -> bytes:
+        header = f"MSH|^~\\&|EHR|{self.name}|CT|{self.name}|{hl7_time(time.time())}||{kind}|{next(SERIALS)}|P|2.5"
+        identifiers = f"{self.mrn}^^^{self.name}^MR~V{self.born}^^^&{NATIONAL}&ISO^NI"
+        person = f"PID|1||{identifiers}||Lind^{self.given_name}||{self.born}|F"
+        return "\r".join((header, person, *segments)).encode()
+
+    def deliver(self, message: bytes) -> None:
+        """Repeat a message while the node is down or busy, as an integration engine does."""
+
+        def is_accepted() -> bool:
+            try:
+                ack = send_by_mllp(self.port, message)
+            except ConnectionError:
+                return False
+            assert b"MSA|AE" not in ack
+            return b"MSA|AA" in ack
+
+        until(is_accepted, tell=lambda: self.network.log(self.name), every_s=0.5)
+
+    def send(self, kind: str, *segments: str) -> None:
+        self.sent.append(self.message(kind, *segments))
+        self.deliver(self.sent[-1])
+
+    def admit(self) -> None:
+        self.send_adt("A01")
+        self.send_result(1)
+        self.chart = self.ask("patient", "find", self.mrn)["patients"][0]["patient"]
+
+    def send_adt(self, event: str) -> None:
+        visit = f"PV1|1|I{'|' * 17}V-{self.mrn}{'|' * 25}{hl7_time(self.admitted_s)}"
+        self.send(f"ADT^{event}", visit, f"AL1|1|DA|^{ALLERGIES[self.name]}")
+
+    def send_result(self, order: int, test: str = CRP) -> None:
+        """Send an order's result, or correct it."""
+        status = "C" if order in self.results else "F"
+        self.results[order] = next(SERIALS)
+        times = f"{hl7_time(self.admitted_s + 60 * order)}{'|' * 15}{hl7_time(time.time())}"
+        self.send(
+            "ORU^R01",
+            f"OBR|1||{self.mrn}-{order}|{test}|||{times}||CH|{status}",
+            f"OBX|1|NM|{test}||{self.results[order]}|mg/L|||||{status}",
+        )
+
+    def add_result(self) -> None:
+        self.send_result(len(self.results) + 1)
+
+    def ask(self, *arguments: str) -> dict:
+        return self.network.ask(*arguments, "--node", self.name)
+
+    def physician(self) -> closing[UnhurriedReader]:
+        place = self.network.place(self.name)
+        token = physician_token(self.network.cluster, place, 0)
+        return closing(UnhurriedReader(f"http://{place.gateway}/fhir", token))
+
+    def search(self, kind: str) -> list[dict]:
+        """Return the matches on all pages, which must name no gap."""
+        page_size = len(self.results)  # About half of the chart's results.
+        with self.physician() as client:
+            pages = [*client.pages(f"/{kind}?patient.identifier={self.chart}&_count={page_size}")]
+        found = [each["resource"] for page in pages for each in page.get("entry", ())]
+        assert not [each for each in found if each["resourceType"] != kind]
+        return found
+
+    def readable_values(self) -> list[int]:
+        """Return the results that the physician gets, whether or not the chart has gaps."""
+        with self.physician() as client:
+            results = client.matches(f"/Observation?patient.identifier={self.chart}")
+            return sorted(result["valueQuantity"]["value"] for result in results)
+
+
+@contextmanager
+def network_with_feeds(release: str, folder: Path) -> Iterator[tuple[RunningNetwork, list[Hospital]]]:
+    """Start a network of an earlier release, in which north and south have admitted one patient."""
+    options = ("--no-people", "--gateway", "--protocol", "6")
+    with running_network(folder, *options, program=past_release(release).program) as old:
+        hospitals = [Hospital(old, name, mrn) for name, mrn in MRNS.items()]
+        vote_for_treatment_based_access(DemoRunner(folder), old.cluster)
+        for hospital in hospitals:
+            hospital.connect_feed()
+        await_charts(old)
+        for hospital in hospitals:
+            hospital.admit()
+        read_in_both_directions(*hospitals)
+        yield old, hospitals
+
+
+def upgrade_under_the_feeds(new: RunningNetwork, name: str, hospitals: list[Hospital]) -> None:
+    """Each feed sends a result just before the node stops, and another while it is down."""
+    for hospital in hospitals:
+        hospital.add_result()
+    new.ask("stop", "--home", str(new.place(name).home))
+    with ThreadPoolExecutor() as pool:
+        deliveries = [pool.submit(hospital.add_result) for hospital in hospitals]
+        new.start(name)
+    for delivery in deliveries:
+        delivery.result()
+
+
+def upgrade_gateway(network: RunningNetwork, name: str, processes: ExitStack) -> None:
+    os.kill(gateway_pid(network.cluster, network.place(name)), signal.SIGKILL)
+    until(lambda: [processes.enter_context(each) for each in start_gateways(network.cluster)])
+    await_gateways(network.cluster)
+
+
+def read_in_both_directions(north: Hospital, south: Hospital) -> None:
+    await_charts(north.network)
+    for reader, other in ((north, south), (south, north)):
+        values = [each["valueQuantity"]["value"] for each in reader.search("Observation")]
+        assert sorted(values) == sorted((*north.results.values(), *south.results.values()))
+        assert len(reader.search("DiagnosticReport")) == len(values)
+        allergies = [each["code"]["text"] for each in reader.search("AllergyIntolerance")]
+        assert sorted(allergies) == sorted(ALLERGIES.values())
+        with reader.physician() as client:
+            (patient,) = client.matches(f"/Patient?identifier={reader.chart}")
+            for operation in ("$summary", "$everything?_count=100"):
+                bundle = str(client.ask(f"/Patient/{patient['id']}/{operation}"))
+                assert ALLERGIES[other.name] in bundle
+                assert "OperationOutcome" not in bundle
+        pages = ChartPageClient(f"http://{reader.network.place(reader.name).gateway}")
+        assert pages.load_first_screen(other.chart)
+
+
+def send_and_read(north: Hospital, south: Hospital) -> None:
+    """Each hospital repeats the allergy, corrects its last result, and adds one."""
+    for each in (north, south):
+        each.send_adt("A08")
+        each.send_result(len(each.results))
+        each.add_result()
+    read_in_both_directions(north, south)
+
+
+def roll_back_and_upgrade_again(old: RunningNetwork, new: RunningNetwork, north: Hospital, south: Hospital) -> None:
+    """The old release serves and corrects what the new one has stored."""
+    north.send_adt("A08")
+    north.add_result()
+    await_charts(new)
+    old.restart(north.name)
+    send_and_read(north, south)
+    new.restart(north.name)
+
+
+def assert_rollback_is_refused(old: RunningNetwork, new: RunningNetwork, north: Hospital) -> None:
+    """The old release says why it cannot work, and loses no message."""
+    home = str(old.place(north.name).home)
+    new.ask("stop", "--home", home)
+    running = old.begin("start", "--home", home)
+    try:
+        until(lambda: "Install the newer release" in old.run("status", "--node", north.name).stdout)
+        assert not old.status(north.name)["ready"]
+        assert b"MSA|AR" in send_by_mllp(north.port, north.message("ADT^A08"))
+    finally:
+        running.terminate()
+        running.communicate()
+    new.start(north.name)
+
+
+def export_with_both_programs(old: RunningNetwork, new: RunningNetwork, chart: str, folder: Path) -> None:
+    """The old command reads all that is listed, and fails if one read is refused."""
+    new.enrol()
+    export = ("record", "export", "--patient", chart, "--purpose", "TREAT", "--as", "ben", "--node", "south")
+    before = old.ask(*export, "--out", str(folder / "old"))
+    today = new.ask(*export, "--out", str(folder / "new"))
+    assert len(before["records"]) == len(today["records"]) > 0
+
+
+def share_a_record(old: RunningNetwork, patient: str, custodian: str, reader: str) -> tuple[str, str]:
+    """Let a new patient share with another hospital's physician. Return her record and her consent."""
+    physician = PHYSICIANS[reader]
+    old.ask("key", "new", patient, "--no-passphrase")
+    old.ask("key", "new", physician, "--kind", "practitioner", "--no-passphrase")
+    old.ask("practitioner", "enrol", physician, "--role", "physician", "--node", reader)
+    old.ask("patient", "register", "--as", patient, "--node", custodian)
+    record = old.add_record(patient, custodian)
+    grant = ("consent", "grant", "--patient", patient, "--to", physician, "--purpose", "TREAT")
+    return record, old.ask(*grant, "--node", custodian)["consent"]
+
+
+def assert_revocation_holds(network: RunningNetwork, record: str, reader: str, *revocation: str) -> None:
+    read = ("record", "get", record, "--purpose", "TREAT", "--as", PHYSICIANS[reader], "--node", reader)
+    assert "Observation" in network.run(*read).stdout
+
+    network.ask("consent", "revoke", *revocation)
+    network.settle()
+
+    assert network.refusal(*read, "--out", "refused.json", exit_code=4)["code"] == "consent.denied"
+
+
+def assert_exclusion_holds(patient: str, born: str, home: Hospital, other: Hospital) -> None:
+    """A topic that she keeps private at her own hospital closes at both, for the physicians of both."""
+    hospitals = [
+        Hospital(hospital.network, hospital.name, f"{hospital.mrn}{born}", patient.title(), born, hospital.port)
+        for hospital in (home, other)
+    ]
+    traits = ("--given", patient.title(), "--family", "Lind", "--born", date.fromisoformat(born).isoformat())
+    home.ask("patient", "name", hospitals[0].mrn, "--patient", patient, *traits)
+    for hospital in hospitals:
+        hospital.admit()
+        hospital.send_result(2, VIRAL_LOAD)
+    await_charts(home.network)
+    all_values = sorted(value for hospital in hospitals for value in hospital.results.values())
+    assert [hospital.readable_values() for hospital in hospitals] == [all_values] * 2
+
+    home.ask("consent", "exclude", "--patient", patient, "--sensitivity", "HIV")
+    home.network.settle()
+
+    crp_values = [hospital.results[1] for hospital in hospitals]
+    assert [hospital.readable_values() for hospital in hospitals] == [crp_values] * 2
+
+
+def back_up(network: RunningNetwork, hospital: Hospital) -> None:
+    recipient = network.ask("backup", "key", "backup.key", "--no-passphrase")["recipient"]
+    network.ask("backup", "create", "backups", "--to", recipient, "--home", str(network.place(hospital.name).home))
+    hospital.sent.clear()
+
+
+def lose_the_disk_and_restore(network: RunningNetwork, hospital: Hospital) -> None:
+    """Follow the manual: restore the backup, and send the messages since then again."""
+    home = network.place(hospital.name).home
+    network.kill(hospital.name)
+    shutil.rmtree(home)
+    organisation_key = network.folder / "cold" / f"{hospital.name}-organisation.key"
+    keys = ("--key", "backup.key", "--organisation-key", str(organisation_key))
+    # The exit code says that the records since the backup are missing.
+    network.ask("restore", "backups", *keys, "--home", str(home), exit_code=6)
+    network.start(hospital.name)
+    for message in hospital.sent:
+        hospital.deliver(message)
+
+
+def assert_nothing_is_left_to_repair(hospitals: list[Hospital]) -> None:
+    for hospital in hospitals:
+        assert hospital.ask("vault", "verify")["ok"]
+        assert not hospital.ask("patient", "worklist")["tasks"]
+        assert "Traceback" not in hospital.network.log(hospital.name)
+
+
+def test_charts_choices_and_backups_of_0_10_outlast_an_upgrade_and_a_rollback(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("u") / "net"
+    with ExitStack() as processes, network_with_feeds(RELEASE_0_10, folder) as (old, hospitals):
+        new = replace(old, program=installed_program())
+        north, south = hospitals
+        record_at_north, consent = share_a_record(old, "ada", "north", reader="south")
+        record_at_south, _ = share_a_record(old, "mona", "south", reader="north")
+
+        upgrade_under_the_feeds(new, "north", hospitals)
+        read_in_both_directions(north, south)
+        roll_back_and_upgrade_again(old, new, north, south)
+        upgrade_gateway(new, "north", processes)
+        send_and_read(north, south)
+
+        # Each program revokes at a node of the other release.
+        assert_revocation_holds(old, record_at_north, "south", consent, "--as", "ada", "--node", "north")
+        assert_revocation_holds(new, record_at_south, "north", "--to", "nora", "--as", "mona", "--node", "south")
+        assert_exclusion_holds("ada", "19511123", north, south)
+        assert_exclusion_holds("mona", "19920716", south, north)
+
+        back_up(old, south)
+        upgrade_under_the_feeds(new, "south", hospitals)
+        upgrade_gateway(new, "south", processes)
+        read_in_both_directions(north, south)
+        lose_the_disk_and_restore(new, south)
+        read_in_both_directions(north, south)
+        assert old.ask("ledger", "verify", "--node", "west")["ok"]
+
+        Hospital(old, "north", "4712", "Olga", "19660228", north.port).send("ADT^A31", OPT_OUT)
+        assert_rollback_is_refused(old, new, north)
+        for name in ("east", "west"):
+            upgrade_under_the_feeds(new, name, hospitals)
+        read_in_both_directions(north, south)
+        export_with_both_programs(old, new, north.chart, folder.parent)
+        assert_nothing_is_left_to_repair(hospitals)
+
+
+@pytest.mark.parametrize(
+    "release",
+    [
+        RELEASE_0_8,
+        pytest.param(RELEASE_0_8_2, marks=pytest.mark.intermediate_release),
+        pytest.param(RELEASE_0_9, marks=pytest.mark.intermediate_release),
+    ],
+)
+def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(release, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("u") / "net"
+    with ExitStack() as processes, network_with_feeds(release, folder) as (old, hospitals):
+        new = replace(old, program=installed_program())
+        for name in MRNS:
+            new.restart(name)
+            read_in_both_directions(*hospitals)
+            if release != RELEASE_0_8 and name == "north":
+                roll_back_and_upgrade_again(old, new, *hospitals)
+            upgrade_gateway(new, name, processes)
+            send_and_read(*hospitals)
+        assert old.ask("ledger", "verify", "--node", "west")["ok"]
+        if release == RELEASE_0_9:  # It would misread a correction that quotes the earlier value.
+            assert_rollback_is_refused(old, new, hospitals[0])
+        new.restart("east", "west")
+        send_and_read(*hospitals)
+        export_with_both_programs(old, new, hospitals[0].chart, folder.parent)
+        assert_nothing_is_left_to_repair(hospitals)
