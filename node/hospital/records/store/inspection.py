@@ -126,7 +126,11 @@ class VaultVerifier:
         entry = RECORDS.get(self._ledger.state, damage.record)
         if entry is None or all(cut.height < entry.height for cut in self._ledger.epochs.cuts):
             return damage
-        if self._held.data_keys.has(damage.record) or is_version_lost(self._held.data_keys, damage.record):
+        if self._held.data_keys.has(damage.record):
+            return damage
+        # Only its custodian can tell a lost record from an erased one. An erased copy leaves nothing behind.
+        is_ingested_here = self._held.knowledge().outline(damage.record) is not None
+        if is_ingested_here and is_version_lost(self._held.data_keys, damage.record):
             return damage
         why = f"{damage.why}; its patient may have erased it just before the ledger was reopened"
         return replace(damage, why=why, may_be_erased=True)
