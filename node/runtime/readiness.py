@@ -210,6 +210,7 @@ class NodeReadiness:
         """
         validators = self._replica.opened.ledger.validators
         missing = {peer.name for peer in self._replica.network.statuses() if (peer.silent_s or 0) >= GONE_S_MIN}
+        missing |= self._node.presences.with_lost_votes
         if self._replica.driver.halted is not None or self._replica.is_sealed:
             missing.add(self._name)
         if self._replica.driver.stalled_s > VIEW_CHANGES_S_MAX:

@@ -314,6 +314,7 @@ VIEW_CHANGE = {"node.presences.non_voting": {"east", "north"}, "replica.driver.i
         (links("east", connected=False, silent_s=60), ""),
         (links("east", connected=False, silent_s=60) | {"replica.driver.halted": "restored"}, "east, west"),
         (links("south", connected=False, silent_s=60) | VIEW_CHANGE, ""),
+        ({"node.presences.with_lost_votes": {"east", "north"}}, "east, north"),
         (VIEW_CHANGE | {"replica.driver.stalled_s": 120}, ""),
         (VIEW_CHANGE | {"replica.driver.stalled_s": 121}, "east, north"),
     ],
