@@ -6,6 +6,8 @@ from msgspec import UNSET
 
 from caretrace.answers.fields import Omittable
 from caretrace.answers.status import LostPeriod
+from caretrace.protocol.block import Header
+from node.ledger.contracts.entries import MEMBER_KEYS
 from node.ledger.views.rendering import format_time_ms
 from storage.ledger import Ledger
 
@@ -17,24 +19,36 @@ class LedgerCut(NamedTuple):
     from_ms: int
     until_ms: int
 
+    def as_period(self) -> LostPeriod:
+        """Return it as responses show it."""
+        return LostPeriod(height=self.height, from_=format_time_ms(self.from_ms), until=format_time_ms(self.until_ms))
+
 
 def find_ledger_cuts(ledger: Ledger) -> list[LedgerCut]:
     """Return the reopenings after which the ledger has continued, oldest first."""
+    return [
+        LedgerCut(before.height, before.time_ms, _time_of_next_block(ledger, before))
+        for before in ledger.epochs.cuts
+        if before.height < ledger.head.height
+    ]
+
+
+def _time_of_next_block(ledger: Ledger, before: Header) -> int:
+    """If this node lacks that block, return the earliest later time that it knows. That never shortens the period."""
+    if ledger.history_from <= before.height + 1:
+        return ledger.header(before.height + 1).time_ms
     head = ledger.head.header
-    cuts = []
-    for before in ledger.epochs.cuts:
-        if before.height < head.height:
-            # If this node lacks the next block, a later one makes the period longer, never shorter.
-            height = max(before.height + 1, ledger.history_from)
-            after = ledger.header(height) if height < head.height else head
-            cuts.append(LedgerCut(before.height, before.time_ms, after.time_ms))
-    return cuts
+    lowest = ledger.header(ledger.history_from) if ledger.history_from < head.height else head
+    times_ms = [lowest.time_ms]
+    times_ms += [link.header.time_ms for link in ledger.epochs.links if link.header.height > before.height]
+    # The next block has retired the keys of all restored nodes, so the state usually has its exact time.
+    for validator in ledger.epochs.of(before.epoch).validators:
+        key = MEMBER_KEYS.get(ledger.state, validator.node_key)
+        if key and key.retired_ms and key.retired_ms > before.time_ms:
+            times_ms.append(key.retired_ms)
+    return min(times_ms)
 
 
 def show_lost_periods(ledger: Ledger) -> Omittable[list[LostPeriod]]:
     """Return the field ``lost_periods``, which a ledger without a reopening does not have."""
-    periods = [
-        LostPeriod(height=cut.height, from_=format_time_ms(cut.from_ms), until=format_time_ms(cut.until_ms))
-        for cut in find_ledger_cuts(ledger)
-    ]
-    return periods or UNSET
+    return [cut.as_period() for cut in find_ledger_cuts(ledger)] or UNSET

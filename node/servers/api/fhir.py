@@ -40,6 +40,7 @@ from node.ledger.contracts.entries import CONSENTS, PEOPLE, Patient
 from node.ledger.views.consent import show_as_fhir
 from node.ledger.views.members import show_member
 from node.ledger.views.rendering import format_id, format_time_ms, walk_linked_list
+from node.ledger.views.reopenings import LedgerCut, find_ledger_cuts
 from node.ledger.views.trail import HIDDEN, LedgerViewer, audit_trail_for_viewer, network_audit_trail
 from node.servers.api import authorization
 from node.servers.api.authorization import parse_post_search, person_in_search, viewer_of
@@ -62,6 +63,7 @@ from node.servers.api.routes import (
 from node.servers.api.trail import add_actor_names, yield_periodically
 
 ONLY_FOR = "urn:caretrace:only-for"
+LOST_PERIOD = "urn:caretrace:lost-period"
 ENTRIES_MAX = 200
 LINES_MAX = 1000
 _PLACE = re.compile(r"([1-9]\d{0,17})\.(\d{1,6})", re.ASCII)
@@ -146,6 +148,8 @@ class FhirRoutes:
         now_ms = self._ledger.head.header.time_ms
         begin_ms, end_ms, order = self._read(search, "AuditEvent")
         end_ms = now_ms if end_ms is None else min(now_ms, end_ms)
+        cuts = [cut for cut in find_ledger_cuts(self._ledger) if cut.from_ms <= end_ms and begin_ms <= cut.until_ms]
+        search = search._replace(cuts=cuts)
         patient = person_in_search(search.parameters, "patient", state)
         agent = person_in_search(search.parameters, "agent", state)
         viewer = await viewer_if_trail_filtered(search.request, self._services, patient)
@@ -355,14 +359,19 @@ class FhirRoutes:
         return _reply({**self._bundle(search), "total": total, "link": [link]})
 
     def _bundle(self, search: "_Search") -> dict[str, Any]:
-        """Begin the Bundle of a search. It has a tag if the viewer may get only a part of the results."""
+        """Begin the Bundle of a search. Its tags say why it may have only a part of the results."""
         viewer = viewer_of(search.request)
         state = self._ledger.state
         people = (person_in_search(search.parameters, name, state) for name in ("patient", "agent"))
-        if viewer is None or any(did and viewer.sees(state, "person", did) for did in people):
+        tags = []
+        if viewer is not None and not any(did and viewer.sees(state, "person", did) for did in people):
+            tags.append({"system": ONLY_FOR, "code": viewer.member, "display": f"only what concerns {viewer.member}"})
+        for cut in search.cuts:
+            period = cut.as_period()
+            tags.append({"system": LOST_PERIOD, "code": f"{period.from_}/{period.until}", "display": period.describe()})
+        if not tags:
             return {"resourceType": "Bundle", "type": "searchset"}
-        tag = {"system": ONLY_FOR, "code": viewer.member, "display": f"only what concerns {viewer.member}"}
-        return {"resourceType": "Bundle", "meta": {"tag": [tag]}, "type": "searchset"}
+        return {"resourceType": "Bundle", "meta": {"tag": tags}, "type": "searchset"}
 
 
 class _Search(NamedTuple):
@@ -373,6 +382,8 @@ class _Search(NamedTuple):
     parameters: QueryParams
     length: int
     page: str
+    cuts: Sequence[LedgerCut] = ()
+    """The reopenings that may have dropped results."""
 
 
 def _recorded(entry: TrailLine, *, actor: str | None, begin: str, end: str) -> TrailLine | None:

@@ -1,18 +1,22 @@
-// Tells a patient that a reopening of the ledger may have dropped what she did (docs/spec/lost-blocks.md).
+// Tells patients and privacy officers that a reopening of the ledger may have dropped entries (docs/spec/lost-blocks.md).
 import { loadMoreWords, time, words } from '../words/words.js';
 import { h } from './view.js';
 
 const RECENT_MS = 90 * 86_400_000;
+const OF_PATIENT = ['seen', 'home', 'allowed'];
+const OF_OFFICER = ['log', 'breach', 'request', 'inbox', 'judge', 'reviews'];
+const WITH_OLD_ENTRIES = ['seen', 'log', 'breach', 'request'];
 
 /**
- * The notices for a page. The activity always has them; Home and the consents while they are recent.
+ * The notices for a page. Pages that show old entries always have them; the others while they are recent.
  * @param {string} page
  * @param {{ from: string, until: string }[]} periods
  */
 export async function lostPeriodNotices(page, periods) {
-  if (!['seen', 'home', 'allowed'].includes(page)) return [];
-  const shown = periods.filter(({ until }) => page === 'seen' || Date.now() - Date.parse(until) < RECENT_MS);
+  if (![...OF_PATIENT, ...OF_OFFICER].includes(page)) return [];
+  const shown = periods.filter(({ until }) => WITH_OLD_ENTRIES.includes(page) || Date.now() - Date.parse(until) < RECENT_MS);
+  const sentence = OF_PATIENT.includes(page) ? 'trouble.lostPeriod' : 'trouble.lostPeriodForOfficer';
   await loadMoreWords();
   return shown.map(({ from, until }) =>
-    h('p', { class: 'card alarm lost-period' }, words('trouble.lostPeriod', { from: time(from), until: time(until) })));
+    h('p', { class: 'card alarm lost-period' }, words(sentence, { from: time(from), until: time(until) })));
 }
