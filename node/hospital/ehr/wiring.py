@@ -17,6 +17,7 @@ from node.hospital.ehr.fhir.ingest import EhrIngester
 from node.hospital.ehr.fhir.inventories import BulkExportReconciler
 from node.hospital.ehr.fhir.merges import PatientMergeReconciler
 from node.hospital.ehr.fhir.replaced_server import UNKNOWN_SERVER
+from node.hospital.ehr.fhir.rewind import SyncRewinder
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.fhir.unassigned import UnassignedRecords
 from node.hospital.ehr.fhir.workers import FullSyncWorker, PeriodicSyncWorker, PrioritySyncWorker
@@ -135,6 +136,7 @@ class EhrConnector:
         self.files = FullSyncWorker(context, data_keys, pulls)
         self.first = PrioritySyncWorker(context, pulls, self.files)
         self.refreshes = PeriodicSyncWorker(context, pulls, progress, ehr, system)
+        self.rewinder = SyncRewinder(ingest.fact_store, registrar, targets, progress, self._want)
         inventories = BulkExportReconciler(data_keys, targets, progress)
         self.coverage = SyncGapReporter(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
         self.upkeep = AdtCleanupWorker(context, progress, index, () if settings.fhir else (EXPORT_FAILED,))

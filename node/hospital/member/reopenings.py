@@ -16,7 +16,7 @@ _HANDLED = "reopenings handled up to height"
 
 @runtime_checkable
 class Rewindable(Protocol):
-    """A worker that stores how far it has read the chain."""
+    """A component that stores how far it has read the chain."""
 
     async def rewind(self, cut: LedgerCut, /) -> None:
         """Do the work of all blocks after a reopening, whatever height is stored."""

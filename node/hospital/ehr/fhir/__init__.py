@@ -16,6 +16,7 @@
 | ``sync`` | synchronises one chart. ``workers`` schedule that, and ``refresh`` does it for a waiting reader |
 | ``increments`` | narrows a search to what a message has announced |
 | ``replaced_server`` | finds the records again after the EHR has got other ids |
+| ``rewind`` | copies again what a reopening of the ledger has dropped |
 | ``coverage`` | computes a chart's gaps |
 | ``bulk`` | fetches a Bulk Data export, and indexes it by patient. ``exports`` ingests it |
 | ``inventories`` | records what an export is missing, and reports it to readers |

@@ -2,8 +2,7 @@
 
 import json
 import runpy
-import shutil
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import pytest
 import trio
@@ -11,37 +10,18 @@ import trio
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.receipt import DroppedReceiptError, verify_receipt
 from caretrace.protocol.record import RequestErasure
-from node.hospital.member.reopenings import ReopeningWorker
 from node.ledger.views.rendering import format_time_ms
+from node.ledger.views.reopenings import find_ledger_cuts
+from tests.support.dropped_blocks import dropped_afterwards, rewind
 from tests.support.fixtures.checkpoints_and_proofs_fixtures import Logged
 from tests.support.fixtures.mailer_fixtures import DORA, HERS, Town
-from tests.support.hospitals import PIA, Hospitals, erasing
+from tests.support.hospitals import PIA, Hospitals, copied, erasing
 from tests.support.ingest_cases import hospital
 from tests.support.operated_nodes import founded
-from tests.support.persistent_ledger import KeptLedger
 from tests.support.product_ledger import GTIN
-from tests.support.recoveries import recovery
+from tests.support.recoveries import new_keys, recovery
 from tests.support.source_tree import ROOT
 from tests.support.trading_members import Traders
-
-
-@contextmanager
-def dropped_afterwards(chain):
-    """Set the ledger back to its state before this block, and reopen it an hour later. The hospitals' files stay."""
-    folder = chain.kept.database.path
-    archived = shutil.copytree(folder, folder.with_name("archived") / "ledger")
-    yield
-    chain.kept.close()
-    vars(chain.kept).update(vars(KeptLedger(archived, chain.genesis).ledger))
-    chain.commits.height = chain.kept.head.height
-    chain.kept.reopen(recovery(chain.kept))
-    chain.wait(3600)
-    chain.order()
-
-
-async def rewind(node):
-    (worker,) = (worker for worker in node.workers if isinstance(worker, ReopeningWorker))
-    await worker.step()
 
 
 def newest_receipt(chain):
@@ -143,6 +123,32 @@ async def test_serial_numbers_in_blocks_that_take_the_heights_of_dropped_ones_ar
         assert len(south.serials.find(GTIN, "4")) == 1
 
 
+async def test_a_copy_whose_erasure_was_dropped_may_be_erased(tmp_path):
+    world = await trio.to_thread.run_sync(Hospitals, tmp_path)
+    with closing(world.chain) as chain:
+        await copied(world, world.south)
+        with dropped_afterwards(chain):
+            async with erasing(world.south):
+                chain.do("record.request_erasure", RequestErasure(world.record), [PIA])
+
+        (missing,) = world.south.vault_verifier.run(lambda *_: None).damaged
+
+    assert (missing.record, missing.may_be_erased) == (world.record, True)
+
+
+def test_a_node_without_the_blocks_around_a_reopening_names_the_same_period(tmp_path):
+    with closing(Hospitals(tmp_path).chain) as chain:
+        chain.kept.reopen(recovery(chain.kept, (new_keys("west"),)))
+        for _ in range(3):
+            chain.wait(3600)
+            chain.order()
+        (exact,) = find_ledger_cuts(chain.kept)
+
+        chain.kept.begin_at(chain.kept.head.height, chain.kept.database.batch())
+
+        assert find_ledger_cuts(chain.kept) == [exact]
+
+
 @pytest.fixture
 async def play(tmp_path, protocol_version):
     async with hospital(tmp_path, protocol_version) as running:
@@ -213,3 +219,6 @@ async def test_trails_name_the_lost_period_if_they_cover_it(play):
     for command in (["patient", patient], ["patient", patient, "--prove"], ["member"]):
         assert (await play.type("audit", *command))["lost_periods"] == [period]
     assert "lost_periods" not in await play.type("audit", "patient", patient, "--from", later)
+    (tag,) = (await play.operator.get("/fhir/AuditEvent")).json()["meta"]["tag"]
+    assert (tag["system"], tag["code"]) == ("urn:caretrace:lost-period", f"{period['from']}/{period['until']}")
+    assert "meta" not in (await play.operator.get(f"/fhir/AuditEvent?date=ge{later}")).json()
