@@ -23,6 +23,7 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
 from caretrace.operations.emergency import EMERGENCIES, EmergenciesQuestion
+from caretrace.protocol.codes import CLAIM_PURPOSE
 from caretrace.protocol.ids import IdKind
 from cli.access_log import build_listing_auth_query
 from cli.command import CliCommand, CommandResult
@@ -66,8 +67,9 @@ def export_records(
         code = "PATRQT"
     if (code is None) is (case_id is None):
         raise usage_error("choose --purpose or --case", "--purpose CODE, or --case CASE")
+    purpose = parse_purpose(code) if code else ""
     named = set(map(parse_category, categories))
-    charts = _list_charts(session, key, did)
+    charts = _list_charts(session, key, did, named, purpose)
     wanted = {chart: records for chart, each in charts.items() if (records := _select_records(each, named))}
     listed = RecordListing(
         [],
@@ -84,7 +86,7 @@ def export_records(
     results = dict[str, RecordFile | FailedRecordFetch]()
     for chart, records in wanted.items():
         own_case = _find_open_case(session, key, chart) if case and chart != did else case
-        reads = BatchRecordReader(session, key, out.joinpath, parse_purpose(code) if code else "", own_case)
+        reads = BatchRecordReader(session, key, out.joinpath, purpose, own_case)
         read = _fetch_records(reads, records) if code or own_case else {}
         read = {record: each for record, each in read.items() if not _is_raw_message(each)}
         if chart != did and all(
@@ -106,17 +108,29 @@ def _is_raw_message(result: Result) -> bool:
     return isinstance(result, CareTraceError) and result.code == "record.raw_message"
 
 
-def _list_charts(session: Session, key: Key, patient: str) -> dict[str, RecordListing]:
-    def list_chart(chart: str) -> RecordListing:
+def _list_charts(
+    session: Session, key: Key, patient: str, categories: set[str], purpose: str
+) -> dict[str, RecordListing]:
+    def list_chart(chart: str, **options: str) -> RecordListing:
         query = build_listing_auth_query(session, key, chart)
         wait_for_ehr_sync(session, chart, **query)
-        return list_records(session, chart, **query)
+        return list_records(session, chart, **query, **options)
+
+    def list_permitted(chart: str) -> RecordListing:
+        # Only the node's socket lists more than the reader may have. A legal claim needs no permission of the patient.
+        if session.caller or purpose == CLAIM_PURPOSE:
+            return list_chart(chart)
+        permitted = list_chart(chart, export="true")
+        if _select_records(permitted, categories):
+            return permitted
+        # The refused reads then tell the reader why they get nothing.
+        return list_records(session, chart, **build_listing_auth_query(session, key, chart))
 
     if patient == encode_did(key.did):
         return list_with_activated(session, patient, list_chart)
     # On its socket, the node cannot tell a patient or a delegate from its operator.
     if session.caller or fetch_person(session, encode_did(key.did), only_keys=True).kind == "practitioner":
-        return list_matched_charts(session, patient, list_chart)
+        return list_matched_charts(session, patient, list_permitted)
     return {patient: list_chart(patient)}
 
 

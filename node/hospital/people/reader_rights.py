@@ -173,10 +173,10 @@ class ReaderRights:
         return "excluded"
 
     @property
-    def lists_by_ledger(self) -> bool:
-        """Whether a list may have all records that the ledger permits."""
+    def may_have_unlisted_records(self) -> bool:
+        """Whether single records can have an ``UnlistedCause``. No record is then listed without this hospital."""
         is_hidden = self._restrictions.is_confidential and not self._is_own_staff
-        return not self.on_ledger.is_under_way or not (is_hidden or self._may_be_excluded_elsewhere)
+        return self.on_ledger.is_under_way and (is_hidden or self._may_be_excluded_elsewhere)
 
     def covers_all_of(self, categories: set[str]) -> bool:
         """Tell whether the patient's rules permit any record of some categories, whatever it says."""

@@ -382,6 +382,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     ``kind`` is its FHIR type: empty if it is no resource, None if its custodian has not told. ``entry`` is what
     ``GET /v1/records/{record}`` returns, in a search for DocumentReferences. ``is_counted``: reading it may use up a
     read of a consent with limits. ``status`` is set if only its custodian knows that a file is not current.
+    ``is_closed_message``: it is another hospital's HL7 v2 message, which is only a gap for the caller.
     """
 
     record: str
@@ -393,6 +394,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     custodian: str = ""
     is_counted: bool = False
     status: str = ""
+    is_closed_message: bool = False
 
 
 class GrantedRecords(msgspec.Struct, frozen=True, kw_only=True):

@@ -19,6 +19,7 @@ from node.hospital.member.batching import run_both
 from node.hospital.member.threads import in_thread
 from node.hospital.records.search.conversion_status import TYPES_OF_ORIGINALS
 from node.hospital.records.search.record_search import (
+    CLOSED_MESSAGE,
     DocumentStatus,
     RecordRelevanceRequest,
     RecordSearchHit,
@@ -155,8 +156,8 @@ async def _find_statuses(
     The withdrawal of a letter covers its earlier versions, by whose ids clients know it.
     """
     versions = {hit.record: load_versions(services.ledger.state, hit.record) for hit in hits}
-    letters = [hit.record for hit in hits if hit.kind in TYPES_OF_ORIGINALS]
-    asked = {versions[hit.record][-1] for hit in hits if hit.kind == "" or len(versions[hit.record]) > 1}
+    letters = [hit.record for hit in hits if _fhir_type_of(hit) in TYPES_OF_ORIGINALS]
+    asked = {versions[hit.record][-1] for hit in hits if _fhir_type_of(hit) == "" or len(versions[hit.record]) > 1}
     statuses = await services.record_search.statuses(
         RecordRelevanceRequest(search.patient, search.reader, search.height, tuple(sorted(asked)))
     )
@@ -201,6 +202,10 @@ async def _select_with_gaps(
     return ChartCompleteness([*gaps, *listing.gaps], ehr_copies), selection
 
 
+def _fhir_type_of(hit: RecordSearchHit) -> str | None:
+    return "" if hit.kind == CLOSED_MESSAGE else hit.kind
+
+
 def _candidate(
     state: StateReader,
     rights: PractitionerChartRights,
@@ -218,7 +223,8 @@ def _candidate(
         first=IdKind.RECORD.id(load_versions(state, match.record)[0]),
         position=match.position,
         is_placed=is_placed,
-        kind=match.kind,
+        kind=_fhir_type_of(match),
+        is_closed_message=match.kind == CLOSED_MESSAGE,
         entry=_show_at(state, match.record, height) if with_entry or match.kind is None else None,
         custodian=latest_successor_or_self(entry.custodian, state),
         is_counted=rights.is_counted(match.record),

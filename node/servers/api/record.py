@@ -3,7 +3,7 @@
 Related routes are in ``record_ingest``, ``record_corrections``, ``record_erasure`` and ``record_review``.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import islice
 from operator import attrgetter
@@ -113,6 +113,7 @@ class RecordRoutes:
         ``early`` names the summary's safety records that can be read at the same time as the allergies. There are none
         if a consent counts reads, because the allergies must get those.
         The patient's own request makes hospitals synchronise the chart from their EHRs; in full with ``export``.
+        With ``for_reader``, ``export`` also omits the records that the ledger refuses that practitioner.
         Only a record's newest version names more than 64 ``versions``.
         """
         did = parse_did_param(patient, "patient")
@@ -138,7 +139,8 @@ class RecordRoutes:
             select_listed = select
             # A question about the records of a linked chart would tell their custodian that both are one person's.
             if not is_for_patient and not linked:
-                select_listed = self._readable_by(reader or _stated_reader(for_reader, signed_pass), did, select, gaps)
+                listed_for = reader or _stated_reader(for_reader, signed_pass)
+                select_listed = self._readable_by(listed_for, did, select, gaps, is_export=export)
             # The last page may have ended with a message that has been converted since, and is no longer listed.
             cursor = await _parse_cursor(self._services, patients, select, before)
             found = await _page_of_records(self._services, patients, select_listed, cursor, limit)
@@ -204,7 +206,7 @@ class RecordRoutes:
         return gaps, conversions if is_unchanged else await ask_custodians(reader)
 
     def _readable_by(
-        self, reader: bytes | None, patient: bytes, select: RecordFilter, gaps: Sequence[RecordGap]
+        self, reader: bytes | None, patient: bytes, select: RecordFilter, gaps: Sequence[RecordGap], *, is_export: bool
     ) -> RecordFilter:
         """Narrow a practitioner's list to what its custodians would release, or report as a gap."""
         state = self._ledger.state
@@ -212,13 +214,14 @@ class RecordRoutes:
             return select
         if may_read_as_patient_or_delegate(state, patient, reader, self._services.context.now_s()):
             return select
+        unlisted = self._services.record_search.unlisted
         unreachable = {gap.member for gap in gaps if gap.cause == "unreachable" and not gap.types}
 
         async def select_readable(records: Sequence[bytes]) -> Sequence[bytes]:
             visible = await select(records)
-            refused = await self._services.record_search.unlisted.silently_refused(
-                patient, reader, visible, unreachable
-            )
+            if is_export:
+                visible = await unlisted.select_permitted_by_ledger(patient, reader, visible)
+            refused = await unlisted.silently_refused(patient, reader, visible, unreachable)
             return [record for record in visible if record not in refused]
 
         return select_readable
@@ -324,6 +327,15 @@ async def _parse_cursor(
     return cursor
 
 
+async def _take_at_least(records: Iterator[bytes], count: int) -> list[bytes]:
+    """Return the next records, in whole turns; fewer at their end."""
+    taken = list[bytes]()
+    while len(taken) < count and (turn := [*islice(records, RECORDS_PER_TURN)]):
+        await trio.lowlevel.checkpoint()
+        taken += turn
+    return taken
+
+
 async def _page_of_records(
     services: NodeServices,
     patients: Sequence[bytes],
@@ -344,8 +356,9 @@ async def _page_of_records(
         seen = list[bytes]()
         newest = person.newest_record if isinstance(person, Patient) else None
         chain = walk_linked_list(newest, partial(RECORDS.get, state), RECORDS_MAX, last.get(patient))
-        while len(seen) <= limit and (some := [record for record, _ in islice(chain, RECORDS_PER_TURN)]):
-            await trio.lowlevel.checkpoint()
+        records = (record for record, _ in chain)
+        # Each selection asks the custodians, so it takes a whole page.
+        while len(seen) <= limit and (some := await _take_at_least(records, limit + 1)):
             seen += await select(some)
         # Attack: "next" reveals to a practitioner that there are more records, which they may not know of.
         goes_on |= len(seen) > limit

@@ -9,7 +9,7 @@ from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.protocol.refusals import refusal_of
 from node.formats.fhir.elements import operation_outcome
 from node.formats.fhir.search import DOCUMENT
-from node.hospital.sso.schemas import LimitedChart
+from node.hospital.sso.schemas import Candidate, LimitedChart
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError
 from node.servers.gateway.access_limits import describe_limits, searched_categories
 from node.servers.gateway.requests import Json, Resource
@@ -52,6 +52,7 @@ class _Issue:
     gap: RecordGap
     detail: str
     names: list[str] = field(default_factory=list)
+    has_closed_messages: bool = False
 
 
 class SearchGaps:
@@ -177,8 +178,19 @@ class SearchGaps:
 
     def add_unsearched(self, member: str, record: str) -> None:
         """Add a record of another type that may hold facts of the wanted one."""
-        detail = _describe_unsearched(member, [] if self._kind == DOCUMENT else [self._kind])
-        self._add(_NOT_SEARCHED, member, "not_searched", detail, f"Binary/{record}")
+        self._add(_NOT_SEARCHED, member, "not_searched", "", f"Binary/{record}")
+
+    def add_unsearched_candidate(self, candidate: Candidate) -> None:
+        """Add such a record as its custodian has described it."""
+        if candidate.is_closed_message:
+            self.add_closed_message(candidate.custodian)
+        else:
+            self.add_unsearched(candidate.custodian, candidate.record)
+
+    def add_closed_message(self, member: str) -> None:
+        """Add an HL7 v2 message that may hold such facts. It is not named, because the reader cannot open it."""
+        self._add(_NOT_SEARCHED, member, "not_searched", "", "")
+        self._issues[_NOT_SEARCHED, member].has_closed_messages = True
 
     def add_unknown_medication(self, member: str, record: str) -> None:
         """Add a prescription whose medicine is unknown."""
@@ -208,7 +220,7 @@ class SearchGaps:
             earlier = unsearched.get(member, issue)
             gap = _join_gaps(earlier.gap, issue.gap)
             names = [*dict.fromkeys((*earlier.names, *issue.names))]
-            unsearched[member] = _Issue(gap, _describe_unsearched(member, gap.types), names)
+            unsearched[member] = _Issue(gap, "", names, earlier.has_closed_messages or issue.has_closed_messages)
         return [*issues, *(_shown(_NOT_SEARCHED, issue) for issue in unsearched.values())]
 
     def write_into(self, bundle: Resource) -> None:
@@ -231,10 +243,16 @@ def coverage_bundle_meta(searches: Sequence[SearchGaps]) -> Json:
     return {"meta": meta} if meta else {}
 
 
-def _describe_unsearched(member: str, types: Sequence[str]) -> str:
-    what = f"more of the type {', '.join(types)}" if types else "more facts"
-    advice = f"An HL7 v2 message stays at {member}, so ask there. Read the others"
-    return f"these records may hold {what}, in a form that is not searched, such as CDA. {advice}"
+def _describe_unsearched(issue: _Issue) -> str:
+    gap = issue.gap
+    what = f"more of the type {', '.join(gap.types)}" if gap.types else "more facts"
+    in_records = f"these records may hold {what}, in a form that is not searched, such as CDA. Read them"
+    in_messages = f"HL7 v2 messages may hold {what}. They stay at {gap.member}, so ask there"
+    if not issue.has_closed_messages:
+        return in_records
+    if not issue.names:
+        return in_messages
+    return f"{in_messages}. Also, {in_records}"
 
 
 def _join_gaps(first: RecordGap, second: RecordGap) -> RecordGap:
@@ -245,7 +263,9 @@ def _join_gaps(first: RecordGap, second: RecordGap) -> RecordGap:
 
 
 def _shown(code: str, issue: _Issue) -> Json:
-    detail = f"{issue.detail}: {', '.join(issue.names)}" if issue.names else issue.detail
+    detail = _describe_unsearched(issue) if code == _NOT_SEARCHED else issue.detail
+    if issue.names:
+        detail += f": {', '.join(issue.names)}"
     found: Json = operation_outcome(503, code, "The result is incomplete", detail)["issue"][0]
     return {"extension": [_gap_extension(issue.gap)], **found, "severity": "warning", "code": "incomplete"}
 

@@ -304,7 +304,7 @@ class ChartSearchScan:
             resource = opened.resources.get(candidate.record)
             problem = opened.problems.get(candidate.record)
             if candidate.record in others or candidate.record in opened.unsearched:
-                result.gaps.add_unsearched(candidate.custodian, candidate.record)
+                result.gaps.add_unsearched_candidate(candidate)
             elif problem and problem.code == "record.misfiled" and self._timing.is_poll and not is_list:
                 self._add_misfiled(candidate, result)
             elif problem:
@@ -366,7 +366,7 @@ class ChartSearchScan:
             result.gaps.add_refused(candidate.custodian, candidate.record, problem)
         elif problem.code == RAW_MESSAGE and candidate.kind is None and is_offered:
             # Its custodian has not said whether its facts were registered before the search's snapshot.
-            result.gaps.add_unsearched(candidate.custodian, candidate.record)
+            result.gaps.add_closed_message(candidate.custodian)
         elif problem.status == 403 and candidate.kind and is_offered:
             # The custodian has named the record, so it is not excluded. Its absence would mislead the clinician.
             is_by_consent = problem.code.startswith("consent.")

@@ -222,7 +222,7 @@ class _MixedScan(ChartSearchScan):
             elif kind in self._kinds and kind != DOCUMENT:
                 result.add(candidate, candidate.position, resource | {"id": candidate.first})
                 if candidate.record in opened.unsearched:
-                    result.gaps.add_unsearched(candidate.custodian, candidate.record)
+                    result.gaps.add_unsearched_candidate(candidate)
                 if candidate.record in opened.unnamed:
                     result.gaps.add_unknown_medication(candidate.custodian, candidate.first)
             elif DOCUMENT in self._kinds:
@@ -230,7 +230,7 @@ class _MixedScan(ChartSearchScan):
                 listed = build_document_reference(self._asked, entries[candidate.record], self._patient, letter)
                 result.add(candidate, candidate.position, listed)
             else:
-                result.gaps.add_unsearched(candidate.custodian, candidate.record)
+                result.gaps.add_unsearched_candidate(candidate)
         if self._timing.is_poll:
             for candidate in withdrawn:
                 self._add_withdrawal(candidate, entries[candidate.record], result)

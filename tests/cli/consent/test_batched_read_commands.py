@@ -47,18 +47,18 @@ def test_a_clinician_reads_all_that_the_patient_permits_into_a_folder(ward: Oper
     out = ward.folder / "results"
     export = ("record", "export", "--patient", "pia", "--purpose", "TREAT", "--as", "ben", "--out", str(out))
 
-    answer = ward.ask(*export, "--node", "south", exit_code=4)
+    answer = ward.ask(*export, "--node", "south")
 
     assert sorted(path.suffix for path in out.iterdir()) == [".json"] * RESULTS
-    assert answer["missing"] == 1
+    assert answer["missing"] == 0
     came = [(each["received"] if each["outcome"] == "ok" else each["code"]) for each in readings(ward)]
     assert came == [True] * RESULTS
 
 
-def exported_by_ben(network: Operated, name: str, *how: str) -> Counter[str]:
+def exported_by_ben(network: Operated, name: str, *how: str, exit_code: int = 4) -> Counter[str]:
     """Export pia's records; how many were read, and how many were left out with each code."""
     export = ("record", "export", "--patient", "pia", "--as", "ben", "--out", str(network.folder / name))
-    answer = network.ask(*export, *how, "--node", "south", exit_code=4)
+    answer = network.ask(*export, *how, "--node", "south", exit_code=exit_code)
     return Counter("read" if each["file"] else each["why"].partition(":")[0] for each in answer["records"])
 
 
@@ -70,9 +70,11 @@ def test_forty_excluded_results_block_none_of_the_twenty_granted_diagnoses(tmp_p
         network.ask("consent", "grant", "--to", "ben", "--purpose", "TREAT", *pia)
         network.ask("consent", "exclude", "--category", "laboratory", "--emergency", *pia)
 
-        exports = [exported_by_ben(network, name, "--purpose", "TREAT") for name in ("first", "second")]
+        exports = [exported_by_ben(network, name, "--purpose", "TREAT", exit_code=0) for name in ("first", "second")]
+        only_excluded = exported_by_ben(network, "third", "--purpose", "TREAT", "--category", "laboratory")
 
-        assert exports == [{"read": 20, "consent.denied": 40}] * 2
+        assert exports == [{"read": 20}] * 2
+        assert only_excluded == {"consent.denied": 40}
         assert {each["outcome"] for each in readings(network)} == {"ok"}
 
 

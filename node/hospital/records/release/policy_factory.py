@@ -86,6 +86,12 @@ class RequestPolicies:
             return True
         return False
 
+    def related_charts_of(self, chart: bytes) -> RelatedCharts:
+        """Return the other charts whose rules the policies of a chart's records apply."""
+        if self.is_damaged(chart):
+            return RelatedCharts()
+        return self._of_chart(chart).related_charts
+
     def is_restricted(self, chart: bytes) -> bool:
         """Tell whether a chart's records may be refused for a reason that a response must mention."""
         if self.is_damaged(chart):

@@ -4,6 +4,8 @@ from collections.abc import Callable, Hashable
 from dataclasses import fields
 from operator import attrgetter
 
+from msgspec.structs import replace
+
 from node.hospital.records.release.release_policy import RecordReleasePolicy
 from node.ledger.contracts.record_classes import AccessDecisionCache
 
@@ -15,6 +17,18 @@ _holders_facts = attrgetter(
         if each.name not in ("record", "entry", "facts", "through_originals")
     )
 )
+
+
+def policy_of_class(sample: RecordReleasePolicy) -> RecordReleasePolicy:
+    """Return what a chart's records with the same categories, labels and days share. Each can only be stricter."""
+    return RecordReleasePolicy(
+        record=sample.record,
+        entry=sample.entry,
+        facts=replace(sample.facts, together=(), doubtful=()),
+        objected_ms=sample.objected_ms,
+        protection=sample.protection,
+        related_charts=sample.related_charts,
+    )
 
 
 def cached_release_refusal_code(

@@ -2,6 +2,7 @@
 
 ``record_search`` selects and sorts them, as of the height that ``snapshot`` explains. ``conversion_status`` tells what
 only an original has, and ``chart_originals`` does so for a whole chart. ``listing_log`` logs each listing.
-``unlisted`` hides the records that only their custodian knows to be closed. ``closed_days`` finds those of other
-days for a whole chart. ``newest_records`` sorts for summaries, and ``added_charts`` serves clients that poll.
+``decisions`` asks the release policy about a record, and ``chart_refusals`` about a whole chart. ``unlisted`` hides
+the records that only their custodian knows to be closed. ``newest_records`` sorts for summaries, and ``added_charts``
+serves clients that poll.
 """

@@ -9,19 +9,17 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from node.formats.fhir.search import DOCUMENT
 from node.hospital.member.context import MemberContext
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.hospital.records.search.conversion_status import (
     ORIGINALS_MAX,
-    TYPES_OF_ORIGINALS,
     WITHHELD_MAX,
     ConversionStatus,
     ConversionStatusReader,
     SourceDocumentStatus,
+    may_be_original,
 )
 from node.hospital.records.store.chart_groups import Group, GroupKey
-from node.hospital.records.store.derivation_table import ConversionRoleFlags
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.hospital.vault.store import CustodyStore, RowWatch
@@ -63,25 +61,11 @@ class ChartOriginals:
                 for status in _statuses_of(alike, reader):
                     originals |= {group[each.record]: each for each in status.originals}
                     withheld.update(status.withheld)
-        for key in filter(self._may_have_excerpts, groups):
-            withheld.update(filter(reader.is_closed_excerpt, groups[key]))
         newest = sorted(originals, reverse=True)[:ORIGINALS_MAX]
         return ConversionStatus(tuple(originals[each] for each in newest), tuple(sorted(withheld)[:WITHHELD_MAX]))
 
     def _may_have_originals(self, key: GroupKey) -> bool:
-        return (
-            not key.held.flags & ConversionRoleFlags.DERIVED.value
-            and key.held.kind in (None, *TYPES_OF_ORIGINALS)
-            and is_member_or_successor(self._context.member, key.custodian, self._context.state)
-        )
-
-    def _may_have_excerpts(self, key: GroupKey) -> bool:
-        return (
-            key.is_current
-            and bool(key.held.flags & ConversionRoleFlags.DERIVED.value)
-            and key.held.kind in (None, DOCUMENT)
-            and is_member_or_successor(self._context.member, key.custodian, self._context.state)
-        )
+        return may_be_original(key) and is_member_or_successor(self._context.member, key.custodian, self._context.state)
 
     def _by_shape(self, group: Group, reader: ConversionStatusReader) -> list[list[bytes]]:
         alike = dict[Hashable, list[bytes]]()

@@ -20,6 +20,7 @@ from node.hospital.member.priorities import Priority
 from node.hospital.records.release.raw_messages import RAW_MESSAGE
 from node.hospital.records.release.release_policy import DAMAGED, IN_DOUBT, SILENT
 from node.hospital.records.search.snapshot import NEWEST_HEIGHT, is_registered_at, version_at
+from node.hospital.records.store.chart_groups import GroupKey
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
 from node.hospital.records.store.derivation_table import (
     ConversionRoleFlags,
@@ -95,6 +96,11 @@ CONVERSION_SERVICE: PeerRpcMethod[ConversionStatusRequest, ConversionStatus | No
     lambda _: None,
     priority=Priority.READER,
 )
+
+
+def may_be_original(key: GroupKey) -> bool:
+    """Tell whether a group's records may be C-CDA documents or HL7 v2 messages. Those of release 0.7.0 have no role."""
+    return not key.held.flags & ConversionRoleFlags.DERIVED.value and key.held.kind in (None, *TYPES_OF_ORIGINALS)
 
 
 class ConversionStatusReader:
@@ -179,10 +185,6 @@ class ConversionStatusReader:
     def is_permitted(self, original: bytes) -> bool:
         """Tell whether the patient's rules let the reader have an original, even if it is a raw message."""
         return self._refusal(original) in ("", RAW_MESSAGE)
-
-    def is_closed_excerpt(self, derived: bytes) -> bool:
-        """Tell whether a derived record is a message's withdrawn excerpt, which the reader neither gets nor misses."""
-        return len(load_versions(self._state, derived)) > 1 and self._refusal(derived) == RAW_MESSAGE
 
     def is_superseded(self, record: bytes) -> bool:
         """Tell whether other messages have replaced or cancelled all letters of a message that has no results."""

@@ -43,12 +43,11 @@ from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.uploads import is_entered_in_error_version
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory, RequestPolicies
-from node.hospital.records.release.raw_messages import RAW_MESSAGE
-from node.hospital.records.release.release_classes import cached_release_refusal_code
-from node.hospital.records.release.release_policy import DENIED, MISFILED, SILENT
+from node.hospital.records.release.raw_messages import NOT_CONVERTED, RAW_MESSAGE
+from node.hospital.records.release.release_policy import DENIED, MISFILED, SILENT, RecordReleasePolicy
 from node.hospital.records.search.added_charts import AddedChartTracker
 from node.hospital.records.search.chart_originals import ChartOriginals
-from node.hospital.records.search.closed_days import find_closed_by_days
+from node.hospital.records.search.chart_refusals import ChartRefusals
 from node.hospital.records.search.conversion_status import (
     CONVERSION_SERVICE,
     TYPES_OF_ORIGINALS,
@@ -56,6 +55,7 @@ from node.hospital.records.search.conversion_status import (
     ConversionStatusReader,
     ConversionStatusRequest,
 )
+from node.hospital.records.search.decisions import SearchDecisions
 from node.hospital.records.search.listing_log import wait_until_listing_logged
 from node.hospital.records.search.newest_records import WHOLE_CATEGORY, NewestRecordFinder
 from node.hospital.records.search.snapshot import NEWEST_HEIGHT, is_registered_at, version_at
@@ -75,10 +75,8 @@ from node.ledger.contracts.entries import (
     member_and_predecessors,
 )
 from node.ledger.contracts.policy import RecordFacts
-from node.ledger.contracts.record_classes import AccessDecisionCache
 from node.ledger.contracts.record_state import load_holders, load_versions, serving_members
 from node.ledger.contracts.signers import enrolment_refusal_code
-from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.rendering import format_time_ms
 
 log = logging.getLogger("caretrace.custody")
@@ -120,6 +118,8 @@ class RecordSearchHit(Value, frozen=True):
     kind: _Name | None
 
 
+CLOSED_MESSAGE = "hl7v2"
+"""The ``kind`` of a hit that is another hospital's HL7 v2 message, which the reader cannot open."""
 SEARCH_ANSWER: Form[tuple[RecordSearchHit, ...] | None] = Form(tuple[RecordSearchHit, ...] | None, FOUND_MAX * 128)
 
 
@@ -510,15 +510,24 @@ class RecordSearchService:
         return found if found == ConversionStatus() or await self._is_noted(request) else None
 
     async def _own_conversions(self, request: ConversionStatusRequest) -> ConversionStatus:
+        if not isinstance(PEOPLE.get(self._context.state, request.reader), Practitioner):
+            return ConversionStatus()
+        return await in_thread(self._status_for_reader, request, reads_only=True)
+
+    def _status_for_reader(self, request: ConversionStatusRequest) -> ConversionStatus:
         policies = self._release_policies.for_request()
-        reader = self._conversions(request, policies)
+        refusal_alone = self._refusals(request, policies)
+        known = self._held.knowledge().known
+        with self._held.data_keys.store.cached_reads():
+            chart = ChartRefusals(
+                self._context, self._held, self.index, policies, patient=request.patient, reader=request.reader
+            )
 
-        def find_status() -> ConversionStatus:
-            status = self._conversion_status(request.patient, reader, policies)
-            closed = find_closed_by_days(self._context, self._held, self.index, request.patient, request.reader)
-            return status.withholding(closed)
+            def refusal(record: bytes) -> str:
+                return DENIED if chart.is_denied_by_class(record) else refusal_alone(record, known)
 
-        return await in_thread(find_status, reads_only=True)
+            reader = ConversionStatusReader(self._context, self._held.derivations, refusal, request.height)
+            return self._conversion_status(request.patient, reader, policies).withholding(chart.of_current_records())
 
     def _conversion_status(
         self, patient: bytes, reader: ConversionStatusReader, policies: RequestPolicies
@@ -666,13 +675,22 @@ class RecordSearchService:
             if facts and not conversions.has_facts_of(record, facts, request.kind):
                 continue
             if not refusal(record, known) or conversions.is_orphan(record):
-                found.append(RecordSearchHit(each.position, record, facts.kind if facts else None))
+                kind = facts.kind if facts else None
+                if kind == "" and self._is_closed_message(policies.of_record(record, known(record)), request.reader):
+                    kind = CLOSED_MESSAGE
+                found.append(RecordSearchHit(each.position, record, kind))
             elif timing.is_poll and facts and facts.kind == request.kind and refusal(record, known) == MISFILED:
                 # With a type, a gateway of 0.9.0 would report the refused read as a gap.
                 found.append(RecordSearchHit(each.position, record, None))
         for each in kept:
             heapq.heappush(waiting, each)
         return found
+
+    def _is_closed_message(self, policy: RecordReleasePolicy, reader: bytes) -> bool:
+        person = PEOPLE.get(self._context.state, reader)
+        if person is None or policy.closed:
+            return False
+        return policy.for_staff_of(self._context.state, person.member) in (RAW_MESSAGE, NOT_CONVERTED)
 
     def _closer(self, index_entry: SearchIndexEntry, kind: str, timing: DateFilterAndSort) -> _Candidate | None:
         """Return a record with a more exact position; None if it can never match."""
@@ -753,8 +771,7 @@ class RecordSearchService:
         reader = PEOPLE.get(state, request.reader)
         if not isinstance(reader, Practitioner) or enrolment_refusal_code(reader, now_ms // 1000, state):
             return lambda _record, _known: DENIED
-        classes = AccessDecisionCache[str](state, request.reader, request.patient, now_ms // 1000, is_holder=True)
-        treatment = PractitionerChartRights(state, request.reader, reader, request.patient, now_ms)
+        decisions = SearchDecisions(self._context, self._held, policies, request.patient, request.reader)
         has_all_versions = isinstance(request, RecordSearchRequest) and request.kind == DOCUMENT
         # A search by id has chosen its versions before it got its height.
         takes_any_version = has_all_versions or (isinstance(request, RecordSearchRequest) and bool(request.records))
@@ -769,9 +786,7 @@ class RecordSearchService:
                 is_current = version_at(state, record, height) == record
             if not is_current or holders.requested_ms is not None or not serving_members(state, holders):
                 return DENIED
-            policy = policies.of_record(record, known(record))
-            decide_alone = partial(policy.for_search, state, request.reader, treatment, now_ms // 1000)
-            code = cached_release_refusal_code(classes, policy, decide_alone)
+            code = decisions.decide(policies.of_record(record, known(record)))
             if code == RAW_MESSAGE and isinstance(request, RecordSearchRequest) and request.kind != DOCUMENT:
                 return ""  # A search for facts names a message only as a gap.
             # The DocumentReference has only the ledger's facts, and tells clients that the record is withdrawn.

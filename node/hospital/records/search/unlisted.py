@@ -6,7 +6,7 @@ protection, an opt-out or another chart's exclusion may close.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Annotated, Literal
 
@@ -14,7 +14,6 @@ import msgspec
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
-from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.declaring import StateReader
 from node.hospital.member.batching import run_concurrently
 from node.hospital.member.context import MemberContext
@@ -23,18 +22,18 @@ from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
 from node.hospital.people.reader_rights import ReaderRights, UnlistedCause
 from node.hospital.records.release.derived_release import ERASED
-from node.hospital.records.release.policy_factory import ReleasePolicyFactory, RequestPolicies
-from node.hospital.records.release.release_classes import cached_release_refusal_code
+from node.hospital.records.release.policy_factory import ReleasePolicyFactory
 from node.hospital.records.release.release_policy import (
     DENIED,
     IN_DOUBT,
     MISFILED,
     NOT_RELEASED,
-    SILENT,
     refusal_for_reader,
 )
-from node.hospital.records.store.derivation_table import is_erasure_requested, read_row_unless_damaged
-from node.hospital.records.store.held_records import HeldRecords, all_provisions_of
+from node.hospital.records.search.chart_refusals import ChartRefusals
+from node.hospital.records.search.decisions import SearchDecisions
+from node.hospital.records.store.derivation_table import is_erasure_requested
+from node.hospital.records.store.held_records import HeldRecords
 from node.hospital.records.store.search_index import SearchIndex
 from node.ledger.contracts.entries import (
     CUSTODIANS,
@@ -44,8 +43,7 @@ from node.ledger.contracts.entries import (
     is_member_or_successor,
     latest_successor_or_self,
 )
-from node.ledger.contracts.record_classes import AccessDecisionCache
-from node.ledger.contracts.record_state import load_versions, require_record
+from node.ledger.contracts.record_state import require_record
 
 RECORDS_MAX = 1024
 TIMEOUT_S = 3.0
@@ -120,6 +118,11 @@ class UnlistedRecords:
             return None
         return await in_thread(self._decide, request, reads_only=True)
 
+    async def select_permitted_by_ledger(self, patient: bytes, reader: bytes, records: Sequence[bytes]) -> list[bytes]:
+        """Return the records that a practitioner may have by what every member knows."""
+        decisions = SearchDecisions(self._context, self._held, self._release_policies.for_request(), patient, reader)
+        return await in_thread(lambda: [*filter(decisions.is_permitted_by_ledger, records)], reads_only=True)
+
     async def silently_refused(
         self, patient: bytes, reader: bytes, records: Sequence[bytes], unreachable: set[str]
     ) -> set[bytes]:
@@ -165,71 +168,32 @@ class UnlistedRecords:
             rights = policies.rights_of(request.reader, request.patient)
             if cause := rights.why_unlisted:
                 return UnlistedResponse("none", ((request.patient, cause),))
-            if rights.lists_by_ledger:
+            if not rights.may_have_unlisted_records:
                 return UnlistedResponse("all")
-            refusals = self._refusals(policies, request, self._records_in_chart(request))
-            return UnlistedResponse("some", tuple((each, _CAUSES[code]) for each, code in refusals if code in _CAUSES))
+            decisions = SearchDecisions(self._context, self._held, policies, request.patient, request.reader)
+            unlisted = list[tuple[bytes, UnlistedCause]]()
+            for record in self._records_in_chart(request):
+                code = refusal_for_reader(self._context, request.reader, decisions.refusal_of(record))
+                if code in _CAUSES:
+                    unlisted.append((record, _CAUSES[code]))
+            return UnlistedResponse("some", tuple(unlisted))
 
     def _own_silent_refusals(self, request: UnlistedRequest) -> tuple[bytes, ...]:
-        state = self._context.state
-        rights = ReaderRights(self._context, request.reader, request.patient).on_ledger
-        classes = AccessDecisionCache[bool](
-            state, request.reader, request.patient, self._context.now_s(), is_holder=True
-        )
-
-        def is_left_out(record: bytes, code: str) -> bool:
-            # Programs remove their copies of what a list shows as withdrawn or erased.
-            if code not in SILENT or code == MISFILED:
-                return False
-            if code == ERASED and is_erasure_requested(state, record):
-                return False
-            # The reader's node applies the ledger's own refusals, except in its operator's lists.
-            return classes.decide(record, require_record(state, record), partial(rights.covers, record))
-
         policies = self._release_policies.for_request()
         with self._held.data_keys.store.cached_reads():
-            records = self._records_in_chart(request)
-            if self._shares_whole_chart(policies, request):
-                # Only messages can be refused then. Deciding about every record would take most of the list's time.
-                records = [record for record in records if self._may_be_message(record)]
-            refusals = self._refusals(policies, request, records)
-            return tuple(record for record, code in refusals if is_left_out(record, code))
+            chart = ChartRefusals(
+                self._context, self._held, self._index, policies, patient=request.patient, reader=request.reader
+            )
+            refusals = chart.among(self._records_in_chart(request))
+        return tuple(record for record, code in refusals.items() if not self._stays_listed(record, code))
 
-    def _shares_whole_chart(self, policies: RequestPolicies, request: UnlistedRequest) -> bool:
-        """Tell whether the reader was granted everything, and the patient has neither denied nor erased anything."""
-        patient = request.patient
-        if policies.is_restricted(patient):
-            return False
-        if not policies.rights_of(request.reader, patient).covers_all_of({*CATEGORIES}):
-            return False
-        # What she hides from a delegate also limits that delegate's grants to others.
-        if any(provision.effect == "deny" for provision in all_provisions_of(self._context.state, patient)):
-            return False
-        return not any(key.is_erased for key in self._index.groups_of(patient))
-
-    def _may_be_message(self, record: bytes) -> bool:
-        """A withdrawn excerpt counts as its message, and has several versions."""
-        is_corrected = len(load_versions(self._context.state, record)) > 1
-        return is_corrected or bool(read_row_unless_damaged(self._held.derivations.find_original, record))
+    def _stays_listed(self, record: bytes, code: str) -> bool:
+        """Programs remove their copies of what a list shows as withdrawn or erased."""
+        return code == MISFILED or (code == ERASED and is_erasure_requested(self._context.state, record))
 
     def _records_in_chart(self, request: UnlistedRequest) -> list[bytes]:
         entries = ((record, RECORDS.get(self._context.state, record)) for record in request.records)
         return [record for record, entry in entries if entry and entry.patient == request.patient]
-
-    def _refusals(
-        self, policies: RequestPolicies, request: UnlistedRequest, records: Iterable[bytes]
-    ) -> Iterator[tuple[bytes, str]]:
-        """Yield each record with the code that the reader would get; an empty one if they may read it."""
-        state = self._context.state
-        now_s = self._context.wall_ms() // 1000
-        rights = ReaderRights(self._context, request.reader, request.patient).on_ledger
-        classes = AccessDecisionCache[str](state, request.reader, request.patient, now_s, is_holder=True)
-        known = self._held.knowledge().known
-        for record in records:
-            policy = policies.of_record(record, known(record))
-            decide_alone = partial(policy.for_search, state, request.reader, rights, now_s)
-            code = cached_release_refusal_code(classes, policy, decide_alone)
-            yield record, refusal_for_reader(self._context, request.reader, code)
 
 
 class ListingFilter:

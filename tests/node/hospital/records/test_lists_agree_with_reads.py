@@ -4,16 +4,20 @@ North converts Pia's HL7 v2 messages. Physicians of south list and read them.
 """
 
 from datetime import timedelta
+from unittest.mock import Mock
 
 import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Period, Revoke
 from caretrace.protocol.ids import IdKind
+from node.hospital.records.release.release_policy import SILENT
+from node.hospital.records.search.chart_refusals import ChartRefusals
+from node.hospital.records.search.decisions import SearchDecisions
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.ledger.contracts.record_state import load_versions
 from tests.support.api_server import services_of
-from tests.support.clinical_files import hl7_message, oru
+from tests.support.clinical_files import ccd, cda_allergy, hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 from tests.support.provisions import provision
@@ -72,7 +76,17 @@ async def erase_a_message(town, message):
     await town.erase(message)
 
 
-@pytest.mark.parametrize("close", [consent_from_july, exclude_a_day, erase_a_result, erase_a_message])
+async def exclude_a_result(town, _):
+    town.exclude(records=(await town.record_of("Observation", "K 630"),))
+
+
+async def exclude_a_message(town, message):
+    town.exclude(records=(message,))
+
+
+@pytest.mark.parametrize(
+    "close", [consent_from_july, exclude_a_day, erase_a_result, erase_a_message, exclude_a_result, exclude_a_message]
+)
 async def test_the_list_and_the_overview_have_just_what_can_be_read(town, close):
     await town.ingest(panel(701))
     message = await town.ingest(panel(630))
@@ -88,6 +102,61 @@ async def test_the_list_and_the_overview_have_just_what_can_be_read(town, close)
     assert 3 <= len(readable) < 6, "each panel is a report with two results"
     assert {each["record"] for each in page["records"] if not each.get("erasure")} == readable
     assert {each["record"] for each in overview["records"]} == readable
+
+
+@pytest.mark.parametrize("hospital", ["north", "south"])
+async def test_deciding_by_classes_refuses_just_what_deciding_each_record_does(town, hospital):
+    town.chain.enrol(reader := Actor("reader"), hospital)
+    town.chain.grant(PIA, provision(members=("north",), purposes=("TREAT",)))
+    messages = [await town.ingest(panel(day)) for day in (203, 630, 701, 702, 703)]
+    await town.ingest(panel(701, "C", hour=13))
+    await town.ingest(oru(("Ca", 2, "F"), ("HIV", 1, "F")))
+    await town.ingest(oru(("Ca", 3, "F"), ("HIV", 2, "F")))
+    await town.ingest(hl7_message("ADT^A08", "AL1|1|DA|^Latex|||20260202", "ZAL|Nuts", sent="20260801120000"))
+    await town.ingest(ccd(("48765-2", cda_allergy("Heparin")), ("11450-4", "<text>Gout</text>")))
+    allergy = await town.record_of("AllergyIntolerance", "Heparin")
+    result = await town.record_of("Observation", "K 703")
+    north = town.north
+    versions = [*iter_chart_versions(town.chain.kept.state, PIA.key)]
+
+    def count_refusals():
+        policies = north.release_policies.for_request()
+        each = SearchDecisions(north.context, north.held_records, policies, PIA.key, reader.key)
+        permitted = filter(each.is_permitted_by_ledger, versions)
+        expected = {record for record in permitted if each.refusal_of(record) in SILENT}
+        index = north.record_search.index
+        chart = ChartRefusals(north.context, north.held_records, index, policies, patient=PIA.key, reader=reader.key)
+        assert chart.among(versions).keys() == expected
+        assert {*chart.of_current_records()} <= expected
+        return len(expected)
+
+    at_first = count_refusals()
+    for rule in (
+        {"records": (allergy,)},
+        {"records": (messages[3],)},
+        {"categories": ("note", "document")},
+        {"days": Period(2026_08_01, None)},
+        {"days": Period(2026_02_03, 2026_06_29)},
+    ):
+        town.exclude(**rule)
+        count_refusals()
+    for record in (result, messages[2]):
+        await town.erase(record)
+        assert count_refusals() > at_first
+
+
+@pytest.mark.parametrize("query", [{}, {"overview": "counts"}])
+async def test_more_results_need_no_more_policies_under_a_consent_with_days(town, monkeypatch, query):
+    narrow_consent(town, days=FROM_JULY)
+    results = [(f"T{number}", number, "F") for number in range(20)]
+    for day in (b"20260630", b"20260701"):
+        await town.ingest(oru(*results).replace(b"L77", day).replace(b"20260301", day))
+    loaded = Mock(wraps=town.north.release_policies._of_record)
+    monkeypatch.setattr(town.north.release_policies, "_of_record", loaded)
+
+    await town.listed(**query)
+
+    assert 0 < loaded.call_count < len(results)
 
 
 async def test_a_new_closed_result_changes_neither_the_overview_nor_the_next_page(town):

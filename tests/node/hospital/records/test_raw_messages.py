@@ -1,5 +1,6 @@
 """Other hospitals get the facts of an HL7 v2 message, and never the message with its addresses and numbers."""
 
+from functools import partial
 from unittest.mock import AsyncMock, patch
 
 import pytest
@@ -9,11 +10,12 @@ from caretrace.operations.consent import CHECK_READ
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import derived_id
+from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.records.release.raw_messages import RawMessageDetector
 from node.hospital.records.search.record_search import RecordSearchService
 from node.ledger.contracts.entries import ACCESSES
 from tests.support.api_server import operating, services_of
-from tests.support.clinical_files import hl7_message
+from tests.support.clinical_files import ccd, cda_allergy, hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA, code_of
 from tests.support.provisions import provision
@@ -86,6 +88,25 @@ async def test_a_message_is_a_gap_until_it_is_converted(town):
 
     assert await town.search("AllergyIntolerance") == ["gap"]
     assert await refusal_of(town, original) == (403, "record.not_converted")
+
+
+async def test_a_gap_names_a_message_only_to_those_who_can_open_it(town):
+    town.stop()
+    message = IdKind.RECORD.id(await town.ingest(MESSAGE))
+    document = IdKind.RECORD.id(await town.ingest(ccd(("48765-2", cda_allergy("Latex")))))
+    patient = {"identifier": f"{URI_SYSTEM}|{encode_did(PIA.key)}"}
+    ask = partial(town.town.gateway.ask, "ito", "GET")
+
+    for response in (
+        await town.resources("AllergyIntolerance"),
+        await ask("/Patient/$summary", params=patient),
+        await ask("/Patient/$everything", params=patient | {"_type": "AllergyIntolerance"}),
+    ):
+        assert "They stay at north, so ask there" in str(response)
+        assert f"Read them: Binary/{document}" in str(response)
+        assert message not in str(response)
+    async with town.reading_at_north():
+        assert f"Binary/{message}" in str(await town.resources("AllergyIntolerance"))
 
 
 async def test_the_patient_and_the_custodians_staff_get_the_message_and_nobody_a_copy(town):
