@@ -31,7 +31,7 @@ let tellChanged = () => {};
 export const whenChanged = (tell) => { tellChanged = tell; };
 
 /** What an act on the storage returns; null if the browser refuses it, or the item is damaged. */
-function tried(act) {
+export function tried(act) {
   try {
     return act(localStorage);
   } catch {

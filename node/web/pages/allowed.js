@@ -130,6 +130,7 @@ async function stopping(here, list, recipient) {
   const [title, explanation] = list.seesEmergencies ? [over, 'stop.none'] : ['stop.onlyEmergency', 'stop.emergencyUnknown'];
   return [
     h('h1', {}, words(title, places)), lead(words(explanation)),
+    !blocks.length && h('p', { class: 'soft' }, words('stop.otherDevice')),
     h('div', { class: 'stack', id: 'stopped' }, blocks.map((each) => exclusionCard(here, list, each)), own, !blocks.length && last && await pastCard(here, last)),
     h('p', { class: 'part row' }, here.offers('seen') && h('a', { class: 'button main', href: '#seen' }, words('page.seen')),
       !blocks.length && h('a', { class: 'button', href: `#let-in/${encodeURIComponent(recipient)}` }, words('stop.again'))),

@@ -1,8 +1,9 @@
 // What somebody has signed and is not yet in force: shown on top of every page, until the ledger has decided.
 import { encodeDid } from '../js/bytes.js';
+import { stopSending } from '../js/given_up.js';
 import { callOf, isSignedAgain } from '../js/ledger.js';
 import { nowS } from '../js/node.js';
-import { change, forget, isStored } from '../js/outbox.js';
+import { change, isStored } from '../js/outbox.js';
 import { listed, time, words } from '../words/words.js';
 import { namedKinds } from './names.js';
 import { fromSigned, named, peopleOf, span, terms, whose } from './provisions.js';
@@ -59,7 +60,7 @@ export function card(here, entry, finish) {
   // The card may be out of sight of the button that was pressed.
   if (document.getElementById('said')?.textContent === words('app.signing')) say(words('waiting.slow'));
   const giveUp = h('button', { class: 'give-up', onclick: doing(() => {
-    forget(key);
+    stopSending(here.me, key);
     say(words(isAsked ? 'waiting.declined' : 'waiting.givenUp', { time: time(entry.untilS * 1000) }));
   }) }, words(isOver ? 'app.close' : isAsked ? 'app.no' : 'waiting.giveUp'));
   const agree = h('button', { class: 'main sign-again', onclick: doing(() => {

@@ -7,8 +7,9 @@ globalThis.location = { origin: 'http://localhost' };
 const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.url));
 const { loadWords, loadWordsOf } = await load('words/words.js');
 const { parseDid } = await load('js/bytes.js');
+const { stopSending } = await load('js/given_up.js');
 const { bodyOf, granting, sealed } = await load('js/ledger.js');
-const { forget, keep } = await load('js/outbox.js');
+const { forget, keep, left } = await load('js/outbox.js');
 const { Names } = await load('pages/names.js');
 const { treatingAt } = await load('pages/provisions.js');
 const { endQuestion, kindsQuestion } = await load('pages/sharing/choices.js');
@@ -105,6 +106,20 @@ test('the confirmation does not say that access is over while a grant in the out
     const { wording } = await page('allowed', BEN, []).finally(() => forget('pending'));
     assert.match(wording, said);
   }
+});
+
+test('a grant that she has stopped trying can still commit until it expires', async (context) => {
+  const untilS = Math.floor(Date.now() / 1000) + 600;
+  const call = { method: 'consent.grant', args: granting({ practitioners: [parseDid(BEN)] }) };
+  const body = bodyOf({ chainId: 'test' }, { nonce: new Uint8Array(16), untilS, payer: 'north', signers: [], ...call });
+  keep({ did: PIA }, { ...await sealed(body, []), key: 'pending', untilS });
+
+  stopSending({ did: PIA }, 'pending');
+
+  assert.deepEqual(left({ did: PIA }), []);
+  assert.match((await page('allowed', BEN, [])).wording, /^Dr Ben may still get access/);
+  context.mock.method(Date, 'now', () => (untilS + 1) * 1000);
+  assert.match((await page('allowed', BEN, [])).wording, /^Dr Ben no longer.*another device/);
 });
 
 test('the guardian of only an added chart is named with its hospital, and she herself is not', async () => {

@@ -28,7 +28,7 @@ const revokeAll = ({ me, network }, ids) => Promise.all([...new Set(ids)].map((i
 export async function stopSharing(here, shown, recipient) {
   await revokeAll(here, shown.consentsTo(recipient).flatMap(withCopies));
   // A grant can be revoked only once it has committed. One that fails either gives no access, or stays pending in the list.
-  const pending = pendingGrants(here.me, shown.account.charts).filter(({ recipients }) => recipients.includes(recipient));
+  const pending = pendingGrants(here.me, shown.account.charts).filter(({ recipients, isGivenUp }) => !isGivenUp && recipients.includes(recipient));
   await Promise.allSettled(pending.map((entry) => finish(here.me, here.network, entry)));
   const list = await AccessList.load(here);
   // The outbox or another device may have added one since the page was drawn. One that names others too needs its own preview.

@@ -1,11 +1,12 @@
-// The grants in this browser's outbox. The ledger does not list them yet, but each can still commit.
+// The grants in this browser's outbox, and those that it has given up sending. Each may still commit.
 import { encodeDid } from '../../js/bytes.js';
+import { givenUp } from '../../js/given_up.js';
 import { callOf } from '../../js/ledger.js';
 import { left } from '../../js/outbox.js';
 import { fromSigned } from '../provisions.js';
 import { recipientsOf } from './recipients.js';
 
-/** @typedef {{ key: string, recipients: string[] }} PendingGrant `key` is that of its outbox entry */
+/** @typedef {{ key: string, recipients: string[], isGivenUp: boolean }} PendingGrant `key` is that of its outbox entry */
 
 /**
  * @param {any} me
@@ -15,11 +16,13 @@ import { recipientsOf } from './recipients.js';
 export function pendingGrants(me, charts) {
   const pending = [];
   // An entry that asks its signer has expired, and commits only if they agree again.
-  for (const entry of left(me).filter(({ isAsked }) => !isAsked)) {
+  const waiting = left(me).filter(({ isAsked }) => !isAsked);
+  for (const entry of [...waiting, ...givenUp(me)]) {
     const grant = grantIn(callOf(entry));
     if (!grant) continue;
     const chart = grant.patient ? encodeDid(grant.patient) : me.did;
-    if (charts.includes(chart)) pending.push({ key: entry.key, recipients: recipientsOf(fromSigned(grant.provision)) });
+    if (!charts.includes(chart)) continue;
+    pending.push({ key: entry.key, recipients: recipientsOf(fromSigned(grant.provision)), isGivenUp: Boolean(entry.isGivenUp) });
   }
   return pending;
 }
