@@ -65,11 +65,12 @@ def test_a_delegate_reads_in_the_patients_place_until_it_ends(friends: Operated)
     record = network.ask(*add)["record"]
     get = ("record", "get", record, "--as", "dora", "--purpose", "FAMRQT", "--node", "south", "--out", str(out))
 
-    before = network.refusal(*get, exit_code=4)["code"]
+    before = network.refusal(*get, exit_code=4)
     delegate(network, "read")
     read = network.ask(*get)
 
-    assert before == "identity.not_practitioner"
+    assert before["code"] == "identity.not_practitioner"
+    assert "delegation with the scope read, and an earlier one may have ended" in before["hint"]
     assert out.read_bytes() == path.read_bytes()
     assert read["consent"] is None
     trail = network.ask("audit", "patient", "pia", "--node", "north")["entries"]

@@ -1,13 +1,13 @@
 """Finds the records of a whole chart that a search would refuse silently, for lists and overviews.
 
 Loading a record's policy reads several rows, which is too slow for 20,000 results. So the policy decides once for each
-*class*: the records of a group that lie in the same periods of the patient's rules. A record is decided *alone* if more
-than its class can close it: a rule that names it, an erasure, or an original. Nothing here chooses a refusal.
+*class*: records with the same categories and labels, in the same periods of the patient's rules. A record is decided
+*alone* if more than its class can close it: a rule that names it, an erasure, or an original.
 """
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import cache
 
 from caretrace.protocol.consent import Provision
@@ -103,7 +103,7 @@ class ChartRefusals:
 
     # --- Classes ------------------------------------------------------------------------------------------------------
 
-    def _classes(self, entries: Sequence[SearchIndexEntry], provisions: Sequence[Provision]) -> Iterator[set[bytes]]:
+    def _classes(self, entries: Sequence[SearchIndexEntry], provisions: Sequence[Provision]) -> list[set[bytes]]:
         named_days = sorted({day for rule in provisions for day in (rule.days.start, rule.days.end) if day})
         starts = [span_of_days(day, day)[0] for day in named_days]
         ends = [span_of_days(day, day)[1] for day in named_days]
@@ -115,23 +115,25 @@ class ChartRefusals:
             of_end = bisect_left(ends, end), bisect_right(ends, end)
             return of_start, of_end
 
+        classes = defaultdict[Hashable, set[bytes]](set)
         for key, group in self._groups.items():
             if not key.is_current:
                 continue
             records = group.keys() - self._alone
+            tested = (key.custodian, key.category, key.tags, key.kinds.categories, key.kinds.labels, key.held.flags)
             if named_days:
-                by_periods = defaultdict[Hashable, set[bytes]](set)
+                years = (key.kinds.first_year, key.kinds.last_year)
                 for record in records:
-                    by_periods[periods_of(entries[group[record]].time_range)].add(record)
-                yield from by_periods.values()
+                    classes[tested, years, periods_of(entries[group[record]].time_range)].add(record)
             elif records:
-                yield records
+                classes[tested] |= records
+        return [*classes.values()]
 
     def _decide_class(self, records: set[bytes]) -> None:
         sample = next(iter(records))
-        is_denied_by_ledger = not self._decisions.is_permitted_by_ledger(sample)
-        if not is_denied_by_ledger and self._decisions.refusal_of_class(sample) != DENIED:
+        if self._decisions.refusal_of_class(sample) != DENIED:
             return
+        is_denied_by_ledger = not self._decisions.is_permitted_by_ledger(sample)
         if load_versions(self._state, sample)[-1] != sample:
             # It has just been corrected, perhaps with a label that the others lack.
             self._alone |= records
