@@ -20,6 +20,7 @@ class SmtpServer:
         self.login = login
         self.port = 0
         self.received = []
+        self.login_attempts = 0
         self.answers: dict[str, str] = {}
         self.is_called = threading.Event()
         self.may_answer = threading.Event()
@@ -84,6 +85,7 @@ class _Session(BaseRequestHandler):
                 self.say("220 go on")
                 self.secure()
             case "AUTH":
+                self.owner.login_attempts += 1
                 self.is_known = b64decode(rest.split()[1]).decode() == self.owner.login
                 self.say("235 welcome" if self.is_known else "535 5.7.8 wrong")
             case "MAIL":

@@ -5,11 +5,15 @@ from unittest.mock import Mock
 
 import pytest
 
+from caretrace.keys.private_file import write_private
 from node.conditions import report_finding
+from node.hospital.mail.messages import MailError, SmtpMailSender
 from node.runtime.machine_checks import check_announced_addresses, check_machine
 from node.runtime.machine_watch import MachineMonitor
-from node.settings.config import Config
+from node.settings.config import Config, MailSettings
 from node.settings.home import Home
+from tests.support.smtp_server import SmtpServer
+from tests.support.tls_proxy import make_certificate
 
 
 def test_a_nearly_full_disk_of_the_vault_is_a_fault_with_a_code(tmp_path, monkeypatch):
@@ -63,3 +67,32 @@ def test_only_an_address_that_is_certainly_wrong_is_a_condition(tmp_path, monkey
     findings = check_announced_addresses(Home(tmp_path), Config(name="north", listen=()), [announced])
 
     assert [found.code for found in findings] == codes
+
+
+async def test_the_mailer_and_all_checks_try_a_rejected_password_hourly_and_a_new_one_at_once(
+    tmp_path, monkeypatch, request
+):
+    smtp = SmtpServer(make_certificate(tmp_path, "localhost"), tls="off", login="\0north\0new")
+    request.addfinalizer(smtp.stop)
+    write_private(tmp_path / "password", b"expired", replace=True)
+    mail = MailSettings(
+        server=f"127.0.0.1:{smtp.port}", sender="it@north.example", tls="off", user="north", password_file="password"
+    )
+    sender = SmtpMailSender(Home(tmp_path), mail)
+    hospital = SimpleNamespace(
+        access_log=SimpleNamespace(sources=list), ehr=SimpleNamespace(refused_types=list), mailer=sender
+    )
+    node = SimpleNamespace(config=Config(name="north", listen=(), mail=mail), hospital=hospital)
+    monitor = MachineMonitor(node, Home(tmp_path))
+    monkeypatch.setattr(monitor, "_check_machine", list)
+
+    for minute, attempts in ((0, 1), (1, 1), (59, 1), (60, 2), (61, 2)):
+        monkeypatch.setattr("node.hospital.mail.messages.monotonic", Mock(return_value=minute * 60))
+        with pytest.raises(MailError, match="refused the login"), sender.connected():
+            pass
+        await monitor.check()
+        assert ([found.code for found in monitor.conditions()], smtp.login_attempts) == (["mail_down"], attempts)
+
+    write_private(tmp_path / "password", b"new", replace=True)
+    await monitor.check()
+    assert (list(monitor.conditions()), sender.logins.is_rejected) == ([], False)

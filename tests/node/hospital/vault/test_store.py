@@ -283,3 +283,15 @@ def test_a_store_of_a_newer_release_is_refused_by_name(tmp_path: Path) -> None:
 
     with closing(store_in(home)) as store, pytest.raises(VaultUnreachableError, match="newer release"):
         store.get(name(0))
+
+
+def test_a_key_file_that_is_overwritten_while_in_use_is_found_before_the_next_start(tmp_path: Path) -> None:
+    home = homes(tmp_path)
+    with closing(store_in(home)) as store:
+        store.check()
+        assert store.check_reopening()
+
+        shutil.copyfile(tmp_path / "older" / KEY_FILE, home / KEY_FILE)
+
+        with pytest.raises(StoreMismatchError, match="older than its database"):
+            store.check_reopening()
