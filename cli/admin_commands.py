@@ -15,10 +15,10 @@ ALWAYS_A_CHANGE = (
     *("patient forget", "patient freeze", "patient move-number", "patient undo-claim", "patient unfreeze"),
     *("record hold", "record release", "record retain"),
 )
-MAY_CHANGE_SETTINGS = ("audit source", "found online", "init", "join", "setup")
-"""Scripts repeat these. They count only if a setting of an existing home has changed."""
-CHANGING_FLAGS = {"vault refused": ("discard", "retry")}
-"""Without one of these flags, the command only lists."""
+MAY_CHANGE_SETTINGS = ("audit source", "found online", "init", "join", "setup", "source key")
+"""Scripts repeat these. They count only if an existing home has a changed setting, or new keys for the EHR."""
+CHANGING_FLAGS = {"vault refused": ("discard", "retry"), "vault verify": ("backup", "discard", "fetch")}
+"""Without one of these flags, the command changes nothing."""
 
 
 def run_command(ctx: click.Context, name: str, run: Callable[[], CommandResult]) -> CommandResult:

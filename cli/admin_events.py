@@ -66,6 +66,9 @@ def _find_home(ctx: click.Context, command: str) -> Home | None:
 
 def _fingerprint(home: Home, command: str) -> dict[str, str]:
     settings = fingerprint_settings(home.config_file)
+    with suppress(OSError):  # Then no command can create keys there either.
+        # No setting names the keys for the EHR.
+        settings |= {f"keys/{file.name}": "exists" for file in home.ehr_key_file.parent.glob("source*.pem")}
     if command == "setup":
         with suppress(CareTraceError, ConfigError, OSError):  # Then setup cannot change the gateway either.
             gateway = LocalGateway(*home_and_service(home.path), node_socket=Path())

@@ -64,6 +64,14 @@ def test_the_node_lists_wrong_and_pending_keys(network: RunningNetwork, file, co
     assert [found["state"] for found in repaired if found["subject"] == "keys"] == ["good"]
 
 
+def test_a_repair_of_the_vault_is_a_security_event_and_a_check_is_not(network: RunningNetwork) -> None:
+    network.ask("vault", "verify", "--node", "south")
+    network.ask("vault", "verify", "--fetch", "--node", "south")
+
+    until(lambda: '"--fetch"' in network.log("south"))
+    assert network.log("south").count('"command": "vault verify"') == 1
+
+
 def test_the_help_desk_revokes_by_name_and_the_nodes_log_says_who_did(network: RunningNetwork, tmp_path) -> None:
     # The help desk's wallet knows nobody.
     desk = ("--node", "south", "--wallet", str(tmp_path))

@@ -95,3 +95,10 @@ def test_destroying_refused_records_is_a_change_and_listing_them_is_not(home, ca
 
     (event,) = map(json.loads, caplog.messages)
     assert (event["command"], set(event["options"])) == ("vault refused", {"--discard", "--home"})
+
+
+def test_creating_the_keys_for_the_ehr_is_a_change_and_printing_them_again_is_not(events_of):
+    (event,) = events_of("source key")
+
+    assert (event["command"], event["settings"]) == ("source key", ["keys/source-es384.pem", "keys/source.pem"])
+    assert events_of("source key") == []
