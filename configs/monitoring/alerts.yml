@@ -26,7 +26,7 @@ groups:
           action: "caretrace status names the cause and the remedy."
       - alert: CareTraceWarning
         # The same for warnings, apart from states that a hospital may choose.
-        expr: caretrace_condition{severity="warning", code!~"archive_incomplete|backup_failed|backup_old|certificate_ends|certificate_unreadable|clock_wrong|closed_in_doubt|ehr_late|enrolments_ending|feed_silent|inbox_full|ledger_reopened|mail_late|members_not_asked|no_spare_validator|not_ingested|older_programs|opt_outs_not_read|proposal_about_us|records_refused|vote"} > 0
+        expr: caretrace_condition{severity="warning", code!~"archive_incomplete|backup_failed|backup_old|certificate_ends|certificate_unreadable|clock_wrong|closed_in_doubt|ehr_late|enrolments_ending|feed_silent|inbox_full|ledger_reopened|mail_late|members_not_asked|no_spare_validator|not_ingested|older_programs|opt_outs_not_read|proposal_about_us|records_refused|variable_unknown|vote"} > 0
         for: 1h
         labels: {severity: ticket}
         annotations:
