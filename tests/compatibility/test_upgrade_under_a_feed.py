@@ -133,10 +133,10 @@ class Hospital:
         return found
 
     def readable_values(self) -> list[int]:
-        """Return the results that the physician gets, whether or not the chart has gaps."""
+        """Return the measured values that the physician gets, whether or not the chart has gaps."""
         with self.physician() as client:
             results = client.matches(f"/Observation?patient.identifier={self.chart}")
-            return sorted(result["valueQuantity"]["value"] for result in results)
+            return sorted(result["valueQuantity"]["value"] for result in results if "valueQuantity" in result)
 
 
 @contextmanager
