@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from hashlib import sha256
+from itertools import product
 from threading import Lock
 from typing import NamedTuple
 
@@ -341,6 +342,7 @@ class PatientRegistrar:
             did = await in_thread(self._owner, mrns)
             await in_thread(self._require_no_objection, mrns, did)
             if did is not None:
+                await self.register_again(did, timeout_s)
                 await self._link(did, mrns, person)
                 return RegisteredChart(did, is_new=False)
             self._require_possible(person, is_admitted=is_admitted)
@@ -361,6 +363,30 @@ class PatientRegistrar:
         if owner is None:
             log.info("registered %s without a key", encode_did(did))
         return RegisteredChart(did, is_new=owner is None)
+
+    async def register_again(self, chart: bytes, timeout_s: float = COMMIT_TIMEOUT_S) -> None:
+        """Repeat the registration of an unclaimed chart if a reopening has dropped it. Its MRNs still lead to it.
+
+        Raises the errors of ``register``.
+        """
+        context = self._context
+        is_dropped = context.ledger.epochs.cuts and context.is_current() and PEOPLE.get(context.state, chart) is None
+        if is_dropped and (seed := await in_thread(self._seed_to_register_again, chart)):
+            await self._commit(seed, timeout_s)
+            log.info("registered %s again, because a reopening has dropped its registration", encode_did(chart))
+
+    def _seed_to_register_again(self, chart: bytes) -> bytes | None:
+        """Return None if the chart's key was not derived here, or if its patient would get no new chart now."""
+        patient = self._names.by_did(chart)
+        if patient is None or self.why_unavailable():
+            return None
+        if self.objections.find(patient.mrns) or self.protections.policy_for(patient.mrns) == "closed":
+            return None
+        for mrn, person in product(patient.mrns, patient.person.versions):
+            for seed in self._derive_seeds(mrn, person):
+                if public_key_of(seed) == chart:
+                    return seed
+        return None
 
     async def register_for_search(self, mrns: Sequence[str], person: Demographics) -> bytes:
         """Register a patient whom an emergency or a discovery has found. Raises the errors of ``register``.

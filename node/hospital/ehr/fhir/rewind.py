@@ -3,6 +3,7 @@
 A sync skips each resource whose digest is in its chart's index. That index may be newer than the reopened ledger.
 """
 
+import logging
 from collections import defaultdict
 from collections.abc import Callable, Collection
 
@@ -12,10 +13,12 @@ from caretrace.protocol.ids import IdKind
 from node.hospital.ehr.fhir.chart_locks import NOBODY, ChartLocks
 from node.hospital.ehr.progress import SyncStateStore
 from node.hospital.member.threads import in_thread
-from node.hospital.people.unclaimed import PatientRegistrar
+from node.hospital.people.unclaimed import PatientRegistrar, PatientRegistrationError
 from node.hospital.records.ingest.fact_store import DeduplicationFactStore
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.views.reopenings import LedgerCut
+
+log = logging.getLogger("caretrace.source")
 
 
 class SyncRewinder:
@@ -46,6 +49,10 @@ class SyncRewinder:
             if any(watermark.height > cut.height for watermark in state.readings.values())
         }
         for patient in ahead | dropped.keys():
+            try:
+                await self._registrar.register_again(patient)
+            except PatientRegistrationError as error:
+                log.warning("a reopening has dropped a chart, and it waits for its patient's next admission: %s", error)
             async with self._progress.change(patient) as state:
                 state.mark_changed(state.readings)
             self._enqueue_sync(patient)
