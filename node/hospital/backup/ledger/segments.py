@@ -5,9 +5,11 @@ the blocks. Its name has all that is needed to check and to order the files with
 """
 
 import gzip
+import os
 import re
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
@@ -111,9 +113,16 @@ def checksum_of(content: bytes) -> str:
 def list_segments(folder: Path) -> list[Segment]:
     """Return the segments in a folder, lowest first. A missing folder has none."""
     try:
-        names = [path.name for path in folder.iterdir()]
+        with os.scandir(folder) as entries:
+            names = sorted(entry.name for entry in entries)
     except FileNotFoundError:
         return []
+    return list(_parse_names(tuple(names)))
+
+
+@lru_cache(maxsize=1)
+def _parse_names(names: tuple[str, ...]) -> list[Segment]:
+    """A backup lists the folder several times, and a year adds thousands of names."""
     return sorted(filter(None, map(Segment.parse, names)))
 
 
