@@ -16,12 +16,13 @@ from cli.backup_bucket import open_backup_bucket
 from cli.command import CommandResult
 from cli.home import drop_root_to_write_backups, run_as_home_owner, running_pid
 from cli.progress import Progress
+from node.hospital.backup.acceptance import is_configured_folder
 from node.hospital.backup.backups import check_folder_owner
 from node.hospital.backup.encryption import parse_recipient
 from node.hospital.backup.ledger.bucket import upload_archive
 from node.hospital.backup.ledger.disk_space import reserved_bytes
 from node.hospital.backup.ledger.keys import ArchiveEncryption, prepare_encryption
-from node.hospital.backup.ledger.segments import ARCHIVE_FOLDER
+from node.hospital.backup.ledger.segments import ARCHIVE_FOLDER, DAMAGED, list_segments, restorable_height
 from node.hospital.backup.ledger.status import ArchiveStatus, read_archive_status, write_archive_status
 from node.hospital.backup.ledger.writer import ArchiveCoverage, ArchiveWriter, BlockSource, locked_archive
 from node.hospital.backup.sets import BackupError, BackupFolder
@@ -89,6 +90,7 @@ class LedgerBackup:
         Raises:
             CareTraceError: that has failed. The archive keeps all that was written.
         """
+        self._lower_status_to_folder()
         try:
             self._check_folder(is_scheduled=is_scheduled)
             coverage, damaged = self._extend(uploads=uploads)
@@ -101,6 +103,18 @@ class LedgerBackup:
         fields = {"ok": True, **coverage._asdict(), "damaged": damaged}
         done = CommandResult({"ledger": fields}, describe_coverage(coverage))
         return done.followed_by("".join(f"\nCheck the disk: this segment was damaged: {name}" for name in damaged))
+
+    def _lower_status_to_folder(self) -> None:
+        """Pruning trusts the status. The disk may have been replaced, and this run may fail or be killed."""
+        status = read_archive_status(self._home)
+        segments = []
+        with suppress(OSError):  # A folder that cannot be read restores nothing. The run reports why.
+            segments = list_segments(self._backups.folder / ARCHIVE_FOLDER)
+        usable = [segment for segment in segments if segment.kind != DAMAGED]
+        restorable = min(restorable_height(usable), status.restorable)
+        highest = max((segment.last for segment in usable), default=0)
+        if restorable < status.restorable or highest < status.last:
+            self._record(first=1, last=restorable, restorable=restorable)
 
     def _check_folder(self, *, is_scheduled: bool) -> None:
         self._backups.newest()  # A folder without a set may be an empty mount point.
@@ -159,7 +173,7 @@ class LedgerBackup:
         """Update the node's status of its archive, unless this is an extra copy beside its ``backup_folder``."""
         folder = self._backups.folder.resolve()
         setting = self._config.backup_folder
-        if setting and self._home.resolve(setting).resolve() != folder:
+        if setting and not is_configured_folder(self._home, self._config, folder):
             return
         status = read_archive_status(self._home)
         if status.folder != (setting or str(folder)):

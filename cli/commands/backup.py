@@ -25,13 +25,19 @@ from cli.session import load_config_file_or_running, resolve_home
 from cli.summary import StatusMark, format_count, format_size
 from cli.times import AGO
 from node.hospital.backup import mirror
-from node.hospital.backup.acceptance import end_acceptance, require_accepted_folder
+from node.hospital.backup.acceptance import (
+    end_acceptance,
+    is_configured_folder,
+    is_folder_accepted,
+    require_accepted_folder,
+)
 from node.hospital.backup.backups import CreatedBackup, verify_decryption
 from node.hospital.backup.backups import create_backup as create_set
 from node.hospital.backup.backups import verify_backups as verify_sets
 from node.hospital.backup.encryption import create_backup_key, load_backup_key, parse_recipient
 from node.hospital.backup.ledger.bucket import download_archive
 from node.hospital.backup.ledger.segments import ARCHIVE_FOLDER
+from node.hospital.backup.ledger.status import read_archive_status
 from node.hospital.backup.ledger.verification import verify_archive
 from node.hospital.backup.sets import (
     BackupError,
@@ -139,8 +145,9 @@ def back_up_node(
     try:
         if (require_folder or scheduled) and not folder.is_dir():
             raise CareTraceError("backup.not_found", f"{folder} is missing", hint="mount its disk, or create it")
-        if scheduled:
+        if scheduled or is_configured_folder(place, config, folder):
             require_accepted_folder(place, BackupFolder(folder))
+        warning = _warning_of_emptied_folder(place, folder)
         made = _create(place, config, folder, recipients, now, oldest_s, make_room=make_room, thin=thin)
         end_acceptance(BackupFolder(folder))
         ledger.record_height(made.name)
@@ -151,6 +158,7 @@ def back_up_node(
         raise
     note = _record_attempt(place, int(now.timestamp() * 1000), _failure_code(made), made.slot)
     done = _report_backup(made, folder, config, repaired).with_fields(same_disk=is_same_disk, repaired=repaired)
+    note = f"{warning}\n{note}".strip()
     done = replace(done, note=note)
     if only == "records" or config.backup_ledger == "off":
         return done
@@ -160,6 +168,13 @@ def back_up_node(
         done = done.with_fields(ledger={"ok": False, "code": error.code, "message": error.message})
         return replace(done, note=f"{note}\nTHE LEDGER IS NOT ARCHIVED: {error.message}".strip())
     return done.with_fields(**archived.fields).followed_by(f"\n\n{archived.text}")
+
+
+def _warning_of_emptied_folder(home: Home, folder: Path) -> str:
+    """Only warn of a folder that the settings do not name, because a script may rotate its disks on purpose."""
+    if read_archive_status(home).folder != str(folder.resolve()) or is_folder_accepted(home, BackupFolder(folder)):
+        return ""
+    return f"THE EARLIER BACKUPS IN {folder} ARE GONE. If its disk is not mounted, remove this backup, and mount it."
 
 
 def _failure_code(made: CreatedBackup) -> str:

@@ -1,13 +1,21 @@
-"""Keeps scheduled backups out of the empty mount point of a share that is not mounted.
+"""Keeps backups out of the empty mount point of a share that is not mounted.
 
 There they would be lost with the machine, and the next mount would hide their keys from expiry.
 """
 
+from pathlib import Path
+
 from caretrace.keys.private_file import write_private
 from node.hospital.backup.sets import BackupError, BackupFolder, read_backup_status
+from node.settings.config import Config
 from node.settings.home import Home
 
 _MARKER = "new-disk"
+
+
+def is_configured_folder(home: Home, config: Config, folder: Path) -> bool:
+    """Tell whether a folder is the node's ``backup_folder``. Any other may be new, as for an extra copy."""
+    return bool(config.backup_folder) and home.resolve(config.backup_folder).resolve() == folder.resolve()
 
 
 def is_folder_accepted(home: Home, backups: BackupFolder) -> bool:
@@ -30,7 +38,7 @@ def require_accepted_folder(home: Home, backups: BackupFolder) -> None:
 
 
 def accept_folder(backups: BackupFolder) -> None:
-    """Let scheduled backups begin in an empty folder. The marker is on that disk, so it disappears with it."""
+    """Let backups begin in an empty folder. The marker is on that disk, so it disappears with it."""
     write_private(backups.folder / _MARKER, b"", replace=True)
 
 

@@ -4,6 +4,7 @@ import gzip
 import os
 import shutil
 from contextlib import closing
+from datetime import UTC, datetime, timedelta
 from itertools import count
 from unittest.mock import Mock
 
@@ -35,6 +36,7 @@ from tests.support.archived_home import ArchivedHome
 from tests.support.backup_home import ignored
 from tests.support.crash_points import killed_at_step
 from tests.support.live_node import LiveChain
+from tests.support.program import caretrace
 from tests.support.recoveries import recovery
 from tests.support.service_user_homes import SERVICE, home_of_service, not_of_service, only_for_root
 
@@ -294,6 +296,44 @@ def test_a_scheduled_archive_on_the_nodes_own_disk_needs_a_choice_and_pruning_wa
     assert ("backup_ledger" in read_archive_status(north.home).failure) == (setting == "auto")
 
 
+@pytest.mark.parametrize("kept", [0, 2], ids=["empty disk", "older disk"])
+def test_pruning_does_not_rely_on_the_archive_of_a_replaced_disk(north, monkeypatch, kept):
+    set_setting(north, f'backup_folder = "../backups"\nbackup_to = ["{north.identity.to_public()}"]')
+    north.archive_at(2, 4)
+    for segment in north.segments:
+        if segment.last > kept:
+            (north.archive / segment.name).unlink()
+    monkeypatch.setattr(disk_space, "RESERVE_BYTES_MIN", 1 << 60)
+
+    north.create("--only ledger", exit_code=1)
+
+    assert archived_height(north.home, load_config(north.home, {}), 1) == kept
+
+
+def unmount(north):
+    north.backups.folder.rename(north.folder / "share")
+    north.backups.folder.mkdir()
+
+
+def test_a_backup_by_hand_writes_nothing_into_the_empty_mount_point_of_the_nodes_folder(north):
+    set_setting(north, f'backup_folder = "../backups"\nbackup_to = ["{north.identity.to_public()}"]')
+    north.archive_at(1)
+    unmount(north)
+
+    assert north.create(exit_code=1)["error"]["code"] == "backup.not_mounted"
+    assert [*north.backups.folder.iterdir()] == []
+
+
+def test_a_backup_warns_if_another_folder_has_lost_its_backups(north):
+    create = f"backup create backups --home north --to {north.identity.to_public()}".split()
+    first = caretrace(*create, folder=north.folder)
+    unmount(north)
+
+    second = caretrace(*create, folder=north.folder)
+
+    assert ("ARE GONE" in first.stderr, "ARE GONE" in second.stderr, second.returncode) == (False, True, 0)
+
+
 def test_records_are_backed_up_while_another_process_archives(north):
     with writer.locked_archive(north.archive):
         made = north.create()
@@ -376,6 +416,39 @@ def test_a_merge_that_is_killed_at_any_step_leaves_every_block(north, tmp_path, 
 
     assert step > 15
     assert [(segment.last, segment.kind) for segment in list_segments(folder)] == [(n, "blocks") for n in (3, 6, 7)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("stride", [23, pytest.param(1, marks=pytest.mark.long)])
+def test_the_whole_command_may_be_killed_at_any_step(north, monkeypatch, stride):
+    north.archive_at(2, 4)
+    north.grow_to(5)
+    north.add(b"\x03" * 32, b"a later record")
+    monkeypatch.setattr(writer, "TAILS_MAX", 2)
+    monkeypatch.setattr("tempfile.tempdir", str(north.folder))
+    clock = Mock(wraps=datetime)
+    monkeypatch.setattr("cli.commands.backup.datetime", clock)
+    before = shutil.copytree(north.backups.folder, north.folder / "before")
+    heights = set()
+
+    def back_up(seconds_later):
+        clock.now.return_value = datetime.now(UTC) + timedelta(seconds=seconds_later)
+        return north.create()["ledger"]
+
+    def work(confirm):
+        back_up(10)
+        confirm()
+
+    for step in count(1, stride):
+        if killed_at_step(step, work):
+            break
+        heights.add(north.ask("backup verify backups --key key")["ledger_height"])
+        assert back_up(20)["restorable"] == north.rebuild()["height"] == 5, step
+        shutil.rmtree(north.folder / "new")
+        shutil.rmtree(north.backups.folder)
+        shutil.copytree(before, north.backups.folder)
+
+    assert heights == {4, 5}
 
 
 # --- Exports ----------------------------------------------------------------------------------------------------------
