@@ -53,6 +53,14 @@ async def visit_clinic(s: Scene) -> None:
     s.person.follow_up(s.at, max(TREATMENT_DAYS, s.world.region.follow_up_days(s.at)))
 
 
+@event(when=lambda s: s.person.exclusions and not s.person.in_care_at and s.at != s.person.home, alive=True)
+async def seek_care_elsewhere(s: Scene) -> None:
+    """{s.person} comes to {s.at} instead of her own hospital, and everybody asks"""
+    arrive = visit_clinic if s.maybe("as an outpatient") else admit
+    await arrive(s)
+    await s.everybody_asks(1)
+
+
 @asynccontextmanager
 async def _unidentified(s: Scene) -> AsyncIterator[Person]:
     """Admit the person under a new MRN, with one fact. Merge that MRN into her own at the end."""

@@ -38,6 +38,12 @@ UPGRADING_EVERY = 4
 """Each story whose seed is a multiple of this begins with the protocol version before the newest."""
 KEYLESS_STEPS = (0, 0, 8, 16)
 FIRST_KEYS = ("get_key", "get_key_to_keep_private", "appoint_guardian", "correct_wrong_claim")
+OPENING = ("get_key_to_keep_private", "seek_care_elsewhere")
+OPENING_SHARE = 0.6
+"""So many stories with three hospitals begin with these events, at random hospitals.
+
+Only before her first visits does a patient have charts that know nothing of each other.
+"""
 CURIOSITIES = (1, 0.3, 0.3, 0.1, 0.1, 0.1, 0.1, 0.05)
 """In some stories, everybody asks after each event. In the others, people ask less often, and all of them at the end.
 
@@ -145,8 +151,9 @@ class _Story:
         if len(town.ehrs) > 2:
             length //= 2
             keyless //= 4
+            yield from self._opening(town, without)
         while len(steps) < length:
-            left_out = {*without, *FIRST_KEYS * (len(steps) < keyless)}
+            left_out = {*without, OPENING[-1], *FIRST_KEYS * (len(steps) < keyless)}
             times = Counter(each.event for each in steps)
             offers = {name: self._offers(town, name) for name in EVENTS if name not in left_out}
             weights = {
@@ -155,6 +162,13 @@ class _Story:
                 for step, share in each.items()
             }
             yield from chance.choices([*weights], [*weights.values()])
+
+    def _opening(self, town: Town, without: Collection[str]) -> Iterator[Step]:
+        if Random(f"opening {self.report.seed}").random() < OPENING_SHARE:
+            for name in OPENING:
+                offers = self._offers(town, name)
+                if offers and name not in without:
+                    yield self._chance.choice([*offers])
 
     def _offers(self, town: Town, name: str) -> dict[Step, float]:
         """Return the steps by which an event can happen now, with the share of each."""
