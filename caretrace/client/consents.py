@@ -33,7 +33,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import add_names_clause
 
 _CLOSES_ALL_TOPICS = (
-    "in your other charts, such as one at another hospital, this closes all sensitive records, "
+    "in other charts, once hospitals have matched them with yours, this closes all sensitive records, "
     "also the diagnoses and medicines of other topics"
 )
 

@@ -110,7 +110,8 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         follows_restore: it was registered while ``lost_mrns`` listed patients.
         unassigned: records that came during a wrong merge, each after the chart whose patient it may be about.
         lost_links: the ``namesakes`` that came back from tombstones, until their hospitals have stated the grade.
-        named_matches: the matches that its own hospital has named. They restrict each other.
+        named_matches: the matches that its own hospital has named. They restrict each other. The chart itself stands
+            for those that its hospital may yet find.
     """
 
     links: tuple[SignedChartLink, ...] = ()

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from caretrace.protocol.declaring import StateReader
 from node.hospital.people.linked_charts import ChartLink, ChartRelationStore, StoredChartRelations
+from node.ledger.contracts.entries import PEOPLE, are_same_member
 from node.ledger.contracts.people import was_registered_without_key
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.activations import activating_account, is_activated_by
@@ -22,12 +23,18 @@ class RelatedCharts(NamedTuple):
     """The other charts whose exclusions apply to a chart: ``linked`` by the person, or ``possible``.
 
     ``unanswered`` are the hospitals that may know of more. ``moved`` is as in ``StoredChartRelations``.
+    ``still_asking`` are the hospitals of its matches that wait for such an answer. That concerns only their own staff.
     """
 
     linked: tuple[bytes, ...] = ()
     possible: tuple[bytes, ...] = ()
     unanswered: frozenset[str] = frozenset()
     moved: tuple[tuple[bytes, bytes], ...] = ()
+    still_asking: frozenset[str] = frozenset()
+
+    def is_still_asking(self, state: StateReader, member: str) -> bool:
+        """Tell whether a reader's hospital may yet find a chart with a private topic."""
+        return any(are_same_member(member, hospital, state) for hospital in self.still_asking)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,7 +113,7 @@ def merged_group(store: ChartRelationStore, chart: bytes) -> dict[bytes, StoredC
 
 def named_beside(store: ChartRelationStore, chart: bytes, matches: Iterable[bytes]) -> list[bytes]:
     """Return the further charts that the hospitals of a chart's matches read with it. This blocks."""
-    return [named for match in matches for named in store.relations(match).named_matches if named != chart]
+    return [named for match in matches for named in store.relations(match).named_matches if named not in (chart, match)]
 
 
 def _with_duplicates(store: ChartRelationStore, chart: bytes) -> Iterator[bytes]:
@@ -157,10 +164,13 @@ def _restricting_charts(
     linked: tuple[bytes, ...],
 ) -> RelatedCharts:
     candidates = {*own.possible_charts}
+    still_asking = frozenset[str]()
     # No hospital can put a chart that began with a key under somebody else's exclusions.
     if same and was_registered_without_key(state, chart):
         candidates.update(same)
         candidates.update(named for named in named_beside(store, chart, same) if own.grade_of(named) != "distinct")
+        waiting = (PEOPLE.get(state, match) for match in same if match in store.relations(match).named_matches)
+        still_asking = frozenset(patient.member for patient in waiting if patient)
     # A restore can lose the match, while the copies of her consents stay on the ledger.
     if account := activating_account(state, chart):
         candidates.add(account)
@@ -168,4 +178,4 @@ def _restricting_charts(
     unanswered = own.unanswered
     if own.to_ask and is_unclaimed_patient(state, chart):
         unanswered |= own.to_ask - own.discovered_at
-    return RelatedCharts(linked, tuple(sorted(possible - {chart, *linked})), unanswered, own.moved)
+    return RelatedCharts(linked, tuple(sorted(possible - {chart, *linked})), unanswered, own.moved, still_asking)

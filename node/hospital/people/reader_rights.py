@@ -71,6 +71,7 @@ class ReaderRights:
         rights_to = partial(PractitionerChartRights, state, reader, person, time_ms=now_ms)
         self._restrictions = restrictions
         self._is_own_staff = is_member_or_successor(context.member, person.member, state)
+        self._is_still_asking = restrictions.related_charts.is_still_asking(state, person.member)
         self._is_unclaimed = is_unclaimed_patient(state, chart)
         self._has_care_relationship = partial(has_care_relationship, state, reader, person, chart, now_ms)
         self.on_ledger = rights_to(chart)
@@ -187,7 +188,9 @@ class ReaderRights:
 
     @property
     def _may_be_excluded_elsewhere(self) -> bool:
-        return bool(self._restrictions.related_charts.unanswered) or any(each.has_exclusions for each in self._related)
+        if self._restrictions.related_charts.unanswered or self._is_still_asking:
+            return True
+        return any(rights.has_exclusions for rights in self._related)
 
 
 RightsLoader = Callable[[bytes, bytes], ReaderRights]

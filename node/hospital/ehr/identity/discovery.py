@@ -152,6 +152,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         self._relations = ChartRelationStore(data_keys)
         self._tombstones = tombstones
         self.on_link_changed: list[Callable[[bytes], None]] = []
+        self.on_first_answer: Callable[[bytes], None] = lambda _chart: None
         self._outdated = set[str]()
         self._checked_charts = BoundedCache[bytes, bool](CHECKED_CHARTS_KEPT)
         self._asked_by = dict[tuple[bytes, str], str]()
@@ -478,6 +479,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             return replace(now, to_ask=to_ask, discovered_at=now.discovered_at | answered, too_old=too_old)
 
         await in_thread(self._relations.change, chart, settled)
+        if asked - {*left} - relations.discovered_at:
+            self.on_first_answer(chart)
         return not left
 
     async def _ask(

@@ -8,8 +8,10 @@ import logging
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Annotated, Literal
+from weakref import WeakValueDictionary
 
 import msgspec
+import trio
 from msgspec.structs import replace
 from typing_extensions import override
 
@@ -42,7 +44,10 @@ log = logging.getLogger("caretrace.source")
 
 
 class MatchNotice(Value, frozen=True):
-    """All charts of other hospitals that the sender's clinicians read with its ``chart``. It replaces earlier ones."""
+    """All charts of other hospitals that the sender's clinicians read with its ``chart``. It replaces earlier ones.
+
+    While a hospital has never answered the sender, ``matches`` also has ``chart`` itself, for those still to be found.
+    """
 
     chart: Bytes32
     height: Uint
@@ -77,6 +82,7 @@ class NamedMatchExchange(PersistentPatientWorker):
         self._treatments = treatments
         # What each hospital has got about each chart of a treated patient.
         self._delivered = dict[bytes, dict[str, tuple[bytes, ...]]]()
+        self._sending = WeakValueDictionary[tuple[bytes, str], trio.Lock]()
 
     def on_connected(self, member: str) -> None:
         """Tell a hospital again when it is back. It may have been restored, or upgraded."""
@@ -117,26 +123,37 @@ class NamedMatchExchange(PersistentPatientWorker):
             self._delivered[chart] = delivered
 
         async def tell(member: str) -> bool:
-            outcome = await self._send(member, notice, silent)
-            if outcome == "retry":
-                return False
-            if outcome == "conflict":
-                await self._discovery.request(chart, is_visit=False)
-            delivered[member] = matches
-            return True
+            # A reader's notice and the worker's must not overtake each other.
+            async with self._sending.setdefault((chart, member), trio.Lock()):
+                if delivered.get(member) == matches:
+                    return True
+                delivered.pop(member, None)  # It may store this notice, and yet not answer.
+                outcome = await self._send(member, notice, silent)
+                if outcome == "retry":
+                    return False
+                if outcome == "conflict":
+                    await self._discovery.request(chart, is_visit=False)
+                delivered[member] = matches
+                return True
 
-        return not await run_jobs_concurrently([member for member in members if delivered.get(member) != matches], tell)
+        return not await run_jobs_concurrently(members, tell)
 
     def _prepare_notice(self, chart: bytes, *, is_treated: bool) -> tuple[tuple[bytes, ...], list[str]]:
         """Return a chart's matches, and who gets them. Once named, they are kept current also after the treatment."""
         state = self._context.state
         person = person_of(self._relations, state, chart)
         matches = tuple(match for match in person.same if match not in person.merged)[:LINKS_MAX]
-        named_before = self._relations.relations(chart).named_matches
-        if not (named_before or (is_treated and len(matches) > 1)) or not self._relations.has_mrn(chart):
+        relations = self._relations.relations(chart)
+        named_before = relations.named_matches
+        # A single match is named too if there could be more. That ends a wait which a restore has forgotten here.
+        may_have_several = len(matches) > 1 or len(self._discovery.partners()) > 1
+        if not (named_before or (is_treated and may_have_several)) or not self._relations.has_mrn(chart):
             return (), []
         if matches and matches != named_before:
             self._relations.change(chart, partial(replace, named_matches=matches))
+        awaited = relations.to_ask - relations.discovered_at - {sponsor_of_chart(state, match) for match in matches}
+        if is_treated and awaited:
+            matches = (*matches, chart)[:LINKS_MAX]
         # A hospital must not learn of her charts by merely stating a match.
         restricted = (match for match in person.verified if was_registered_without_key(state, match))
         hospitals = {member for match in restricted for member in present_and_former_sponsors(state, match)}
@@ -166,7 +183,7 @@ class NamedMatchExchange(PersistentPatientWorker):
             return "done"
         # A partner's chart gets a link of its own, which older releases respect.
         compared_at = {self._context.member, *self._discovery.partners()}
-        if any(sponsor_of_chart(state, match) not in compared_at for match in matches):
+        if any(sponsor_of_chart(state, match) not in compared_at for match in matches if match != notice.chart):
             await in_thread(mark_store, self._data_keys, NAMED_MATCH_MARK)
         await in_thread(self._relations.change, notice.chart, partial(replace, named_matches=matches))
         matched = (await in_thread(self._relations.relations, notice.chart)).matched

@@ -239,7 +239,16 @@ def _excluded_in_another_chart(policy: RecordReleasePolicy, request: ReleaseRequ
     return _most_open([_decide_in_related_charts(policy, request.state, is_excluded) for is_excluded in tests])
 
 
-_PATIENTS_CHOICES = (_not_permitted, _opted_out, _protected, _excluded_in_another_chart)
+def _reader_still_asks(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
+    """The reader's hospital may yet find her chart with a private topic. An emergency does not wait for that."""
+    if not (policy.is_sensitive and isinstance(request, ClinicalRead | ClinicalSearch)):
+        return RELEASED
+    if policy.related_charts.is_still_asking(request.state, request.member) and not request.has_broken_glass:
+        return IN_DOUBT
+    return RELEASED
+
+
+_PATIENTS_CHOICES = (_not_permitted, _opted_out, _protected, _excluded_in_another_chart, _reader_still_asks)
 
 
 def _only_by_frozen_account(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:

@@ -198,6 +198,7 @@ REASONS = {
     "linked": lambda _: {"related_charts": RelatedCharts(linked=(OTHER_CHART.key,))},
     "possible": lambda _: {"related_charts": RelatedCharts(possible=(OTHER_CHART.key,))},
     "unanswered": lambda _: {"related_charts": RelatedCharts(unanswered=frozenset({"west"}))},
+    "others_still_ask": lambda _: {"related_charts": RelatedCharts(still_asking=frozenset({"south", "east", "west"}))},
     "sensitive": lambda _: {"is_sensitive": True},
     "excluded_there": lambda world: world.exclude(OTHER_CHART, categories=("laboratory",)),
     "ordinarily_there": lambda world: world.exclude(OTHER_CHART, categories=("laboratory",), in_emergencies=False),
@@ -276,6 +277,8 @@ possible+excluded_there       .        doubt    doubt     doubt    doubt     dou
 possible+topic+sensitive      .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
 unanswered                    .        .        .         .        .         .         .        .
 unanswered+sensitive          .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
+others_still_ask              .        .        .         .        .         .         .        .
+others_still_ask+sensitive    .        .        .         doubt    doubt     .         .        .
 
 frozen                        frozen   frozen   frozen    frozen   frozen    frozen    frozen   frozen
 frozen+except_emergencies     frozen   frozen   frozen    frozen   frozen    .         frozen   frozen
