@@ -415,6 +415,12 @@ _EHR = {
         "let the node search Consent, or send opt-outs in the ADT feed (docs/operating/go-live.md)",
         no_alarm_because="many EHRs do not offer Consent",
     ),
+    "matches_blocked": ConditionKind(
+        "warning",
+        "sharing",
+        "the search for a patient's Consents keeps failing, so other hospitals get a gap instead of her chart",
+        "have the EHR's administrator repair that search. If it has no opt-outs, leave Consent out of source.searches",
+    ),
     "ehr_refuses_types": ConditionKind(
         "warning",
         "ehr",

@@ -32,6 +32,8 @@ _QUESTIONS = {
     "assign": "These records came during a wrong merge, and are withheld. Name the second person's with --of-second.",
     "refusal": "The EHR has a refusal that CareTrace does not apply. Read it there, and ask the patient. "
     "To stop all sharing: caretrace patient object",
+    "stale_opt_out": "This opt-out still stops all sharing, but the EHR no longer shows it, or has limited it. "
+    "Ask the patient. If she still refuses, record that again before you end this one.",
     "not_moved": "A merge could not move the listed records. Have them sent again.",
     "link": "The EHR has linked two patients who differ, such as a mother and her baby.",
     "unmerge": "The EHR has undone a merge. Check the first chart, and have the listed records sent again.",
@@ -56,7 +58,9 @@ _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 @click.option("--done", metavar="TASK", help="Close a task that asks only for a check.")
 @click.option("--staying", metavar="TASK", help="Confirm that the patient is still in the hospital.")
 @click.option("--left", metavar="TASK", help="End the stay of a patient who has left.")
-@click.option("--end", metavar="TASK", help="With --patient: end a wrong death, or the restriction of a merged MRN.")
+@click.option(
+    "--end", metavar="TASK", help="End a stale opt-out; with --patient, a wrong death or a merged MRN's restriction."
+)
 @click.option("--of-second", metavar="RECORD", multiple=True, help="With --done: this record is the second person's.")
 @with_read_only_session
 def list_or_resolve_identity_tasks(
@@ -92,7 +96,9 @@ def list_or_resolve_identity_tasks(
     if of_second and done is None:
         raise usage_error("--of-second requires --done TASK")
     if end and not chart:
-        raise usage_error("--end requires --patient MRN")
+        open_tasks, _ = call_operation(session, WORKLIST, NoQuestion())
+        if end.strip().lower() not in {task.task for task in open_tasks.tasks}:
+            raise usage_error("--end requires --patient MRN, unless the task is in the worklist")
     if len(decisions) > 1:
         raise usage_error("choose --same, --different, --done, --staying, --left or --end")
     if decisions:

@@ -13,7 +13,8 @@ Refusal = Literal["general", "partial", "none"]
 """``partial`` is any refusal that a person must read: one with limits, or one that the node does not understand."""
 
 OPT_OUT = "opt-out "
-"""Begins the protection flag of a general refusal. Its source follows."""
+"""Begins the protection flag of a general refusal. Its source follows, and perhaps its last day."""
+_UNTIL = " until "
 
 _OTHER_SCOPES = {"adr", "treatment", "research"}
 _PRIVACY_CATEGORIES = {"IDSCL", "INFA", "57016-8"}
@@ -25,22 +26,39 @@ _RELEASE_OF_INFORMATION = "001"
 
 
 class PrivacyChoice(NamedTuple):
-    """What one ``source`` says now, such as ``Consent/17``. ``terms`` differ if the patient has changed it."""
+    """What one ``source`` says now, such as ``Consent/17``. ``terms`` differ if the patient has changed it.
+
+    A CON segment is not read again, so its general refusal carries its ``last_day``.
+    """
 
     source: str
     refusal: Refusal
     terms: str = ""
+    last_day: str = ""
 
 
 def opt_out_flags(choices: Iterable[PrivacyChoice]) -> dict[str, bool]:
     """Return the protection flags that some choices set or end. If a source says both, the refusal wins."""
     flags = dict[str, bool]()
     for choice in choices:
-        if choice.refusal == "general":
+        if choice.refusal == "general" and choice.last_day:
+            flags.setdefault(OPT_OUT + choice.source, False)  # It replaces that source's earlier refusal.
+            flags[OPT_OUT + choice.source + _UNTIL + choice.last_day] = True
+        elif choice.refusal == "general":
             flags[OPT_OUT + choice.source] = True
         elif choice.refusal == "none":
             flags.setdefault(OPT_OUT + choice.source, False)
     return flags
+
+
+def source_of_opt_out(flag: str) -> str:
+    """Return the source in a general refusal's flag."""
+    return flag.removeprefix(OPT_OUT).partition(" ")[0]
+
+
+def has_opt_out_expired(flag: str, today: date) -> bool:
+    """Tell whether a general refusal's flag has a last day that has passed."""
+    return _has_ended(flag.partition(_UNTIL)[2].partition(" ")[0], today)
 
 
 def choice_in_consent(consent: dict[str, Any], today: date) -> PrivacyChoice | None:
@@ -118,7 +136,8 @@ def choice_in_con_segment(field: Callable[[int], str], sent: date | None) -> Pri
         refusal = "partial"
     # With the form (CON-3), a release to an insurer does not end her refusal of the network's form.
     source = "_".join(f"CON/{consent_type[:32]}/{field(3)[:32]}".split()).rstrip("/")
-    return PrivacyChoice(source, refusal, f"{status} {field(9)}")
+    last_day = _day_digits(field(15)) if status == "R" else ""
+    return PrivacyChoice(source, refusal, f"{status} {field(9)}", last_day)
 
 
 def _has_begun(start: str, today: date) -> bool:

@@ -142,7 +142,7 @@ class EhrConnector:
         self.upkeep = AdtCleanupWorker(context, progress, index, () if settings.fhir else (EXPORT_FAILED,))
         self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
         self.workers: list[Worker[Any]] = [treatments, *self._copying, *([self.upkeep] if system else ())]
-        self.workers += [self.coverage.rereads] if settings.fhir else []
+        self.workers += [self.coverage.rereads, pulls.opt_outs] if settings.fhir else []
         self.exports = BulkImporter(ehr, system, data_keys, mrn_index, registrar, intake, pulls, merges, inventories)
         self._connect_feed(home, config, context, ingest)
         self._connect_index(context, config, search, gaps)
@@ -215,6 +215,7 @@ class EhrConnector:
             gaps.has_mrn_system = True
             gaps.has_feed = self.settings.mllp != "off"
             self.discovery.on_link_changed.append(self.named_matches.enqueue)
+            self.discovery.on_first_answer = self.named_matches.enqueue
             self.workers += [self.activations.worker, self.named_matches]
             self.workers += [self.discovery, *([self.discovery.consenting] if registrar.is_on else ())]
         if registrar.is_on:
@@ -285,6 +286,9 @@ class EhrConnector:
             yield report_condition(
                 "opt_outs_not_read", f"opt-outs in the EHR are not read: {self.pulls.opt_outs.problem}"
             )
+        if self.pulls.opt_outs.blocks_matches and self.treatments.may_declare() and not self.client.outage:
+            text = "other hospitals cannot find some patients, because the search for their Consents keeps failing"
+            yield report_condition("matches_blocked", text)
         if count := self._count_not_ingested():
             text = f"some EHR data could not be ingested ({count})"
             yield report_condition("not_ingested", text)

@@ -52,6 +52,7 @@ _URGENCY = (
     "duplicate",
     "merge",
     "silent_stay",
+    "stale_opt_out",
     "lost_mrn",
     "unmerge",
     "not_moved",
@@ -315,12 +316,17 @@ class IdentityReviewWorklist:
         return _Task(kind="hand_over", first=self._entry_of(chart), second=account, code=request.code, actions={})
 
     def _refusal_task(self, refusal: PartialRefusal) -> _Task:
-        async def close() -> None:
-            await in_thread(self._store.registrar.protections.partial_refusals.mark_done, refusal)
+        protections = self._store.registrar.protections
+        entry = self._store.load(refusal.mrn)
+        if refusal.source in protections.opt_out_sources([refusal.mrn]):
+            # It cannot be dismissed: she may have no chart, and then the desk has no other way to her opt-out.
+            end = partial(protections.end_opt_out, refusal.mrn, refusal.source)
+            return _Task(kind="stale_opt_out", first=entry, source=refusal.source, actions={"end": end})
 
-        return _Task(
-            kind="refusal", first=self._store.load(refusal.mrn), source=refusal.source, actions={"done": close}
-        )
+        async def close() -> None:
+            await in_thread(protections.partial_refusals.mark_done, refusal)
+
+        return _Task(kind="refusal", first=entry, source=refusal.source, actions={"done": close})
 
     def _silent_stay_task(self, chart: bytes) -> _Task:
         confirm = partial(self._visits.confirm, chart)

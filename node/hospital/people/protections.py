@@ -5,12 +5,19 @@ Both are flags on the hospital's MRNs, because such a patient may have neither a
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
 from threading import Lock
 from typing import Any, NamedTuple
 
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id, normalise_mrn
 from node.formats.fhir.patient_matching import patient_security_labels
-from node.formats.fhir.privacy_choices import OPT_OUT
+from node.formats.fhir.privacy_choices import (
+    OPT_OUT,
+    PrivacyChoice,
+    has_opt_out_expired,
+    opt_out_flags,
+    source_of_opt_out,
+)
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.people.partial_refusals import PartialRefusalStore
@@ -100,10 +107,17 @@ class PatientProtections:
             return "emergency"  # The hospital may overrule its own labels, but not her refusal.
         return self.policy if reasons else "open"
 
-    def opt_out_sources(self, mrns: Iterable[str]) -> list[str]:
-        """Return where the EHR has stated a patient's general refusals, except those that a merge has copied."""
-        reasons = (reason for reason in self._reasons(mrns) if reason.startswith(OPT_OUT) and _FROM not in reason)
-        return sorted(reason.removeprefix(OPT_OUT) for reason in reasons)
+    def opt_out_sources(self, mrns: Iterable[str]) -> dict[str, bool]:
+        """Return where the EHR has stated a patient's general refusals: True for her own, False for a merge's copy."""
+        flags = sorted(reason for reason in self._reasons(mrns) if reason.startswith(OPT_OUT))
+        own = {source_of_opt_out(flag) for flag in flags if _FROM not in flag}
+        return {source: source in own for source in map(source_of_opt_out, flags)}
+
+    async def end_opt_out(self, mrn: str, source: str) -> None:
+        """End a general refusal and its task, as if its source had withdrawn it."""
+        withdrawal = [PrivacyChoice(source, "none")]
+        await self.learn([mrn], opt_out_flags(withdrawal))
+        await in_thread(self.partial_refusals.record, mrn, withdrawal)
 
     def policy_for_chart(self, mrns: Iterable[str], *, is_keyless: bool) -> ProtectionPolicy:
         """Like ``policy_for``, but a patient with a key decides about emergencies herself."""
@@ -188,7 +202,12 @@ class PatientProtections:
                 self._rows.put(normalise_mrn(mark.mrn), after)
 
     def _reasons(self, mrns: Iterable[str]) -> set[str]:
-        return {each.reason for mrn in filter(_has_system, mrns) for each in self._of(mrn) if each.is_set}
+        flags = (flag for mrn in filter(_has_system, mrns) for flag in self._of(mrn))
+        return {flag.reason for flag in flags if flag.is_set and not self._has_expired(flag)}
+
+    def _has_expired(self, flag: ProtectionFlag) -> bool:
+        today = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).date()
+        return flag.reason.startswith(OPT_OUT) and has_opt_out_expired(flag.reason, today)
 
     def _of(self, mrn: str) -> list[ProtectionFlag]:
         return [each for each in self._read(mrn) if _has_same_system(mrn, each.mrn)]

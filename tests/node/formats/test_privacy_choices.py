@@ -4,7 +4,7 @@ from datetime import date
 
 import pytest
 
-from node.formats.fhir.privacy_choices import choice_in_consent
+from node.formats.fhir.privacy_choices import choice_in_consent, has_opt_out_expired
 from node.formats.hl7v2.events import parse_hl7_event
 from tests.support.mock_ehr import opt_out
 
@@ -77,6 +77,24 @@ def patient_with(*segments):
 )
 def test_a_con_segment_is_a_general_refusal_only_for_the_release_of_information(fields, refusals):
     assert [choice.refusal for choice in patient_with(fields).choices] == refusals
+
+
+@pytest.mark.parametrize(
+    ("fields", "has_expired"),
+    [
+        ({15: "20270701120000"}, True),
+        ({15: "202708"}, False),
+        ({15: "00000000"}, False),
+        ({15: "soon"}, False),
+        ({11: "X", 15: "20270701"}, False),
+        ({}, False),
+    ],
+)
+def test_only_a_refusal_with_a_real_last_day_expires(fields, has_expired):
+    (flag,) = (flag for flag, is_set in patient_with(fields).protections.items() if is_set)
+
+    assert has_opt_out_expired(flag, date(2027, 8, 15)) == has_expired
+    assert has_opt_out_expired(f"{flag} from 4712", date(2027, 8, 15)) == has_expired
 
 
 def test_a_consent_ends_only_the_refusal_of_its_own_form_in_an_earlier_message():

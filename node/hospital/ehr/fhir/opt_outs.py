@@ -1,10 +1,11 @@
 """Asks the EHR for a patient's Consents, and stores her refusals to share (docs/spec/ehr.md#opt-outs-in-the-ehr)."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 
 import trio
+from typing_extensions import override
 
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
@@ -19,48 +20,125 @@ from node.hospital.ehr.fhir.client import (
 from node.hospital.ehr.fhir.patients import EhrPerson, is_another_patients
 from node.hospital.ehr.fhir.searches import is_type_unsupported, merge_search_results
 from node.hospital.ehr.fhir.threads import run_ehr_request
+from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
+from node.hospital.member.workers import Worker, run_jobs_concurrently
 from node.hospital.people.protections import PatientProtections
+from node.hospital.vault.lru_cache import BoundedCache
 
 CONSENT = "Consent"
 PAUSE_MS = 60_000
 """For so long after a failed search, no copying waits for another one."""
+LATE_ANSWER_MS = 10 * 60_000
+"""For so long, a slow search's answer stands in for another one that is too slow."""
+LATE_ANSWERS_KEPT = 4096
+SEARCHES_AT_ONCE = 4
+RETRIES_KEPT = 4
+"""So many failed searches are repeated, to notice the end of the fault. Whoever needs the others asks again."""
+
+Mrns = tuple[str, ...]
 
 
-class EhrOptOutReader:
-    """Reads the opt-outs in one hospital's EHR.
+class EhrOptOutReader(Worker[Mrns]):
+    """Reads the opt-outs in one hospital's EHR. A search that its caller cannot wait for is repeated as a job.
 
     Attributes:
         problem: why the last attempt may have missed an opt-out; empty if it has worked.
     """
 
-    def __init__(self, ehr: EhrClient, protections: PatientProtections, wall_ms: Callable[[], int]) -> None:
+    name = "source_opt_outs"
+    retry_s = 30.0
+
+    def __init__(self, context: MemberContext, ehr: EhrClient, protections: PatientProtections) -> None:
+        super().__init__(context)
         self._ehr = ehr
         self._protections = protections
-        self._wall_ms = wall_ms
+        self._wall_ms = context.wall_ms
         self._failed_ms = 0
+        self._unread = dict[Mrns, EhrPerson]()
+        self._failing = set[Mrns]()
+        self._answered_ms = BoundedCache[Mrns, int](LATE_ANSWERS_KEPT)
+        self._search_slots = trio.CapacityLimiter(SEARCHES_AT_ONCE)
         self.is_on = bool(ehr.base) and CONSENT in ehr.plan.kinds
         self.problem = ""
 
     @property
     def has_just_failed(self) -> bool:
-        """Whether a search would probably fail again, perhaps slowly."""
+        """Whether a search would probably fail again, or be too slow."""
         return abs(self._wall_ms() - self._failed_ms) < PAUSE_MS
 
+    @property
+    def blocks_matches(self) -> bool:
+        """Whether some patient's search has failed again, with all the time that it needs."""
+        return bool(self._failing)
+
     async def refresh(self, mrns: Sequence[str], person: EhrPerson, wait_s: float) -> bool:
-        """Store a person's current choices. Return False if the EHR must be asked again."""
-        if not self.is_on:
-            self.problem = "source.searches lacks Consent"
-            return True
-        sources = await in_thread(self._protections.opt_out_sources, mrns, reads_only=True)
-        choices = list[PrivacyChoice]()
+        """Store a person's current choices. Return False if they are not known yet."""
+        key = tuple(mrns)
+        is_read = False
         try:
-            with trio.fail_after(wait_s):
-                choices, self.problem, has_failed = await run_ehr_request(self._search, person, sources)
-        except (EhrError, trio.TooSlowError) as error:
-            self.problem = str(error) or "the search for Consent takes too long"
-            has_failed = not isinstance(error, EhrRefusedError)
-        self._failed_ms = self._wall_ms() if has_failed else 0
+            with trio.move_on_after(wait_s) as wait:
+                is_read = await self._read(key, person)
+        finally:
+            if not is_read:
+                self.read_later(key, person)
+        self._failed_ms = 0 if is_read else self._wall_ms()
+        if wait.cancelled_caught:
+            return abs(self._wall_ms() - (self._answered_ms.get(key) or 0)) < LATE_ANSWER_MS
+        return is_read
+
+    def read_later(self, mrns: Sequence[str], person: EhrPerson) -> None:
+        """Have a person's choices read in the background."""
+        key = tuple(mrns)
+        if key not in self._unread:
+            self.enqueue(key)
+        self._unread[key] = person
+
+    @override
+    async def pending_jobs(self) -> list[Mrns]:
+        """Return none. After a restart, the hospital that waits for a match asks again."""
+        return []
+
+    @override
+    async def work(self, keys: Sequence[Mrns]) -> list[Mrns]:
+        """Search without a deadline but the client's."""
+        failed = await run_jobs_concurrently([key for key in keys if key in self._unread], self._read_in_background)
+        for key in failed[RETRIES_KEPT:]:
+            del self._unread[key]
+            self._failing.discard(key)
+        return failed[:RETRIES_KEPT]
+
+    async def _read_in_background(self, mrns: Mrns) -> bool:
+        async with self._search_slots:
+            is_read = await self._read(mrns, self._unread[mrns])
+        if is_read:
+            del self._unread[mrns]
+            self._failing.discard(mrns)
+            self._answered_ms.put(mrns, self._wall_ms())
+        else:
+            self._failing.add(mrns)
+        return is_read
+
+    async def _read(self, mrns: Mrns, person: EhrPerson) -> bool:
+        """Search and store. Return False if the EHR must be asked again."""
+        choices = list[PrivacyChoice]()
+        has_failed = False
+        sources = await in_thread(self._protections.opt_out_sources, mrns, reads_only=True)
+        if self.is_on:
+            own_sources = [source for source, is_own in sources.items() if is_own]
+            try:
+                choices, self.problem, has_failed = await run_ehr_request(self._search, person, own_sources)
+            except EhrError as error:
+                self.problem = str(error)
+                has_failed = not isinstance(error, EhrRefusedError)
+        else:
+            self.problem = "source.searches lacks Consent"
+        if not has_failed:
+            # Such a Consent can never be withdrawn, as after a change of the EHR. It stays in force, and is a task.
+            missing = sources.keys() - {choice.source for choice in choices}
+            choices += [
+                PrivacyChoice(source, "partial", "missing") for source in missing if resource_type_of(source) == CONSENT
+            ]
         await self._store(mrns, choices)
         return not has_failed
 
@@ -71,7 +149,17 @@ class EhrOptOutReader:
     async def _store(self, mrns: Sequence[str], choices: Sequence[PrivacyChoice]) -> None:
         if mrns and choices:
             await self._protections.learn(mrns, opt_out_flags(choices))
-            await in_thread(self._protections.partial_refusals.record, mrns[0], choices)
+            await in_thread(self._record_tasks, mrns, choices)
+
+    def _record_tasks(self, mrns: Sequence[str], choices: Sequence[PrivacyChoice]) -> None:
+        """A refusal is a task under each MRN that its source still closes, or else under the first. This blocks."""
+        for choice in choices:
+            task_mrns = mrns
+            if choice.refusal == "partial":
+                closed = [mrn for mrn in mrns if choice.source in self._protections.opt_out_sources([mrn])]
+                task_mrns = closed or mrns[:1]
+            for mrn in task_mrns:
+                self._protections.partial_refusals.record(mrn, [choice])
 
     def _search(self, person: EhrPerson, sources: Iterable[str]) -> tuple[list[PrivacyChoice], str, bool]:
         """Return the choices, why some may be missing, and whether that may pass. This blocks."""

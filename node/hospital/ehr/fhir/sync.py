@@ -89,7 +89,7 @@ PARTIAL = "source.partial"
 PART_UNREAD = "source.part_unread"
 LABELS_S = 3.0
 OPT_OUTS_S = 2.0
-"""The other searches wait so long for the opt-outs. A slower EHR's are read with its advance directives."""
+"""The other searches wait so long for the opt-outs. A slower EHR's are read in the background."""
 PARTS_FRESH_MS = 86_400_000
 """Letters are large, so a refresh reads them again only after this time."""
 BATCH_BYTES_MAX = 64 << 20
@@ -126,7 +126,7 @@ class ChartSynchroniser:
         self._ehr = ehr
         self._index_store = index_store
         self._registrar = index_store.registrar
-        self.opt_outs = EhrOptOutReader(ehr, self._registrar.protections, context.wall_ms)
+        self.opt_outs = EhrOptOutReader(context, ehr, self._registrar.protections)
         self.refresh_ms = settings.refresh_minutes * 60_000
         self._ingester = ingester
         self._chart_locks = chart_locks
@@ -196,7 +196,11 @@ class ChartSynchroniser:
             if self._ehr.base and not self._ehr.outage:
                 person = await run_ehr_request(find_patient_candidates, self._ehr, mrns)
                 await self._store_labels(mrns, person)
-                await self._read_opt_outs(mrns, person)
+                if person.ids and self.opt_outs.has_just_failed:
+                    # A patient who has opted out gets no pull, which would notice her withdrawal.
+                    self.opt_outs.read_later(mrns, person)
+                else:
+                    await self._read_opt_outs(mrns, person)
 
     async def _store_labels(self, mrns: Sequence[str], person: EhrPerson) -> None:
         await self._registrar.protections.learn(mrns, protection_flags_from_ehr(person.resources))

@@ -1,12 +1,19 @@
 """A patient has told north that she wants no sharing. South admits her."""
 
+import time
+from unittest.mock import patch
+
 import pytest
 
+from node.hospital.ehr.fhir import directory, sync
 from node.settings.config import EhrSettings
 from tests.support.mock_ehr import opt_out, outcome
+from tests.support.story import DAY_S
 from tests.support.two_ehrs import ALLERGY, in_region
 
 pytestmark = pytest.mark.slow
+
+MESSAGES_SENT_S = 1_796_126_400
 
 
 def connect(north, south, policy="closed"):
@@ -32,6 +39,10 @@ async def admit_and_read(south, visit):
     south.put_patient("901", "Ada Berg", national="X123")
     await south.report("A01", "901", visit)
     return await south.see("901")
+
+
+def conditions_of(site):
+    return [condition.code for condition in site.node.ehr.conditions() if condition.subject == "sharing"]
 
 
 def answer_consents_with(north, status):
@@ -80,7 +91,80 @@ async def test_a_failed_search_delays_a_match_but_an_ehr_without_consents_only_w
     answer_consents_with(north, 404)
 
     assert await south.see("901") == ["Penicillin"]
-    assert "opt_outs_not_read" in [condition.code for condition in north.node.ehr.conditions()]
+    assert conditions_of(north) == ["opt_outs_not_read"]
+
+
+@in_region
+async def test_a_failing_search_alarms_the_operator_until_it_works_even_if_nobody_asks(north, south):
+    connect(north, south)
+    answer_consents_with(north, 500)
+    assert await admit_and_read(south, "first") == ["source.matching"]
+    assert conditions_of(north) == ["opt_outs_not_read", "matches_blocked"]
+    del north.region.nodes["south"]
+
+    north.ehr.intercept = lambda _: None
+    await north.region.settle()
+
+    assert conditions_of(north) == []
+
+
+@pytest.mark.parametrize(("status", "found"), [("A", ["Penicillin"]), ("R", [])])
+@in_region
+async def test_a_search_that_always_outlasts_the_wait_decides_the_next_request(north, south, status, found):
+    connect(north, south)
+    await state_choice(north, "Consent", status)
+
+    with patch.object(directory, "OPT_OUTS_WAIT_S", 0), patch.object(sync, "OPT_OUTS_S", 0):
+        await admit_and_read(south, "first")
+
+        assert await south.see("901") == found
+    assert conditions_of(north) == []
+
+
+@pytest.mark.parametrize("loss", ["the Consent is gone", "the EHR has no Consents"])
+@in_region
+async def test_an_opt_out_that_the_ehr_has_lost_holds_until_the_desk_ends_it(north, south, loss):
+    connect(north, south)
+    await state_choice(north, "Consent", "R")
+    await admit_and_read(south, "first")
+    del north.ehr.resources["Consent/opt-out-p101"]
+    if loss == "the EHR has no Consents":
+        answer_consents_with(north, 404)
+    assert await admit_and_read(south, "second") == []
+
+    await north.decide("stale_opt_out", "end")
+
+    assert (await admit_and_read(south, "third"), await north.tasks()) == (["Penicillin"], [])
+
+
+@in_region
+async def test_a_con_refusal_ends_after_its_last_day_without_another_message(north, south):
+    connect(north, south)
+    protections = north.node.protections
+    now_s = protections._wall_ms() // 1000
+    last_s = max(now_s, MESSAGES_SENT_S) + 5 * DAY_S
+    last_day = time.strftime("%Y%m%d", time.gmtime(last_s))
+    await state_choice(north, "CON", "R")
+    await state_choice(north, "CON", f"R||||{last_day}")
+    protections._wall_ms = lambda: last_s * 1000
+    assert await admit_and_read(south, "on the last day") == []
+
+    protections._wall_ms = lambda: (last_s + 2 * DAY_S) * 1000
+
+    assert await admit_and_read(south, "after it") == ["Penicillin"]
+
+
+@in_region
+async def test_her_own_ward_is_refused_instead_of_shown_an_empty_chart_and_an_emergency_finds_her_elsewhere(
+    north, south
+):
+    connect(north, south)
+    assert await admit_and_read(south, "first") == ["Penicillin"]
+
+    assert await south.send("A31", south.pid("901"), f"CON|1|001{'|' * 9}R") == "AA"
+
+    assert await south.see("901") == 403
+    assert north.chart("101") in await north.region.find_in_emergency("Ada Berg", "1960-01-02")
 
 
 @pytest.mark.parametrize("form", ["Consent", "CON"])
