@@ -14,7 +14,6 @@ the ledger shows that it is done. The file is emptied when none is left, and rew
 A frame that is torn or damaged is skipped, and the others are kept. The caller must check the transactions again.
 """
 
-import errno
 import os
 import struct
 from collections.abc import Iterable, Iterator, Mapping
@@ -22,7 +21,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from zlib import crc32
 
-from storage.database import DiskFailedError, DiskFullError
+from storage.database import DISK_ERRORS, DiskFailedError
 from storage.files import rename_durably
 
 REWRITE_BYTES_MIN = 4 << 20
@@ -122,7 +121,7 @@ class PendingTransactionLog:
                 os.close(file)
         except OSError as error:
             self._is_sound = False
-            kind = DiskFullError if error.errno in (errno.ENOSPC, errno.EDQUOT) else DiskFailedError
+            kind = DISK_ERRORS.get(error.errno or 0, DiskFailedError)
             raise kind(f"{self._path}: {error.strerror}") from None
 
 

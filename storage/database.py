@@ -67,8 +67,6 @@ AREAS = {
     META: "meta",
 }
 FILES_AREA = "database files"
-# The system's messages for a failed read, write or sync. LevelDB adds the file name before them.
-_DISK_ERRORS = tuple(map(os.strerror, (errno.EIO, errno.EROFS, errno.ENXIO, errno.ENODEV, errno.ESTALE)))
 
 # A full block writes about one MiB. With a buffer of 16 MiB instead of LevelDB's 4, data is rewritten
 # less often by compaction. After a crash, the log is still read back in 0.2 s.
@@ -140,6 +138,19 @@ class DiskFailedError(DatabaseError):
     code = "disk.failed"
 
 
+DISK_ERRORS: dict[int, type[DatabaseError]] = {
+    errno.EDQUOT: DiskFullError,
+    errno.ENOSPC: DiskFullError,
+    errno.EFBIG: DiskFailedError,
+    errno.EIO: DiskFailedError,
+    errno.ENODEV: DiskFailedError,
+    errno.ENXIO: DiskFailedError,
+    errno.EROFS: DiskFailedError,
+    errno.ESTALE: DiskFailedError,
+}
+"""The system's errors that blame the disk, whichever file meets them first."""
+
+
 def translate_leveldb_error(error: plyvel.Error, area: str) -> DatabaseError:
     """Convert an error of LevelDB into ours. ``area`` is the area that was read or written."""
     detail = " ".join(part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in error.args)
@@ -149,10 +160,9 @@ def translate_leveldb_error(error: plyvel.Error, area: str) -> DatabaseError:
         return DatabaseLockedError(detail)
     if "does not exist" in detail:
         return DatabaseMissingError(detail)
-    if "No space left on device" in detail:
-        return DiskFullError(detail)
-    if any(message in detail for message in _DISK_ERRORS):
-        return DiskFailedError(detail)
+    for number, kind in DISK_ERRORS.items():
+        if os.strerror(number) in detail:
+            return kind(detail)
     return DatabaseError(detail)
 
 

@@ -74,7 +74,14 @@ def test_the_next_start_names_the_file_until_it_is_readable_again(home: Home) ->
 
 
 @pytest.mark.parametrize(
-    ("number", "kind"), [(errno.EIO, DiskFailedError), (errno.EROFS, DiskFailedError), (errno.ENOSPC, DiskFullError)]
+    ("number", "kind"),
+    [
+        (errno.EIO, DiskFailedError),
+        (errno.EROFS, DiskFailedError),
+        (errno.EFBIG, DiskFailedError),
+        (errno.ENOSPC, DiskFullError),
+        (errno.EDQUOT, DiskFullError),
+    ],
 )
 def test_a_failed_sync_of_the_ledger_names_the_file_and_is_the_disks_fault(number: int, kind: type) -> None:
     error = translate_leveldb_error(
