@@ -28,12 +28,14 @@ def as_whole_report(addendum: ClinicalFact, report: ClinicalFact) -> tuple[Clini
     return text, replace(report, key=build_report_key(report.key[:ORDER_KEY_LENGTH], results))
 
 
-def mark_amended(resource: Json, days: Iterable[str]) -> Json:
-    """Return a text or its report, to which the sender has added something on some days."""
+def mark_amended(resource: Json) -> Json:
+    """Return a text or its report, to which the sender has added something.
+
+    The mark tells nothing about the addendum, not even its day: a reader of the text may be excluded from it.
+    """
     marked = {**resource}
     if resource["status"] == "final":
         marked["status"] = "amended"
     if resource["resourceType"] == "Observation":
-        dates = ", ".join(sorted({day or "undated" for day in days}))
-        marked["note"] = [{"text": f"Read this with its addendum ({dates})."}, *resource.get("note", ())]
+        marked["note"] = [{"text": "Read this with its addendum."}, *resource.get("note", ())]
     return marked

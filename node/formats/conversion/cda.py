@@ -37,6 +37,7 @@ from node.formats.conversion.dispositions import map_cda_disposition
 from node.formats.conversion.excerpts import build_excerpt, build_gap_excerpt
 from node.formats.conversion.facts import ANY_TYPE, DERIVED_TYPES, ClinicalFact, Conversion, Json, StatedList
 from node.formats.conversion.placeholders import is_no_known_allergy, is_placeholder, says_none
+from node.formats.conversion.sensitive_allergies import separate_sensitive_text
 from node.formats.conversion.stays import map_cda_stay, read_cda_visit_number, refer_to_stay
 from node.formats.fhir import sections
 from node.formats.xml_tree import render_text, strip_namespaces
@@ -131,6 +132,7 @@ class _DocumentMapper:
                     fact.topics |= topics
         _share_names(self._found.facts)
         self._placeholder_doses.remove()
+        self._separate_sensitive_texts()
         self._state_lists()
         self._map_stay()
         return self._found
@@ -226,6 +228,16 @@ class _DocumentMapper:
             fact.resource.setdefault("context", {})["encounter"] = [self._stay]
         self._found.facts.append(fact)
         return fact
+
+    def _separate_sensitive_texts(self) -> None:
+        """A narrative keeps the topics that its allergies lose."""
+        facts = self._found.facts
+        narratives = {quoted: narrative for narrative in facts for quoted in narrative.quotes}
+        for allergy in [fact for fact in facts if fact.type == "AllergyIntolerance"]:
+            for separated in separate_sensitive_text(allergy, self._written):
+                facts.append(separated)
+                if allergy in narratives:
+                    narratives[allergy].topics |= separated.topics
 
     def _state_lists(self) -> None:
         """If a document has a discharge list, that one says what the patient takes now."""

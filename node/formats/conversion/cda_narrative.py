@@ -24,17 +24,12 @@ def copy_narrative_allergies(text: Element) -> list[ClinicalFact]:
     rows = find_rows_with_headings(text[0]) if len(text) == 1 and render_text(text) == render_text(text[0]) else []
     caption = " ".join(map(render_text, text.iterfind("table/caption")))
     facts = [fact for row, headings in rows if (fact := _copy_row(row, headings, caption))]
-    return facts if facts and len(facts) == len(text.findall(".//tr[td]")) else [_copy_prose(text)]
+    return facts if facts and len(facts) == len(text.findall(".//tr[td]")) else [_build_fact(text)]
 
 
 def _read_without_headings(element: Element) -> str:
     inner = (f"{'' if each.tag == 'thead' else _read_without_headings(each)} {each.tail or ''}" for each in element)
     return " ".join((element.text or "", *inner))
-
-
-def _copy_prose(text: Element) -> ClinicalFact:
-    details = preserve_sensitive_topics(prose := render_text(text), text)
-    return _build_fact(prose, "" if details == prose else details)
 
 
 def _copy_row(row: Element, headings: list[str], caption: str) -> ClinicalFact | None:
@@ -44,14 +39,15 @@ def _copy_row(row: Element, headings: list[str], caption: str) -> ClinicalFact |
     rest = "; ".join(f"{heading:.100}: {cell}" for heading, cell in named if cell != allergen)
     ended = (cell.lower() for heading, cell in named if heading.lower() == "status" and cell.lower() in _ENDED)
     details = preserve_sensitive_topics("; ".join(filter(None, (caption[:200], rest))), row)
-    return _build_fact(allergen, details, next(ended, "active")) if allergen else None
+    return _build_fact(row[cells.index(allergen)], details, next(ended, "active")) if allergen else None
 
 
-def _build_fact(text: str, details: str = "", status: str = "active") -> ClinicalFact:
+def _build_fact(allergen: Element, details: str = "", status: str = "active") -> ClinicalFact:
+    text = render_text(allergen)
     resource = {
         "resourceType": "AllergyIntolerance",
         "clinicalStatus": build_hl7_concept("allergyintolerance-clinical", status),
-        "code": normalise_no_known_allergy({"text": text}),
+        "code": normalise_no_known_allergy({"text": preserve_sensitive_topics(text, allergen)}),
         "note": build_notes((details, _ORIGIN)),
     }
     return ClinicalFact(resource, (text.casefold(),))

@@ -4,10 +4,15 @@ from base64 import b64encode
 from collections.abc import Iterable
 
 from caretrace.protocol.codes import CATEGORIES
-from node.formats.conversion.datatypes import Hl7Time, drop_empty
+from node.formats.analysis.classification import coded_categories
+from node.formats.conversion.datatypes import Hl7Time, concept_name, drop_empty
 from node.formats.conversion.facts import ClinicalFact, ConversionGap, Json
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import EXCERPT_SYSTEM, UNCONVERTED
+from node.summary_definition import TYPES
+
+_SECTIONS = {kind.name: kind.section for kind in TYPES}
+_DATES = ("effectiveDateTime", "occurrenceDateTime", "performedDateTime", "recordedDate", "authoredOn")
 
 
 def build_excerpt(code: str, title: Json, categories: Iterable[str], text: str, time: Hl7Time) -> ClinicalFact:
@@ -31,11 +36,24 @@ def build_excerpt(code: str, title: Json, categories: Iterable[str], text: str, 
     return ClinicalFact(drop_empty(resource), (), is_excerpt=True)
 
 
+def build_also_sent_excerpt(
+    fact: ClinicalFact, lines: Iterable[str], categories: Iterable[str] = (), time: Hl7Time | None = None
+) -> ClinicalFact:
+    """Return the texts that not every reader of their fact may have. It needs ``categories`` beside the fact's."""
+    title = {"text": f"Also sent with {concept_name(fact.concept):.200}"}
+    time = time or Hl7Time(next(filter(None, map(fact.resource.get, _DATES)), ""))
+    excerpt = build_excerpt("also-sent", title, (*coded_categories(fact.resource), *categories), "\n".join(lines), time)
+    excerpt.resource["category"].append({"coding": [{"system": EXCERPT_SYSTEM, "code": _SECTIONS[fact.type]}]})
+    excerpt.topics = fact.topics
+    excerpt.quotes = (fact,)
+    return excerpt
+
+
 def categories_for_original(derived: Json, categories: Iterable[str]) -> set[str]:
     """Return those categories of a derived resource that also hold for its original.
 
     A results narrative is ``imaging`` by one word, even in "correlate with ultrasound". The usual consent lacks that
-    category, so the word must not close the whole document.
+    category, so the word must not close the whole document. Only a denial does (``derived_release``).
     """
     is_results_text = next(values_at(derived, "category.coding"), None) == {"system": EXCERPT_SYSTEM, "code": "results"}
     return {*categories} - {"imaging"} if is_results_text else {*categories}

@@ -43,6 +43,7 @@ from node.formats.conversion.hl7_values import (
     read_segments,
 )
 from node.formats.conversion.placeholders import is_placeholder, normalise_no_known_allergy
+from node.formats.conversion.sensitive_allergies import separate_sensitive_text
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.conversion.stays import cancels_discharge, map_hl7_stay, refer_to_stay
 from node.formats.hl7v2.parser import Hl7Message
@@ -120,6 +121,8 @@ def _map_segments(segments: Sequence[Hl7Segment], found: Conversion) -> None:
                 fact.resource["status"] = "completed"
             fact.topics = find_segment_topics([segment])
             found.facts.append(fact)
+            if kind == "AllergyIntolerance":
+                found.facts += separate_sensitive_text(fact)
             keep_unread(fact, read_unread_fields([segment]), found)
             listed += [fact] if segment.name == "AL1" else []
     if listed:

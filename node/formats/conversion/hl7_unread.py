@@ -4,19 +4,23 @@ docs/spec/conversion.md lists all other fields, each with the reason why it is l
 """
 
 import re
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import MAXYEAR
 from typing import Any, NamedTuple
 
-from node.formats.analysis.classification import classify_resource, coded_categories, find_context_topics
-from node.formats.conversion.datatypes import Hl7Time, concept_name
-from node.formats.conversion.excerpts import build_excerpt
+from node.formats.analysis.classification import (
+    category_of_code,
+    classify_resource,
+    coded_categories,
+    find_context_topics,
+)
+from node.formats.conversion.datatypes import concept_name
+from node.formats.conversion.excerpts import build_also_sent_excerpt
 from node.formats.conversion.facts import ClinicalFact, Conversion
 from node.formats.conversion.hl7_values import PERSONAL_TYPES, Hl7Segment, find_test_labels
 from node.formats.conversion.settings import ConversionSettings
-from node.formats.fhir.extensions import EXCERPT_SYSTEM
 from node.formats.fhir.interpretations import INTERPRETATION_CODES
-from node.summary_definition import TYPES
 
 ALLERGEN_TYPES = {"DA": "medication", "DRUG": "medication", "FA": "food", "FOOD": "food", "EA": "environment"}
 
@@ -110,18 +114,27 @@ _CONVERTED_CODES: Mapping[tuple[str, int], Collection[str]] = {
 }
 _FUNDING_CODES = ("64994-7", "30963-3")
 """An OBX that says who pays for a vaccine."""
+_DOSE_NUMBERS = ("30973-2", "59782-3")
+"""An OBX that counts the doses of a vaccine series."""
 _BETWEEN_PHRASES = re.compile(r"[;:,] |\n")
-_SECTIONS = {kind.name: kind.section for kind in TYPES}
-_DATES = ("effectiveDateTime", "occurrenceDateTime", "performedDateTime", "recordedDate")
+_REASONS = {("OBR", 31), ("PR1", 15), ("RXA", 19), ("RXO", 20)}
+"""With a code, these are diagnoses. In words alone, they may be a question or a direction, such as "for pain"."""
+_DIAGNOSIS_SYSTEMS = ("I9", "I10", "ICD")
+_CATEGORIES_OF_VACCINE_FINDINGS = {"30945-0": "condition", "59784-9": "condition", "75505-8": "laboratory"}
+"""A contraindication, a past disease, and a proven immunity."""
 
 
 class UnreadText(NamedTuple):
-    """The words of one field, their codes with their systems, and the labels that the hospital has set for them."""
+    """The words of one field, their codes with their systems, and the labels that the hospital has set for them.
+
+    They have a ``category`` if they state a result or a diagnosis of their own.
+    """
 
     name: str
     text: str
     codes: tuple[tuple[str, str], ...] = ()
     labels: frozenset[str] = frozenset()
+    category: str = ""
 
 
 def read_unread_fields(segments: Iterable[Hl7Segment]) -> Iterator[UnreadText]:
@@ -131,7 +144,10 @@ def read_unread_fields(segments: Iterable[Hl7Segment]) -> Iterator[UnreadText]:
             for components in segment.repetitions(number):
                 if components[0].upper() not in _CONVERTED_CODES.get((segment.name, number), ()):
                     codes = ((components[2], components[0]), (components[5], components[3]))
-                    yield from (UnreadText(name, text, codes) for text in _texts_of(segment, number, components))
+                    is_coded = bool(components[0] and (components[1] or components[2]))
+                    category = "condition" if is_coded and (segment.name, number) in _REASONS else ""
+                    for text in _texts_of(segment, number, components):
+                        yield UnreadText(name, text, codes, category=category)
 
 
 def _texts_of(segment: Hl7Segment, number: int, components: list[str]) -> list[str]:
@@ -176,13 +192,25 @@ def read_order_observations(segments: Iterable[Hl7Segment], settings: Conversion
         amount = value and f"{value} {segment.unit(6)}".strip()
         if said := "; ".join(filter(None, (amount, *segment.comments))):
             text = f"{concept_name(segment.concept(3))}: {said}"
-            yield UnreadText("Observed", text, codes, find_test_labels([segment], settings))
+            yield UnreadText("Observed", text, codes, find_test_labels([segment], settings), _category_of(segment))
+
+
+def _category_of(observation: Hl7Segment) -> str:
+    """Return the category of an order's OBX; none if it may be a direction, or a detail such as a dose's number."""
+    code = observation.value(3)
+    category = _CATEGORIES_OF_VACCINE_FINDINGS.get(code) or category_of_code(code)
+    if category and code[0].isdecimal():  # A local "PT" is a clotting time, and not the code of physiotherapy.
+        return category
+    if observation.value(5, 3).upper().startswith(_DIAGNOSIS_SYSTEMS) or "diagnos" in observation.text(3).casefold():
+        return "condition"
+    is_measured = observation.code(2) in ("NM", "SN") or observation.value(6) or observation.value(7)
+    return "laboratory" if is_measured and code not in _DOSE_NUMBERS else ""
 
 
 def keep_unread(fact: ClinicalFact, unread: Iterable[UnreadText], found: Conversion) -> None:
     """Give a fact the texts that it lacks. It must have its topics already.
 
-    A text that would add a sensitivity label, and so hide the fact from some readers, becomes an excerpt instead.
+    A text that would add a label or a category, and so hide the fact from some readers, becomes an excerpt instead.
     """
     texts = [item for item in unread if len(item.text) > 1]  # A single character is a code that nobody can read.
     if not (texts and fact.has_content):
@@ -193,12 +221,27 @@ def keep_unread(fact: ClinicalFact, unread: Iterable[UnreadText], found: Convers
         for item in texts
         if not said.issuperset(_BETWEEN_PHRASES.split(item.text.casefold()))
     }
-    if _find_topics(lines):
-        sensitive = _find_hiding_lines(fact, lines, found)
-        lines = {line: item for line, item in lines.items() if line not in sensitive}
-        if sensitive:
-            found.facts.append(_build_sensitive_excerpt(fact, sensitive))
-    fact.also_sent = (*lines,)
+    sensitive = _find_hiding_lines(fact, lines, found) if _find_topics(lines) else {}
+    kept = list[str]()
+    apart = defaultdict[tuple[tuple[str, ...], bool], dict[str, UnreadText]](dict)
+    for line, item in lines.items():
+        categories = _find_added_categories(fact, item)
+        if categories or line in sensitive:
+            apart[categories, line in sensitive][line] = item
+        else:
+            kept.append(line)
+    fact.also_sent = tuple(kept)
+    for (categories, _), its_lines in apart.items():
+        excerpt = build_also_sent_excerpt(fact, its_lines, categories)
+        excerpt.topics |= _find_topics(its_lines)
+        found.facts.append(excerpt)
+
+
+def _find_added_categories(fact: ClinicalFact, text: UnreadText) -> tuple[str, ...]:
+    """A letter may speak of anything, so no text adds a category to it."""
+    if not text.category or fact.type == "DocumentReference" or text.category in coded_categories(fact.resource):
+        return ()
+    return (text.category,)
 
 
 _CodedLines = Mapping[str, UnreadText]
@@ -218,16 +261,6 @@ def _find_hiding_lines(fact: ClinicalFact, lines: _CodedLines, found: Conversion
     if not fact.is_about_allergy:
         own_topics |= fact.topics | found.topics
     return {line: item for line, item in lines.items() if _find_topics({line: item}) - own_topics}
-
-
-def _build_sensitive_excerpt(fact: ClinicalFact, lines: _CodedLines) -> ClinicalFact:
-    title = {"text": f"Also sent with {concept_name(fact.concept):.200}"}
-    time = Hl7Time(next(filter(None, map(fact.resource.get, _DATES)), ""))
-    excerpt = build_excerpt("also-sent", title, coded_categories(fact.resource), "\n".join(lines), time)
-    excerpt.resource["category"].append({"coding": [{"system": EXCERPT_SYSTEM, "code": _SECTIONS[fact.type]}]})
-    excerpt.topics = fact.topics | _find_topics(lines)
-    excerpt.quotes = (fact,)
-    return excerpt
 
 
 def _phrases_in(element: Any) -> Iterator[str]:

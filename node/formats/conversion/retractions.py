@@ -42,13 +42,38 @@ def name_facts(conversion: Conversion, scope: str) -> dict[str, ClinicalFact]:
 def find_retractions(stored: Conversion, withheld: Conversion, scope: str) -> Iterator[Retraction]:
     """Yield what a withheld message does to the facts of a stored one."""
     news = name_facts(withheld, scope)
-    for name, fact in name_facts(stored, scope).items():
+    olds = name_facts(stored, scope)
+    yield from _find_changed_excerpts(olds, stored, news, withheld)
+    for name, fact in olds.items():
         if not fact.has_content:
             continue
         if name in news:
             yield from _compare(name, fact, stored, news[name], withheld)
         elif stored.sender == withheld.sender:
             yield from _find_order_changes(name, fact, stored, withheld)
+
+
+def _find_changed_excerpts(
+    olds: dict[str, ClinicalFact], stored: Conversion, news: dict[str, ClinicalFact], withheld: Conversion
+) -> Iterator[Retraction]:
+    """Yield the excerpts that a later statement of their fact lacks, and the allergies to which it adds one."""
+    with_new_excerpt = {quoted for name, excerpt in news.items() if name not in olds for quoted in excerpt.quotes}
+    restated = set[ClinicalFact]()
+    for name in olds.keys() & news.keys():
+        old = olds[name]
+        new = news[name]
+        if _may_replace(old, new) and _times_of(new, withheld) > _times_of(old, stored):
+            restated.add(old)
+            if old.type == "AllergyIntolerance" and old.has_content and new in with_new_excerpt:
+                yield Retraction(name, _OUTDATED)
+    for name, excerpt in olds.items():
+        if name not in news and restated.intersection(excerpt.quotes):
+            yield Retraction(name, _OUTDATED)
+
+
+def _may_replace(old: ClinicalFact, new: ClinicalFact) -> bool:
+    is_late_preliminary = new.stage == ClinicalFactStatus.PRELIMINARY and old.stage > new.stage
+    return new.has_content and not is_late_preliminary
 
 
 def _compare(
@@ -78,8 +103,7 @@ def _is_changed(old: ClinicalFact, new: ClinicalFact) -> bool:
         return new.stay == "event" and all(
             each.resource["status"] in ("in-progress", "finished") for each in (old, new)
         )
-    is_late_preliminary = new.stage == ClinicalFactStatus.PRELIMINARY and old.stage > new.stage
-    if not new.has_content or is_late_preliminary:
+    if not _may_replace(old, new):
         return False
     is_confirmation = old.stage == ClinicalFactStatus.PRELIMINARY and new.stage < ClinicalFactStatus.CORRECTED
     ignored = dict.fromkeys(("issued", "status", "docStatus") if is_confirmation else ("issued",))
@@ -119,6 +143,8 @@ def replay_retractions(
         fact, conversion = stated[retraction.fact]
         if retraction.status == _OUTDATED and not fact.order:
             fact.resource = _mark_outdated(fact.resource)
+            if fact.is_excerpt:
+                fact.resource["type"] = {"text": fact.resource["description"]}  # Summaries show only this title.
         else:
             replayed.append(_as_later_message(retraction, fact, conversion))
     return replayed

@@ -5,7 +5,7 @@ from base64 import b64decode
 
 import pytest
 
-from node.formats.analysis.classification import classify_resource
+from node.formats.analysis.classification import classify_resource, coded_categories
 from node.formats.analysis.identity_keys import title_of
 from node.formats.conversion.datatypes import with_also_sent
 from node.formats.conversion.originals import convert_cda_or_hl7v2, encode_resource
@@ -79,7 +79,7 @@ def test_people_addresses_and_billing_stay_in_the_hospital():
     assert [place for place in private if "Moor" in str(as_records(convert_with(place, "Moor^Moor")))] == []
 
 
-def test_a_sensitive_word_in_any_field_is_only_in_labelled_records_and_unread_text_labels_no_allergy(marked):
+def test_a_sensitive_word_in_any_field_is_only_in_labelled_records_and_only_its_substance_labels_an_allergy(marked):
     for place in TEXT_PLACES:
         is_unread = marker_of(place) in str([each.get("extension") for each in marked[place]])
         telling = []
@@ -89,7 +89,7 @@ def test_a_sensitive_word_in_any_field_is_only_in_labelled_records_and_unread_te
                 assert "HIV" in classify_resource(resource, None, 2030).labels, place
                 telling.append(resource["resourceType"])
         assert telling, place
-        if is_unread and place[1] in ("AL1", "IAM", "RXA"):
+        if (is_unread and place[1] == "RXA") or (place[1] in ("AL1", "IAM") and place[2] != 3):
             assert telling == ["DocumentReference"], place
 
 
@@ -142,6 +142,37 @@ def test_the_reason_for_an_order_does_not_stand_with_the_report_before_it(betwee
     facts = texts_and_topics("ORU^R01", f"ORC|RE{'|' * 15}^Partner is positive", *between, "OBR|2||8|T17^Screen")
 
     assert ["HIV" in topics for text, topics in facts if "Partner" in text] == [True]
+
+
+@pytest.mark.parametrize(
+    ("kind", "segment", "categories"),
+    [
+        ("RDE^O11", "OBX|1|ST|PT^Prothrombin time||14|s", [{"medication", "laboratory"}]),
+        ("RDE^O11", "OBX|1|NM|29463-7^Weight^LN||94|kg", [{"medication", "vital-signs"}]),
+        ("RDE^O11", "OBX|1|ST|^Diagnosis||Psoriasis", [{"medication", "condition"}]),
+        ("RDE^O11", "OBX|1|TX|^Hold if||Fever", []),
+        ("VXU^V04", "OBX|1|NM|30973-2^Dose number^LN||2|NA", []),
+        ("ADT^A08", f"PR1|2||48^Excision{'|' * 12}C43^Melanoma", [{"procedure", "condition"}]),
+        ("ORU^R01", f"OBR|2||8|^Lipids{'|' * 27}E11^Diabetes^I10", [{"laboratory", "condition"}]),
+        ("ORU^R01", f"OBR|2||8|^Lipids{'|' * 27}^Yearly check", []),
+    ],
+)
+def test_a_result_or_a_diagnosis_beside_another_fact_is_an_excerpt_of_both_categories(kind, segment, categories):
+    (conversion,) = convert_cda_or_hl7v2(hl7_message(kind, *MESSAGES[kind], segment))
+
+    assert [{*coded_categories(fact.resource)} for fact in conversion.facts if fact.is_excerpt] == categories
+
+
+@pytest.mark.slow
+def test_a_sensitive_reaction_stands_among_the_allergies_for_a_reader_who_may_have_it():
+    resources = as_records(convert_with(("ADT^A08", "IAM", 5), "Hallucinations"))
+    chart = [{"record": f"r-{each['id']}", "custodian": "north", "content": json.dumps(each)} for each in resources]
+
+    (screen,) = summarise_in_pages([chart], "2026-03-02T10:00:00Z", is_printed=True)
+
+    lines = [(line["title"], line["value"], line["mark"]) for line in screen["allergies"]]
+    assert ("Also sent with Codeine", "Reaction: Hallucinations", "") in lines
+    assert "Hallucinations" in str(screen["paper"])
 
 
 def test_the_prescribers_directions_are_part_of_the_dosage():

@@ -20,6 +20,7 @@ from node.hospital.member.patient_worker import PersistentPatientWorker
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, LaneWorker, run_jobs_concurrently
+from node.hospital.records.conversion.allergy_labels import find_outdated_labels
 from node.hospital.records.conversion.cache import ConversionCache
 from node.hospital.records.conversion.fact_labels import has_context_topics
 from node.hospital.records.conversion.later_labels import LaterLabelFinder, has_gained_labels
@@ -152,6 +153,7 @@ class RecordConverter:
                 plan.records.clear()
         if not all(map(plan.records.get, plan.stated)):
             chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
+        await self._remove_outdated_labels(chart, plan)
         async with components.patient_locks.wait(patient):
             with deferred_fsync():  # They are durable once the conversion is marked as done.
                 missing = await in_thread(self._store_records, chart, first, plan)
@@ -164,6 +166,38 @@ class RecordConverter:
                 await self._convert_one(patient, first, cache) if newest != plan.converted.version else set()
             )
         return plan.others
+
+    async def _remove_outdated_labels(self, chart: IngestRecordLookup, plan: ConversionPlan) -> None:
+        """A version inherits all labels, so one sensitive word would hide an allergy for good. Old ones keep theirs."""
+        components = self._components
+        allergies = [
+            name for name in plan.stated if name.startswith("AllergyIntolerance/") and name not in plan.records
+        ]
+        if not (allergies and plan.converted.frees_allergies):
+            return
+
+        def find_labels() -> dict[str, set[str]]:
+            records = filter(None, map(chart.named, allergies))
+            return {record: find_outdated_labels(components, chart, record) for record in records}
+
+        async with components.patient_locks.wait(chart.patient):
+            for record, labels in (await in_thread(find_labels)).items():
+                if labels:
+                    await self._remove_labels(chart, record, labels)
+
+    async def _remove_labels(self, chart: IngestRecordLookup, record: str, labels: set[str]) -> None:
+        about = RecordMetadata(patient=chart.patient, categories=(), not_about=tuple(sorted(labels)))
+        made = await self._executor.register_again(chart, record, about)
+        if made is None or not made[0].transaction:
+            return
+        components = self._components
+        refusal = await await_acceptance_or_refusal(
+            components.ledger, components.commits, made[0].transaction, COMMIT_S
+        )
+        if refusal and refusal[0].startswith("tx."):
+            raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
+        if refusal:
+            log.warning("allergy %s keeps its labels: the ledger has refused a new version (%s)", record, refusal[0])
 
     def _classify_fact(self, delivery: IngestItem) -> IngestItem:
         said = without_added_elements(delivery)

@@ -173,6 +173,11 @@ def _end_of_stay(stay: SourceFactStatement | None) -> str:
     return stay.value.partition("/")[2][:10] if stay else ""
 
 
+def _ends_with_fact(quoting: str, *, is_in_message: bool) -> bool:
+    """Tell whether a record is an allergy's stand-in or a message's excerpt. A document's texts are dated, and stay."""
+    return quoting.startswith("AllergyIntolerance/") or (is_in_message and quoting.startswith("DocumentReference/"))
+
+
 def _is_text(result: ClinicalFact) -> bool:
     return "valueString" in result.resource
 
@@ -259,7 +264,7 @@ class ConversionPlanner:
             row.gaps += sorted({*conversion.gaps} - {UNKNOWN_ORDER})
             row.copied_gaps |= conversion.copied_gaps
         self._retire_outdated_excerpts(named)
-        self._convert_quoting_messages_again()
+        self._convert_quoting_originals_again()
         self._quotable[self._newest] = [*named]
         for conversion, names in named:
             self._restate_orders(conversion, names, scope)
@@ -458,7 +463,7 @@ class ConversionPlanner:
             if not self._chart.named(names[fact]) or self._earlier_gaps & {_OTHER_TIME, _OTHER_PRODUCT}:
                 conversion.gaps += self._find_conflict(fact, delivery.facts, sender, taken)
             if fact.quotes:
-                self._plan.converted.quoted[history.name] = [names[each] for each in fact.quotes]
+                self._plan.converted.quoted.setdefault(history.name, []).extend(names[each] for each in fact.quotes)
             # Unconverted segments are as strict as their whole message.
             if fact.quotes or not (fact.is_excerpt and conversion.format == "hl7v2"):
                 self._plan.contexts.setdefault(history.name, []).append(delivery.about)
@@ -663,11 +668,13 @@ class ConversionPlanner:
     # --- Sensitive texts that were also sent --------------------------------------------------------------------------
 
     def _retire_outdated_excerpts(self, named: list[tuple[Conversion, dict[ClinicalFact, str]]]) -> None:
-        """Let a message state an excerpt only as long as its statement of the quoted fact holds."""
+        """Let an original state an excerpt or a stand-in only as long as its statement of the quoted fact holds."""
         outdated = set[tuple[str, SourceFactStatement]]()
         upheld = set[tuple[str, SourceFactStatement]]()
         for conversion, names in named:
-            for excerpt in (fact for fact in conversion.facts if fact.quotes and conversion.format == "hl7v2"):
+            for excerpt in conversion.facts:
+                if not (excerpt.quotes and _ends_with_fact(names[excerpt], is_in_message=conversion.format == "hl7v2")):
+                    continue
                 (quoted,) = excerpt.quotes
                 resolution = resolve_fact_statements(self._histories[names[quoted]].statements)
                 group = upheld if resolution.upholds(self._statements[quoted]) else outdated
@@ -677,8 +684,8 @@ class ConversionPlanner:
             statements = self._histories[name].statements
             statements[statements.index(statement)] = replace(statement, is_current=False)
 
-    def _convert_quoting_messages_again(self) -> None:
-        """Have excerpts end or return with their facts, in the messages that would hold without this one."""
+    def _convert_quoting_originals_again(self) -> None:
+        """Have excerpts end or return with their facts, in the originals that would hold without this one."""
         facts_by_original = dict[bytes, set[str]]()
         for name, history in self._histories.items():
             others = [statement for statement in history.statements if statement.original not in self._versions]
@@ -687,9 +694,10 @@ class ConversionPlanner:
                     facts_by_original.setdefault(statement.original, set()).add(name)
         for original, facts in facts_by_original.items():
             row = read_row_unless_damaged(self._table.find_original, load_versions(self._state, original)[0])
-            if row and row.is_message:
-                quoted = (names for excerpt, names in row.quoted.items() if excerpt.startswith("DocumentReference/"))
-                if any(map(facts.intersection, quoted)):
+            if row is None:
+                continue
+            for name, quoted in row.quoted.items():
+                if _ends_with_fact(name, is_in_message=bool(row.is_message)) and facts.intersection(quoted):
                     self._convert_again([original])
 
     # --- Lists --------------------------------------------------------------------------------------------------------
@@ -795,9 +803,9 @@ class ConversionPlanner:
         for text in filter(_is_text, report.results):
             own = self._build_text_event(conversion, text)
             apart = (event for event in addenda if not (event.contains(own) or own.contains(event)))
-            if days := [event.value for event in apart if not text.amended_key or event.rank > own.rank]:
-                self._revised[text] = mark_amended(text.resource, days)
-                self._revised[report] = mark_amended(report.resource, days)
+            if any(not text.amended_key or event.rank > own.rank for event in apart):
+                self._revised[text] = mark_amended(text.resource)
+                self._revised[report] = mark_amended(report.resource)
 
     # --- Orders -------------------------------------------------------------------------------------------------------
 

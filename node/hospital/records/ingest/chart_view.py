@@ -19,7 +19,7 @@ from node.hospital.records.store.record_identity import (
     is_unchanged,
     matches_without_code_or_date,
 )
-from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.entries import RECORDS, RecordEntry
 from node.ledger.contracts.record_state import load_record_classification, load_versions
 
 PLANNED = "#"
@@ -137,15 +137,20 @@ class IngestRecordLookup:
         registered = [(each, entry) for each in self.ids(record) if (entry := RECORDS.get(self._state, each))]
         topics = set[str]()
         for version, entry in registered[-1:]:
-            if entry.tags:
-                topics |= {label.code for label in decode_label_tags(entry.tags, self._label_key).values()}
-                topics |= {HIDDEN_LABEL} if has_unreadable_labels(entry.tags, self._label_key) else set()
-            topics |= {GENETICS} & {*load_record_classification(self._state, version, entry).categories}
+            topics |= self.topics_of_version(version, entry)
         for version in self.ids(record)[len(registered) :]:
             about = self._fact_store.uploads.pending_metadata(version)
             topics |= {*about.sensitivities, *{GENETICS} & {*about.categories}} if about else set()
         lifted = self.lifted(record)
         return RecordLabels(frozenset(topics), frozenset(each for each in topics if self.digest(each) in lifted))
+
+    def topics_of_version(self, version: bytes, entry: RecordEntry) -> set[str]:
+        """Return the labels with which a version was registered, and the category ``genetics``."""
+        topics = {GENETICS} & {*load_record_classification(self._state, version, entry).categories}
+        if entry.tags:
+            topics |= {label.code for label in decode_label_tags(entry.tags, self._label_key).values()}
+            topics |= {HIDDEN_LABEL} if has_unreadable_labels(entry.tags, self._label_key) else set()
+        return topics
 
     def was_genetic(self, record: str) -> bool:
         """Tell whether a registered version of a record has the category ``genetics``."""

@@ -91,6 +91,18 @@ class DerivedRestrictionReader:
         parts = (each for each in facts.together if is_erasure_requested(self._state, each))
         return DerivedRecordRestrictions(MISFILED if converted.misfiled else "", any(map(self._is_derived, parts)))
 
+    def with_narrative_imaging(self, original: bytes, facts: RecordFacts) -> RecordFacts:
+        """Let a denial of imaging cover a document that has an X-ray report only in the text of a section."""
+        row = self._converted(load_versions(self._state, original)[0])
+        if row is None or row.is_message or "imaging" in facts.categories:
+            return facts
+        for name, record in row.records.items():
+            if is_excerpt_name(name) and RECORDS.get(self._state, record):
+                text = self._known(load_versions(self._state, record)[-1])
+                if text and "imaging" in text.categories:
+                    return replace(facts, categories=(*facts.categories, "imaging"), incidental=("imaging",))
+        return facts
+
     def _awaits_assignment(self, record: bytes, patient: bytes, role: ConversionRoleFlags) -> bool:
         """Tell whether a record came during a wrong merge. A fact that another original states too is the patient's."""
         if not (unassigned := {each for _, each in self._relations(patient).unassigned}):
@@ -133,7 +145,7 @@ class DerivedRestrictionReader:
             if known := self._known(load_versions(self._state, each)[-1]):
                 linked = _add_labels(linked, known)
         if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
-            return DerivedRecordRestrictions(through_originals=(linked,))
+            return self._of_allergy(name, linked, kept)
         through = list[RecordFacts]()
         of_text = NO_LIMITS
         for original in kept or own:
@@ -158,6 +170,19 @@ class DerivedRestrictionReader:
             tuple(dict.fromkeys(through)),
             is_text=is_text,
             withdrawn_from=kept[0] if kept and is_withdrawn_excerpt else b"",
+        )
+
+    def _of_allergy(self, name: str, facts: RecordFacts, originals: list[bytes]) -> DerivedRecordRestrictions:
+        """An allergy has only its own labels. A stand-in needs one allergy that is neither erased nor denied by id."""
+        rows = filter(None, (self._converted(load_versions(self._state, original)[0]) for original in originals))
+        allergies = {row.records[fact] for row in rows for fact in row.quoted.get(name, ()) if fact in row.records}
+        through = list[RecordFacts]()
+        for allergy in sorted(allergies):
+            versions = load_versions(self._state, allergy)
+            if not is_erasure_requested(self._state, versions[-1]):
+                through.append(replace(facts, together=(*facts.together, *versions)))
+        return DerivedRecordRestrictions(
+            is_for_patient_only=bool(allergies) and not through, through_originals=tuple(through or [facts])
         )
 
     def _is_stated(self, record: bytes) -> bool:

@@ -222,6 +222,8 @@ class ReleasePolicyFactory:
                 closed_to_others = self._messages.refusal_of_withdrawn_excerpt(state, limits.withdrawn_from) or None
             elif is_held:
                 closed_to_others = self._messages.refusal_for_others(state, record, entry, facts)
+                if closed_to_others is not None:
+                    facts = derivations.with_narrative_imaging(record, facts)
         except _DAMAGE as error:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
             return RecordReleasePolicy(record=record, entry=entry, facts=facts, closed=DAMAGED)

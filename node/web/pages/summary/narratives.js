@@ -3,7 +3,7 @@ import { LIST_SECTIONS, SECTIONS } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { isBefore } from './dates.js';
 import { contradictsNarrative, excerptOf, extensionsOf, isDerived, omissionOf, originalOf, senderOf } from './derived.js';
-import { alike, grouped, hasCode, inOrderOfAge, line, writtenName } from './entries.js';
+import { alike, grouped, hasCode, inOrderOfAge, line, list, writtenName } from './entries.js';
 import { written } from './notes.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
@@ -12,8 +12,14 @@ import { written } from './notes.js';
 /** @type {(entry: Entry) => boolean} */
 const isNameless = ({ resource }) => isDerived(resource) && !resource.medicationReference && !writtenName(resource.code ?? resource.medicationCodeableConcept);
 
+/** @type {(excerpt: Entry) => boolean} */
+const isAlsoSent = (excerpt) => excerptOf(excerpt) === 'also-sent';
+
+/** @type {(excerpt: Entry & Line) => unknown[]} Only its title says with which fact a text was sent. */
+const wordsOf = (excerpt) => [excerpt.text, excerpt.hospital, isAlsoSent(excerpt) && excerpt.title];
+
 /** @type {(excerpts: Entry[], about: (text: string) => Line) => Line[]} */
-const linesOf = (excerpts, about) => alike(excerpts.map(written).sort(inOrderOfAge), (/** @type {Line} */ { text, hospital }) => [text, hospital])
+const linesOf = (excerpts, about) => alike(excerpts.map(written).sort(inOrderOfAge), wordsOf)
   .map((same) => line(same, { title: same[0].title, blocks: same[0].blocks, ...about(same[0].text) }));
 
 /**
@@ -36,8 +42,13 @@ export function narrativesOf(id, entries, quoted) {
   const isQuoted = (/** @type {Entry} */ excerpt) => quoted.some(({ records, codes }) => records.includes(originalOf(excerpt))
     && (!excerpt.resource.type?.coding || hasCode(excerpt.resource.type, ...codes)));
   const inSight = excerpts.filter((each) => (hasGap(each) || (doubted.has(senderOf(each)) && newest.includes(each))) && !isQuoted(each));
+  // Only such an excerpt has an allergy's sensitive reaction.
+  const alsoSent = excerpts.filter((each) => id === 'allergies' && isAlsoSent(each) && hasCode(list(each.resource.category).at(-1), id));
   return {
-    inSight: linesOf(inSight, (passage) => ({ passage, mark: 'check', notes: [words('chart.passage')] })),
+    inSight: [
+      ...linesOf(alsoSent, (value) => ({ value })),
+      ...linesOf(inSight, (passage) => ({ passage, mark: 'check', notes: [words('chart.passage')] })),
+    ],
     folded: linesOf(newest.filter((each) => !inSight.includes(each)), () => ({})),
   };
 }

@@ -70,7 +70,7 @@ export function summarise(records, now) {
     section.narratives = [...ofOriginals.folded, ...folded];
     for (const record of [...inSight, ...folded].flatMap((each) => each.records)) quoted.add(record);
   }
-  const isNote = (entry) => ['', 'also-sent'].includes(excerptOf(entry))
+  const isNote = (entry) => !excerptOf(entry) || (excerptOf(entry) === 'also-sent' && !quoted.has(entry.record))
     || !(LIST_SECTIONS.includes(excerptOf(entry)) || shown.has(originalOf(entry)) || quoted.has(entry.record));
   const letters = notes([...inSection('notes').filter(isNote), ...of('').filter((entry) => entry.text && !isConvertedMessage(entry)),
     ...reports.filter((entry) => (isWithdrawn(entry) && !isFormerReport(entry)) || list(entry.resource.presentedForm).length)], find);

@@ -128,6 +128,35 @@ async def test_retractions_apply_without_their_values_and_outlast_a_restart_and_
 
 
 @pytest.mark.slow
+async def test_a_withheld_correction_also_marks_the_texts_that_stand_apart_from_their_facts(tmp_path):
+    before = ("IAM|1||^Latex||HIV rash", "IAM|2||^Kiwi", "IAM|3||^Egg||HIV rash")
+    during = ("IAM|1||^Latex||Rash", "IAM|2||^Kiwi", "NTE|1||Worse with HIV", "IAM|3||^Egg||HIV rash")
+    async with converting_town(tmp_path, **FEED) as town, town.reading_at_north():
+        town.town.vote_for_treatments()
+        await send(town, [early("ADT^A01", STAY, *before), oru(("K", 6.8, "F||||||^HIV bench"), person=IDA)])
+        await town.town.settle()
+        chart = await town.north.ehr.index.chart_of(MRN)
+
+        async def titles():
+            documents, _ = await town.resources("DocumentReference", chart, {"status": "current"})
+            return {each["type"]["text"] for each in documents if "also-sent" in str(each.get("category"))}
+
+        corrections = [late("ADT^A60", *during), oru(("K", 4.1, "C"), hour=14, person=IDA)]
+        await set_opt_out(town, is_withdrawn=False)
+        await send(town, corrections)
+        await set_opt_out(town, is_withdrawn=True)
+        await send(town, [late("ADT^A01", STAY.replace("V0", "V1"))])
+
+        outdated = {f"{OUTDATED_NOTE} Also sent with {name}" for name in ("K", "Latex")}
+        assert await titles() == {"Also sent with Egg", *outdated}
+        assert describe((await read_chart(town, chart))[0])["Kiwi"] == "outdated"
+
+        await send(town, corrections)
+
+        assert await titles() == {"Also sent with Egg", "Also sent with Kiwi"}
+
+
+@pytest.mark.slow
 async def test_a_hospital_that_may_add_no_more_records_still_retracts_its_own(tmp_path):
     async with converting_town(tmp_path, **FEED) as town:
         town.chain.register(ida := Actor("ida"), "south")

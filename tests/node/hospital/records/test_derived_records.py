@@ -10,6 +10,7 @@ from caretrace.protocol.consent import Exclude, Revoke
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.transaction import encode_body
+from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.access_log.entries import MISFILED_READ
 from node.hospital.people.mrn_index import ChangeAttribution
@@ -579,12 +580,13 @@ async def test_a_document_in_the_ehr_is_converted_without_reviving_a_medicine_an
 
 
 @slow
-async def test_allergy_prose_that_names_an_excluded_topic_is_withheld(town):
+async def test_allergy_prose_reaches_an_excluded_reader_without_its_topic(town):
     narratives = [
         "Heparin",
         "Abacavir, given for H<content>I</content>V",
         "<content>Abacavir</content><content>HIV</content>",
         "<table><tr><th>Substance</th><th>Given for</th></tr><tr><td>Sulfa</td><td>HIV</td></tr></table>",
+        "<table><tr><th>Substance</th></tr><tr><td><content>Egg</content><content>HIV</content></td></tr></table>",
         "<table><caption>HIV therapy</caption><tr><th>Substance</th></tr><tr><td>Latex</td></tr></table>",
     ]
     reaction = '<entryRelationship typeCode="MFST"><observation><text><reference value="#r"/></text></observation>'
@@ -594,7 +596,8 @@ async def test_allergy_prose_that_names_an_excluded_topic_is_withheld(town):
 
     await exclude_hiv(town)
 
-    assert await town.search(ALLERGY) == ["Heparin", "gap"]
+    assert await town.search(ALLERGY) == ["Heparin", "Iodine", "Latex", UNNAMED_SUBSTANCE, "Sulfa", "gap"]
+    assert "HIV" not in str(await town.resources(ALLERGY))
 
 
 @slow

@@ -8,12 +8,13 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Revoke
 from node.formats.conversion import hl7_messages
+from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
 from node.formats.fhir.elements import URI_SYSTEM, values_at
 from node.hospital.records.conversion.converter import RecordConverter
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
-from tests.support.hl7_text_fields import COMMENT, MESSAGES, TEXT_PLACES, message_with
+from tests.support.hl7_text_fields import MESSAGES, TEXT_PLACES, message_with
 from tests.support.provisions import provision
 
 ALLERGY = "AllergyIntolerance"
@@ -70,11 +71,10 @@ async def types_that_mention(town, word):
 
 @pytest.mark.slow
 async def test_a_sensitive_word_in_all_text_fields_at_once_reaches_no_excluded_reader_and_hides_no_allergy(town):
-    # An allergy's own substance, severity, reaction and comment do label it.
-    own_words = {("ADT^A08", name, number) for name in ("AL1", "IAM") for number in (3, 4, 5, COMMENT)}
+    substances = {("ADT^A08", "AL1", 3), ("ADT^A08", "IAM", 3)}
     for kind in MESSAGES:
         await town.ingest(message_with(kind, TEXT_PLACES, "HIV positive"))
-    await town.ingest(message_with("ADT^A08", {*TEXT_PLACES} - own_words, "HIV positive"))
+    await town.ingest(message_with("ADT^A08", {*TEXT_PLACES} - substances, "HIV positive"))
     assert await types_that_mention(town, "HIV positive") == SEARCHED_TYPES
 
     await exclude_hiv(town)
@@ -82,7 +82,7 @@ async def test_a_sensitive_word_in_all_text_fields_at_once_reaches_no_excluded_r
     summary = await summary_of(town)
     assert await types_that_mention(town, "HIV positive") == []
     assert "HIV" not in str(summary)
-    assert await town.search(ALLERGY) == ["Codeine", "Latex"]
+    assert await town.search(ALLERGY) == ["Codeine", "Latex", UNNAMED_SUBSTANCE]
     assert all(name in summary["Allergies and intolerances"] for name in ("Codeine", "Latex"))
 
 
@@ -173,6 +173,34 @@ async def test_an_imaging_word_in_a_narrative_closes_neither_the_document_nor_it
     await RecordConverter(town.north.ingest_components).convert(original, again=True)
 
     assert (await town.can_read(original), await town.search("Observation")) == (True, ["Potassium 4"])
+
+
+@pytest.mark.slow
+async def test_an_exclusion_of_imaging_closes_a_document_whose_x_ray_is_only_narrative(town):
+    documents = [ccd(RESULTS), ccd(RESULTS[:2], own_id="2"), ccd(("30954-2", "<text>Sodium 140</text>"), own_id="3")]
+    originals = [await town.ingest(document) for document in documents]
+
+    town.exclude(categories=("imaging",))
+
+    assert [await town.can_read(original) for original in originals] == [False, False, True]
+    assert "Potassium 4" in await town.search("Observation")
+    assert "new mass" not in str((await summary_of(town), await current_texts(town)))
+
+
+@pytest.mark.slow
+async def test_an_orders_result_and_diagnosis_follow_their_own_categories_and_its_directions_stay(town):
+    observed = ("OBX|1|NM|^Creatinine||2.4|mg/dL", "OBX|2|CE|^Reason||M05^Arthritis^I10", "OBX|3|ST|^Take||On Mondays")
+    await town.ingest(hl7_message("RDE^O11", "ORC|NW|7", "RXE||^Methotrexate|15||mg", *observed))
+
+    async def shown():
+        summary = str(await summary_of(town))
+        return [word for word in ("Creatinine", "Arthritis", "On Mondays") if word in summary]
+
+    assert await shown() == ["Creatinine", "Arthritis", "On Mondays"]
+    town.exclude(categories=("laboratory",))
+    assert await shown() == ["Arthritis", "On Mondays"]
+    town.exclude(categories=("condition",))
+    assert await shown() == ["On Mondays"]
 
 
 async def test_a_document_that_a_person_has_filed_as_imaging_covers_its_facts_whatever_its_narrative_names(town):

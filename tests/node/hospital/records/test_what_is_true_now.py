@@ -9,6 +9,8 @@ from fhirclient.models.fhirelementfactory import FHIRElementFactory
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Exclude, Provision
 from caretrace.protocol.ids import IdKind
+from node.formats.conversion import ward_orders
+from node.formats.conversion.datatypes import add_mark
 from node.formats.conversion.facts import DERIVED_TYPES
 from node.formats.fhir.elements import URI_SYSTEM
 from node.hospital.records.conversion import planner
@@ -120,7 +122,7 @@ RESULTS = {
     ),
     "lone addendum": (
         [text(1, "No embolism"), text(2, "Addendum: Embolism", status="C")],
-        ["amended | No embolism | Read this with its addendum (2026-03-02).", "final | Addendum: Embolism"],
+        ["amended | No embolism | Read this with its addendum.", "final | Addendum: Embolism"],
     ),
     "addendum alone, then on top": (
         [text(1, "No embolism"), text(2, "Addendum: Embolism"), text(3, "Addendum: Embolism~No embolism")],
@@ -161,6 +163,19 @@ async def test_a_search_has_the_senders_last_word_and_converting_again_changes_n
 
     assert town.chain.kept.head.height == height
     assert await search(town, "Observation" if history in RESULTS else "MedicationRequest") == expected
+
+
+async def test_converting_again_removes_the_sentence_about_home(town):
+    def mark_as_before(order, extension, _note):
+        return add_mark(order, extension, "It may continue at home.")
+
+    with patch.object(ward_orders, "add_mark", mark_as_before):
+        originals = [await town.ingest(message) for message in (prescription(""), DISCHARGE)]
+    assert await search(town, "MedicationRequest") == ["unknown | It may continue at home."]
+
+    await convert_again(town, originals)
+
+    assert await search(town, "MedicationRequest") == [ENDED]
 
 
 async def test_converting_again_corrects_what_an_earlier_release_has_stored(town):
@@ -248,6 +263,17 @@ async def test_a_report_with_its_addendum_on_top_replaces_the_earlier_report(tow
         await town.ingest(content)
 
     assert await search(town, "DiagnosticReport") == ["corrected"]
+
+
+@pytest.mark.slow
+async def test_a_reader_who_is_excluded_from_an_addendum_learns_only_that_the_report_is_amended(town):
+    first, addendum = RESULTS["lone addendum"][0]
+    await town.ingest(first)
+    await town.ingest(addendum, "HIV")
+
+    town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("HIV",)))
+
+    assert await search(town, "Observation") == ["amended | No embolism | Read this with its addendum."]
 
 
 async def test_a_withdrawn_addendum_takes_its_mark_with_it(town):

@@ -1,0 +1,53 @@
+"""Finds the labels that a derived allergy has only for words that its newest version no longer has."""
+
+import logging
+from datetime import MAXYEAR
+
+from node.formats.analysis.classification import classify_resource
+from node.formats.analysis.identity_keys import NOT_STRICT
+from node.formats.fhir.file_formats import parse_resource
+from node.hospital.records.conversion.planner import UNREADABLE
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
+from node.hospital.records.ingest.request import IngestComponents
+from node.hospital.records.store.derivation_table import ConversionRoleFlags
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.record_state import require_record
+
+log = logging.getLogger("caretrace.custody")
+
+
+def find_outdated_labels(components: IngestComponents, chart: IngestRecordLookup, record: str) -> set[str]:
+    """Return the labels, and ``genetics``, that came with such words. Any other is a person's or a sender's. Blocks."""
+    labels = chart.topics(record).all - NOT_STRICT
+    if not labels:
+        return set()
+    versions = chart.ids(record)
+    if not all(_is_readable_and_derived(components, version) for version in versions):
+        return set()
+    try:
+        return (labels & _find_guessed_labels(components, chart, versions)) - _guess_labels(components, versions[-1])
+    except UNREADABLE as error:
+        log.error("allergy %s is unreadable, and keeps its labels; see caretrace vault verify: %s", record, error)
+        return set()
+
+
+def _find_guessed_labels(components: IngestComponents, chart: IngestRecordLookup, versions: list[bytes]) -> set[str]:
+    """Return the labels that the version which added them last explains by its own words."""
+    guessed = set[str]()
+    before = set[str]()
+    for version in versions:
+        now = chart.topics_of_version(version, require_record(components.ledger.state, version))
+        if added := now - before:
+            guessed = (guessed - added) | (added & _guess_labels(components, version))
+        before = now
+    return guessed
+
+
+def _is_readable_and_derived(components: IngestComponents, version: bytes) -> bool:
+    role = components.held.derivations.role_of(RECORDS.get(components.ledger.state, version))
+    return ConversionRoleFlags.DERIVED in role and components.fact_store.data_keys.has(version)
+
+
+def _guess_labels(components: IngestComponents, version: bytes) -> set[str]:
+    content = b"".join(components.held.content(version, require_record(components.ledger.state, version)))
+    return {*classify_resource(parse_resource(content), None, MAXYEAR).guessed_labels}

@@ -1,0 +1,161 @@
+"""A private topic in a converted allergy reaches no excluded reader, who still learns of the allergy."""
+
+from base64 import b64decode
+from unittest.mock import patch
+
+import pytest
+
+from caretrace.protocol.ids import IdKind
+from node.formats.conversion import cda, hl7_messages
+from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2
+from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
+from node.formats.fhir.elements import values_at
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
+from node.hospital.records.ingest.executor import IngestExecutor
+from node.hospital.records.ingest.uploads import RecordMetadata
+from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message
+from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA
+
+ALLERGY = "AllergyIntolerance"
+REACTION = f'<entryRelationship typeCode="MFST"><observation>{cda_code("HIV rash", "value")}</observation>'
+ORIGINALS = {
+    "message": hl7_message("ADT^A60", "IAM|1||^Sulfa|SV|HIV rash~Hives", "NTE|1||Her HIV", "NTE|2||test is positive"),
+    "document": ccd(("48765-2", cda_allergy("Sulfa", more=f"{REACTION}</entryRelationship>"))),
+}
+
+
+@pytest.fixture
+async def town(tmp_path):
+    async with converting_town(tmp_path) as made:
+        yield made
+
+
+def allergy(substance, action="A", day=1):
+    return hl7_message("ADT^A60", f"IAM|1|DA|^{substance}|||{action}", sent=f"2026030{day}1200")
+
+
+async def exclude_hiv(town):
+    town.exclude(tags=await town.north.label_tags.for_record(PIA.key, ("HIV",)))
+
+
+async def words_read(town, *words):
+    documents, _ = await town.resources("DocumentReference")
+    files = [b64decode(data) for document in documents for data in values_at(document, "content.attachment.data")]
+    everything = str((await town.resources(ALLERGY), documents, files))
+    return [word for word in words if word in everything]
+
+
+async def ingest_unseparated(town, content):
+    with (
+        patch.object(hl7_messages, "separate_sensitive_text", return_value=[]),
+        patch.object(cda, "separate_sensitive_text", return_value=[]),
+    ):
+        return await town.ingest(content)
+
+
+async def convert_again(town, original):
+    await RecordConverter(town.north.ingest_components).convert(original, again=True)
+    await town.settle()
+
+
+async def test_an_excluded_reader_gets_the_substance_the_severity_and_the_other_reactions(town):
+    words = ["Sulfa", "severe", "Hives", "HIV rash", "Her HIV", "is positive"]
+    await town.ingest(ORIGINALS["message"])
+    assert await words_read(town, *words) == words
+
+    await exclude_hiv(town)
+
+    assert await words_read(town, *words) == ["Sulfa", "severe", "Hives"]
+
+
+@pytest.mark.parametrize("kind", ORIGINALS)
+async def test_converting_again_opens_a_stored_allergy_but_not_its_version_with_the_word(town, kind):
+    original = await ingest_unseparated(town, ORIGINALS[kind])
+    old_version = await town.record_of(ALLERGY, "Sulfa")
+    assert await town.can_read(old_version)
+    await exclude_hiv(town)
+    assert await town.search(ALLERGY) == []
+
+    await convert_again(town, original)
+    height = town.chain.kept.head.height
+    await convert_again(town, original)
+
+    assert town.chain.kept.head.height == height
+    assert (await town.search(ALLERGY), await words_read(town, "HIV rash")) == (["Sulfa"], [])
+    assert not await town.can_read(old_version)
+
+
+async def test_converting_again_keeps_a_label_that_a_person_has_given_the_allergy(town):
+    original = await town.ingest(ORIGINALS["message"])
+    record = await town.record_of(ALLERGY, "Sulfa")
+    components = town.north.ingest_components
+    chart = IngestRecordLookup(components.fact_store, PIA.key)
+    labelled = RecordMetadata(patient=PIA.key, categories=(), sensitivities=("HIV",))
+    await IngestExecutor(components).register_again(chart, IdKind.RECORD.id(record), labelled)
+    await exclude_hiv(town)
+
+    await convert_again(town, original)
+
+    assert await town.search(ALLERGY) == []
+
+
+@pytest.mark.parametrize("how", ["erased", "hidden"])
+async def test_converting_again_does_not_bring_back_an_allergy_without_an_id_that_the_patient_has_closed(town, how):
+    original = await ingest_unseparated(town, ORIGINALS["document"].replace(b'<id root="a"/>', b""))
+    await close(town, "Sulfa", how)
+
+    await convert_again(town, original)
+
+    assert await words_read(town, "Sulfa") == []
+
+
+async def close(town, substance, how):
+    record = await town.record_of(ALLERGY, substance)
+    if how == "erased":
+        await town.erase(record)
+    else:
+        town.exclude(records=(record,))
+
+
+async def test_a_secret_substance_has_a_stand_in_until_the_last_one_is_withdrawn(town):
+    for substance in ("Abacavir", "Nevirapine"):
+        await town.ingest(allergy(substance))
+    assert await town.search(ALLERGY) == ["Abacavir", "Nevirapine", UNNAMED_SUBSTANCE]
+    await exclude_hiv(town)
+
+    await town.ingest(allergy("Abacavir", "D", day=2))
+    assert (await town.search(ALLERGY), await words_read(town, "Abacavir", "Nevirapine")) == ([UNNAMED_SUBSTANCE], [])
+
+    await town.ingest(allergy("Nevirapine", "D", day=3))
+    assert await town.search(ALLERGY) == []
+
+
+@pytest.mark.parametrize("step", [1, -1])
+async def test_a_stand_in_ends_when_a_later_document_refutes_its_allergy(town, step):
+    refuted = cda_allergy("Abacavir", attributes='negationInd="true"')
+    documents = [ccd(("48765-2", cda_allergy("Abacavir"))), ccd(("48765-2", refuted), own_id="2", day="20260401")]
+
+    for document in documents[::step]:
+        await town.ingest(document)
+
+    assert await town.search(ALLERGY) == ["Abacavir"]
+
+
+@pytest.mark.parametrize("how", ["erased", "hidden"])
+async def test_an_allergy_that_the_patient_has_closed_itself_leaves_no_stand_in(town, how):
+    await town.ingest(allergy("Abacavir"))
+
+    await close(town, "Abacavir", how)
+
+    assert await town.search(ALLERGY) == []
+
+
+def test_neither_a_stand_in_nor_its_id_tells_the_substance_or_the_topic():
+    def stand_in_of(substance):
+        (conversion,) = convert_cda_or_hl7v2(allergy(substance))
+        _, (stand_in, own_id) = assign_fact_ids(conversion, "chart")
+        return stand_in.resource, own_id
+
+    assert stand_in_of("Abacavir") == stand_in_of("Clozapine")
