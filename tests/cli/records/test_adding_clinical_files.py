@@ -11,7 +11,7 @@ import pytest
 from cli.commands.record import dicom_folder
 from node.formats.analysis import large_files
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX
-from node.hospital.records.conversion import planner
+from node.hospital.records.conversion.planning import workspace
 from node.hospital.records.ingest import service
 from tests.support.clinical_files import FILES, cda, dicom, encoded, letter, message
 from tests.support.live_node import USUAL_SETTINGS
@@ -181,7 +181,7 @@ def large_uploads(monkeypatch):
 @pytest.mark.parametrize("size_bytes", [1 << 20, pytest.param(66 << 20, marks=pytest.mark.long)])
 def test_each_image_of_a_study_that_is_too_large_for_memory_is_checked(network, tmp_path, monkeypatch, size_bytes):
     if size_bytes < RESOURCE_BYTES_MAX:
-        for module in (dicom_folder, large_files, service, planner):
+        for module in (dicom_folder, large_files, service, workspace):
             monkeypatch.setattr(module, "RESOURCE_BYTES_MAX", size_bytes // 2)
         monkeypatch.setattr(service, "SMALL_BYTES_MAX", size_bytes // 4)
     name(network, "urn:oid:2.999.7|880031", "Pia", "1.2.1975")

@@ -36,7 +36,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people import mpi
 from node.hospital.people.unclaimed import PatientRegistrationError
 from node.hospital.records.conversion.converter import RecordConverter
-from node.hospital.records.conversion.planner import UNREADABLE, fact_id_scope
+from node.hospital.records.conversion.plan import UNREADABLE, fact_id_scope
 from node.hospital.records.conversion.retractor import FactRetractor
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import COMMIT_S

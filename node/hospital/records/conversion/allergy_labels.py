@@ -6,7 +6,7 @@ from datetime import MAXYEAR
 from node.formats.analysis.classification import classify_resource
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.formats.fhir.file_formats import parse_resource
-from node.hospital.records.conversion.planner import UNREADABLE
+from node.hospital.records.conversion.plan import UNREADABLE
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.store.derivation_table import ConversionRoleFlags

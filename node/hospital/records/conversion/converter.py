@@ -24,12 +24,9 @@ from node.hospital.records.conversion.allergy_labels import find_outdated_labels
 from node.hospital.records.conversion.cache import ConversionCache
 from node.hospital.records.conversion.fact_labels import has_context_topics
 from node.hospital.records.conversion.later_labels import LaterLabelFinder, has_gained_labels
-from node.hospital.records.conversion.planner import (
-    UNREADABLE,
-    ConversionPlan,
-    ConversionPlanner,
-    without_added_elements,
-)
+from node.hospital.records.conversion.plan import UNREADABLE, ConversionPlan, without_added_elements
+from node.hospital.records.conversion.planner import plan_conversion
+from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import COMMIT_S, IngestExecutor
 from node.hospital.records.ingest.planner import (
@@ -124,7 +121,7 @@ class RecordConverter:
         self, patient: bytes, first: bytes, cache: ConversionCache
     ) -> tuple[IngestRecordLookup, ConversionPlan | None]:
         chart = IngestRecordLookup(self._components.fact_store, patient)
-        if plan := ConversionPlanner(self._components, chart, first, cache).plan():
+        if plan := plan_conversion(PlanningWorkspace(self._components, chart, first, cache)):
             plan.deliveries = [*map(self._classify_fact, plan.deliveries)]
         return chart, plan
 

@@ -9,7 +9,7 @@ from node.formats.conversion.retractions import Retraction, find_retractions, na
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.order_status import digest_order_numbers
-from node.hospital.records.conversion.planner import UNREADABLE, digest_sender, fact_id_scope
+from node.hospital.records.conversion.plan import UNREADABLE, digest_sender, fact_id_scope
 from node.hospital.records.ingest.request import IMPORT, IngestComponents
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
 from node.hospital.records.store.derivation_table import (

@@ -6,8 +6,8 @@ from unittest.mock import patch
 import pytest
 
 from node.formats.conversion.settings import ConversionSettings
+from node.hospital.records.conversion import converter
 from node.hospital.records.conversion.converter import RecordConverter
-from node.hospital.records.conversion.planner import ConversionPlanner
 from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.ledger.contracts.entries import RECORDS
 from node.settings.config import EhrSettings
@@ -134,7 +134,7 @@ async def test_a_new_list_converts_only_the_previous_one_again_and_amends_no_rep
     for month in range(1, 5):
         await town.ingest(summary(month, "Ramipril", f"Drug{month}"))
 
-    with patch.object(ConversionPlanner, "plan", autospec=True, side_effect=ConversionPlanner.plan) as plan:
+    with patch.object(converter, "plan_conversion", wraps=converter.plan_conversion) as plan:
         await town.ingest(summary(5, "Ramipril"))
 
     (current,) = (each for each in await valid(town, "MedicationStatement") if each["status"] == "active")

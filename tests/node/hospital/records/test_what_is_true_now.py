@@ -13,9 +13,8 @@ from node.formats.conversion import ward_orders
 from node.formats.conversion.datatypes import add_mark
 from node.formats.conversion.facts import DERIVED_TYPES
 from node.formats.fhir.elements import URI_SYSTEM
-from node.hospital.records.conversion import planner
 from node.hospital.records.conversion.converter import RecordConverter
-from node.hospital.records.conversion.planner import ConversionPlanner
+from node.hospital.records.conversion.planning import restating, statements
 from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import IngestExecutor
@@ -182,7 +181,7 @@ async def test_converting_again_corrects_what_an_earlier_release_has_stored(town
     def state_as_before(**fields):
         return SourceFactStatement(**fields | {"is_timed_number": False, "lines": ()})
 
-    with patch.object(ConversionPlanner, "_restate"), patch.object(planner, "SourceFactStatement", state_as_before):
+    with patch.object(restating, "_restate"), patch.object(statements, "SourceFactStatement", state_as_before):
         messages = (report(1, NORMAL), report(2, CRITICAL), prescription(), DISCHARGE)
         originals = [await town.ingest(each) for each in messages]
     assert await search(town, "MedicationRequest") == ["active"]

@@ -1,0 +1,59 @@
+"""Names an original's facts, and finds the stored ones that they repeat or concern."""
+
+from collections.abc import Iterable
+
+from node.formats.analysis.identity_keys import DeduplicationKeys, format_identifier_queries
+from node.formats.conversion.facts import ClinicalFact, Conversion
+from node.formats.conversion.originals import assign_fact_ids
+from node.hospital.records.conversion.plan import digest_sender
+from node.hospital.records.conversion.planning.deliveries import build_delivery
+from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
+
+
+def name_facts(workspace: PlanningWorkspace, conversion: Conversion, scope: str) -> dict[ClinicalFact, str]:
+    """Name each fact by its own id, or by that of the stored fact that it repeats."""
+    sender = digest_sender(conversion, scope)
+    names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
+    taken = {*names.values()}
+    for fact in conversion.facts:
+        may_repeat = fact.stay or (conversion.format == "ccda" and not fact.is_excerpt)
+        if may_repeat and not workspace.chart.named(names[fact]):
+            keys = build_delivery(workspace, conversion, fact, names).facts
+            if same := _find_same_stay(workspace, keys) if fact.stay else find_repeated(workspace, keys, sender, taken):
+                names[fact] = same
+                taken.add(same)
+    return names
+
+
+def _find_same_stay(workspace: PlanningWorkspace, keys: DeduplicationKeys) -> str:
+    """Return the stay with the same number and first day. Its messages and its letter have different senders."""
+    chart = workspace.chart
+    numbered = (
+        chart.document(each) for name in keys.names for each in chart.stored.records(("name", chart.digest(name)))
+    )
+    fitting = (each.record for each in numbered if each and each.described.day == chart.digest(keys.day))
+    return next((each.name for each in workspace.histories_of(fitting)), "")
+
+
+def find_repeated(workspace: PlanningWorkspace, keys: DeduplicationKeys, sender: str, taken: set[str]) -> str:
+    """Return the sender's fact with the same content. Many vendors make new ids for each document."""
+    if not all(map(workspace.chart.named, keys.parts)):
+        return ""
+    digest = workspace.chart.digest(keys.content)
+    stored = workspace.chart.stored
+    return first_free(
+        workspace, (*stored.records(("content", digest)), *stored.records(("name", digest))), sender, taken
+    )
+
+
+def find_numbered(workspace: PlanningWorkspace, kind: str, number: str) -> set[str]:
+    """Return the records of a type that have an order's or a visit's number."""
+    names = format_identifier_queries(kind, [{"value": number}])
+    return {each for name in names for each in workspace.chart.stored.records(("name", workspace.chart.digest(name)))}
+
+
+def first_free(workspace: PlanningWorkspace, records: Iterable[str], sender: str, taken: set[str]) -> str:
+    """Return the first of some records' facts that is this sender's, and that the original does not state."""
+    return next(
+        (each.name for each in workspace.histories_of(records) if each.sender == sender and each.name not in taken), ""
+    )

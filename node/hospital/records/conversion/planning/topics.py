@@ -1,0 +1,108 @@
+"""Finds the topics that cover all facts of an original, and those that it takes over from them."""
+
+import logging
+from collections.abc import Iterable
+from functools import partial
+from itertools import groupby
+
+from caretrace.protocol.ids import IdKind
+from node.formats.conversion.excerpts import categories_for_original
+from node.formats.conversion.facts import Conversion, Json
+from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2
+from node.hospital.records.conversion.plan import UNREADABLE, digest_sender, without_added_elements
+from node.hospital.records.conversion.planning.deliveries import build_delivery
+from node.hospital.records.conversion.planning.naming import find_repeated
+from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
+from node.hospital.records.ingest.classification import classify_with_metadata
+from node.hospital.records.ingest.planner import IngestItem
+from node.hospital.records.ingest.request import EHR_SYSTEM
+from node.hospital.records.ingest.uploads import RecordMetadata
+from node.hospital.records.store.derivation_table import ConversionRoleFlags
+from node.hospital.vault.errors import DataKeyDamagedError
+from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.protocol import version_in_force
+
+log = logging.getLogger("caretrace.custody")
+
+
+def find_stated_topics(workspace: PlanningWorkspace, content: bytes) -> None:
+    """Find the topics that cover all facts.
+
+    So do those of an original that was stored before conversions: its patient has relied on excluding all of it.
+    """
+    topics = workspace.topics
+    roles = {workspace.table.role_of(RECORDS.get(workspace.state, each)) for each in workspace.versions}
+    unexplained = workspace.cache.find_unexplained(
+        content, topics.labels | topics.categories, partial(_classify, workspace)
+    )
+    row = workspace.plan.converted
+    unexplained -= row.labels_of_facts - workspace.cache.senders_labels
+    before = RECORDS.get(workspace.state, row.version) if row.frees_allergies else None
+    now = RECORDS.get(workspace.state, workspace.newest)
+    if before and now and {*now.tags} <= {*before.tags}:
+        # A guess stays a guess, even if today's words and settings would not repeat it.
+        unexplained -= topics.labels - workspace.cache.senders_labels
+    is_guessed = roles == {ConversionRoleFlags.ORIGINAL} and unexplained.isdisjoint(topics.labels)
+    row.frees_allergies = is_guessed
+    topics.stated = unexplained if is_guessed else unexplained | topics.labels
+
+
+def _classify(workspace: PlanningWorkspace, resource: Json, denied: tuple[str, ...] = ()) -> tuple[set[str], set[str]]:
+    """Return the categories and the guessed labels of a resource."""
+    about = RecordMetadata(patient=workspace.chart.patient, categories=(), not_about=denied)
+    now_ms = workspace.components.wall_ms()
+    version = version_in_force(workspace.state)
+    about, found = classify_with_metadata(resource, about, now_ms, version)
+    return {*about.categories}, {*found.guessed_labels}
+
+
+def classify_undelivered(workspace: PlanningWorkspace, last_done: bytes) -> None:
+    """Classify the facts that get no new record. Versions after ``last_done`` count even if they are replaced."""
+    stored = workspace.chart.versions(IdKind.RECORD.id(workspace.versions[0]))
+    digests = {version: each.facts.content for version, each in stored.items() if each.facts}
+    *replaced, current = (next(same) for _, same in groupby(workspace.versions, digests.get))
+    delivered = {each.content for each in workspace.plan.deliveries}
+    for_newest = (each for (_, digest), each in workspace.contents.items() if digest and each.content not in delivered)
+    _take_over(workspace, current, for_newest)
+    done = workspace.versions[: workspace.versions.index(last_done) + 1] if last_done in workspace.versions else ()
+    for version in (each for each in replaced if each not in done):
+        try:
+            content, system = workspace.read_original(version)
+        except (*UNREADABLE, DataKeyDamagedError) as error:
+            log.error("the replaced version %s is unreadable; see caretrace vault verify: %s", version.hex(), error)
+            continue
+        if content:
+            for conversion in convert_cda_or_hl7v2(content, workspace.cache.settings):
+                _take_over(workspace, version, _link_replaced(workspace, conversion, system))
+
+
+def _link_replaced(workspace: PlanningWorkspace, conversion: Conversion, system: str) -> list[IngestItem]:
+    """Return the facts of a replaced version, and note the records that they have."""
+    if system == EHR_SYSTEM:
+        conversion.mark_active_medications_unknown()
+    scope = workspace.scope_of(system)
+    names = {fact: f"{fact.type}/{own_id}" for fact, own_id in assign_fact_ids(conversion, scope)}
+    sender = digest_sender(conversion, scope)
+    facts = list[IngestItem]()
+    for fact in (each for each in conversion.facts if each.has_content):
+        facts.append(build_delivery(workspace, conversion, fact, names))
+        if conversion.format == "ccda" and not workspace.chart.named(names[fact]):
+            names[fact] = find_repeated(workspace, facts[-1].facts, sender, set()) or names[fact]
+        if record := workspace.chart.named(names[fact]):
+            workspace.plan.stated_earlier.add(IdKind.RECORD.parse(record))
+    return facts
+
+
+def _take_over(workspace: PlanningWorkspace, version: bytes, facts: Iterable[IngestItem]) -> None:
+    """Add the labels and categories of some facts. ``version`` is the first one with their content."""
+    found = set[str]()
+    for each in facts:
+        categories, labels = _classify(workspace, said := without_added_elements(each))
+        record = workspace.chart.named(each.facts.address.name) if labels else ""
+        if record and (denied := workspace.chart.denied(record)):
+            categories, labels = _classify(workspace, said, denied)
+        found |= categories_for_original(said, (*categories, *each.about.categories))
+        workspace.plan.labels |= {*labels, *each.about.guessed}
+    # A category that this content has had is still there, unless a person has removed it.
+    if found and (known := workspace.components.held.known(version)):
+        workspace.plan.categories |= found - {*known.categories}
