@@ -55,7 +55,7 @@ export default {
   'private.limit.helpers': 'Wer für Sie handelt, kann diese Einträge weiter lesen. Wer für Sie entscheidet, kann auch diese Schalter ändern.',
   'private.limit.earlier': 'Was jemand schon gelesen hat, lässt sich nicht zurückholen.',
   'private.limit.oldVersion': 'Die Krankenhäuser dieses Netzes nutzen noch ältere Regeln. Jedes, das einen Eintrag von Ihnen kennzeichnet, kann die Themen aller Ihrer Einträge herausfinden.',
-  'private.limit.documents': 'Eine private Zeile verbirgt auch den Rest ihres Dokuments, außer Allergien.',
+  'private.limit.documents': 'Eine private Zeile verbirgt auch den Rest ihres Dokuments, außer Allergien. Behandelnde sehen womöglich, dass Sie eine Allergie haben, aber keine privaten Angaben dazu.',
   'elsewhere.lead': 'Fügen Sie sie diesem Konto hinzu. Dann sehen, teilen und speichern Sie alle Einträge an einem Ort.',
   'elsewhere.none': 'Ihr Krankenhaus kennt keine weitere Akte von Ihnen.',
   'elsewhere.how': 'Dieses Krankenhaus hat eine Akte von Ihnen. Fordern Sie hier einen Code an. Sie erhalten ihn per Post oder dort am Empfang, mit Ihrem Ausweis.',

@@ -55,7 +55,7 @@ export default {
   'private.limit.helpers': 'People who act for you can still read these records. If they decide for you, they can also change these switches.',
   'private.limit.earlier': 'Nobody can take back what somebody has read before.',
   'private.limit.oldVersion': 'The hospitals of this network still use older rules. Each one that labels a record of yours can work out the topics of all your records.',
-  'private.limit.documents': 'A private line also hides the rest of its document, except allergies.',
+  'private.limit.documents': 'A private line also hides the rest of its document, except allergies. Clinicians may see that you have an allergy, without its private words.',
   'elsewhere.lead': 'Add them to this account. You then see, share and download all your records in one place.',
   'elsewhere.none': 'Your hospital knows of no other health record of yours.',
   'elsewhere.how': 'This hospital has a health record of yours. Ask for a code here. You get it by post, or at its desk with your identity card.',
