@@ -100,7 +100,7 @@ class RequestPolicies:
         related = restrictions.related_charts
         return (
             replace(restrictions, related_charts=RelatedCharts()) != UNRESTRICTED
-            or bool(related.unanswered)
+            or bool(related.unanswered or related.still_asking)
             or any(each.effect == "deny" for each in self._provisions_in(related.possible))
             # Other denials of the person's own charts are certain, and so are silent.
             or any(each.tags for each in self._provisions_in(related.linked))

@@ -22,10 +22,11 @@ def open_east(north):
     return east
 
 
-async def keep_private_and_admit(north, south, partners_of_south, *, is_north_down=False):
+async def keep_private_and_admit(north, south, partners_of_south, *, is_north_down=False, has_private_topic=True):
     """She keeps HIV private at north. South has such a diagnosis, but has had no visit of hers."""
     south.start(discovery_partners=partners_of_south)
-    await north.keep_private(await north.register_with_key("101", "Ada Berg", "X123"))
+    if has_private_topic:
+        await north.keep_private(await north.register_with_key("101", "Ada Berg", "X123"))
     south.put_patient("901", "Ada Berg", national="X123")
     south.put_fact("901", "Fracture", DIAGNOSIS)
     south.put_fact("901", "Infection", DIAGNOSIS, meta=HIV)
@@ -59,6 +60,24 @@ async def test_a_matched_chart_withholds_sensitive_records_until_its_partners_an
     assert await east.see("301", DIAGNOSIS) == WITHHELD
     assert south.chart("901") in north.node.ehr.index.person_of(north.chart("101")).auditable
     assert not is_too_new_for_release_0_10(south)
+
+
+@pytest.mark.parametrize(("has_private_topic", "afterwards"), [(True, WITHHELD), (False, EVERYTHING)])
+@in_region
+async def test_while_the_readers_partner_is_down_only_that_reader_waits_for_sensitive_records(
+    north, south, has_private_topic, afterwards
+):
+    east = await keep_private_and_admit(north, south, (), is_north_down=True, has_private_topic=has_private_topic)
+    assert await east.see("301", DIAGNOSIS) == [*WITHHELD, "source.matching"]
+    south.start()
+    await south.report("A01", "901")
+    assert await east.see("301", DIAGNOSIS) == [*WITHHELD, "source.matching"]
+    assert "Infection" in await south.see("901", DIAGNOSIS)
+    assert not is_too_new_for_release_0_10(south)
+
+    north.start()
+
+    assert await east.see("301", DIAGNOSIS) == afterwards
 
 
 @pytest.mark.parametrize("desk", ["east", "south"])
