@@ -8,6 +8,7 @@ import sys
 from contextlib import ExitStack, closing
 from datetime import datetime
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from zoneinfo import ZoneInfo
 
 import httpx
@@ -57,7 +58,6 @@ class Machine:
         }
         make_certificate(self.root, "localhost", days=90).rename(self.root / "gateway.pem")
         (self.root / "front.key").rename(self.root / "gateway.key")
-        (self.root / "var/backups").mkdir(exist_ok=True)
         for file in ("client-secret", "organisation-passphrase", "backup-passphrase"):
             (self.root / file).write_text(f"the-{file}\n")
 
@@ -92,6 +92,9 @@ def test_a_result_of_north_is_read_at_south_and_a_second_run_changes_nothing(tmp
     with OpenIdProvider() as provider, ExitStack() as stack:
         north, _, south, _ = machines = [Machine(name, folder, provider.issuer) for name in NAMES]
         for each in machines:
+            # A node warns of backups on its own disk.
+            other_disk = stack.enter_context(TemporaryDirectory(dir="/dev/shm"))
+            (each.root / "var/backups").symlink_to(other_disk)
             stack.callback(stop_services, each.root)
         for founder in [each.found() for each in machines]:
             founder.end()
