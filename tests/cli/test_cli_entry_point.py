@@ -24,6 +24,15 @@ def test_help_lists_every_command_and_none_that_is_missing(tmp_path: Path) -> No
     assert listed == list(COMMANDS)
 
 
+def test_help_loads_no_command() -> None:
+    command = [sys.executable, "-v", "-m", "cli.main", "--help"]
+
+    imports = subprocess.run(command, cwd=ROOT, check=True, capture_output=True, text=True).stderr
+
+    assert "import 'cli.command'" in imports
+    assert re.findall(r"import '(cli\.commands\.\S+)'", imports) == []
+
+
 def test_the_version_is_that_of_the_package(tmp_path: Path) -> None:
     answer = answer_of(shell("version", "--json", folder=tmp_path))
 

@@ -72,6 +72,19 @@ def test_the_desk_confirms_a_transfer_and_the_physician_sees_both_hospitals_alle
     assert "the matched chart at north" in town.run("access", "list", "--patient", "901", "--node", "south").stderr
 
 
+def test_the_operator_finds_a_message_and_its_sender_by_command_and_on_the_page(town, ports):
+    message = b"MSH|^~\\&|PAS|NORTH|||||ADT^A08|4711|P|2.5\rPID|1||301||Holm^Eva||19700304|F"
+    assert b"MSA|AA" in send_by_mllp(ports["north"], message)
+
+    (arrival,) = town.ask("source", "status", "--message", "4711", *NORTH)["arrivals"]
+
+    assert (arrival["sender"], arrival["type"]) == ("PAS@NORTH", "ADT^A08")
+    assert "PAS@NORTH" in town.run("source", "status", *NORTH).stdout
+    with staff_pages(town, "north") as operator:
+        operator.press("nav a", "Network")
+        operator.see("#feed", "PAS@NORTH")
+
+
 @pytest.fixture
 def duplicate(town, ports, tmp_path):
     """Pia has an account, and north admits her under a second MRN."""
