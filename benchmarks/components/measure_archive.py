@@ -47,11 +47,13 @@ class Cost(NamedTuple):
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--transactions", type=int, default=4000, help="of the shorter history; at least 10 blocks")
+    parser.add_argument("--transactions", type=int, default=4000, help="of the shorter history")
     parser.add_argument("--block", type=int, default=100, help="transactions in each block")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keep", type=Path, help="keep the ledgers in this folder, and use them again next time")
     arguments = parser.parse_args()
+    if arguments.transactions < 12 * arguments.block:
+        parser.error("give at least 12 blocks of transactions: a patient cannot grant in the block that registers her")
     with tempfile.TemporaryDirectory(prefix="caretrace-archive-") as scratch:
         histories = []
         for count in (arguments.transactions, 10 * arguments.transactions):
