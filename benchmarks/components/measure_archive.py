@@ -29,8 +29,9 @@ from storage.files import LEDGER_FOLDER
 WITH_SMALL_LIMITS = """
 from cli.main import main
 from node.hospital.backup.ledger import segments
-from storage import database, state
-segments.SEGMENT_BYTES = state.VALUES_BYTES_MAX = database.BLOCK_CACHE_BYTES = database.WRITE_BUFFER_BYTES = 1 << 20
+from storage import database, state, subtrees
+segments.SEGMENT_BYTES = state.VALUES_BYTES_MAX = subtrees.CACHE_BYTES_MAX = 1 << 20
+database.BLOCK_CACHE_BYTES = database.WRITE_BUFFER_BYTES = 1 << 20
 main()
 """
 SHORT_RUNS = 3
