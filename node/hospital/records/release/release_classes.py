@@ -7,6 +7,7 @@ from operator import attrgetter
 from msgspec.structs import replace
 
 from node.hospital.records.release.release_policy import RecordReleasePolicy
+from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.record_classes import AccessDecisionCache
 
 # Taken from the declaration, so that a new fact of the policy tells classes apart without a change here.
@@ -19,12 +20,15 @@ _holders_facts = attrgetter(
 )
 
 
-def policy_of_class(sample: RecordReleasePolicy) -> RecordReleasePolicy:
-    """Return what a chart's records with the same categories, labels and days share. Each can only be stricter."""
+def policy_of_class(sample: RecordReleasePolicy, registered: RecordFacts) -> RecordReleasePolicy:
+    """Return what a chart's records with the same categories, labels and days share. Each can only be stricter.
+
+    ``registered`` are the sample's facts without what its own conversion adds, such as an X-ray report in its text.
+    """
     return RecordReleasePolicy(
         record=sample.record,
         entry=sample.entry,
-        facts=replace(sample.facts, together=(), doubtful=()),
+        facts=replace(registered, together=(), doubtful=()),
         objected_ms=sample.objected_ms,
         protection=sample.protection,
         related_charts=sample.related_charts,

@@ -39,11 +39,10 @@ class SearchDecisions:
 
     def refusal_of(self, record: bytes) -> str:
         """Decide about a record by all that this member knows."""
-        return self.decide(self._policy_of(record))
+        return self.decide(self._policies.of_record(record, self._knowledge.known(record)))
 
     def refusal_of_class(self, sample: bytes) -> str:
         """Decide by a record's categories, labels and days, without its holds, originals, wholes and parts."""
-        return self.decide(policy_of_class(self._policy_of(sample)))
-
-    def _policy_of(self, record: bytes) -> RecordReleasePolicy:
-        return self._policies.of_record(record, self._knowledge.known(record))
+        facts = self._knowledge.known(sample)
+        policy = self._policies.of_record(sample, facts)
+        return self.decide(policy_of_class(policy, facts or policy.facts))

@@ -145,6 +145,21 @@ async def test_deciding_by_classes_refuses_just_what_deciding_each_record_does(t
         assert count_refusals() > at_first
 
 
+async def test_a_letter_with_an_excluded_x_ray_report_hides_no_other_letter(town):
+    other = await town.ingest(ccd(("30954-2", "<text>Sodium 140</text>")))
+    closed = await town.ingest(ccd(("30954-2", "<text>Potassium 4<br/>Chest X-ray: new mass</text>"), own_id="2"))
+    town.exclude(categories=("imaging",))
+    north = town.north
+    decisions = SearchDecisions(
+        north.context, north.held_records, north.release_policies.for_request(), PIA.key, SAM.key
+    )
+
+    assert (decisions.refusal_of(closed), decisions.refusal_of_class(closed)) == ("consent.denied", "")
+    for query in ({}, {"overview": "summary"}):
+        listed = {IdKind.RECORD.parse(each["record"]) for each in (await town.listed(**query))["records"]}
+        assert listed & {closed, other} == {other}
+
+
 @pytest.mark.parametrize("query", [{}, {"overview": "counts"}])
 async def test_more_results_need_no_more_policies_under_a_consent_with_days(town, monkeypatch, query):
     narrow_consent(town, days=FROM_JULY)
