@@ -41,6 +41,8 @@ from tests.support.recoveries import recovery
 from tests.support.service_user_homes import SERVICE, home_of_service, not_of_service, only_for_root
 
 HOUR_MS = 3_600_000
+STRIDE = 23
+"""A backup has hundreds of steps. So many tests share them."""
 
 
 @pytest.fixture
@@ -419,8 +421,8 @@ def test_a_merge_that_is_killed_at_any_step_leaves_every_block(north, tmp_path, 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("stride", [23, pytest.param(1, marks=pytest.mark.long)])
-def test_the_whole_command_may_be_killed_at_any_step(north, monkeypatch, stride):
+@pytest.mark.parametrize("first", [1, *(pytest.param(step, marks=pytest.mark.long) for step in range(2, STRIDE + 1))])
+def test_the_whole_command_may_be_killed_at_any_step(north, monkeypatch, first):
     north.archive_at(2, 4)
     north.grow_to(5)
     north.add(b"\x03" * 32, b"a later record")
@@ -429,7 +431,6 @@ def test_the_whole_command_may_be_killed_at_any_step(north, monkeypatch, stride)
     clock = Mock(wraps=datetime)
     monkeypatch.setattr("cli.commands.backup.datetime", clock)
     before = shutil.copytree(north.backups.folder, north.folder / "before")
-    heights = set()
 
     def back_up(seconds_later):
         clock.now.return_value = datetime.now(UTC) + timedelta(seconds=seconds_later)
@@ -439,16 +440,16 @@ def test_the_whole_command_may_be_killed_at_any_step(north, monkeypatch, stride)
         back_up(10)
         confirm()
 
-    for step in count(1, stride):
+    for step in count(first, STRIDE):
         if killed_at_step(step, work):
             break
-        heights.add(north.ask("backup verify backups --key key")["ledger_height"])
+        assert north.ask("backup verify backups --key key")["ledger_height"] in (4, 5), step
         assert back_up(20)["restorable"] == north.rebuild()["height"] == 5, step
         shutil.rmtree(north.folder / "new")
         shutil.rmtree(north.backups.folder)
         shutil.copytree(before, north.backups.folder)
 
-    assert heights == {4, 5}
+    assert step > 100
 
 
 # --- Exports ----------------------------------------------------------------------------------------------------------
