@@ -33,7 +33,7 @@ from node.hospital.records.store.derivation_table import (
 )
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import RECORDS, is_member_or_successor
-from node.ledger.contracts.record_state import load_versions, require_record
+from node.ledger.contracts.record_state import load_record_classification, load_versions, require_record
 
 log = logging.getLogger("caretrace.custody")
 
@@ -176,9 +176,11 @@ class ConversionStatusReader:
             return None
         derived = set[Hashable]()
         for name, first in row.records.items():
-            if (entry := RECORDS.get(self._state, load_versions(self._state, first)[-1])) is None:
+            newest = load_versions(self._state, first)[-1]
+            if (entry := RECORDS.get(self._state, newest)) is None:
                 return None
-            derived.add((resource_type_of_fact(name), entry.category, entry.tags))
+            categories = load_record_classification(self._state, newest, entry).categories
+            derived.add((resource_type_of_fact(name), categories, entry.tags))
             height = max(height, entry.height)
         return (row.is_message, bool(row.outdated) or self._is_superseded(row), frozenset(derived)), height
 
