@@ -25,7 +25,7 @@ def find_outdated_labels(components: IngestComponents, chart: IngestRecordLookup
     if not all(_is_readable_and_derived(components, version) for version in versions):
         return set()
     try:
-        return (labels & _find_guessed_labels(components, chart, versions)) - _guess_labels(components, versions[-1])
+        return (_find_guessed_labels(components, chart, versions) & labels) - _guess_labels(components, versions[-1])
     except UNREADABLE as error:
         log.error("allergy %s is unreadable, and keeps its labels; see caretrace vault verify: %s", record, error)
         return set()
