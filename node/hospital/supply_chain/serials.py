@@ -33,6 +33,7 @@ from node.hospital.member.peer_service import RAW, PeerRpcMethod, optional_codec
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.ledger.contracts.entries import MEMBER_NAMES, latest_successor_or_self
 from node.ledger.contracts.product import lot_of
+from node.ledger.views.index import LedgerIndex
 from node.ledger.views.reopenings import LedgerCut
 from storage.database import HistoryIncompleteError
 from storage.sqlite import FileSchema
@@ -266,6 +267,7 @@ class SerialListSyncWorker(Worker[str]):
     def __init__(self, context: MemberContext, serials: SerialListStore) -> None:
         super().__init__(context)
         self._serials = serials
+        self._index = LedgerIndex(context.ledger)
         self._learning = trio.Lock()
 
     @LIST_SERVICE.handler
@@ -282,19 +284,27 @@ class SerialListSyncWorker(Worker[str]):
 
     @override
     async def pending_jobs(self) -> list[str]:
-        """Return the known products that have unread transactions in the stored blocks.
+        """Return the products whose lists may be missing. After a restore, only the ledger's index knows them."""
+        indexed = await trio.to_thread.run_sync(self._index.find_products)
+        if indexed is None:
+            self._rescan_within(self.retry_s)
+        return await trio.to_thread.run_sync(self._incomplete_products, indexed or [])
 
-        The state has no list of products. One that is new in a missed block is learned by its first delivery or scan.
-        """
-        return await trio.to_thread.run_sync(
-            lambda: [gtin for gtin in self._serials.products() if self._unread(gtin, limit=1)]
-        )
+    def _incomplete_products(self, indexed: Iterable[str]) -> list[str]:
+        gtins = sorted({*indexed, *self._serials.products()})
+        return [gtin for gtin in gtins if not self._has_blocks(gtin) or self._unread(gtin, limit=1)]
 
     @override
     async def work(self, keys: Sequence[str]) -> list[str]:
-        """Fetch the missing lists that the stored blocks name."""
+        """Fetch the missing lists of some products."""
         await trio.to_thread.run_sync(self._serials.track_products, keys)
-        return [gtin for gtin in keys if not await self._fetch_unread(gtin)]
+        unfinished = []
+        for gtin in keys:
+            has_older = await self._fetch_older(gtin)
+            has_newer = await self._fetch_unread(gtin)
+            if not (has_older and has_newer):
+                unfinished.append(gtin)
+        return unfinished
 
     async def fetch_missing(self, gtin: str) -> bool:
         """Fetch all missing lists of a product; False if nobody can send one of them now, or blocks are missing."""
@@ -323,27 +333,41 @@ class SerialListSyncWorker(Worker[str]):
             has_blocks = self._has_blocks(gtin)
             places = self._unread(gtin)
             for event in [event for place in places for event in self._commissions(place)]:
-                if not self._serials.has(event.series) and not await self._fetch(event):
+                if not self._serials.has(event.series) and not await self._fetch(event.series):
                     return False
             if places and has_blocks:
                 await trio.to_thread.run_sync(self._serials.mark_complete, gtin, head)
             return True
 
+    async def _fetch_older(self, gtin: str) -> bool:
+        """Fetch the lists from blocks that this node lacks, because it has started from a snapshot or prunes."""
+        if self._has_blocks(gtin):
+            return True
+        indexed = await trio.to_thread.run_sync(self._index.find_series_of_product, gtin)
+        if indexed is None:
+            self._rescan_within(self.retry_s)
+            return True
+        stored = await trio.to_thread.run_sync(self._serials.series, gtin)
+        for series in sorted(indexed.difference(stored)):
+            if not await self._fetch(series):
+                return False
+        return True
+
     def _commissions(self, place: tuple[int, int]) -> list[UnitsCommissioned]:
         return [each for each in self._context.ledger.outcome(*place).events if isinstance(each, UnitsCommissioned)]
 
-    async def _fetch(self, event: UnitsCommissioned) -> bool:
-        series = SERIES.get(self._context.state, event.series)
+    async def _fetch(self, series_id: bytes) -> bool:
+        series = SERIES.get(self._context.state, series_id)
         if series is None:
             return True  # Its maker has undone it since.
         lot = lot_of(series, self._context.state)  # Its maker may undo or correct it while a member is asked.
         others = [
-            name for name in MEMBER_NAMES.get(self._context.state) if name not in (event.member, self._context.member)
+            name for name in MEMBER_NAMES.get(self._context.state) if name not in (lot.member, self._context.member)
         ]
-        for member in dict.fromkeys((latest_successor_or_self(event.member, self._context.state), *others)):
-            if member != self._context.member and await self._fetch_from(member, event.series, series, lot):
+        for member in dict.fromkeys((latest_successor_or_self(lot.member, self._context.state), *others)):
+            if member != self._context.member and await self._fetch_from(member, series_id, series, lot):
                 return True
-        log.warning("no member could send the serial numbers of %s, lot %s", event.gtin, event.lot)
+        log.warning("no member could send the serial numbers of %s, lot %s", lot.gtin, lot.lot)
         return False
 
     async def fetch_from_sender(self, member: str, shipped: Iterable[bytes]) -> None:

@@ -189,6 +189,15 @@ class LedgerIndex:
     # No recall or review depends on the index. While it is being built or cannot be used, a ``find`` method returns
     # None, and its caller checks all entries that it knows.
 
+    def find_products(self) -> list[str] | None:
+        """Return the GTINs of all products that have had packs."""
+        return self._read_current(partial(product_index.read_products, self._store))
+
+    def find_series_of_product(self, gtin: str) -> set[bytes] | None:
+        """Return the series that have belonged to a product."""
+        keys = self._find_keys(product_index.LOT_SERIES + gtin.encode())
+        return None if keys is None else {key[-32:] for key in keys}
+
     def find_recalled_series(self) -> list[bytes] | None:
         """Return the series of all lots that were recalled, whole or in part."""
         return self._find_keys(product_index.RECALLED_SERIES)
@@ -262,14 +271,18 @@ class LedgerIndex:
     def _find_keys(
         self, prefix: bytes, start: bytes = b"", *, needs_blocks_from: int = sys.maxsize
     ) -> list[bytes] | None:
+        return self._read_current(partial(self._store.read_keys, prefix, start, sys.maxsize), needs_blocks_from)
+
+    def _read_current(self, read: Callable[[], T], needs_blocks_from: int = sys.maxsize) -> T | None:
+        """Call ``read`` once the newest block is indexed; None if that would take long."""
         height = self._ledger.head.height
 
-        def find() -> list[bytes] | None:
+        def find() -> T | None:
             for _ in range(CATCH_UP_TURNS):
                 if (position := self._load_position()).bucket is not None or position.first > needs_blocks_from:
                     break
                 if position.last >= height:
-                    return self._store.read_keys(prefix, start, sys.maxsize)
+                    return read()
                 self._advance()
             return None
 

@@ -33,6 +33,7 @@ _LOT_START = b"\x97\xae"
 _SERIES_START = b"\x99\xc4\x20"
 VALUE_STARTS = (_LOT_START, _SERIES_START)
 _ID_BYTES = 32
+_GTIN_DIGITS = 14
 
 
 def lot_name(gtin: str, lot: str) -> bytes:
@@ -43,6 +44,17 @@ def lot_name(gtin: str, lot: str) -> bytes:
 def maker_prefix(member: str) -> bytes:
     """Return the prefix of a maker's commissions."""
     return f"m{member}\0".encode()
+
+
+def read_products(store: IndexStore) -> list[str]:
+    """Return the GTINs of all lots, in order. This reads one key for each product."""
+    gtins = []
+    start = b""
+    while keys := store.read_keys(LOT_SERIES, start, 1):
+        gtin = keys[0][:_GTIN_DIGITS]
+        gtins.append(gtin.decode())
+        start = gtin + b"\xff"
+    return gtins
 
 
 def keys_of_event(state: StateReader, event: Event) -> Iterator[bytes]:

@@ -5,10 +5,12 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+import trio
 
 from node.hospital.supply_chain.lost_goods import LostStockRecovery
 from node.hospital.supply_chain.stock_store.keys import HolderKeyStore
 from node.hospital.vault.inventory import DataLoss
+from node.ledger.views.index import LedgerIndex
 from tests.support.product_ledger import GTIN, LOT
 from tests.support.trading_members import Traders, packs
 
@@ -60,3 +62,29 @@ def test_packs_with_the_random_key_of_an_earlier_release_are_named_at_their_make
     (loss,) = losses(traders)
 
     assert (f"2 packs of {GTIN}, lot {LOT}" in loss.what, losses(traders, "south")) == (True, [])
+
+
+@pytest.mark.parametrize("has_old_blocks", [True, False])
+def test_a_restored_node_fetches_the_serial_numbers_of_all_products(traders: Traders, has_old_blocks: bool) -> None:
+    other_gtin = "00614141000012"
+    traders.run(lambda: traders.commission(["0001"]))
+    traders.run(lambda: traders.commission(["0002"], "B-2"))
+    traders.run(lambda: traders.houses["north"].shipping.commission(other_gtin, LOT, traders.expiry_s, ["0003"]))
+    traders.leave("south")
+    (traders.folder / "south/trade/serials.db").unlink()
+    ledger = traders.chain.kept
+    ledger.index_store.clear()
+    if not has_old_blocks:
+        ledger.history_from = ledger.head.height + 1
+    traders.come_back("south")
+    south = traders.houses["south"]
+    south.lists.retry_s = 0
+
+    async def start() -> None:
+        await south.lists.step()  # The index is not built yet.
+        list(LedgerIndex(ledger).update())
+        await south.lists.step()
+
+    trio.run(start)
+
+    assert sorted(map(south.serials.serials_of, south.serials.series())) == [("0001",), ("0002",), ("0003",)]
