@@ -10,6 +10,7 @@ from node.hospital.records.ingest.request import IngestComponents, IngestResult
 from node.hospital.records.ingest.service import quote_name_for_log
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
+from node.hospital.vault.inventory import LOST_RECORDS, MISSING_RECORDS
 from node.ledger.contracts.entries import RecordEntry
 
 log = logging.getLogger("caretrace.custody")
@@ -21,7 +22,7 @@ async def withdraw_record(
     """Add a version that says "entered in error", unless there is one. No version of a misfiled record opens again.
 
     Raises:
-        IngestError: it is derived, erased or another member's, or the ledger has not decided about a version.
+        IngestError: it is derived, erased, wholly lost or another member's, or the ledger has not decided in time.
     """
     if ConversionRoleFlags.DERIVED in components.held.derivations.role_of(entry):
         hint = "withdraw or correct its original, which caretrace record show names"
@@ -32,15 +33,42 @@ async def withdraw_record(
         chart = await in_thread(IngestRecordLookup, components.fact_store, entry.patient)
         newest = await executor.newest(chart, first)
         document = await in_thread(chart.document, first)
-        if document is None or document.is_erased or newest not in chart.versions(first):
-            detail = "this record is erased or lost, or its newest version is another hospital's"
+        is_lost = newest in await in_thread(components.fact_store.lost.for_patient, entry.patient, chart.stored)
+        is_here = document is not None and newest in chart.versions(first)
+        if (document and document.is_erased) or not (is_here or is_lost):
+            detail = "this record is erased, or its newest version is another hospital's"
             raise IngestError(IngestErrorKind.INVALID, "request.invalid", detail)
         log.warning("%s withdraws %s", quote_name_for_log(by), first)
-        made = await executor.withdraw_misfiled(chart, first, None) if is_misfiled else None
-        if not (is_misfiled or document.newest.withdrawn):
+        made = None
+        if is_lost:
+            made = await _withdraw_lost(components, chart, first, is_misfiled=is_misfiled)
+        elif is_misfiled:
+            made = await executor.withdraw_misfiled(chart, first, None)
+        elif document and not document.newest.withdrawn:
             about = RecordMetadata(patient=entry.patient, categories=(), withdraws=True)
             made = done[0] if (done := await executor.register_again(chart, first, about)) else None
     number = executor.version_number(first, newest)
     if made is None:
         return IngestResult(deposited=UploadedRecord(newest, None, 0), answer="same", first=first, version=number)
     return IngestResult(deposited=made, answer="withdrawn", first=first, version=number + 1, amends=newest)
+
+
+async def _withdraw_lost(
+    components: IngestComponents, chart: IngestRecordLookup, record: str, *, is_misfiled: bool
+) -> UploadedRecord:
+    """Withdraw a record whose newest version is lost. If that was a withdrawal too, the new one replaces it."""
+    executor = IngestExecutor(components)
+    versions = chart.ids(record)
+    kept = await in_thread(executor.find_substitute, chart, record, versions[-1])
+    if kept is not None:
+        # The withdrawal copies that version, so it must be blocked if that one is.
+        if is_misfiled or await in_thread(components.holds.is_misfiled, kept):
+            await executor.block_misfiled(chart, versions, len(versions) + 1, None)
+        metadata = RecordMetadata(patient=chart.patient, categories=(), withdraws=True)
+        if done := await executor.register_again(chart, record, metadata, content_of=kept):
+            return done[0]
+    hint = (
+        "get it back with caretrace vault verify --fetch, and try again. If no hospital has it, end the alarm: "
+        f"copy the lines of its versions from {MISSING_RECORDS} to {LOST_RECORDS}, in the node's home"
+    )
+    raise IngestError(IngestErrorKind.INVALID, "request.invalid", "this node has lost this record", hint=hint)

@@ -191,11 +191,18 @@ class IngestExecutor:
         """Return a version, or an earlier one of a derived record if it is lost. A withdrawal needs some content."""
         if version not in self._known.lost.for_patient(chart_records.patient, chart_records.stored):
             return version
-        earlier = next(filter(self._known.data_keys.has, reversed(chart_records.versions(record))), version)
-        kept, lost = (RECORDS.get(self._components.ledger.state, each) for each in (earlier, version))
-        is_derived = ConversionRoleFlags.DERIVED in self._components.held.derivations.role_of(kept)
+        earlier = self.find_substitute(chart_records, record, version) or version
+        role = self._components.held.derivations.role_of(RECORDS.get(self._components.ledger.state, earlier))
+        return earlier if ConversionRoleFlags.DERIVED in role else version
+
+    def find_substitute(self, chart_records: IngestRecordLookup, record: str, lost_version: bytes) -> bytes | None:
+        """Return the earlier version whose content the withdrawal of a lost one may copy. This blocks on the disk."""
+        earlier = next(filter(self._known.data_keys.has, reversed(chart_records.versions(record))), None)
+        if earlier is None:
+            return None
+        kept, lost = (RECORDS.get(self._components.ledger.state, each) for each in (earlier, lost_version))
         # The copy gets the labels of the lost version, so those must cover it.
-        return earlier if is_derived and kept and lost and {*kept.tags} <= {*lost.tags} else version
+        return earlier if kept and lost and {*kept.tags} <= {*lost.tags} else None
 
     async def register_as_new(
         self, version: bytes, version_facts: VersionDeduplicationFacts, metadata: RecordMetadata, is_excluded: bool

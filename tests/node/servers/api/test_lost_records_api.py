@@ -311,6 +311,42 @@ async def test_a_summary_does_not_replace_a_record_that_does_not_open(play: Play
     assert (again, missing(play)) == (first, {first["k"]})
 
 
+@pytest.mark.parametrize("flags", [[], ["--wrong-patient"]])
+async def test_a_lost_withdrawal_is_replaced_by_withdrawing_again(play: Play, flags: list[str]) -> None:
+    record = (await load(play, result("k")))["k"]
+    withdraw = ("record", "withdraw", IdKind.RECORD.id(record), *flags)
+    with lost_afterwards(play):
+        await play.type(*withdraw)
+    assert missing(play)
+
+    again = (await play.type(*withdraw))["record"]
+
+    shown = await play.type("record", "show", again)
+    is_blocked = play.node.ingest_components.holds.is_misfiled(IdKind.RECORD.parse(again))
+    assert (shown["entered_in_error"], is_blocked, missing(play)) == (True, bool(flags), set())
+
+
+async def test_a_repeated_withdrawal_does_not_open_the_content_of_a_misfiled_record(play: Play) -> None:
+    holds = play.node.ingest_components.holds
+    record = (await load(play, result("k")))["k"]
+    with lost_afterwards(play):
+        await play.type("record", "withdraw", IdKind.RECORD.id(record), "--wrong-patient")
+    await holds.mark_misfiled([record], 2, None)  # The other members return the hold.
+
+    again = await play.type("record", "withdraw", IdKind.RECORD.id(record))
+
+    assert holds.is_misfiled(IdKind.RECORD.parse(again["record"]))
+
+
+async def test_withdrawing_a_wholly_lost_record_says_how_to_end_the_alarm(play: Play) -> None:
+    with lost_afterwards(play):
+        record = (await load(play, result("k")))["k"]
+
+    refused = await play.operator.post(f"/v1/records/{IdKind.RECORD.id(record)}/withdraw")
+
+    assert (refused.status_code, "lost-records.txt" in refused.json()["hint"]) == (400, True)
+
+
 async def test_a_withdrawal_that_does_not_open_and_is_sent_again_stays_a_withdrawal(play: Play) -> None:
     await load(play, result("k"))
     withdrawn = await load(play, withdrawal := result("k", status="entered-in-error"))
