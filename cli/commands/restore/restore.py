@@ -27,6 +27,16 @@ from node.hospital.backup.encryption import load_backup_key
 from node.hospital.backup.sets import BackupFolder, backup_set_start_time, restore_marker_file, write_restored_status
 from node.settings.home import Home, load_config
 
+_UNLISTED_LOSSES = """\
+Enter these again before staff use the node:
+  local recalls: until then, their lots can be dispensed
+  implants and unverified packs: until then, recalls miss their patients
+  patients' names and MRNs, and the desk's decisions about them
+  withdrawals of records
+  changes to settings: a sender or program that was removed has access again
+Also lost: who got which pack, goods that have arrived, access log entries and reviews, \
+patients' messages and changes of e-mail addresses, and new keys of labels and of staff."""
+
 
 @click.command(
     "restore",
@@ -119,6 +129,7 @@ def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, p
         "next": next_steps,
     }
     words = (
+        f"{_describe_unlisted_losses(chosen)}\n"
         "This copy must not run beside the original node.\n"
         f"Start it: {next_steps['start']}\nIt is non-voting until its organisation appoints new keys: "
         f"{rekey}\nThen restart it.\n"
@@ -129,6 +140,12 @@ def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, p
         mend = f"caretrace vault verify --backup {shlex.quote(str(folder / 'vault'))} {format_home_option(place.path)}"
         words += f"\nThen look for the missing records in the ciphertext of older backups: {mend}"
     return build_damage_report("The home is restored.", fields, missing | restored.missing_files, words)
+
+
+def _describe_unlisted_losses(backup: str) -> str:
+    """Name the kinds of changes that no other member has, and whose loss the node therefore cannot notice."""
+    since = backup_set_start_time(backup)
+    return f"The backup is from {since:%Y-%m-%d %H:%M} UTC. The node cannot list later changes.\n{_UNLISTED_LOSSES}"
 
 
 def _start_command(home: Home) -> str:
@@ -177,6 +194,8 @@ def _restore_with_ledger(
         "next": {"start": start},
     }
     steps = ledger.describe_next_steps(rebuilt, backups.ledger_height(name), card, start)
+    if begun:
+        steps = f"{_describe_unlisted_losses(begun.backup)}\n{steps}"
     return build_damage_report(sentence, fields, missing | rebuilt.bad, steps)
 
 
@@ -204,10 +223,8 @@ def _recover(
     fetched, lost = recovery.recover_restored_node(home, begun, own, cold, cold_passphrase, force=force)
     start = _start_command(home)
     fields = {"backup": begun.backup, "member": member, "home": str(home.path), "ciphertexts": begun.ciphertexts}
-    since = backup_set_start_time(begun.backup)
     words = (
-        f"The backup is from {since:%Y-%m-%d %H:%M} UTC. The node cannot list these later losses: access log "
-        "entries, patients' names and MRNs, new keys of labels and of staff, and goods that have arrived.\n"
+        f"{_describe_unlisted_losses(begun.backup)}\n"
         f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
     )
     if lost:
