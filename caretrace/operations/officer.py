@@ -5,10 +5,12 @@ from typing import Annotated, Literal
 import msgspec
 
 from caretrace.answers import officer as answers
-from caretrace.operations.operation import Operation
+from caretrace.answers.messages import ReceivedRequests
+from caretrace.operations.operation import Operation, ShortText
 
 LISTED_MAX = 10_000
 FINDINGS_MAX = 200
+REQUESTS_MAX = 1000
 
 Text = Annotated[str, msgspec.Meta(max_length=512)]
 Ms = Annotated[int, msgspec.Meta(ge=0, le=253_402_300_799_000)]
@@ -44,6 +46,14 @@ class NewComplaint(OfficerQuestion):
     note: Text = ""
     replace: bool = False
     answered: bool | None = None
+
+
+class RequestsQuestion(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
+    """Without a ``patient``, all open requests. ``by`` says who asks, unless they have logged in."""
+
+    patient: ShortText = ""
+    limit: Annotated[int, msgspec.Meta(ge=1, le=REQUESTS_MAX)] = 200
+    by: ShortText = ""
 
 
 class PeriodQuestion(OfficerQuestion):
@@ -98,6 +108,7 @@ class NewMistake(OfficerQuestion, kw_only=True):
 PATIENTS = Operation("POST /v1/officer/patients", OfficerSearch, answers.FoundPatients)
 COMPLAINT = Operation("POST /v1/officer/complaint", NewComplaint, answers.KnownPatient)
 COMPLAINTS = Operation("POST /v1/officer/complaints", PeriodQuestion, answers.OpenComplaints)
+REQUESTS = Operation("POST /v1/officer/requests", RequestsQuestion, ReceivedRequests)
 ACCOUNTS = Operation("POST /v1/officer/accounts", OfficerSearch, answers.FoundAccounts)
 PERSON = Operation("POST /v1/officer/person", AccountsQuestion, answers.AccountActivity)
 UNUSUAL = Operation("POST /v1/officer/unusual", PeriodQuestion, answers.UnusualLooks)

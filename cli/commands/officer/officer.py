@@ -220,13 +220,24 @@ def record_complaint(
 
 @officer.command("complaints", example="caretrace officer complaints --node north")
 @_options(_limit, _by, with_read_only_session)
-def list_open_complaints(session: Session, **asked: Any) -> CommandResult:
+def list_open_complaints(session: Session, limit: int, by: str) -> CommandResult:
     """List the complaints that are not answered yet, the oldest first. An answer is due after four weeks."""
-    found, fields = _ask(session, operations.COMPLAINTS, **asked)
-    rows = [[each.number, _patient(each.patient), _day(each.due), each.note] for each in found.complaints]
+    recorded, fields = _ask(session, operations.COMPLAINTS, by, limit=limit)
+    inbox, inbox_fields = _ask(session, operations.REQUESTS, by, limit=operations.REQUESTS_MAX)
+    from_pages = [request for request in inbox.requests if request.kind == "complaint"]
+    fields["from_pages"] = [request for request in inbox_fields["requests"] if request["kind"] == "complaint"][:limit]
+    complaints = [(noted.due, noted.number, _patient(noted.patient), noted.note) for noted in recorded.complaints]
+    complaints += [(sent.due, "patient's page", _patient(sent.patient), sent.words) for sent in from_pages]
+    rows = [[number, patient, _day(due), note] for due, number, patient, note in sorted(complaints)[:limit]]
+    total = recorded.total + len(from_pages)
+    notes = [_cut(len(rows), total)]
+    if from_pages:
+        notes.append("Answer a complaint from a patient's page in the Inbox of the staff pages.")
+    if inbox.total > len(inbox.requests):
+        notes.append(f"More may be open: only the oldest {len(inbox.requests)} of {inbox.total} requests were read.")
     text = format_table(("COMPLAINT", "PATIENT", "DUE", "NOTE"), rows, "no complaint is open")
-    return CommandResult(fields, text, _cut(len(rows), found.total)).listing(
-        rows, f"{format_count(found.total, 'complaint is', 'complaints are')} open."
+    return CommandResult(fields, text, " ".join(filter(None, notes))).listing(
+        rows, f"{format_count(total, 'complaint is', 'complaints are')} open."
     )
 
 

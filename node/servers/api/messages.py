@@ -20,6 +20,7 @@ from caretrace.answers.messages import (
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.encryption import WORDS_BYTES_MAX, seal_words
 from caretrace.keys.encryption import Words as SealedAbout
+from caretrace.operations.officer import REQUESTS, RequestsQuestion
 from caretrace.operations.operation import ShortText
 from caretrace.protocol.codec import Bytes64
 from caretrace.protocol.emergency import SealedWords
@@ -243,14 +244,6 @@ def _show_message(member: str, message: EncryptedMessage) -> PatientMessage:
 # --- For privacy officers ---------------------------------------------------------------------------------------------
 
 
-class RequestsQuestion(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Without a ``patient``, all open requests. ``by`` says who asks, unless they have logged in."""
-
-    patient: ShortText = ""
-    limit: Annotated[int, msgspec.Meta(ge=1, le=1000)] = 200
-    by: ShortText = ""
-
-
 class NewAnswer(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
     """The answer to the request with this ``id``."""
 
@@ -334,7 +327,7 @@ class OfficerMessageRoutes:
         self._reviews.record_activity(act, OfficerQueryDetails(officer, patients=tuple(numbers)))
 
     @route(
-        "POST /v1/officer/requests",
+        REQUESTS.name,
         reveals=DisclosureLevel.IDENTITY,
         offices=[OFFICER],
         view=OWN_DATA,

@@ -6,15 +6,19 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
+from caretrace.keys.did import parse_did
 from node.formats.fhir.patient_matching import Demographics
 from node.hospital.access_log.anomaly_rules import parse_postal_address
 from node.hospital.access_log.entries import LIST, PROGRAM
 from node.hospital.access_log.officer import PatientIdentity, accessed_resource_type
 from node.hospital.access_log.patient_queries import StaffNameDisclosurePolicy
+from node.hospital.messages.store import PrivateMessageDetails, StoredMessage
 from node.hospital.vault import store
 from tests.cli.conftest import enrol
 from tests.support.audit_trail_ledger import tell
@@ -119,6 +123,36 @@ def test_a_patient_without_a_key_is_found_by_number_name_and_complaint(north: Op
     assert ask(north, "patient", "Müller", exit_code=2)["error"]["hint"].count("urn:north|") == 3
     assert north.run("officer", "complaint", "B-2026/07", "7", "--node", "north").exit_code != 0
     assert [word in text_of(north, "patient", "B-2026/07") for word in ("MUELLER, Nora", "suspects")] == [True, True]
+
+
+def test_an_open_complaint_from_the_patients_page_is_listed(tmp_path: Path) -> None:
+    with operated(tmp_path) as north:
+        enrol(north)
+        link(north, "pia", "urn:north|1")
+        take(north, "patients", PATIENTS)
+        pia = parse_did(north.ask("key", "show", "pia")["did"])
+        messages = north.nodes["north"].messaging.store
+        for number, (kind, outcome) in enumerate([("complaint", ""), ("complaint", "agreed"), ("erasure", "")]):
+            details = PrivateMessageDetails(words=f"Wer ist das?\n\x1b[2J{number}")
+            message = StoredMessage(
+                id=bytes([number]) * 16,
+                kind=kind,
+                time_ms=north.chain.time_s * 1000,
+                details=details,
+                author=pia,
+                outcome=outcome,
+            )
+            trio.run(messages.add, pia, message)
+
+        fields = ask(north, "complaints")
+        text = text_of(north, "complaints")
+
+    (row,) = [line for line in text.splitlines() if "Wer ist das?" in line]
+    assert "Pia Weiss" in row
+    assert row.endswith("[2J0")
+    assert "\x1b" not in row
+    assert [complaint["id"] for complaint in fields["from_pages"]] == ["00" * 16]
+    assert fields["total"] == 0
 
 
 def test_a_complaint_is_open_until_it_is_answered(north: Operated) -> None:
