@@ -50,7 +50,7 @@ export async function show(here) {
       h('a', { class: 'button main', id: 'let-in', href: '#let-in' }, words('allowed.letIn')),
       h('a', { class: 'button', id: 'to-private', href: '#private' }, words('page.private'))),
     h('div', { class: 'stack part' },
-      list.emergencies.map((each) => emergencyCard(here, each)),
+      list.unblockedEmergencies.map((each) => emergencyCard(here, each)),
       standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents), uncoveredNote(here, activated)),
     list.isTreatmentGround && staysSection(here, consents, list.standingExceptions),
     ways(here), patient !== me.did && noResearch(here, consents), past.length > 0 && pastCards(here, past), await closing(here, consents, activated),

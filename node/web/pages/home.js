@@ -256,7 +256,8 @@ async function readerList({ me, names, patient }, loadingAccount, person, week) 
   const members = [...permits.flatMap(({ members: whole, roles }) => [...whole, ...roles.map((/** @type {string} */ role) => role.split('/')[0])]),
     ...treatments.filter((/** @type {any} */ { status }) => status !== 'excluded').map((/** @type {any} */ { member }) => member)];
   const readers = [...new Set([
-    ...opened.map((did) => words('home.inEmergency', { who: names.person(did).name })),
+    ...opened.filter((did) => !names.excluding(did, consents).some((/** @type {any} */ { emergency }) => emergency))
+      .map((did) => words('home.inEmergency', { who: names.person(did).name })),
     permits.some((each) => !actorsOf(each).length) && words('home.everybody'),
     ...people.filter((did) => !names.excluding(did, consents).length).map((did) => names.person(did).name),
     permits.some(({ care_teams: teams }) => teams.length) && words('home.careTeam'),

@@ -1,7 +1,7 @@
 // Sharing, and the topics that a patient keeps private.
 export default {
   'ways.emergency': 'Den Grund ansehen, und was gelesen wurde',
-  'ways.inEmergency': '{who} hat Ihre Akte im Notfall geöffnet und kann bis {time} lesen. Früher beenden kann das nur das Krankenhaus, das den Notfall beurteilt.',
+  'ways.inEmergency': '{who} hat Ihre Akte im Notfall geöffnet und kann bis {time} lesen. Das Krankenhaus, das den Notfall beurteilt, kann das früher beenden. Was Sie auch im Notfall privat halten, ist sofort gesperrt.',
   'ways.privateNow': 'Zurzeit privat: {topics}',
   'ways.care-team': 'Mehreren Personen gemeinsam Zugang geben',
   'ways.research': 'Entscheiden, ob Studien Ihre Daten nutzen dürfen',

@@ -1,7 +1,7 @@
 // Sharing, and the topics that a patient keeps private.
 export default {
   'ways.emergency': 'See their reason, and what they have read',
-  'ways.inEmergency': '{who} has opened your records in an emergency, and can read until {time}. Only the reviewing hospital can end this earlier.',
+  'ways.inEmergency': '{who} has opened your records in an emergency, and can read until {time}. The reviewing hospital can end this earlier. Whatever you keep private in an emergency too is closed to them at once.',
   'ways.privateNow': 'Private now: {topics}',
   'ways.care-team': 'Share with a group of people',
   'ways.research': 'Decide whether studies may use your records',

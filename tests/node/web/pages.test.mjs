@@ -312,6 +312,41 @@ test('Sharing names who can read because of an emergency, as long as it lasts', 
   assert.deepEqual([await shown(-1), await shown(1, false)], ['', '']);
 });
 
+test('Sharing says that an exclusion for emergencies stops their reads, and no longer names whom it has stopped', async (context) => {
+  const cases = [{ ...LINE, practitioner: BEN, permits: true, until: new Date(Date.now() + 3_600_000).toISOString() }];
+  const shown = async (emergency, limits = {}) => {
+    const consents = [{ consent: 'x-1', kind: 'exclusion', status: 'active', emergency, provision: { ...DENY, practitioners: [BEN], ...limits } }];
+    const drawing = await page('allowed', { ...nobody, ...ONE_CHART, '/v1/status': status, '/v1/cases': { cases }, '/v1/consents': { consents } });
+    return drawing.all('.open-emergency').map(({ wording }) => wording).join();
+  };
+  assert.equal(await shown(true), '');
+  assert.match(await shown(true, { categories: ['imaging'] }), /can read until/);
+  assert.match(await shown(false), /The reviewing hospital can end this earlier.*in an emergency too is closed to them at once/);
+  context.after(() => loadWords('en'));
+  await loadWords('de');
+  assert.match(await shown(false), /auch im Notfall privat halten, ist sofort gesperrt/);
+});
+
+test('Home does not count a clinician as a reader who is excluded in emergencies too', async () => {
+  const until = new Date(Date.now() + 3_600_000).toISOString();
+  const cases = [{ ...LINE, practitioner: BEN, status: 'justified', reviewer: 'north', categories: [], until, review_by: until }];
+  for (const emergency of [false, true]) {
+    const consents = [{ consent: 'x-1', kind: 'exclusion', status: 'active', emergency, provision: { ...DENY, practitioners: [BEN] } }];
+    const { wording } = await home({ '/v1/cases': { cases }, '/v1/consents': { consents } });
+    assert.equal(wording.includes('Dr Ben Osei, in an emergency'), !emergency, wording);
+  }
+});
+
+test('reads in an emergency have their own card, which names no consent', async () => {
+  const consents = [{ consent: 'c-1', kind: 'consent', status: 'revoked', ended: '2026-05-01T10:01:00Z', provision: PROVISION }];
+  const inEmergency = { ...LINE, record: 'r-2', category: 'condition', emergency: true, time: '2026-05-01T10:02:00Z' };
+  const drawing = await page('seen', { ...own, '/v1/status': status, '/v1/consents': { consents }, ...listing(inEmergency, LINE) });
+  const [emergency, consented] = drawing.all('article').map(({ wording }) => wording);
+  assert.match(emergency, /read your diagnoses\..*In an emergency, without asking you/);
+  assert.doesNotMatch(emergency, /For your treatment|no longer allow/);
+  assert.match(consented, /read your laboratory results\..*For your treatment.*You no longer allow this/);
+});
+
 test('a patient sees from which time on a new key can replace theirs, not only the day', async () => {
   const recovery = { parties: [BEN], under_way: [{ started_by: BEN, finishes: '2026-05-03T10:00:00Z' }] };
   const drawing = await page('recovery', { '/v1/status': { protocol: { version: 5 } }, [`/v1/people/${PIA}`]: { recovery }, [`/v1/people/${BEN}`]: { member: 'north' } });

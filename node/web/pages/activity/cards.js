@@ -7,6 +7,7 @@ import { doing, h, rows } from '../view.js';
 import { unfolding } from './folds.js';
 import { lettersButton } from './letters.js';
 import { blockLink, wrongButton } from './notices.js';
+import { isEmergencyRead } from './visits.js';
 
 /**
  * @typedef {import('./visits.js').Line} Line
@@ -47,7 +48,8 @@ const allowsSince = ({ time: given, provision: { categories, records } }, refuse
  * @param {any} here
  * @param {Visit} visit
  */
-function standingOf(here, { came, first, lines }) {
+function standingOf(here, visit) {
+  const { came, first, lines } = visit;
   const [{ consents, delegates, names, offers }, { actor }] = [here, first];
   // Consents say nothing about emergencies, or about what a hospital does itself.
   /** @type {any[]} */
@@ -58,12 +60,12 @@ function standingOf(here, { came, first, lines }) {
   const isLetIn = allowing.some((consent) => isStanding(consent) && (!wasRefused || allowsSince(consent, lines)));
   const isExcluded = wasRefused && names.excluding(actor, consents).length > 0;
   const isHelper = delegates.some((/** @type {any} */ each) => each.delegate === actor);
-  const ended = !isLetIn && !grounds.length && !isHelper && !wasRefused && allowing.map(endOf).sort().at(-1);
+  const ended = !isLetIn && !grounds.length && !isHelper && !wasRefused && !isEmergencyRead(visit) && allowing.map(endOf).sort().at(-1);
   const stopAt = came === 'treats' ? '#allowed' : isLetIn || mayObject ? `#allowed/${encodeURIComponent(actor)}` : '#helpers';
   const notes = [
     ...grounds.map((ground) => words(`ground.${ground}`)),
-    ...new Set(lines.filter((line) => came === 'read' && !line.ground && !line.emergency).map(({ purpose }) => `readFor.${purpose}`).filter(hasWords).map((key) => words(key))),
-    came === 'read' && lines.every((line) => (line.same ?? line).emergency) && words('seen.byEmergency'),
+    ...new Set(lines.filter((line) => came === 'read' && !line.ground && !isEmergencyRead(visit)).map(({ purpose }) => `readFor.${purpose}`).filter(hasWords).map((key) => words(key))),
+    isEmergencyRead(visit) && words('seen.byEmergency'),
     ...came === 'mistaken' ? new Set(lines.map((line) => deedOf(/** @type {any} */ (line)))) : [],
     isExcluded && words('seen.excluded'), ended && words('seen.ended', { time: time(ended) }), wasRefused && isLetIn && words('seen.letIn'),
     wasRefused && !isExcluded && names.restricting(actor, consents).length > 0 && words('seen.staysPrivate'),

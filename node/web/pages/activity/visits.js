@@ -104,8 +104,14 @@ export function visitsOf(lines, patient) {
     const first = line.same ?? line;
     return { came: cameOf(line, patient) ?? '', who: whoOf(first), dayMs: dayOf(first.time), first, lines: [line] };
   });
-  return groupsOf(visits.filter(({ came }) => came), ({ dayMs, who, came }) => `${dayMs} ${who} ${came}`).map(joined);
+  return groupsOf(visits.filter(({ came }) => came), (visit) => `${visit.dayMs} ${visit.who} ${visit.came} ${isEmergencyRead(visit)}`).map(joined);
 }
+
+/**
+ * Such reads are a visit of their own, because no consent has permitted them.
+ * @param {Visit} visit
+ */
+export const isEmergencyRead = ({ came, first }) => came === 'read' && Boolean(first.emergency);
 
 /** @param {Visit[]} visits of one person, the newest first */
 const joined = (visits) => ({ ...visits[0], lines: visits.flatMap(({ lines }) => lines) });

@@ -85,6 +85,11 @@ export class AccessList {
     this.emergencies = cases.filter(({ permits, until }) => permits && Date.parse(until) > nowS() * 1000);
   }
 
+  /** The emergencies whose clinician no exclusion keeps from all records. */
+  get unblockedEmergencies() {
+    return this.emergencies.filter(({ practitioner }) => !this.blocksOf(practitioner).some(({ emergency }) => emergency));
+  }
+
   get recipients() {
     return [...new Set(this.consents.flatMap(({ provision }) => recipientsOf(provision)))];
   }
@@ -168,9 +173,9 @@ export class AccessList {
       if (isTheirs) grounds.push({ kind: 'treatment', holder: entry.member, entry });
     }
     for (const did of people) {
-      const entry = this.emergencies.find(({ practitioner }) => practitioner === did);
+      const entry = this.unblockedEmergencies.find(({ practitioner }) => practitioner === did);
       const blocks = this.blocksOf(did);
-      if (entry && !blocks.some(({ emergency }) => emergency)) grounds.push({ kind: 'emergency', holder: did, entry });
+      if (entry) grounds.push({ kind: 'emergency', holder: did, entry });
       // Only an exclusion by name binds a delegate.
       const isBlockedByName = blocks.some(({ provision }) => provision.practitioners.includes(did));
       if (this.readingDelegates.includes(did) && !isBlockedByName) grounds.push({ kind: 'delegation', holder: did });
