@@ -149,6 +149,14 @@ class CommandResult:
             return self.with_heading(sentence, mark)
         return self.with_sentence(f"{self.text[:1].upper()}{self.text[1:].rstrip('.')}.", mark=None)
 
+    def with_warnings(self, warnings: list[str]) -> Self:
+        """Return the result with more lines in its note, and then without a tick."""
+        warned = replace(self, note="\n".join(filter(None, (self.note, *map(printable, warnings)))))
+        if not warnings or self.summary is None:
+            return warned
+        text, summarise = self.summary
+        return replace(warned, summary=(text, lambda: replace(summarise(), mark=StatusMark.WARNING)))
+
     def with_fields(self, **more: object) -> Self:
         """Return the result with more fields for ``--json``."""
         return replace(self, fields=self.fields | more)

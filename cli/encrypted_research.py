@@ -129,8 +129,12 @@ def fetch_research_status(session: Session, patient: bytes) -> Json:
     if view.is_opened or not is_opened:
         results = {each.study: each.results for each in found.studies}
         own = view.show()
-        own.studies = [msgspec.structs.replace(each, results=results.get(each.study)) for each in own.studies]
-        shown = msgspec.to_builtins(own)
+        own.studies = [
+            msgspec.structs.replace(each, results=results.get(each.study))
+            for each in own.studies
+            if each.study not in (found.excluded or ())
+        ]
+        shown = fields | msgspec.to_builtins(own)
     return shown | {"sealed": response_field(shown, "sealed", Json) | {"checked": view.is_opened}}
 
 

@@ -214,6 +214,19 @@ def _in_force(session: Session, patient: str, signer: str, kind: _Kind = "consen
     ]
 
 
+def _with_research_rule(session: Session, ended: CommandResult, patient: str, studies: list[str]) -> CommandResult:
+    # Imported late: few commands need it.
+    from caretrace.client.recipients import may_read_by_research_rule
+
+    return ended.with_warnings(
+        [
+            f"The research rule may still let the study read. To stop that: caretrace consent exclude --to {study}"
+            for study in studies
+            if may_read_by_research_rule(session, patient, study)
+        ]
+    )
+
+
 def with_overlapping_consents(session: Session, ended: CommandResult, kind: _Kind, signer: str) -> CommandResult:
     """Add to the result of ending a consent or exclusion which others are about the same people.
 
@@ -224,6 +237,8 @@ def with_overlapping_consents(session: Session, ended: CommandResult, kind: _Kin
     try:
         shown, _ = call_operation(session, CONSENT, OneConsent(ended.fields[kind]))
         others = _in_force(session, shown.patient, signer, kind)
+        if kind == "consent" and shown.provision.studies:
+            ended = _with_research_rule(session, ended, shown.patient, shown.provision.studies)
     except CareTraceError as error:
         # It has ended, so an error here must not look as if it had not.
         return replace(ended, note=f"unknown whether another {kind} is about the same people: {error.message}")
@@ -235,7 +250,7 @@ def with_overlapping_consents(session: Session, ended: CommandResult, kind: _Kin
         told = replace(told, text=f"{told.text}\n\nOTHER {kind.upper()}S FOR THE SAME PEOPLE STAY IN FORCE:\n{listed}")
     if any(not is_did(name) for each in others for name in each.to):
         note = f"{kind}s for a whole hospital, a role or a care team may include them too: caretrace consent list"
-        told = replace(told, note=note)
+        told = replace(told, note=f"{told.note}\n{note}".strip())
     if kind == "consent" and "share" in shown.provision.actions:
         told = replace(told, note="\n".join(filter(None, (told.note, _about_copies(session)))))
     return told

@@ -1,6 +1,7 @@
 """Responses about studies, and about patients' part in research."""
 
 from msgspec import UNSET, Struct
+from msgspec.structs import replace
 
 from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
 from caretrace.answers.trail import ResearchTerms
@@ -101,6 +102,10 @@ class Participation(Struct, kw_only=True):
     pulled: Omittable[Time | None] = UNSET
     admitted: Omittable[Time | None] = UNSET
 
+    def as_excluded(self) -> "Participation":
+        """Return this participation as it is while an exclusion overrides the rule."""
+        return replace(self, takes_part=False, ending="excluded")
+
 
 class ResearchRule(Struct, kw_only=True):
     """A patient's research rule: ``set`` or ``ended``. Its terms are null if this reader cannot decrypt it."""
@@ -137,7 +142,8 @@ class PatientResearch(Struct, kw_only=True):
     """A patient's research rule and open studies.
 
     ``wrongly_matched`` are the studies for which the hospital has signed a ticket that the encrypted rule does not
-    permit.
+    permit. Whatever the rule says, the open studies in ``excluded`` get nothing, and those in ``consented`` have a
+    consent to read single records. ``withdrawn`` are those that the patient has left without encryption.
     """
 
     patient: Did
@@ -145,6 +151,9 @@ class PatientResearch(Struct, kw_only=True):
     studies: list[Participation]
     sealed: Omittable[SealedChoices] = UNSET
     wrongly_matched: Omittable[list[Id]] = UNSET
+    excluded: Omittable[list[Id]] = UNSET
+    consented: Omittable[list[Id]] = UNSET
+    withdrawn: Omittable[list[Id]] = UNSET
 
 
 class ChoiceSecret(Struct, kw_only=True):

@@ -20,6 +20,8 @@ from caretrace.keys.did import is_did
 from caretrace.operations.consent import CARE_TEAM, CONSENTS, OneTeam
 from caretrace.operations.emergency import EMERGENCIES, EmergenciesQuestion
 from caretrace.operations.operation import OfPatient
+from caretrace.operations.people import OfPerson
+from caretrace.operations.study import RESEARCH, STUDY, OneStudy
 from caretrace.operations.treatment import TREATMENTS
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.ids import IdKind
@@ -31,10 +33,10 @@ EVERYONE = "*"
 class OtherGround:
     """What may still let a recipient, or somebody of theirs, read. Exclusions and exceptions are not subtracted.
 
-    ``holder`` has the ground: a DID, a member, a care team, or ``*`` for everyone.
+    ``holder`` has the ground: a DID, a member, a care team, a study, or ``*`` for everyone.
     """
 
-    kind: Literal["consent", "treatment", "emergency", "delegation"]
+    kind: Literal["consent", "treatment", "emergency", "delegation", "research"]
     holder: str
 
 
@@ -74,6 +76,8 @@ def revoke_consents_to(session: Session, to: str, *, patient: str | None, signer
     named = {actor for consent in consents for actor in _permitted_actors(consent.provision)}
     try:
         grounds = _find_other_grounds(session, charts, recipient)
+        if may_read_by_research_rule(session, did, recipient):
+            grounds.append(OtherGround("research", recipient))
     except CareTraceError as error:
         # They have ended, so an error here must not look as if they had not.
         session.feedback.note(f"unknown whether something else lets them read: {error.message}")
@@ -94,6 +98,23 @@ def find_wider_consents(session: Session, patient: str, consent_id: str) -> list
     if new is None:
         return []
     return [old for old in grants.values() if _overlaps(old.provision, new.provision) and _gives_more(old, new)]
+
+
+def may_read_by_research_rule(session: Session, patient: str, recipient: str) -> bool:
+    """Tell whether a patient's rule permits a study, or one of a researcher. A rule that the node cannot open may."""
+    is_study = IdKind.STUDY.is_id(recipient)
+    is_researcher = is_did(recipient) and fetch_person(session, recipient).role == "researcher"
+    if not (is_study or is_researcher):
+        return False
+    research, _ = call_operation(session, RESEARCH, OfPerson(patient))
+    if research.rule is None or research.rule.status != "set":
+        return False
+    if research.sealed and not research.sealed.opened:
+        return recipient not in (*(research.excluded or ()), *(research.withdrawn or ()))
+    studies = [part.study for part in research.studies]
+    if is_study:
+        return recipient in studies
+    return any(call_operation(session, STUDY, OneStudy(study))[0].researcher == recipient for study in studies)
 
 
 def _charts_to_cover(session: Session, patient: str, *, is_delegate: bool) -> list[str]:

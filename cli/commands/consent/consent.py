@@ -163,6 +163,7 @@ def grant_consent(
     # Imported late: few commands need it.
     from caretrace.client.consent_copies import copy_new_consent
     from cli.commands.consent.recipients import describe_wider_consents
+    from cli.commands.consent.study_warnings import describe_grant_to_studies
 
     key, patient, ward = find_signer_and_patient(session, who, signer)
     result = submit_prepared(
@@ -170,10 +171,13 @@ def grant_consent(
     )
     if session.waits:
         result = _with_notes(result, describe_wider_consents(session, patient, result.fields["consent"]))
+    assert isinstance(call.arguments, Grant), "prepare_grant makes one"
+    studies = [IdKind.STUDY.id(study) for study in call.arguments.provision.studies]
+    if session.waits and studies:
+        result = result.with_warnings(describe_grant_to_studies(session, patient, studies))
     if ward:
         # A delegate does not learn where else the patient has been treated.
         return _with_notes(result, ["this consent covers one chart; a chart at another hospital needs its own"])
-    assert isinstance(call.arguments, Grant), "prepare_grant makes one"
     return _with_notes(result, copy_new_consent(session, key, result.fields.get("consent"), call.arguments.provision))
 
 

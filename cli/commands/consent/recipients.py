@@ -14,6 +14,7 @@ _GROUNDS = {
     "treatment": "a treatment at {holder}. To object: caretrace consent exclude --to {recipient}",
     "emergency": "an emergency of {holder}, until it expires or is found unjustified",
     "delegation": "a delegation to {holder}. To end it: caretrace patient end-delegation --to {holder}",
+    "research": "your research rule, where it matches. To stop that: caretrace consent exclude --to {holder}",
 }
 _OPEN_CONSENT = "a consent to everyone. To find it: caretrace consent list"
 

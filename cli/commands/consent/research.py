@@ -26,6 +26,7 @@ from caretrace.protocol.study import (
     find_fault,
 )
 from cli.command import CommandGroup, CommandResult
+from cli.commands.consent.study_warnings import describe_rule_overrides
 from cli.commands.study.study import (
     all_studies,
     exclude_dependant_from_studies,
@@ -127,7 +128,18 @@ def set_rule(
     records = f"{format_list(rule.categories)} records".strip()
     limits = ", within limits" if members or researchers or studies or until_s else ""
     sentence = f"{key.name} permits research with their {records}{limits}: {kind}."
-    return with_summary_sentence(done, lambda: sentence, keeps_fields=True)
+    return _with_overrides(session, key, with_summary_sentence(done, lambda: sentence, keeps_fields=True))
+
+
+def _with_overrides(session: Session, key: Key, done: CommandResult) -> CommandResult:
+    """Warn of the studies about which a changed rule does not decide."""
+    if not session.waits:
+        return done
+    try:
+        return done.with_warnings(describe_rule_overrides(_fetch_research(session, key)))
+    except CareTraceError as error:
+        # The change is in force, so the command must not fail.
+        return done.with_warnings([f"unknown whether a study can still read by a consent ({error.code})"])
 
 
 def _set_encrypted_rule(session: Session, key: Key, rule: ResearchRule) -> CommandResult:
@@ -138,10 +150,11 @@ def _set_encrypted_rule(session: Session, key: Key, rule: ResearchRule) -> Comma
     before = _studies_joined(session, key)
 
     def followed(_: Receipt) -> dict[str, object]:
-        after = _studies_joined(session, key)
+        found = _fetch_research(session, key)
+        after = [each.study for each in found.studies]
         return {
             "joined": [each for each in after if each not in before],
-            "left": [each for each in before if each not in after],
+            "left": [each for each in before if each not in after and each not in (found.consented or ())],
         }
 
     return submit_payload(session, key, "consent.set_research_rule/2", SetSealedRule(choice), followed)
@@ -166,8 +179,12 @@ def _check_rule(session: Session, rule: ResearchRule) -> None:
 
 def _studies_joined(session: Session, key: Key) -> list[str]:
     """Return the open studies that a patient takes part in."""
+    return [each.study for each in _fetch_research(session, key).studies]
+
+
+def _fetch_research(session: Session, key: Key) -> PatientResearch:
     session.open(key)
-    return [each.study for each in convert_response(fetch_research_status(session, key.did), PatientResearch).studies]
+    return convert_response(fetch_research_status(session, key.did), PatientResearch)
 
 
 def _followed(committed: Receipt) -> dict[str, object]:
@@ -183,18 +200,22 @@ def _followed(committed: Receipt) -> dict[str, object]:
 @signer_option
 @with_revocation_session
 def end_rule(session: Session, patient: str | None, who: str | None) -> CommandResult:
-    """End your research rule, and leave all open studies.
+    """End your research rule, and leave the studies that it permits.
 
+    A consent that you gave to a study stays, and the command names that study.
     A guardian or delegate gives --patient and --as. That excludes all research.
     """
     key = session.only_key(who or patient)
     before = list[str]()
+    consented = list[str]()
     if ward := find_represented_patient(session, key, patient, who):
         return exclude_dependant_from_studies(session, key, ward)
     try:
         if supports_encrypted_rules(session):
             session.require_node()
-            before = _studies_joined(session, key)
+            found = _fetch_research(session, key)
+            before = [each.study for each in found.studies]
+            consented = found.consented or []
     except CareTraceError as error:
         if error.exit_code in (Exit.USAGE, Exit.INTERRUPTED):
             raise
@@ -204,9 +225,10 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> CommandR
 
     def left(committed: Receipt) -> dict[str, object]:
         named = [IdKind.STUDY.id(study) for study in committed.event(ResearchRuleEnded).left]
-        return {"left": list(dict.fromkeys([*named, *before]))}
+        return {"left": [study for study in dict.fromkeys([*named, *before]) if study not in consented]}
 
-    return submit_payload(session, key, "consent.set_research_rule", SetResearchRule(None), left)
+    done = submit_payload(session, key, "consent.set_research_rule", SetResearchRule(None), left)
+    return _with_overrides(session, key, done)
 
 
 @research.command("show", example="caretrace consent research show --patient pia --node north")
@@ -240,11 +262,14 @@ def show_rule(session: Session, who: str) -> CommandResult:
         f"{session.wallet.shown(found.patient)} has {'a' if rule and rule.status == 'set' else 'no'} research rule."
     )
     shown = CommandResult(fields, text).with_sentence(sentence, body=terms, mark=None)
+    overrides = describe_rule_overrides(found)
+    empty = "takes part only by consent" if found.consented else "takes part in no open study"
     if not sealed:
-        return shown.followed_by(f"\n\n{format_table(columns, rows, 'takes part in no open study')}{about}")
+        return shown.followed_by(f"\n\n{format_table(columns, rows, empty)}{about}").with_warnings(overrides)
     # With an encrypted rule, the trail has no entries for these times, and does not name the study of a withdrawal.
     rows = [[*row, each.time, each.pulled] for row, each in zip(rows, studies, strict=True)]
-    empty = "takes part in no open study" if sealed.opened else "cannot tell the studies"
+    if not sealed.opened:
+        empty = "cannot tell the studies"
     left = [[each.study, each.time] for each in sealed.withdrawals]
     parts = [
         text,
@@ -252,7 +277,7 @@ def show_rule(session: Session, who: str) -> CommandResult:
         format_table(["WITHDRAWN FROM", "TIME"], left, ""),
     ]
     note = _rule_note(sealed, found.wrongly_matched or [], is_checked=bool(fields["sealed"].get("checked")))
-    return replace(shown, text="\n\n".join(filter(None, parts)) + about, note=note)
+    return replace(shown, text="\n\n".join(filter(None, parts)) + about, note=note).with_warnings(overrides)
 
 
 def _terms(session: Session, rule: answers.ResearchRule) -> str:

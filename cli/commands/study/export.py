@@ -248,6 +248,10 @@ def _fetch(
     first = {pseudonym: time_ms for pseudonym, time_ms in roll.items() if time_ms is not None}
     if not all(first.values()):
         raise _changed()
+    least = session.genesis.parameters.study_count_min
+    # The node has counted already, but only a patient's hospital knows of exclusions in their other charts.
+    if len(first) < least:
+        raise CareTraceError("study.too_few", f"fewer than {least} patients take part", hint=hint_for("study.too_few"))
     parts = _ChunkStore(members, data.begin(newest.version) / "parts", first, asked.proven.header.time_ms)
     parts.fetch(custodians, sorted(first))
     # Ask last who still takes part, because a chunk may be hours old.
@@ -265,7 +269,7 @@ def _fetch(
     criteria = len((newest.plan or PLAIN_PLAN).include)
     patients = _unlocked(parts.patients(custodians), set(last), criteria)
     if criteria:
-        patients = _at_least(session.genesis.parameters.study_count_min, patients, parts)
+        patients = _at_least(least, patients, parts)
     fields = data.replace(patients, parts.names, about | {"transactionTime": rfc3339_from_ms(parts.time_ms)})
     return fields | {"parts": dict(parts.counts)}
 

@@ -24,11 +24,13 @@ from caretrace.client.wallet import Key
 from caretrace.client.writing import commit_each
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.operation import NoQuestion
+from caretrace.operations.people import OfPerson
 from caretrace.operations.study import (
     COHORT,
     DESCRIBE_STUDY,
     ETHICS_BOARDS,
     PARTICIPATION,
+    RESEARCH,
     RESULTS,
     STUDIES,
     STUDY,
@@ -317,6 +319,8 @@ def stop_study(session: Session, study_id: str, who: str | None) -> CommandResul
 def withdraw_from_study(session: Session, study_id: str, patient: str | None, who: str | None) -> CommandResult:
     """Withdraw from all versions of a study, as a patient.
 
+    This is final: no later rule joins the study again. To leave for a while, use `consent exclude --to STUDY`.
+
     If your rule is encrypted and the study has not read your records, the ledger does not show which study you leave.
     A guardian or delegate gives --patient and --as. That excludes the study, and the ledger shows which one it is.
     """
@@ -516,6 +520,9 @@ def _participation(session: Session, study_id: str, patient: str) -> Json:
         if profile.rule is not None and profile.member != session.status.member and not filed.is_admitted:
             view = decrypt_research_choices(session, profile, may_ask=True)
             if (part := view.show_participation(filed)) and (part.takes_part or not filed.is_named):
+                research, _ = call_operation(session, RESEARCH, OfPerson(patient))
+                if part.takes_part and part.study in (research.excluded or ()):
+                    part = part.as_excluded()
                 return dict(msgspec.to_builtins(part))
             if not view.is_opened and not filed.is_named:
                 raise CareTraceError("seal.cannot_open", undecryptable_rule_message(profile.member))

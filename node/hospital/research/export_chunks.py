@@ -39,6 +39,7 @@ from node.ledger.contracts.signers import is_removed
 from node.ledger.contracts.study import hospital_of, load_study_data_plan
 from node.ledger.contracts.study_export import EXPORT_VALID_MS, export_logged_ms
 from node.ledger.views.rendering import walk_linked_list
+from node.ledger.views.study_consents import excludes_study
 
 log = logging.getLogger("caretrace.custody")
 
@@ -113,7 +114,9 @@ class ExportChunkBuilder:
         return ExportChunk(nonce, after, None, tuple(locked), _shared(names) + encode_gap_counts(gaps))
 
     def is_released(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient) -> bool:
-        """Tell whether a patient's trail has a valid export entry. This node's ledger decides, not their hospital."""
+        """Tell whether a patient has a valid export entry and no exclusion, by this node's own ledger."""
+        if excludes_study(state, study_id, study, patient.did, self._context.now_s()):
+            return False
         since_ms = self._context.now_s() * 1000 - EXPORT_VALID_MS
         has_line = export_logged_ms(state, study_id, study, patient.did, since_ms) > 0
         return has_line and hospital_of(state, patient.did) == patient.hospital

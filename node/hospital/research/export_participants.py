@@ -17,6 +17,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.research.deidentify import pseudonym_of
 from node.hospital.research.encrypted_extracts import ExportAuditProgress, ParticipantRoster, RosterEntry
 from node.hospital.research.study import StudyMatcher
+from node.hospital.research.study_records import StudyRecordReader
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import CUSTODIANS, StudyEntry, former_hospitals, latest_successor_or_self
 from node.ledger.contracts.signers import is_removed
@@ -34,6 +35,7 @@ from node.ledger.contracts.study import (
     withdrawn_ms,
 )
 from node.ledger.contracts.study_export import EXPORT_LENGTHS, EXPORT_LIST, EXPORT_VALID_MS, EXPORTS, export_logged_ms
+from node.ledger.views.study_consents import excludes_study
 
 LINES_TOGETHER = 512
 PLACES_TOGETHER = 4096
@@ -44,6 +46,17 @@ def participating_hospitals(state: StateReader, study_id: bytes, study: StudyEnt
     patients = chain(_cohort(state, study_id, study), _listed(state, study_id, 0, EXPORT_LENGTHS.get(state, study_id)))
     names = {hospital_of(state, patient) for patient in patients} | count_encrypted_rules_by_member(state).keys()
     return sorted(name for name in names if not is_removed(name, state))
+
+
+def count_public_participants(state: StateReader, study_id: bytes, study: StudyEntry, time_s: int, most: int) -> int:
+    """Count up to ``most`` participants with public rules. The ledger's own count ignores exclusions."""
+    patients = (
+        patient
+        for patient in _cohort(state, study_id, study)
+        if is_public_participant(state, study_id, study, patient)
+        and not excludes_study(state, study_id, study, patient, time_s)
+    )
+    return len(list(islice(patients, most)))
 
 
 def _cohort(state: StateReader, study_id: bytes, study: StudyEntry, start: int = 0) -> Iterator[bytes]:
@@ -78,10 +91,13 @@ def _changed_ms(state: StateReader, study_id: bytes, patient: bytes) -> int:
 class ExportParticipantService:
     """Acts for this member's patients. Methods that are not ``async`` block on the disk."""
 
-    def __init__(self, context: MemberContext, matching: StudyMatcher, data_keys: DataKeyStore) -> None:
+    def __init__(
+        self, context: MemberContext, matching: StudyMatcher, records: StudyRecordReader, data_keys: DataKeyStore
+    ) -> None:
         """``matching`` decrypts the patients' encrypted rules."""
         self._context = context
         self._matching = matching
+        self._records = records
         self._data_keys = data_keys
         self._writing = trio.Lock()
 
@@ -111,13 +127,16 @@ class ExportParticipantService:
         candidates = chain(public, self._matching.candidates(state, max(0, start - study.lines)))
         own = (each for each in dict.fromkeys(islice(candidates, LINES_TOGETHER)) if self._is_own(state, each))
         due = (each for each in own if not export_logged_ms(state, study_id, study, each, since_ms))
-        return [found for each in due if (found := self._participant(state, study_id, study, each))]
+        applicants = filter(None, (self._participant(state, study_id, study, each) for each in due))
+        return [
+            each for each in applicants if not self._records.is_study_excluded(state, study_id, study, each.patient)
+        ]
 
     def _is_own(self, state: StateReader, patient: bytes) -> bool:
         return hospital_of(state, patient) == self._context.member
 
     def _participant(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> Applicant | None:
-        """Return a patient with the ticket that the ledger lacks; None if they do not take part."""
+        """Return a patient with the ticket that the ledger lacks; None unless their rule permits the study."""
         about = (study_id, study, patient)
         # The ledger no longer follows a public rule after the study's end.
         if is_public_participant(state, *about) and public_research_rule_permits(state, *about):
@@ -162,6 +181,8 @@ class ExportParticipantService:
         entries = list[RosterEntry]()
         custodians = set[str]()
         for patient, exported_ms in patients:
+            if self._records.is_study_excluded(state, study_id, study, patient):
+                continue
             pseudonym = pseudonym_of(self._data_keys.study_secret(study_id, patient))
             if self._participant(state, study_id, study, patient):
                 entries.append(RosterEntry(pseudonym, export_logged_ms(state, study_id, study, patient, since_ms)))
@@ -180,7 +201,11 @@ class ExportParticipantService:
         since_ms = self._context.now_s() * 1000 - EXPORT_VALID_MS
         valid = (each for each, _ in patients if export_logged_ms(state, study_id, study, each, since_ms))
         its = (each for each in valid if custodian in _custodians_of(state, each))
-        return [(each, self._data_keys.study_secret(study_id, each)) for each in its]
+        return [
+            (each, self._data_keys.study_secret(study_id, each))
+            for each in its
+            if not self._records.is_study_excluded(state, study_id, study, each)
+        ]
 
     def _exported(self, state: StateReader, study_id: bytes, start: int) -> tuple[list[tuple[bytes, int]], int | None]:
         """Return this member's next patients in the export list, with their entry's time, and the next position."""

@@ -78,6 +78,7 @@ from node.ledger.contracts.study import (
     withdrawn_ms,
 )
 from node.ledger.views.index import LedgerIndex
+from node.ledger.views.study_consents import excludes_study
 
 A = TypeVar("A")
 log = logging.getLogger("caretrace.custody")
@@ -281,8 +282,11 @@ class StudyMatcher:
     def _list(
         self, state: StateReader, request: ParticipantLookupRequest, study: StudyEntry, researcher: bytes
     ) -> ParticipantLookupResponse:
+        time_s = self._context.ledger.head.header.time_ms // 1000
+
         def takes_part(patient: bytes) -> bool:
-            return self.takes_part(state, request.study, study, patient)
+            about = (state, request.study, study, patient)
+            return self.takes_part(*about) and not excludes_study(*about, time_s)
 
         candidates = list(islice(self.candidates(state, request.part * LIST_PATIENTS_MAX), LIST_PATIENTS_MAX))
         listed = [

@@ -49,10 +49,11 @@ from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.lru_cache import BoundedCache
 from node.ledger.contracts.access import STUDY_PURPOSE
 from node.ledger.contracts.access_decisions import applicable_consents, build_read_request
-from node.ledger.contracts.entries import RECORDS, STUDIES, RecordEntry
+from node.ledger.contracts.entries import RECORDS, STUDIES, RecordEntry, StudyEntry
 from node.ledger.contracts.policy import PolicyRequest, RecordFacts, evaluate_consents
 from node.ledger.contracts.record_state import is_blocked_by_erasure, load_holders, load_versions
 from node.ledger.contracts.study_export import researcher_of
+from node.ledger.views.study_consents import excludes_study
 
 log = logging.getLogger("caretrace.custody")
 
@@ -93,6 +94,11 @@ class StudyRecordReader:
         known = self._names.by_did(patient)
         mrns, person = (known.mrns, known.person) if known else ((), Demographics())
         return Deidentifier(secret, dates, utc_date(self._context.now_s()), mrns, local, person.birth_date), person
+
+    def is_study_excluded(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> bool:
+        """Tell whether a person has excluded a whole study, in this chart or in a linked one."""
+        charts = (patient, *self._release_policy.for_request().related_charts_of(patient).linked)
+        return any(excludes_study(state, study_id, study, chart, self._context.now_s()) for chart in charts)
 
     def gap_cause(self, patient: bytes) -> str:
         """Return why a whole chart is withheld, as the cause of a gap; empty if the patient's rules decide."""

@@ -31,6 +31,7 @@ from node.ledger.contracts.entries import (
     ConsentEntry,
     Practitioner,
     RecordEntry,
+    StudyEntry,
     latest_successor_or_self,
     moved_practitioner_grant_cutoff_ms,
     successors_of,
@@ -463,9 +464,7 @@ def decide_for_study(
         decisions = [evaluate_consents(exclusions, each) for each in (request, *stricter)]
         excluded = next((each for each in decisions if each.reason == "excluded"), None)
         return ("", decisions[0]) if excluded is None else ("consent.denied", excluded)
-    # After patients have withdrawn, only a later consent that names this study counts. Attack: a consent for one
-    # version of the protocol is used for the next version, which reads more data for other purposes.
-    since_ms = max(withdrawn_ms(state, request.study, patient), study.time_ms if study.version > 1 else -1)
+    since_ms = study_grant_cutoff_ms(state, request.study, study, patient)
     named = [
         (name, entry)
         for name, entry in others
@@ -478,6 +477,14 @@ def decide_for_study(
     if facts is not None:
         decision = decide_with_delegate_exclusions(state, [*exclusions, *named], request, facts, decision)
     return decision.code.replace("ok", ""), decision
+
+
+def study_grant_cutoff_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes) -> int:
+    """Return the time after which a consent to a study counts: that of a withdrawal, or of a new version.
+
+    Attack: a consent for one version of the protocol is used for the next, which reads more data for other purposes.
+    """
+    return max(withdrawn_ms(state, study_id, patient), study.time_ms if study.version > 1 else -1)
 
 
 def load_emergency(state: StateReader, emergency_id: bytes) -> EmergencyEntry:

@@ -33,7 +33,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.staff import StaffListError
 from node.hospital.research.encrypted_extracts import Pseudonym
 from node.hospital.research.encrypted_rules import PatientResearchProfile, ResearchProfileView
-from node.hospital.research.export_participants import participating_hospitals
+from node.hospital.research.export_participants import count_public_participants, participating_hospitals
 from node.hospital.research.exports import ExportRequest
 from node.hospital.research.study import EncryptedParticipantLists, load_research_profile
 from node.hospital.services import NodeServices
@@ -56,6 +56,7 @@ from node.ledger.views.study import (
     show_research_of,
     show_study,
 )
+from node.ledger.views.study_consents import excludes_study, with_exclusions_and_consents
 from node.servers.api import authorization
 from node.servers.api.delegates import refuse_excluded_delegate
 from node.servers.api.responses import (
@@ -161,7 +162,7 @@ class StudyRoutes:
     async def participant(self, request: Request, study: TypedId, did: PathDid) -> Participation:
         """A patient's current or past part in a study, and the reasons."""
         state = self._ledger.state
-        raw = self._known(study)
+        raw, entry = self._entry(study)
         patient = parse_did_param(did, "did")
         refuse_excluded_delegate(request, self._services, patient)
         shown = show_participation(state, raw, patient)
@@ -173,6 +174,8 @@ class StudyRoutes:
                 encrypted.results = show_latest_returned_result(state, raw, patient)
         if shown is None:
             raise not_found_error("participant", "study.not_participant")
+        if shown.takes_part and excludes_study(state, raw, entry, patient, self._time_s):
+            return shown.as_excluded()
         return shown
 
     @route(
@@ -185,13 +188,14 @@ class StudyRoutes:
         refuse_excluded_delegate(request, self._services, patient)
         profile = load_research_profile(state, patient, self._time_s)
         if profile is None or profile.rule is None:
-            return show_research_of(state, patient, self._time_s)
-        shown = self._view(profile).show()
+            shown = show_research_of(state, patient, self._time_s)
+        else:
+            shown = self._view(profile).show()
         for part in shown.studies:
             part.results = show_latest_returned_result(
                 state, parse_id_param(IdKind.STUDY, part.study, "study"), patient
             )
-        return shown
+        return with_exclusions_and_consents(shown, state, patient, self._time_s)
 
     def _view(self, profile: PatientResearchProfile) -> ResearchProfileView:
         return ResearchProfileView(profile, self._matching.choices(self._ledger.state, profile.patient), format_time_ms)
@@ -257,13 +261,16 @@ class StudyRoutes:
 
     async def _lists(self, raw: bytes, entry: StudyEntry) -> EncryptedParticipantLists:
         """Return the hospitals' lists of participants, unless too few take part."""
-        if not count_encrypted_rules_by_member(self._ledger.state):
-            return EncryptedParticipantLists([], 0, [])
-        if (leader := latest_successor_or_self(entry.member, self._ledger.state)) != self._member:
+        state = self._ledger.state
+        leader = latest_successor_or_self(entry.member, state)
+        if leader != self._member and count_encrypted_rules_by_member(state):
             detail = f"hospitals list their participants only for the node of {leader}"
             raise ProblemError(403, "access.other_member", detail, hint=f"use --node with the node of {leader}")
         lists = await self._matching.lists(raw)
-        if entry.participants + lists.at_least < self._count_min:
+        public = await in_thread(
+            count_public_participants, state, raw, entry, self._time_s, self._count_min, reads_only=True
+        )
+        if public + lists.at_least < self._count_min:
             if lists.missing:
                 raise _refused(503, "research.unreachable", f"no response from {', '.join(lists.missing)}")
             raise _refused(403, "study.too_few", REFUSALS["study.too_few"].text({"least": self._count_min}))

@@ -1,0 +1,48 @@
+"""Warns where a research rule, a consent to a study, an exclusion and a withdrawal override or outlast each other."""
+
+from caretrace.answers.study import PatientResearch
+from caretrace.client.errors import CareTraceError
+from caretrace.client.http import convert_response
+from caretrace.client.session import Session
+from caretrace.keys.did import parse_did
+from cli.encrypted_research import fetch_research_status
+
+_EXCLUDED = "An exclusion keeps all records from {study}. To end it: caretrace consent end-exclusion"
+_CONSENTED = "{study} can still read records by a consent. To end it: caretrace consent revoke --to {study}"
+_WITHDRAWN = "The withdrawal from {study} is final: no rule joins it again."
+_NOT_EXPORTED = (
+    "{study} may read single records, but the patient is not in its exports. "
+    "That takes a research rule which permits the study, and no withdrawal from it."
+)
+
+
+def describe_rule_overrides(research: PatientResearch) -> list[str]:
+    """Name the studies that read without the rule, and those that a rule in force cannot join."""
+    joined = {part.study for part in research.studies}
+    notes = [_CONSENTED.format(study=study) for study in research.consented or () if study not in joined]
+    if research.rule is None or research.rule.status != "set":
+        return notes
+    withdrawn = set(research.withdrawn or ())
+    if research.sealed:
+        withdrawn.update(withdrawal.study for withdrawal in research.sealed.withdrawals)
+    notes += [_WITHDRAWN.format(study=study) for study in sorted(withdrawn)]
+    return notes + [_EXCLUDED.format(study=study) for study in research.excluded or ()]
+
+
+def describe_grant_to_studies(session: Session, patient: str, studies: list[str]) -> list[str]:
+    """Say what a new consent does not give its studies."""
+    try:
+        research = convert_response(fetch_research_status(session, parse_did(patient)), PatientResearch)
+    except CareTraceError as error:
+        # The consent is in force, so the command must not fail.
+        return [f"unknown whether the study's exports have the patient ({error.code})"]
+    joined = {part.study for part in research.studies}
+    notes = []
+    for study in studies:
+        if study in (research.excluded or ()):
+            notes.append(_EXCLUDED.format(study=study))
+        elif research.sealed and not research.sealed.opened:
+            notes.append(f"unknown whether the exports of {study} have the patient: the research rule is encrypted")
+        elif study in (research.consented or ()) and study not in joined:
+            notes.append(_NOT_EXPORTED.format(study=study))
+    return notes

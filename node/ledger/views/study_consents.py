@@ -1,0 +1,91 @@
+"""What a patient's exclusions and consents mean for their part in a study. These are not ledger rules.
+
+The ledger enrols by research rules alone, and applies exclusions to each record. But age, sex and the participation
+itself are in no record.
+"""
+
+from msgspec import UNSET
+from msgspec.structs import replace
+
+from caretrace.answers.study import PatientResearch
+from caretrace.protocol.codes import purposes_above
+from caretrace.protocol.consent import Provision
+from caretrace.protocol.declaring import StateReader
+from node.ledger.contracts.access import STUDY_PURPOSE
+from node.ledger.contracts.access_decisions import (
+    applicable_consents,
+    build_practitioner_request,
+    study_grant_cutoff_ms,
+)
+from node.ledger.contracts.entries import CONSENTS, FOR_STUDY, STUDIES, StudyEntry
+from node.ledger.contracts.policy import PolicyRequest, first_unmatched_criterion
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.study import OPEN_STUDIES, is_study_open, withdrawn_ms
+from node.ledger.contracts.study_export import researcher_of
+from node.ledger.views.rendering import format_id
+
+_CRITERIA_FOR_ALL_RECORDS = ("period", "actor", "purpose", "action", "category")
+
+
+def excludes_study(state: StateReader, study_id: bytes, study: StudyEntry, chart: bytes, time_s: int) -> bool:
+    """Tell whether a chart's exclusions deny a study every record that it could read, whomever they name."""
+    request = build_practitioner_request(
+        state,
+        study.researcher,
+        researcher_of(state, study),
+        chart,
+        action="read",
+        purpose=STUDY_PURPOSE,
+        study=study_id,
+        time_s=time_s,
+        version=version_in_force(state),
+    )
+    denials = [entry.provision for _, entry in applicable_consents(state, chart, request) if entry.is_exclusion]
+    request = replace(request, wider_purposes=purposes_above(STUDY_PURPOSE))
+    return all(
+        any(_denies_category(denial, replace(request, category=category)) for denial in denials)
+        for category in study.terms.categories
+    )
+
+
+def _denies_category(denial: Provision, request: PolicyRequest) -> bool:
+    """The request has no record, label or day. So a denial that names one fails, and such an exception may apply."""
+    if first_unmatched_criterion(denial, request):
+        return False
+    return all(
+        first_unmatched_criterion(exception, request) in _CRITERIA_FOR_ALL_RECORDS for exception in denial.provisions
+    )
+
+
+def with_exclusions_and_consents(
+    shown: PatientResearch, state: StateReader, patient: bytes, time_s: int
+) -> PatientResearch:
+    """Complete what a patient's rule says with their other choices about the open studies."""
+    excluded = []
+    consented = []
+    withdrawn = []
+    for line in OPEN_STUDIES.get(state):
+        study = STUDIES.get(state, line.study)
+        if study is None or not is_study_open(study, time_s):
+            continue
+        name = format_id("study", line.study)
+        if excludes_study(state, line.study, study, patient, time_s):
+            excluded.append(name)
+        elif _has_consent(state, line.study, study, patient, time_s):
+            consented.append(name)
+        if withdrawn_ms(state, line.study, patient) >= 0:
+            withdrawn.append(name)
+    return replace(
+        shown,
+        studies=[part for part in shown.studies if part.study not in excluded],
+        excluded=excluded or UNSET,
+        consented=consented or UNSET,
+        withdrawn=withdrawn or UNSET,
+    )
+
+
+def _has_consent(state: StateReader, study_id: bytes, study: StudyEntry, patient: bytes, time_s: int) -> bool:
+    cutoff_ms = study_grant_cutoff_ms(state, study_id, study, patient)
+    entries = (CONSENTS.get(state, active.consent) for active in FOR_STUDY.get(state, patient, study_id))
+    grants = (entry for entry in entries if entry and not entry.is_exclusion)
+    return any(grant.time_ms > cutoff_ms and time_s <= (grant.provision.period.end or time_s) for grant in grants)
