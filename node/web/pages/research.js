@@ -38,7 +38,10 @@ export async function show(here) {
   const granted = standing.flatMap(({ provision }) => provision.studies);
   const given = accesses.lines.filter((line) => line.study && (line.action === EXPORT || hasRead(line)));
   const cards = all.flatMap((about) => {
-    const [takesPart, isGranted, hasLeft] = [joined.has(about.study), granted.includes(about.study), left.has(about.study)];
+    const isExcluded = said.excluded?.includes(about.study);
+    const takesPart = joined.has(about.study) && !isExcluded;
+    const isGranted = granted.includes(about.study) && !isExcluded;
+    const hasLeft = left.has(about.study);
     const lines = given.filter((line) => line.study === about.study);
     return takesPart || isGranted || hasLeft || lines.length ? [card(here, about, { takesPart, isGranted, hasLeft, lines, consents: standing })] : [];
   });
