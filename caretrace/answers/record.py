@@ -13,6 +13,7 @@ class Record(Struct, kw_only=True):
 
     ``waits_until`` is when the patient can read it, if this member delays its release. ``entered_in_error``: a
     correction says that it should never have been there. Lists leave out the ``transaction`` that registered it.
+    ``servable``: a member still holds it. That member may refuse it, for example as misfiled.
     """
 
     record: Id

@@ -290,12 +290,15 @@ async def add_custodian_fields(services: NodeServices, records: list[Record]) ->
     corrections = {
         IdKind.RECORD.parse(shown.record): IdKind.RECORD.parse(shown.amends) for shown in own if shown.amends
     }
+    for shown in own:
+        if len(shown.versions) > 1:
+            corrections[IdKind.RECORD.parse(shown.versions[-1])] = IdKind.RECORD.parse(shown.versions[-2])
     withdrawals = {IdKind.RECORD.id(record) for record in await services.fact_store.withdrawals(corrections)}
     if own:
         await in_thread(_add_originals, services, own, reads_only=True)
     for shown in records:
         shown.waits_until = found.get(shown.record)
-        shown.entered_in_error = shown.record in withdrawals
+        shown.entered_in_error = shown.record in withdrawals or shown.newest in withdrawals
 
 
 def _add_originals(services: NodeServices, own: list[Record]) -> None:

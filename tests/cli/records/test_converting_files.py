@@ -67,6 +67,7 @@ async def test_withdrawing_a_document_withdraws_its_facts_once_and_amending_it_u
 
         newest = (await play.type("record", "show", allergy["record"]))["newest"]
         assert (await play.type("record", "show", newest))["entered_in_error"]
+        assert (await play.type("record", "show", allergy["original"]))["entered_in_error"]
         assert (again["record"], again["amends"]) == (first["record"], None)
         assert (refused.status_code, "its original" in refused.text) == (400, True)
         await play.type("record", "amend", first["record"], str(summary))
