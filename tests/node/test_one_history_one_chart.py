@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from testnet.histories import codes
 from testnet.histories.generator import generate_history
-from testnet.histories.model import NORTH, SOUTH, ZONE, Culture, ImagingReport, Panel, WardOrder
+from testnet.histories.model import NORTH, SOUTH, ZONE, Culture, ImagingReport, Panel, Visit, WardOrder
 from testnet.histories.rosa import rosa_history
 from tests.simulation.whole.steady_trio import run_steadily
 from tests.support.history_routes import history_route
@@ -32,6 +32,32 @@ HISTORIES_IN_A_NETWORK = 10
 @pytest.mark.slow
 def test_rosa_has_her_true_chart(tmp_path):
     check(tmp_path, {"Rosa": rosa_history(datetime.now(ZONE).date())}, "hl7")
+
+
+@pytest.mark.slow
+def test_rosas_warfarin_is_still_questioned_after_norths_next_ccd(tmp_path):
+    require_nodejs()
+    rosa = rosa_history(datetime.now(ZONE).date())
+    clinic, stay, admission = rosa.visits
+    follow_up = Visit(
+        hospital=NORTH,
+        number="V3",
+        is_inpatient=False,
+        reason=codes.KIDNEY_INJURY,
+        start=stay.end + timedelta(days=2),
+        end=stay.end + timedelta(days=2, hours=1),
+        summary=replace(stay.summary, stopped=(), letter=""),
+    )
+    histories = {"Rosa": rosa._replace(visits=(clinic, stay, follow_up, admission))}
+
+    responses, charts = run_steadily(0, lambda: send_and_read(tmp_path, histories, "hl7"))
+
+    _, summary = responses["Rosa"]
+    (sections,) = summarise_in_pages(charts, datetime.now(UTC).isoformat())
+    for reading in (read_summary(summary), read_screen(sections)):
+        assert codes.WARFARIN.name in reading["medicines"]
+        assert codes.WARFARIN.name not in reading["undoubted medicines"]
+        assert codes.APIXABAN.name in reading["undoubted medicines"]
 
 
 @pytest.mark.slow
