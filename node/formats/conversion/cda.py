@@ -55,6 +55,8 @@ _MEDICINE_LISTS = {
     "57828-6": "prescribed",
 }
 _DIAGNOSES_OF_STAY = ("11535-2", "78375-3", "46241-6", "42347-5")
+_PARENTS_MAX = 32
+"""CDA lets a document replace only one."""
 _HOSPITAL_COURSE = "8648-8"
 _NARRATIVES = {sections.ALLERGIES: "allergies", sections.MEDICINES: "medicines", sections.PROBLEMS: "problems"}
 _SECTION_TEXTS = {
@@ -87,6 +89,11 @@ def convert_cda(document: Element, time_zone: str = "") -> Conversion:
     return _DocumentMapper(document).convert()
 
 
+def _read_document_id(document: Element) -> str:
+    """With a ``nullFlavor``, the root only names who would have assigned the id."""
+    return "" if document.find("id[@nullFlavor]") is not None else read_id(document)
+
+
 @dataclass
 class _ListSections:
     """The sections of one kind of list."""
@@ -114,6 +121,9 @@ class _DocumentMapper:
         if len(document.findall("recordTarget")) > 1:
             self._found.add_gap("the document is about several patients", ANY_TYPE)
             return self._found
+        self._found.document_id = _read_document_id(document)
+        parents = document.findall("relatedDocument[@typeCode='RPLC']/parentDocument")[:_PARENTS_MAX]
+        self._found.replaced_ids = tuple(filter(None, map(_read_document_id, parents)))
         header = (each for path in _TYPE_AND_SERVICE for each in document.iterfind(path))
         self._found.topics = find_element_topics(header) | _find_heading_topics(document)
         of_relatives = set[Element]()

@@ -191,11 +191,13 @@ class Conversion:
     """The facts and gaps of one original. ``issued_s`` and ``sent_s`` only compare with times of the same sender.
 
     ``topics`` are those of its type or service, and cover all its facts.
-    An excerpt has the content of ``copied_gaps``.
+    An excerpt has the content of ``copied_gaps``. Only a C-CDA has ``document_id`` and ``replaced_ids``.
     """
 
     format: Literal["ccda", "hl7v2", "dicom"]
     sender: str = ""
+    document_id: str = ""
+    replaced_ids: tuple[str, ...] = ()
     issued_s: int = 0
     sent_s: int = 0
     facts: list[ClinicalFact] = field(default_factory=list)

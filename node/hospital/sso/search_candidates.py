@@ -151,13 +151,14 @@ def _limits_of(rights: PractitionerChartRights, member: str) -> tuple[LimitedCha
 async def _find_statuses(
     services: NodeServices, search: RecordSearchRequest, hits: Sequence[RecordSearchHit]
 ) -> dict[bytes, DocumentStatus]:
-    """Ask about files, which cannot state their status, and about corrected records, which may be closed as misfiled.
+    """Ask about letters, which another record may replace, and about corrected records, which may be misfiled.
 
     The withdrawal of a letter covers its earlier versions, by whose ids clients know it.
     """
     versions = {hit.record: load_versions(services.ledger.state, hit.record) for hit in hits}
     letters = [hit.record for hit in hits if _fhir_type_of(hit) in TYPES_OF_ORIGINALS]
-    asked = {versions[hit.record][-1] for hit in hits if _fhir_type_of(hit) == "" or len(versions[hit.record]) > 1}
+    asked = {versions[hit.record][-1] for hit in hits if len(versions[hit.record]) > 1}
+    asked.update(versions[letter][-1] for letter in letters)
     statuses = await services.record_search.statuses(
         RecordRelevanceRequest(search.patient, search.reader, search.height, tuple(sorted(asked)))
     )

@@ -33,7 +33,7 @@ class ConversionCache:
         self.settings = settings
         self.keys_by_content = dict[bytes, DeduplicationKeys]()
         self.are_facts_classified = False
-        self.has_replaced_order_events = False
+        self.outdates_earlier_plans = False
 
     def convert(self, content: bytes) -> list[Conversion]:
         """Convert a content, unless that is done."""

@@ -97,9 +97,10 @@ class RecordConverter:
             for place, each in enumerate(waiting):
                 cache = ConversionCache(parsed if each == first else None, self._components.held.conversion_settings)
                 waiting += await self._convert_one(entry.patient, each, cache) - {*waiting}
-                if cache.has_replaced_order_events:
+                if cache.outdates_earlier_plans:
                     outdated = waiting[:place]
-            # These were planned with an earlier release's events, in which a stop looks like a prescription.
+            # These were planned with the facts of a document that they replace, or with an earlier release's events,
+            # in which a stop looks like a prescription.
             for each in outdated:
                 cache = ConversionCache(None, self._components.held.conversion_settings)
                 await self._convert_one(entry.patient, each, cache)

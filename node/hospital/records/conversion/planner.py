@@ -13,6 +13,7 @@ from node.hospital.records.conversion.planning.excerpts import convert_quoting_o
 from node.hospital.records.conversion.planning.lists import enter_lists
 from node.hospital.records.conversion.planning.naming import name_facts
 from node.hospital.records.conversion.planning.orders import convert_ward_orders_again, enter_orders
+from node.hospital.records.conversion.planning.replacements import enter_replacements
 from node.hospital.records.conversion.planning.restating import restate_orders, restate_results
 from node.hospital.records.conversion.planning.statements import enter_conversion
 from node.hospital.records.conversion.planning.topics import classify_undelivered, find_stated_topics
@@ -47,6 +48,9 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
         for name in sorted(row.facts):
             workspace.open_history(name, "")
     conversions = _convert(workspace, content, system) if content else []
+    enter_replacements(workspace, conversions)
+    if row.is_replaced:
+        conversions = []
     scope = workspace.scope_of(system)
     conversions = replay_retractions(conversions, row.retractions, scope)
     enter_orders(workspace, conversions, scope)

@@ -96,11 +96,14 @@ class DerivedRestrictionReader:
         row = self._converted(load_versions(self._state, original)[0])
         if row is None or row.is_message or "imaging" in facts.categories:
             return facts
+        with_imaging = replace(facts, categories=(*facts.categories, "imaging"), incidental=("imaging",))
+        if row.is_replaced:
+            return with_imaging  # It has no excerpts that could tell.
         for name, record in row.records.items():
             if is_excerpt_name(name) and RECORDS.get(self._state, record):
                 text = self._known(load_versions(self._state, record)[-1])
                 if text and "imaging" in text.categories:
-                    return replace(facts, categories=(*facts.categories, "imaging"), incidental=("imaging",))
+                    return with_imaging
         return facts
 
     def _awaits_assignment(self, record: bytes, patient: bytes, role: ConversionRoleFlags) -> bool:

@@ -189,10 +189,12 @@ class ConversionStatusReader:
         return self._refusal(original) in ("", RAW_MESSAGE)
 
     def is_superseded(self, record: bytes) -> bool:
-        """Tell whether other messages have replaced or cancelled all letters of a message that has no results."""
+        """Tell whether others have replaced or cancelled a C-CDA, or all letters of a message without results."""
         return (row := self._find(record)) is not None and row.version == record and self._is_superseded(row)
 
     def _is_superseded(self, row: SourceConversionState) -> bool:
+        if row.is_replaced:
+            return True
         if row.disputed or any(resource_type_of_fact(each) in RESULTS for each in row.facts):
             return False
         letters = (each for each in row.facts if resource_type_of_fact(each) == "DocumentReference")

@@ -33,6 +33,8 @@ from node.ledger.views.rendering import walk_linked_list
 
 ORDER_HISTORY = "MedicationRequest/order-"
 """Begins the name of an order number's history."""
+DOCUMENT_HISTORY = "Document/"
+"""Begins the name of the history of a C-CDA's id. It is in ``outdated`` while that document is replaced."""
 
 log = logging.getLogger("caretrace.custody")
 
@@ -103,6 +105,11 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     def is_fully_derived(self) -> bool:
         """Whether a reader of its derived records misses none of its clinical content."""
         return self.is_done and self.copied_gaps.issuperset(self.all_gaps())
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether a C-CDA in another record replaces it, so that it states nothing."""
+        return any(name.startswith(DOCUMENT_HISTORY) for name in self.outdated)
 
     def all_gaps(self) -> list[ConversionGap]:
         """Return the gaps of the conversion, and those of open contradictions."""

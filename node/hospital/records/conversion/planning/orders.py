@@ -31,7 +31,7 @@ def enter_orders(workspace: PlanningWorkspace, conversions: Iterable[Conversion]
     ]
     events = {statement for _, statement, histories in entered if histories}
     if events and workspace.earlier_order_events and events != workspace.earlier_order_events:
-        workspace.cache.has_replaced_order_events = True
+        workspace.cache.outdates_earlier_plans = True
     gaps = set[ConversionGap]()
     orders = dict[tuple[str, ...], OrderHistory]()
     for fact, statement, histories in entered:

@@ -65,7 +65,10 @@ def classify_undelivered(workspace: PlanningWorkspace, last_done: bytes) -> None
     for_newest = (each for (_, digest), each in workspace.contents.items() if digest and each.content not in delivered)
     _take_over(workspace, current, for_newest)
     done = workspace.versions[: workspace.versions.index(last_done) + 1] if last_done in workspace.versions else ()
-    for version in (each for each in replaced if each not in done):
+    unclassified = [version for version in replaced if version not in done]
+    if workspace.plan.converted.is_replaced:
+        unclassified.append(current)
+    for version in unclassified:
         try:
             content, system = workspace.read_original(version)
         except (*UNREADABLE, DataKeyDamagedError) as error:
