@@ -154,7 +154,7 @@ def the_members_vote_for_version_1_and_west_has_an_old_program(year: Year) -> No
         until(lambda: network.is_ready("west"))
         proposed = accept_upgrade(network, 1, "north", "south", "east", "harbour", notices=("80s", "5m"))
         assert proposed["left_behind"] == ["west"]
-        warned(network, "west", "CareTraceProgramTooOld", "install CareTrace")
+        warned(network, "west", "CareTraceProgramTooOld", "install a newer CareTrace")
         network.restart("west")
 
 
