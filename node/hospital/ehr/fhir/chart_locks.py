@@ -61,8 +61,10 @@ class ChartLocks:
                         await self._progress.store_copies(patient, copies)
 
     async def withdraw(self, target: ChartSyncTarget, name: str, record: str, belongs_to: bytes | None = None) -> bool:
-        """Withdraw the record of a resource, like ``EhrIngester.withdraw``."""
-        was_current = await self._intake.withdraw(target.patient, record, belongs_to)
+        """Withdraw the record of a resource, like ``EhrIngester.withdraw``. A deletion spares its replacement."""
+        was_current = False
+        if belongs_to is not None or not await self._intake.is_replaced(target, name, record):
+            was_current = await self._intake.withdraw(target.patient, record, belongs_to)
         if before := target.copies.entries.get(name):
             target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
         return was_current

@@ -189,6 +189,18 @@ class EhrIngester:
             raise IngestError(IngestErrorKind.CONFLICT, *refusal)
         return made is not None
 
+    async def is_replaced(self, target: ChartSyncTarget, name: str, record: str) -> bool:
+        """Tell whether the newest version of a resource's record is a replacement that the EHR still has."""
+        entries = target.copies.entries.items()
+        others = {other for other, entry in entries if entry.record == record and not entry.is_withdrawn} - {name}
+        if not others:
+            return False
+        chart_records = await in_thread(IngestRecordLookup, self._components.fact_store, target.patient)
+        document = await in_thread(chart_records.document, record)
+        if document is None or not document.newest.replaces:
+            return False
+        return document.newest.address.name in map(chart_records.digest, others)
+
     async def delivered_by(self, patient: bytes, mrns: Collection[str]) -> list[str]:
         """Return the records that were delivered under one of these MRNs, and under no other MRN of the chart."""
 

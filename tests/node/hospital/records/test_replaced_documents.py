@@ -97,3 +97,31 @@ async def test_a_replacement_in_the_ehr_stays_when_the_replaced_document_is_dele
     await town.settle()
 
     assert await town.search(ALLERGY) == ["Latex"]
+
+
+@pytest.mark.parametrize("fate", ["deleted", "superseded", "entered-in-error"])
+async def test_a_replacement_that_names_its_predecessor_outlasts_what_the_ehr_does_to_that_one(town, fate):
+    ehr = town.town.ehr
+    subject = {"subject": {"reference": "Patient/p1"}}
+    replaces = {"relatesTo": [{"code": "replaces", "target": {"reference": "DocumentReference/d1"}}]}
+    ehr.put(letter(FIRST) | subject | {"id": "d1"})
+    await town.start(fhir=ehr.base)
+    town.town.grant()
+    await town.town.settle()
+    ehr.put(letter(SECOND) | subject | replaces | {"id": "d2"})
+    await town.town.refresh()
+    await town.settle()
+    assert await town.search(ALLERGY) == ["Latex"]
+
+    if fate == "deleted":
+        ehr.delete("DocumentReference/d1")
+    else:
+        ehr.put(letter(FIRST) | subject | {"id": "d1", "status": fate})
+    await town.town.refresh()
+    await town.settle()
+
+    assert await town.search(ALLERGY) == ["Latex"]
+    ehr.delete("DocumentReference/d2")
+    await town.town.refresh()
+    await town.settle()
+    assert await town.search(ALLERGY) == []
