@@ -17,7 +17,7 @@ from node.hospital.records.search.decisions import SearchDecisions
 from node.hospital.records.store.derivation_table import iter_chart_versions
 from node.ledger.contracts.record_state import load_versions
 from tests.support.api_server import services_of
-from tests.support.clinical_files import ccd, cda_allergy, hl7_message, oru
+from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message, oru
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 from tests.support.provisions import provision
@@ -25,6 +25,7 @@ from tests.support.signing_clients import letting_people_in, signature
 from tests.support.small_ledger import Actor
 
 SAM = Actor("sam")
+POTASSIUM = f'<observation moodCode="EVN">{cda_code("Potassium")}<value xsi:type="PQ" value="4"/></observation>'
 FROM_JULY = Period(2026_07_01, None)
 
 
@@ -158,6 +159,18 @@ async def test_a_letter_with_an_excluded_x_ray_report_hides_no_other_letter(town
     for query in ({}, {"overview": "summary"}):
         listed = {IdKind.RECORD.parse(each["record"]) for each in (await town.listed(**query))["records"]}
         assert listed & {closed, other} == {other}
+
+
+@pytest.mark.parametrize("step", [1, -1])
+async def test_an_overview_tells_apart_documents_that_differ_only_by_an_x_ray_in_their_text(town, step):
+    texts = ["Potassium 4", "Potassium 4<br/>Chest X-ray: new mass"][::step]
+    contents = [ccd(("30954-2", f"<text>{text}</text>", POTASSIUM), own_id=str(len(text))) for text in texts]
+    plain, with_x_ray = [IdKind.RECORD.id(await town.ingest(content)) for content in contents][::step]
+
+    town.exclude(categories=("imaging",))
+
+    listed = {each["record"] for each in (await town.listed(overview="laboratory"))["records"]}
+    assert listed & {plain, with_x_ray} == {plain}
 
 
 @pytest.mark.parametrize("query", [{}, {"overview": "counts"}])
