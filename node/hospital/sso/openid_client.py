@@ -41,7 +41,7 @@ _IN_BODY = "client_secret_post"
 
 
 class ClientRefusedError(TokenError):
-    """The provider does not accept the pages' client, whoever logs in."""
+    """The provider does not accept the pages' client, for any user."""
 
 
 @dataclass(frozen=True, slots=True)

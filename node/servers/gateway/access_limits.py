@@ -26,7 +26,7 @@ def searched_categories(kind: str, category_parameter: str) -> set[str]:
 def describe_limits(charts: Iterable[LimitedChart], searched: set[str], *, has_matches: bool) -> str:
     """Return a sentence for each chart in which the reader's access limits a search; empty if there is none.
 
-    Whoever may read all laboratory results, and has found some, is not told each time that vital signs are closed.
+    A reader of all laboratory results who has found some is not told each time that vital signs are closed.
     """
     sentences = list[str]()
     for chart in charts:

@@ -131,7 +131,7 @@ PLANTED: dict[str, Plant] = {
 
 
 def _count_members_that_prune(patch: pytest.MonkeyPatch) -> None:
-    """Whoever has the old blocks at this moment counts as their keeper."""
+    """Any member with the old blocks at this moment counts as their keeper."""
 
     async def declare_all(*_: object) -> bytes:
         return encode(0)

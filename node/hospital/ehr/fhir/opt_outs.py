@@ -34,7 +34,7 @@ LATE_ANSWER_MS = 10 * 60_000
 LATE_ANSWERS_KEPT = 4096
 SEARCHES_AT_ONCE = 4
 RETRIES_KEPT = 4
-"""So many failed searches are repeated, to notice the end of the fault. Whoever needs the others asks again."""
+"""So many failed searches are repeated, to notice the end of the fault. The next request repeats the others."""
 
 Mrns = tuple[str, ...]
 

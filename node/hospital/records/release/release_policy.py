@@ -158,7 +158,7 @@ class RecordReleasePolicy:
 
     def _decide(self, request: ReleaseRequest) -> str:
         if self.through_originals:
-            # Whoever may read one original may read the facts that it states.
+            # A reader of one original may read the facts that it states.
             policies = [dataclasses.replace(self, facts=facts) for facts in self.through_originals]
         else:
             policies = [self]
