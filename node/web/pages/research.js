@@ -45,7 +45,7 @@ export async function show(here) {
     const lines = given.filter((line) => line.study === about.study);
     return takesPart || isGranted || hasLeft || lines.length ? [card(here, about, { takesPart, isGranted, hasLeft, lines, consents: standing })] : [];
   });
-  const others = all.filter(({ study }) => !joined.has(study) && !granted.includes(study) && !left.has(study));
+  const others = all.filter(({ study }) => !joined.has(study) && !granted.includes(study) && !left.has(study) && !said.excluded?.includes(study));
   const [isSet, rule] = [said.rule?.status === 'set', file.rule ?? ruleSaid(said.rule)];
   // A patient has one rule. It can name studies only if it does not already permit a kind of research.
   const chosen = !isSet || rule?.studies.length ? all.filter(({ study }) => joined.has(study)) : null;
