@@ -28,13 +28,14 @@ P95_CHARTS_MIN = 100
 
 
 class Figure(NamedTuple):
-    """The median of a metric over the runs of a case. Only ``CHART_P95`` pools the runs instead."""
+    """A metric over the runs of a case: their median, or the worst. Only ``CHART_P95`` pools the runs instead."""
 
     title: str
     case: str
     metric: str
     unit: str
     is_in_readme: bool = False
+    is_worst: bool = False
 
 
 class Table(NamedTuple):
@@ -90,10 +91,10 @@ PILOT = Table(
     (
         Figure("A distant chart in the peak hour", "peak", "chart_p50_s", "s", is_in_readme=True),
         CHART_P95,
-        Figure("The slowest break-glass read in the peak hour", "peak", "emergency_longest_s", "s"),
+        Figure("The slowest break-glass read in the peak hour", "peak", "emergency_longest_s", "s", is_worst=True),
         Figure("The custodian's processor time at the peak", "peak", "custodian_cores", "cores"),
-        Figure("Searches that got 503 or no response", "peak", "searches_unavailable", "searches"),
-        Figure("Violated checks of the history", "peak", "violations", "checks"),
+        Figure("Searches that got 503 or no response", "peak", "searches_unavailable", "searches", is_worst=True),
+        Figure("Violated checks of the history", "peak", "violations", "checks", is_worst=True),
         Figure("Wait for the ACK of an HL7 v2 ORU", "feed", "ack_ms", "ms"),
         Figure("ORUs of ten results, stored and converted", "feed", "per_second", "a second", is_in_readme=True),
         Figure("Processor time for each of them", "feed", "cpu_ms", "ms"),
@@ -120,7 +121,9 @@ def calculate_figure(figure: Figure, program: Program) -> float | None:
         times_s = pool_chart_times(program)
         return quantile(times_s, 0.95) if len(times_s) >= P95_CHARTS_MIN else None
     values = program.list_values(figure.case, figure.metric)
-    return median(values) if values else None
+    if not values:
+        return None
+    return max(values) if figure.is_worst else median(values)
 
 
 def format_number(value: float) -> str:
