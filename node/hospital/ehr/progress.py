@@ -229,6 +229,15 @@ class SyncedResourceIndex(msgspec.Struct, kw_only=True):
             else:
                 self.ruled_out = self.ruled_out | {kind: erased}
 
+    def current_names_of(self, record: str) -> set[str]:
+        """Return the resources of a record that the EHR still has. A document shares one with its replacement."""
+        return {name for name, entry in self.entries.items() if entry.record == record and not entry.is_withdrawn}
+
+    def resend_remaining(self, record: str) -> None:
+        """Have the other resources of a record ingested again, after one of them has withdrawn it."""
+        for name in self.current_names_of(record):
+            self.entries[name] = msgspec.structs.replace(self.entries[name], digest="")
+
     def erasures_ruled_out(self, name: str, found: Collection[str]) -> set[str]:
         """Return the lost erased records that a resource cannot be. It was ``found`` together with some others."""
         kind = name.partition("/")[0]

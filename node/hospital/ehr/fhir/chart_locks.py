@@ -67,6 +67,8 @@ class ChartLocks:
             was_current = await self._intake.withdraw(target.patient, record, belongs_to)
         if before := target.copies.entries.get(name):
             target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
+        if was_current and belongs_to is None:
+            target.copies.resend_remaining(record)
         return was_current
 
     async def other_chart(self, target: ChartSyncTarget, mrns: Iterable[str]) -> bytes:

@@ -191,13 +191,12 @@ class EhrIngester:
 
     async def is_replaced(self, target: ChartSyncTarget, name: str, record: str) -> bool:
         """Tell whether the newest version of a resource's record is a replacement that the EHR still has."""
-        entries = target.copies.entries.items()
-        others = {other for other, entry in entries if entry.record == record and not entry.is_withdrawn} - {name}
+        others = target.copies.current_names_of(record) - {name}
         if not others:
             return False
         chart_records = await in_thread(IngestRecordLookup, self._components.fact_store, target.patient)
         document = await in_thread(chart_records.document, record)
-        if document is None or not document.newest.replaces:
+        if document is None or not any(version.replaces for version in document.versions):
             return False
         return document.newest.address.name in map(chart_records.digest, others)
 
@@ -405,6 +404,8 @@ class EhrIngester:
         target.copies.entries[resource.name] = SyncedResource(
             digest, result.first, target.person.server, is_gone, resource.patient
         )
+        if result.answer == "withdrawn":
+            target.copies.resend_remaining(result.first)
 
     async def _refusal(self, transaction: bytes) -> tuple[str, str] | None:
         """Wait for a transaction. Return why the ledger has refused it, or None."""

@@ -64,6 +64,7 @@ from node.hospital.ehr.progress import (
     RETRY_MS_MIN,
     WHOLE_CHART,
     SyncedResource,
+    SyncedResourceIndex,
     SyncProblem,
     SyncStateStore,
     SyncWatermark,
@@ -416,6 +417,8 @@ class ChartSynchroniser:
         if (await self._progress.of(target.patient)).is_requested:
             changed |= {name: found[name] for name in await self._ingester.unreadable(target, found.keys() - changed)}
         await self._ingest(target._replace(may_have_new_id=may_have_new_id), reader, changed, sync_result, {})
+        if remaining := _remaining_after_withdrawals(copies, changed, sync_result) & found.keys():
+            await self._ingest(target, reader, {name: found[name] for name in sorted(remaining)}, sync_result, {})
         unpaired = missing & may_have_new_id & copies.entries.keys()
         if unpaired - former:
             doubtful = {name: unlisted[name] for name in unpaired - former}
@@ -725,6 +728,12 @@ def _may_be_directive(content: bytes) -> bool:
         return clinical_relevance_of(parse_resource(content)) == "lasting"
     except (FhirError, ValueError, RecursionError):
         return True  # Its ingest reports the problem.
+
+
+def _remaining_after_withdrawals(copies: SyncedResourceIndex, ingested: Iterable[str], result: SyncResult) -> set[str]:
+    """Return the current resources whose record another one has just withdrawn, as a wrong replacement does."""
+    withdrawn = {copies.entries[name].record for name in ingested if result.outcomes.get(name) == "withdrawn"}
+    return {name for record in withdrawn for name in copies.current_names_of(record)}
 
 
 def _changed_among(target: ChartSyncTarget, resources: Mapping[str, bytes]) -> dict[str, bytes]:

@@ -640,7 +640,8 @@ def _compared(
         if order == "newer" or is_told:
             return _ask("only some elements of a new version came; send the whole resource", [document])
         return DeduplicationDecision("same", record, "only some of its elements came")
-    if before.replaces & new.names and not new.replaces and not delivery_options.record:
+    outlasts_replacement = before.withdrawn and delivery_options.is_live
+    if before.replaces & new.names and not (new.replaces or delivery_options.record or outlasts_replacement):
         return DeduplicationDecision(
             "older", record, "a later document replaces it", version=-1 if version is None else version
         )

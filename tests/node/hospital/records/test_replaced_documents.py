@@ -99,29 +99,41 @@ async def test_a_replacement_in_the_ehr_stays_when_the_replaced_document_is_dele
     assert await town.search(ALLERGY) == ["Latex"]
 
 
-@pytest.mark.parametrize("fate", ["deleted", "superseded", "entered-in-error"])
-async def test_a_replacement_that_names_its_predecessor_outlasts_what_the_ehr_does_to_that_one(town, fate):
+def in_ehr(name, content, **elements):
+    return letter(content) | {"id": name, "subject": {"reference": "Patient/p1"}, **elements}
+
+
+REPLACED = in_ehr("d1", FIRST)
+REPLACEMENT = in_ehr("d2", SECOND, relatesTo=[{"code": "replaces", "target": {"reference": "DocumentReference/d1"}}])
+IN_ERROR = {"status": "entered-in-error"}
+LATER_CHANGES = {
+    "the replaced one is deleted": (["d1"], ["Latex"]),
+    "the replaced one is unlinked and deleted": ([in_ehr("d2", SECOND), "d1"], ["Latex"]),
+    "the replaced one was an error": ([REPLACED | IN_ERROR], ["Latex"]),
+    "the replacement is deleted": (["d2"], ["Heparin"]),
+    "the replacement was an error": ([REPLACEMENT | IN_ERROR], ["Heparin"]),
+    "only a superseded one is left": ([REPLACED | {"status": "superseded"}, "d2"], []),
+    "both are deleted": (["d1", "d2"], []),
+    "both are deleted, the newer first": (["d2", "d1"], []),
+}
+"""The EHR stores each resource, and deletes each id."""
+
+
+@pytest.mark.parametrize("case", LATER_CHANGES)
+async def test_of_two_related_documents_the_one_that_the_ehr_keeps_counts(town, case):
+    changes, allergies = LATER_CHANGES[case]
     ehr = town.town.ehr
-    subject = {"subject": {"reference": "Patient/p1"}}
-    replaces = {"relatesTo": [{"code": "replaces", "target": {"reference": "DocumentReference/d1"}}]}
-    ehr.put(letter(FIRST) | subject | {"id": "d1"})
+    ehr.put(REPLACED)
     await town.start(fhir=ehr.base)
     town.town.grant()
     await town.town.settle()
-    ehr.put(letter(SECOND) | subject | replaces | {"id": "d2"})
-    await town.town.refresh()
-    await town.settle()
-    assert await town.search(ALLERGY) == ["Latex"]
 
-    if fate == "deleted":
-        ehr.delete("DocumentReference/d1")
-    else:
-        ehr.put(letter(FIRST) | subject | {"id": "d1", "status": fate})
-    await town.town.refresh()
-    await town.settle()
+    for change in (REPLACEMENT, *changes):
+        if isinstance(change, str):
+            ehr.delete(f"DocumentReference/{change}")
+        else:
+            ehr.put(change)
+        await town.town.refresh()
+        await town.settle()
 
-    assert await town.search(ALLERGY) == ["Latex"]
-    ehr.delete("DocumentReference/d2")
-    await town.town.refresh()
-    await town.settle()
-    assert await town.search(ALLERGY) == []
+    assert await town.search(ALLERGY) == allergies
