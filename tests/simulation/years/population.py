@@ -200,7 +200,7 @@ class Population:
         commitment = RECORDS.get(network.state, record).commitment
         try:
             released = await node.hospital.record_fetcher.fetch_key(access)
-            blob = await blob_of(node, access)
+            blob = await blob_of(node.hospital, access)
         except ReleaseRefusedError as withheld:
             return withheld.code
         release = Release(
