@@ -36,7 +36,8 @@ export async function textIn(file) {
   const context = canvas.getContext('2d');
   context.drawImage(picture, 0, 0, width, height);
   try {
-    return decodeQR(context.getImageData(0, 0, width, height), { timeLimit: 3000 });
+    // By default the library guesses the code's corners only once, which suits a video, but misses sharp pictures too.
+    return decodeQR(context.getImageData(0, 0, width, height), { effort: Infinity, timeLimit: 3000 });
   } catch {
     throw new Trouble('code.unreadable', 'no QR code was found');
   }

@@ -123,6 +123,18 @@ def test_whoever_starts_again_while_the_desk_confirms_is_not_signed_in(network: 
         phone.see("#new-here")
 
 
+def test_a_code_is_read_although_the_first_search_for_its_corners_fails(network: RunningNetwork) -> None:
+    with browsing() as phone:
+        phone.open(network.ask("testnet", "status")["nodes"][0]["pages"])
+        phone.press("#other-ways summary")
+        phone.write("[name=file]", str(Path(__file__).with_name("backup_key_screenshot.png")))
+        phone.write("#open [name=passphrase]", PASSPHRASE)
+        phone.press("#open button")
+
+        # The code holds a key file of random digits, so its checksum is wrong.
+        assert "backup key is damaged" in phone.see("#said.wrong")
+
+
 def sign_in_with_the_printed_key(phone: Browser, folder: Path) -> None:
     until(lambda: any(folder.glob("caretrace-*.key")))
     (key_file,) = folder.glob("caretrace-*.key")
