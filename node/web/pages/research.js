@@ -64,7 +64,12 @@ export async function show(here) {
  */
 async function forSomebodyElse(here) {
   const { me, patient, names } = here;
-  const [consents, all] = await Promise.all([getAll(me, '/v1/consents', { patient }, 'consents', 'before'), getAll(me, '/v1/studies', {}, 'studies', 'before')]);
+  const [consents, studies, excluded] = await Promise.all([
+    getAll(me, '/v1/consents', { patient }, 'consents', 'before'),
+    getAll(me, '/v1/studies', {}, 'studies', 'before'),
+    excludedStudies(here),
+  ]);
+  const all = studies.filter(({ study }) => !excluded.includes(study));
   const standing = consents.filter((each) => each.kind === 'consent' && isStanding(each));
   const granted = all.filter(({ study }) => standing.some(({ provision }) => provision.studies.includes(study)));
   return [
@@ -72,6 +77,20 @@ async function forSomebodyElse(here) {
     h('div', { class: 'stack part' }, granted.map((about) => studyCard(names, about, standing, h('p', {}, h('a', { href: '#allowed' }, words('research.endConsent')))))),
     offers(here, all.filter((about) => !granted.includes(about)), null) || nothing(words('research.noOthers')),
   ];
+}
+
+/**
+ * The studies that the patient's exclusions shut out. The node tells only a delegate who may read everything.
+ * @param {Here} here
+ * @returns {Promise<string[]>}
+ */
+async function excludedStudies({ me, patient }) {
+  try {
+    return (await get(me, `/v1/research/${patient}`)).excluded ?? [];
+  } catch (/** @type {any} */ error) {
+    if (error.status === 403) return [];
+    throw error;
+  }
 }
 
 /**

@@ -98,6 +98,19 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
         exported = network.ask(*f"study export {chosen[0]} --out {tmp_path / 'one'} --as ren --node south".split())
         assert exported["records"] == 1
 
+        excluded = approved_on(network)
+        network.ask(*f"consent exclude --to {excluded} --patient hedda --node north".split())
+        assert_not_shown(network, phone, excluded)
+
+
+def assert_not_shown(network, phone, study):
+    offered = approved_on(network)
+    network.settle()
+    open_page(phone)
+    phone.press("#open-studies summary")
+    phone.see(f"#join-{offered}")
+    assert phone.run(f"return document.querySelectorAll('[data-study={study}]').length") == 0
+
 
 def join(phone, study):
     open_page(phone)
@@ -116,6 +129,10 @@ def test_a_guardian_consents_to_one_study_for_the_child_alone(network, tmp_path)
         join(phone, study)
         phone.see(f"[data-study={study}]", "This study has a consent")
         check(phone)
-    (consent,) = network.ask("consent", "list", "--patient", "kim", "--node", "north")["consents"]
+        (consent,) = network.ask("consent", "list", "--patient", "kim", "--node", "north")["consents"]
+
+        excluded = approved_on(network)
+        network.ask(*f"consent exclude --to {excluded} --patient kim --as gerd --node north".split())
+        assert_not_shown(network, phone, excluded)
     assert (consent["provision"]["studies"], consent["provision"]["categories"]) == ([study], ["laboratory"])
     assert network.ask("consent", "list", "--patient", "gerd", "--node", "north")["consents"] == []
