@@ -584,6 +584,7 @@ def list_participant_pseudonyms(session: Session, study_id: str, who: str | None
     """List the current participants by pseudonym. Each can see that you did.
 
     Read single records with `record get --study`. For a data set, use `study export` instead.
+    A patient with a public rule stays listed after excluding the study, but their records are refused.
     """
     found = resolve_id_prefix(session, IdKind.STUDY, study_id)
     key = session.only_key(who)

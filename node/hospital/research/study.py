@@ -275,6 +275,9 @@ class StudyMatcher:
         choices = self.choices(state, patient)
         if entry is None or choices is None or not choices.permit(study_id, study):
             return None
+        # A ticket would tell an excluded study that the rule permits it.
+        if excludes_study(state, study_id, study, patient, self._context.ledger.head.header.time_ms // 1000):
+            return None
         keys = choices.keys(study_id, patient)
         preimage = ticket_preimage(self._context.custodian.chain_id, study_id, study.version, patient, entry.revision)
         return Ticket(keys, sign(self._context.custodian.service_seed, preimage))

@@ -71,6 +71,17 @@ def test_excluded_patients_do_not_count_towards_the_minimum(world):
     assert (world.export(exit_code=4)["code"], world.lines(world.patients[2])) == ("study.too_few", [])
 
 
+def test_an_excluded_study_does_not_learn_that_an_encrypted_rule_permits_it(world, pia, tmp_path):
+    report = tmp_path / "report.txt"
+    report.write_text("No difference was found.")
+    returning = f"study return-results {world.study} {report} --place https://south.example/r --to {pia}"
+    assert len(world.do(returning)["patients"]) == 1
+
+    world.do(f"consent exclude --to {world.study}", pia)
+
+    assert "does not take part" in told(world, "ren", returning)
+
+
 def test_a_delegate_withdraws_a_patient_until_the_exclusion_ends(world, pia):
     world.network.ask("key", "new", "dora", "--no-passphrase")
     world.do("patient register", "dora")
