@@ -229,14 +229,13 @@ class SyncedResourceIndex(msgspec.Struct, kw_only=True):
             else:
                 self.ruled_out = self.ruled_out | {kind: erased}
 
-    def current_names_of(self, record: str) -> set[str]:
-        """Return the resources of a record that the EHR still has. A document shares one with its replacement."""
-        return {name for name, entry in self.entries.items() if entry.record == record and not entry.is_withdrawn}
-
-    def resend_remaining(self, record: str) -> None:
-        """Have the other resources of a record ingested again, after one of them has withdrawn it."""
-        for name in self.current_names_of(record):
-            self.entries[name] = msgspec.structs.replace(self.entries[name], digest="")
+    def current_names_of(self, records: Iterable[str]) -> dict[str, set[str]]:
+        """Return the resources that the EHR still has, by record. A document shares one with its replacement."""
+        names = {record: set[str]() for record in records}
+        for name, entry in self.entries.items():
+            if entry.record in names and not entry.is_withdrawn:
+                names[entry.record].add(name)
+        return names
 
     def erasures_ruled_out(self, name: str, found: Collection[str]) -> set[str]:
         """Return the lost erased records that a resource cannot be. It was ``found`` together with some others."""

@@ -52,9 +52,12 @@ class ChartLocks:
             labels = {each: person.mrn_of(each, self._index_store.system) for each in person.ids}
             copies.patients |= labels
             person = person.without({each for each, mrn in labels.items() if mrn in copies.separated})
+            answers = (await self._progress.of(patient)).answers
+            target = ChartSyncTarget(patient, person, copies, answers, is_live, withdrawn_records=set())
             try:
-                yield ChartSyncTarget(patient, person, copies, (await self._progress.of(patient)).answers, is_live)
+                yield target
             finally:
+                target.resend_remaining()
                 # Also after an error: a record that this list lacks would not be withdrawn.
                 if copies != stored:
                     with trio.CancelScope(shield=True):
@@ -67,8 +70,8 @@ class ChartLocks:
             was_current = await self._intake.withdraw(target.patient, record, belongs_to)
         if before := target.copies.entries.get(name):
             target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
-        if was_current and belongs_to is None:
-            target.copies.resend_remaining(record)
+        if was_current:
+            target.withdrawn_records.add(record)
         return was_current
 
     async def other_chart(self, target: ChartSyncTarget, mrns: Iterable[str]) -> bytes:

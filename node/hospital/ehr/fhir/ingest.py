@@ -9,6 +9,8 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
+from msgspec import structs
+
 from caretrace.protocol.codes import category_of
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX
@@ -46,7 +48,7 @@ from node.hospital.records.ingest.request import EHR_SYSTEM, IngestComponents, I
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadError
 from node.hospital.records.labels.service import InvalidLabelError
-from node.hospital.records.store.record_identity import DeliveryOptions
+from node.hospital.records.store.record_identity import LETTERS, DeliveryOptions
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.contracts.record_state import load_holders, members_with_valid_copy, require_record
@@ -66,6 +68,7 @@ class ChartSyncTarget(NamedTuple):
     """A chart being synchronised: its patient, the same person in the EHR, and its copy index.
 
     ``is_live``: the resources are the EHR's newest, whatever their times say. An export may be old.
+    ``withdrawn_records``: those that wait for ``resend_remaining``, which scans ``copies`` once for all of them.
     ``may_have_new_id``: the entries of ``copies`` that may come under another name, from a replaced server.
     """
 
@@ -74,7 +77,18 @@ class ChartSyncTarget(NamedTuple):
     copies: SyncedResourceIndex
     answers: Mapping[str, str]
     is_live: bool
+    withdrawn_records: set[str]
     may_have_new_id: Collection[str] = ()
+
+    def resend_remaining(self) -> set[str]:
+        """Mark the resources whose record another one has withdrawn as changed, and return them."""
+        if not self.withdrawn_records:
+            return set()
+        names = set[str]().union(*self.copies.current_names_of(self.withdrawn_records).values())
+        self.withdrawn_records.clear()
+        for name in names:
+            self.copies.entries[name] = structs.replace(self.copies.entries[name], digest="")
+        return names
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,7 +205,9 @@ class EhrIngester:
 
     async def is_replaced(self, target: ChartSyncTarget, name: str, record: str) -> bool:
         """Tell whether the newest version of a resource's record is a replacement that the EHR still has."""
-        others = target.copies.current_names_of(record) - {name}
+        if name.partition("/")[0] not in LETTERS:
+            return False
+        others = target.copies.current_names_of([record])[record] - {name}
         if not others:
             return False
         chart_records = await in_thread(IngestRecordLookup, self._components.fact_store, target.patient)
@@ -362,9 +378,10 @@ class EhrIngester:
         erased = await self.lost_erasures(target.patient)
         unknown = {*erased} - {each.record for each in target.copies.entries.values()} if erased else set()
         options = _GO_ON._replace(patient_mrns=target.copies.numbers)
+        kept = _kept_documents(target.copies, batch)
         try:
             entries = [
-                _entry(target, each, erased, unknown - target.copies.erasures_ruled_out(each.name, resources))
+                _entry(target, each, erased, unknown - target.copies.erasures_ruled_out(each.name, resources), kept)
                 for each in batch
             ]
             made = await self._ingest_service.ingest(entries, options)
@@ -405,7 +422,7 @@ class EhrIngester:
             digest, result.first, target.person.server, is_gone, resource.patient
         )
         if result.answer == "withdrawn":
-            target.copies.resend_remaining(result.first)
+            target.withdrawn_records.add(result.first)
 
     async def _refusal(self, transaction: bytes) -> tuple[str, str] | None:
         """Wait for a transaction. Return why the ledger has refused it, or None."""
@@ -449,7 +466,21 @@ def _batches(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
         yield batch
 
 
-def _entry(target: ChartSyncTarget, resource: _Resource, erased: Collection[str], may_be: set[str]) -> IngestEntry:
+def _kept_documents(copies: SyncedResourceIndex, batch: Sequence[_Resource]) -> dict[str, frozenset[str]]:
+    """Return for each copied document of a batch the resources of its record that the EHR still has."""
+    documents = {each.name for each in batch if each.type in LETTERS}
+    records = {name: copies.entries[name].record for name in documents if name in copies.entries}
+    names = copies.current_names_of(records.values()) if records else {}
+    return {name: frozenset(names[record]) for name, record in records.items()}
+
+
+def _entry(
+    target: ChartSyncTarget,
+    resource: _Resource,
+    erased: Collection[str],
+    may_be: set[str],
+    kept: Mapping[str, frozenset[str]],
+) -> IngestEntry:
     """``erased`` are the chart's lost erasures. The resource ``may_be`` some of them."""
     filed = resource.classification
     answer = target.answers.get(resource.name, "")
@@ -470,6 +501,7 @@ def _entry(target: ChartSyncTarget, resource: _Resource, erased: Collection[str]
         is_new=answer == NEW,
         is_checked=target.is_live,
         may_be=frozenset(may_be),
+        kept=kept.get(resource.name),
     )
     delivery = IngestItem(content=resource.content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
     return IngestEntry(delivery, EHR_SYSTEM, resource.source, converts=True)

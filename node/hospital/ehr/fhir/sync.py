@@ -64,7 +64,6 @@ from node.hospital.ehr.progress import (
     RETRY_MS_MIN,
     WHOLE_CHART,
     SyncedResource,
-    SyncedResourceIndex,
     SyncProblem,
     SyncStateStore,
     SyncWatermark,
@@ -271,6 +270,7 @@ class ChartSynchroniser:
                 sync_result = SyncResult(dict.fromkeys(records.keys() - changed, "same"), questions)
                 reader = ReferencedResourceFetcher(self._ehr, self._context.wall_ms, sync_result.problems)
                 await self._ingest(target, reader, changed, sync_result, resources)
+                await self._ingest_remaining(target, reader, resources, sync_result)
                 for name in records.keys() - changed:
                     if not resources.keys().isdisjoint(self._part_names(records[name])):
                         await self._compare_parts(target, reader, name, records[name], sync_result, resources)
@@ -413,12 +413,12 @@ class ChartSynchroniser:
         may_have_new_id = former | {name for name, each in unlisted.items() if has_former_patient(each, person)}
         missing = {name for name in unlisted if resource_type_of(name) in kinds}
         found = {**found, **await read_missing(missing - may_have_new_id)}
+        target.resend_remaining()
         changed = _changed_among(target, found)
         if (await self._progress.of(target.patient)).is_requested:
             changed |= {name: found[name] for name in await self._ingester.unreadable(target, found.keys() - changed)}
         await self._ingest(target._replace(may_have_new_id=may_have_new_id), reader, changed, sync_result, {})
-        if remaining := _remaining_after_withdrawals(copies, changed, sync_result) & found.keys():
-            await self._ingest(target, reader, {name: found[name] for name in sorted(remaining)}, sync_result, {})
+        await self._ingest_remaining(target, reader, found, sync_result)
         unpaired = missing & may_have_new_id & copies.entries.keys()
         if unpaired - former:
             doubtful = {name: unlisted[name] for name in unpaired - former}
@@ -625,6 +625,19 @@ class ChartSynchroniser:
         for name in {each.entry for each in sync_result.problems} & sync_result.outcomes.keys() & changed.keys():
             target.copies.entries[name] = replace(target.copies.entries[name], digest="")
 
+    async def _ingest_remaining(
+        self,
+        target: ChartSyncTarget,
+        reader: ReferencedResourceFetcher,
+        given: Mapping[str, bytes],
+        sync_result: SyncResult,
+    ) -> None:
+        """Ingest the ``given`` resources whose record another one has just withdrawn, as a wrong replacement does."""
+        if remaining := sorted(target.resend_remaining() & given.keys()):
+            for name in remaining:
+                sync_result.outcomes.pop(name, None)
+            await self._ingest(target, reader, {name: given[name] for name in remaining}, sync_result, given)
+
     async def _ingest_batch(self, target: ChartSyncTarget, batch: Mapping[str, bytes], sync_result: SyncResult) -> None:
         done = await self._ingester.ingest(target, batch)
         sync_result.outcomes.update(done.outcomes)
@@ -728,12 +741,6 @@ def _may_be_directive(content: bytes) -> bool:
         return clinical_relevance_of(parse_resource(content)) == "lasting"
     except (FhirError, ValueError, RecursionError):
         return True  # Its ingest reports the problem.
-
-
-def _remaining_after_withdrawals(copies: SyncedResourceIndex, ingested: Iterable[str], result: SyncResult) -> set[str]:
-    """Return the current resources whose record another one has just withdrawn, as a wrong replacement does."""
-    withdrawn = {copies.entries[name].record for name in ingested if result.outcomes.get(name) == "withdrawn"}
-    return {name for record in withdrawn for name in copies.current_names_of(record)}
 
 
 def _changed_among(target: ChartSyncTarget, resources: Mapping[str, bytes]) -> dict[str, bytes]:

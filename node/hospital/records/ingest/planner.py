@@ -444,7 +444,8 @@ class IngestPlanner:
                 raise IngestEntryError("record.not_found", f"there is no record {record}", place)
             record = self._fact_store.first_of(version)
         target = self._chart_records.digest(f"{facts.type}?identifier={how.target}") if how.target else ""
-        how = structs.replace(how, is_live=how.is_checked)
+        kept = None if how.kept is None else frozenset(map(self._chart_records.digest, how.kept))
+        how = structs.replace(how, is_live=how.is_checked, kept=kept)
         return structs.replace(how, pairing=pairing, record=record, target=target, is_checked=bool(delivery.if_version))
 
     def _elsewhere(

@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import pairwise, product
+from itertools import pairwise, product, takewhile
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -34,8 +34,8 @@ _ONE_PER_NUMBER = frozenset(
 _RESULTS = frozenset({"Composition", "DiagnosticReport", "DocumentReference", "ImagingStudy", "Observation"})
 """Types whose final version only changes by a version that says so."""
 _FINDINGS = frozenset({"AllergyIntolerance", "Condition"})
-_LETTERS = frozenset({"Composition", "DocumentReference"})
-_FILES = _LETTERS | {"Binary"}
+LETTERS = frozenset({"Composition", "DocumentReference"})
+_FILES = LETTERS | {"Binary"}
 """Types that may replace a record that is not a resource, such as a PDF."""
 
 
@@ -110,6 +110,7 @@ class DeliveryOptions(msgspec.Struct, frozen=True, kw_only=True):
         is_checked: the sender has seen the newest version (``If-Match``).
         is_live: the sender has just read it from its source, so it is no resent old message.
         may_be: the erased records without facts that it may be; None if the sender keeps no list of what it has sent.
+        kept: the ids of the documents of its record that its source still has; None if that is not known.
     """
 
     pairing: Pairing = Pairing()
@@ -121,6 +122,7 @@ class DeliveryOptions(msgspec.Struct, frozen=True, kw_only=True):
     is_checked: bool = False
     is_live: bool = False
     may_be: frozenset[str] | None = None
+    kept: frozenset[str] | None = None
 
 
 class DeduplicationDecision(NamedTuple):
@@ -139,6 +141,7 @@ class DeduplicationDecision(NamedTuple):
 SEVERAL = "several records have this identifier"
 _ERASED = "the patient has erased it"
 _LATER = "a later version is here"
+_REPLACED = "a later document replaces it"
 _ELSEWHERE = "it is in another patient's chart"
 _HIDDEN = "the patient has excluded or erased a record that says the same"
 _Found = VersionedRecord | DeduplicationDecision | None
@@ -157,6 +160,7 @@ def decide_record_identity(
     """
     of_any_type = existing
     existing = existing if delivery_options.record else _of_its_type(existing, new)
+    elsewhere = [each for each in elsewhere if delivery_options.record or not _has_left(each, new)]
     if delivery_options.record:
         found = _chosen(existing, elsewhere, new, delivery_options)
     elif delivery_options.put:
@@ -251,7 +255,7 @@ def _of_its_type(existing: Iterable[VersionedRecord], new: DeduplicationKeys) ->
 
     Attack: a client that may only send results names a diagnosis as its record, and so withdraws it.
     """
-    types = _LETTERS if new.type in _LETTERS else {new.type}
+    types = LETTERS if new.type in LETTERS else {new.type}
     files = {""} if new.type in _FILES else set()
     return [each for each in existing if any(version.type in types | files for version in each.versions)]
 
@@ -459,9 +463,7 @@ def _named(existing: Sequence[VersionedRecord], new: DeduplicationKeys, pairing:
         found = _by_foreign_id(existing, new)
     later = [each for each in existing if any(new.names & version.replaces for version in each.versions)]
     if found is None and later:
-        return DeduplicationDecision(
-            "erased" if later[0].is_erased else "older", later[0].record, "a later document replaces it"
-        )
+        return DeduplicationDecision("erased" if later[0].is_erased else "older", later[0].record, _REPLACED)
     return found
 
 
@@ -552,6 +554,15 @@ def _moved(elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys) -> Dedu
     return _ask(f"{_ELSEWHERE}: was it moved?", found) if found and not new.withdrawn else None
 
 
+def _has_left(document: VersionedRecord, new: DeduplicationKeys) -> bool:
+    """Tell whether a document was withdrawn from a record that a related one continues. That record must not move."""
+    if document.is_erased or not any(each.replaces for each in document.versions):
+        return False
+    since = [*takewhile(lambda each: not each.withdrawn, reversed(document.versions))]
+    is_continued = 0 < len(since) < len(document.versions)
+    return is_continued and _has_id(document, new) and all(each.address.name != new.address.name for each in since)
+
+
 def _is_same_event(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Compare the times of two resources with one name. Without a clinical time, the day of writing counts."""
     before = document.described
@@ -640,11 +651,8 @@ def _compared(
         if order == "newer" or is_told:
             return _ask("only some elements of a new version came; send the whole resource", [document])
         return DeduplicationDecision("same", record, "only some of its elements came")
-    outlasts_replacement = before.withdrawn and delivery_options.is_live
-    if before.replaces & new.names and not (new.replaces or delivery_options.record or outlasts_replacement):
-        return DeduplicationDecision(
-            "older", record, "a later document replaces it", version=-1 if version is None else version
-        )
+    if decision := _replaced(document, new, delivery_options, version):
+        return decision
     if (
         delivery_options.put
         and not delivery_options.is_checked
@@ -663,6 +671,38 @@ def _compared(
     return (
         DeduplicationDecision("corrected", record) if is_certain else _changed(document, new, delivery_options.pairing)
     )
+
+
+def _replaced(
+    document: VersionedRecord, new: DeduplicationKeys, delivery_options: DeliveryOptions, version: int | None
+) -> DeduplicationDecision | None:
+    """Decide about a document that a later one has replaced. Return None for any other resource."""
+    before = document.newest
+    older = DeduplicationDecision("older", document.record, _REPLACED, version=-1 if version is None else version)
+    if delivery_options.kept is not None and (later := _replacements(document, new)):
+        # Also if the record is withdrawn: staff may have done that.
+        if later & delivery_options.kept:
+            return older
+        # Times are not compared: a document is normally older than its replacement.
+        if before.withdrawn and (delivery_options.is_live or delivery_options.record):
+            return DeduplicationDecision("corrected", document.record)
+        if before.withdrawn:
+            return _ask("the document that replaced it is withdrawn; does it count again?", [document])
+    return older if before.replaces & new.names and not (new.replaces or delivery_options.record) else None
+
+
+def _replacements(document: VersionedRecord, new: DeduplicationKeys) -> set[str]:
+    """Return the ids of the documents that replace one, also indirectly; none if the newest version is its own."""
+    found = set[str]()
+    if document.newest.address.name == new.address.name:
+        return found
+    # A name that a document has and also replaces is shared by all versions, and shows no order.
+    replaced = new.names - new.replaces
+    for each in document.versions:
+        if each.replaces & replaced and each.address.name != new.address.name:
+            found.add(each.address.name)
+            replaced |= each.names - each.replaces - new.replaces
+    return found
 
 
 def _goes_back(document: VersionedRecord, new: DeduplicationKeys) -> bool:

@@ -5,10 +5,16 @@ import json
 import pytest
 
 from caretrace.protocol.ids import IdKind
+from node.hospital.ehr.progress import SyncedResourceIndex
 from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.record_state import load_versions
 from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, letter
 from tests.support.converting_town import converting_town
+from tests.support.fhir_gateways import PIA
+from tests.support.mock_ehr import entry as ehr_entry
+from tests.support.mock_ehr import patient
+from tests.support.small_ledger import Actor
 
 pytestmark = pytest.mark.slow
 ALLERGY = "AllergyIntolerance"
@@ -105,6 +111,9 @@ def in_ehr(name, content, **elements):
 
 REPLACED = in_ehr("d1", FIRST)
 REPLACEMENT = in_ehr("d2", SECOND, relatesTo=[{"code": "replaces", "target": {"reference": "DocumentReference/d1"}}])
+LAST = in_ehr("d3", THIRD, relatesTo=[{"code": "replaces", "target": {"reference": "DocumentReference/d2"}}])
+TOUCHED = {"description": "Letter"}
+MOVED = {"subject": {"reference": "Patient/p2"}}
 IN_ERROR = {"status": "entered-in-error"}
 LATER_CHANGES = {
     "the replaced one is deleted": (["d1"], ["Latex"]),
@@ -113,27 +122,154 @@ LATER_CHANGES = {
     "the replacement is deleted": (["d2"], ["Heparin"]),
     "the replacement was an error": ([REPLACEMENT | IN_ERROR], ["Heparin"]),
     "only a superseded one is left": ([REPLACED | {"status": "superseded"}, "d2"], []),
+    "a second replacement is deleted": ([LAST, "d3"], ["Latex"]),
+    "a replaced replacement is superseded": ([LAST, REPLACEMENT | {"status": "superseded"}], ["Egg"]),
+    "the first of three is edited": ([LAST, REPLACED | TOUCHED], ["Egg"]),
+    "two replacements are deleted": ([LAST, "d2", "d3"], ["Heparin"]),
     "both are deleted": (["d1", "d2"], []),
     "both are deleted, the newer first": (["d2", "d1"], []),
 }
 """The EHR stores each resource, and deletes each id."""
 
 
-@pytest.mark.parametrize("case", LATER_CHANGES)
-async def test_of_two_related_documents_the_one_that_the_ehr_keeps_counts(town, case):
-    changes, allergies = LATER_CHANGES[case]
-    ehr = town.town.ehr
-    ehr.put(REPLACED)
-    await town.start(fhir=ehr.base)
+def stamped(resource, month):
+    return resource | {"meta": {"lastUpdated": f"2026-{month:02}-01T00:00:00Z", "versionId": str(month)}}
+
+
+async def start_sync(town, *resources):
+    town.town.ehr.put(*resources)
+    await town.start(fhir=town.town.ehr.base)
     town.town.grant()
     await town.town.settle()
+    await town.settle()
 
-    for change in (REPLACEMENT, *changes):
-        if isinstance(change, str):
-            ehr.delete(f"DocumentReference/{change}")
-        else:
-            ehr.put(change)
-        await town.town.refresh()
-        await town.settle()
+
+async def sync_change(town, change):
+    if isinstance(change, str):
+        town.town.ehr.delete(f"DocumentReference/{change}")
+    else:
+        town.town.ehr.put(change)
+    await town.town.refresh()
+    await town.settle()
+
+
+async def import_export(town, *resources):
+    contents = {f"DocumentReference/{each['id']}": json.dumps(each).encode() for each in resources}
+    stated = json.dumps(patient("p1", "4711")).encode()
+    await town.town.source.exports.import_patient("Patient/p1", stated, contents, None, registers=False)
+    await town.settle()
+
+
+@pytest.mark.parametrize("has_meta", [False, True])
+@pytest.mark.parametrize("case", LATER_CHANGES)
+async def test_of_two_related_documents_the_one_that_the_ehr_keeps_counts(town, case, has_meta):
+    changes, allergies = LATER_CHANGES[case]
+    await start_sync(town, stamped(REPLACED, 1) if has_meta else REPLACED)
+
+    for month, change in enumerate((REPLACEMENT, *changes), 2):
+        await sync_change(town, stamped(change, month) if has_meta and isinstance(change, dict) else change)
 
     assert await town.search(ALLERGY) == allergies
+    assert await town.town.problems() == []
+
+
+async def test_a_document_that_came_after_its_replacement_counts_when_that_is_deleted(town):
+    await start_sync(town, stamped(REPLACEMENT, 2))
+    await sync_change(town, stamped(REPLACED, 1))
+    assert await town.search(ALLERGY) == ["Latex"]
+
+    await sync_change(town, "d2")
+
+    assert await town.search(ALLERGY) == ["Heparin"]
+
+
+@pytest.mark.parametrize("documents", [(REPLACED, REPLACEMENT), (REPLACED, REPLACEMENT, LAST)], ids=len)
+async def test_a_withdrawal_by_staff_does_not_bring_back_what_the_ehr_has_replaced(town, documents):
+    await start_sync(town)
+    for month, each in enumerate(documents, 1):
+        await sync_change(town, stamped(each, month))
+    record = await town.town.record_of(REPLACEMENT)
+    entry = RECORDS.get(town.chain.kept.state, record)
+    await withdraw_record(town.north.ingest_components, record, entry, "Carla", is_misfiled=False)
+
+    await sync_change(town, stamped(documents[-2] | TOUCHED, 4))
+
+    assert await town.search(ALLERGY) == []
+
+
+@pytest.mark.parametrize(("moved", "left"), [(REPLACED, "Latex"), (REPLACEMENT, "Heparin")], ids=["d1", "d2"])
+async def test_a_document_that_moves_to_another_patient_is_closed_and_the_related_one_counts(town, moved, left):
+    await start_sync(town, stamped(REPLACED, 1), patient("p2", "4800", given="Ole"))
+    facts = {"Heparin": await town.record_of(ALLERGY, "Heparin")}
+    await sync_change(town, stamped(REPLACEMENT, 2))
+    facts["Latex"] = await town.record_of(ALLERGY, "Latex")
+    del facts[left]
+
+    await sync_change(town, stamped(moved | MOVED, 3))
+
+    assert await town.search(ALLERGY) == [left]
+    state = town.chain.kept.state
+    versions = load_versions(state, await town.town.record_of(REPLACED))
+    assert [await town.can_read(each) for each in versions] == [False, False, False, True]
+    for version in load_versions(state, *facts.values()):
+        assert not (await town.town.gateway.send("ito", "GET", f"/{ALLERGY}/{IdKind.RECORD.id(version)}")).is_success
+
+    content = (FIRST if moved is REPLACED else SECOND).replace(b"4711", b"4800")
+    town.town.ehr.put(stamped(moved | letter(content) | {"id": moved["id"]} | MOVED, 4))
+    ole = Actor("ole")
+    await town.town.link(ole, "4800")
+    town.town.grant(ole)
+    await town.town.settle()
+    await town.settle()
+    assert await town.town.problems() == []
+    assert await town.search(ALLERGY, ole.key) == [*facts]
+    assert await town.search(ALLERGY) == [left]
+
+
+@pytest.mark.parametrize("fate", ["deleted", "entered-in-error"])
+async def test_staff_decide_whether_an_exported_document_outlasts_its_replacement(town, fate):
+    replaced = stamped(REPLACED, 1)
+    await import_export(town, replaced)
+    await import_export(town, replaced, stamped(REPLACEMENT, 2))
+
+    if fate == "deleted":
+        await town.town.source.exports.delete(["DocumentReference/d2"], "")
+        await import_export(town, replaced)
+    else:
+        await import_export(town, replaced, stamped(REPLACEMENT | IN_ERROR, 3))
+
+    assert await town.town.problems() == [("DocumentReference/d1", "record.unclear")]
+    assert "Heparin" not in await town.search(ALLERGY)
+    record = IdKind.RECORD.id(await town.town.record_of(REPLACED))
+    await town.town.source.request_sync(PIA.key, {"DocumentReference/d1": record})
+    await import_export(town, replaced)
+    assert await town.town.problems() == []
+    assert "Heparin" in await town.search(ALLERGY)
+
+
+async def test_a_search_counts_the_document_that_an_export_has_left_unclear(town):
+    await start_sync(town, REPLACED)
+    await sync_change(town, REPLACEMENT)
+    await town.town.source.exports.delete(["DocumentReference/d2"], "")
+    await import_export(town, REPLACED)
+
+    await sync_change(town, "d2")
+
+    assert await town.search(ALLERGY) == ["Heparin"]
+    assert await town.town.problems() == []
+
+
+async def test_withdrawals_do_not_each_scan_the_index_of_the_chart(town, monkeypatch):
+    results = [ehr_entry("Observation", f"o{number}", f"Test {number}") for number in range(10)]
+    await start_sync(town, *results)
+    scans = []
+    scan = SyncedResourceIndex.current_names_of
+    monkeypatch.setattr(SyncedResourceIndex, "current_names_of", lambda *given: scans.append(given[1]) or scan(*given))
+    town.town.ehr.put(*(each | IN_ERROR for each in results[:5]))
+    for each in results[5:]:
+        town.town.ehr.delete(f"Observation/{each['id']}")
+
+    await town.town.refresh()
+
+    assert await town.search("Observation") == []
+    assert len(scans) == 2
