@@ -53,7 +53,9 @@ class ChartLocks:
             copies.patients |= labels
             person = person.without({each for each, mrn in labels.items() if mrn in copies.separated})
             answers = (await self._progress.of(patient)).answers
-            target = ChartSyncTarget(patient, person, copies, answers, is_live, withdrawn_records=set())
+            target = ChartSyncTarget(
+                patient=patient, person=person, copies=copies, answers=answers, is_live=is_live, withdrawn_records=set()
+            )
             try:
                 yield target
             finally:

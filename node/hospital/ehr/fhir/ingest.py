@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
-from msgspec import structs
+from msgspec import Struct, structs
 
 from caretrace.protocol.codes import category_of
 from caretrace.protocol.ids import IdKind
@@ -64,7 +64,7 @@ _DENIED = "the patient is registered at another hospital, and their consent does
 _GO_ON = IngestOptions(continues_on_error=True)
 
 
-class ChartSyncTarget(NamedTuple):
+class ChartSyncTarget(Struct, frozen=True, kw_only=True):
     """A chart being synchronised: its patient, the same person in the EHR, and its copy index.
 
     ``is_live``: the resources are the EHR's newest, whatever their times say. An export may be old.
@@ -102,6 +102,7 @@ class _Resource:
     classification: Classification
     missing_part: str
     patient: str
+    is_superseded: bool
 
 
 class SyncResult(NamedTuple):
@@ -365,6 +366,7 @@ class EhrIngester:
             classification=filed,
             missing_part="" if filed.is_withdrawn else missing_part,
             patient=person.subject_id_of(resource),
+            is_superseded=resource.get("status") == "superseded",
         )
 
     async def _deliver(
@@ -502,6 +504,7 @@ def _entry(
         is_checked=target.is_live,
         may_be=frozenset(may_be),
         kept=kept.get(resource.name),
+        is_superseded=resource.is_superseded,
     )
     delivery = IngestItem(content=resource.content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
     return IngestEntry(delivery, EHR_SYSTEM, resource.source, converts=True)

@@ -417,7 +417,7 @@ class ChartSynchroniser:
         changed = _changed_among(target, found)
         if (await self._progress.of(target.patient)).is_requested:
             changed |= {name: found[name] for name in await self._ingester.unreadable(target, found.keys() - changed)}
-        await self._ingest(target._replace(may_have_new_id=may_have_new_id), reader, changed, sync_result, {})
+        await self._ingest(replace(target, may_have_new_id=may_have_new_id), reader, changed, sync_result, {})
         await self._ingest_remaining(target, reader, found, sync_result)
         unpaired = missing & may_have_new_id & copies.entries.keys()
         if unpaired - former:

@@ -111,6 +111,7 @@ class DeliveryOptions(msgspec.Struct, frozen=True, kw_only=True):
         is_live: the sender has just read it from its source, so it is no resent old message.
         may_be: the erased records without facts that it may be; None if the sender keeps no list of what it has sent.
         kept: the ids of the documents of its record that its source still has; None if that is not known.
+        is_superseded: its source marks it as replaced, which the hash of its content ignores.
     """
 
     pairing: Pairing = Pairing()
@@ -123,6 +124,7 @@ class DeliveryOptions(msgspec.Struct, frozen=True, kw_only=True):
     is_live: bool = False
     may_be: frozenset[str] | None = None
     kept: frozenset[str] | None = None
+    is_superseded: bool = False
 
 
 class DeduplicationDecision(NamedTuple):
@@ -284,6 +286,8 @@ def _chosen(
         copy = _copied(existing, new)
         if copy and not copy.is_erased and not copy.newest.withdrawn and _has_later_version(copy, new):
             return DeduplicationDecision("older", copy.record, _LATER)
+        if _has_left(document, new):
+            return copy
         return copy or DeduplicationDecision("moved", document.record, f"{_ELSEWHERE}; it is withdrawn there")
     if document.is_erased and delivery_options.is_again:
         live = [each for each in existing if not each.is_erased]
@@ -681,7 +685,7 @@ def _replaced(
     older = DeduplicationDecision("older", document.record, _REPLACED, version=-1 if version is None else version)
     if delivery_options.kept is not None and (later := _replacements(document, new)):
         # Also if the record is withdrawn: staff may have done that.
-        if later & delivery_options.kept:
+        if later & delivery_options.kept or delivery_options.is_superseded:
             return older
         # Times are not compared: a document is normally older than its replacement.
         if before.withdrawn and (delivery_options.is_live or delivery_options.record):

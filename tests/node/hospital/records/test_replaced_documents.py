@@ -122,6 +122,7 @@ LATER_CHANGES = {
     "the replacement is deleted": (["d2"], ["Heparin"]),
     "the replacement was an error": ([REPLACEMENT | IN_ERROR], ["Heparin"]),
     "only a superseded one is left": ([REPLACED | {"status": "superseded"}, "d2"], []),
+    "a superseded one is current again": ([REPLACED | {"status": "superseded"}, "d2", REPLACED], ["Heparin"]),
     "a second replacement is deleted": ([LAST, "d3"], ["Latex"]),
     "a replaced replacement is superseded": ([LAST, REPLACEMENT | {"status": "superseded"}], ["Egg"]),
     "the first of three is edited": ([LAST, REPLACED | TOUCHED], ["Egg"]),
@@ -224,6 +225,27 @@ async def test_a_document_that_moves_to_another_patient_is_closed_and_the_relate
     assert await town.town.problems() == []
     assert await town.search(ALLERGY, ole.key) == [*facts]
     assert await town.search(ALLERGY) == [left]
+
+
+async def test_confirming_a_move_late_spares_the_document_that_has_stayed(town):
+    await start_sync(town, REPLACED, patient("p2", "4800", given="Ole"))
+    await sync_change(town, REPLACEMENT)
+    record = IdKind.RECORD.id(await town.town.record_of(REPLACED))
+    town.town.ehr.put(REPLACEMENT | in_ehr("d2", SECOND.replace(b"4711", b"4800")) | MOVED)
+    ole = Actor("ole")
+    await town.town.link(ole, "4800")
+    town.town.grant(ole)
+    await town.town.settle()
+    await town.town.source.request_sync(PIA.key, {})
+    await town.town.settle()
+    assert await town.town.problems() == [("DocumentReference/d2", "record.unclear")]
+
+    await town.town.source.request_sync(ole.key, {"DocumentReference/d2": record})
+    await town.town.settle()
+    await town.settle()
+
+    assert await town.search(ALLERGY, ole.key) == ["Latex"]
+    assert await town.search(ALLERGY) == ["Heparin"]
 
 
 @pytest.mark.parametrize("fate", ["deleted", "entered-in-error"])
