@@ -386,7 +386,10 @@ class IngestExecutor:
             first = self._known.first_of(IdKind.RECORD.parse(record))
             # If the ledger refuses the new record, the old one must stay. Otherwise neither patient would have it.
             await self._require_registered(added)
-            if done := await self.withdraw_misfiled(chart_records, first, plan.chart_records.patient):
+            if step.versions_that_stay:
+                versions = chart_records.ids(first)[: -step.versions_that_stay]
+                await self.block_misfiled(chart_records, versions, len(versions), plan.chart_records.patient)
+            elif done := await self.withdraw_misfiled(chart_records, first, plan.chart_records.patient):
                 await self._require_registered(done)
 
     async def withdraw_misfiled(

@@ -41,6 +41,7 @@ from node.hospital.records.store.record_identity import (
     DeliveryOptions,
     Pairing,
     VersionedRecord,
+    count_versions_that_stay,
     decide_record_identity,
     find_duplicate_records,
     find_similar_records,
@@ -149,6 +150,7 @@ class IngestStep:
         topics: the labels that it has by itself, or from records that say the same.
         inherited: the labels that it gets from other records.
         restated: the excluded records whose fact it states again.
+        versions_that_stay: how many of the last versions of the record that it moves from are another document's.
     """
 
     delivery: IngestItem
@@ -161,6 +163,7 @@ class IngestStep:
     restated: Sequence[str] = ()
     guesses: tuple[str, ...] = ()
     has_own_names: bool = False
+    versions_that_stay: int = 0
 
 
 @dataclass(slots=True)
@@ -359,6 +362,8 @@ class IngestPlanner:
         self._require_version(delivery, decision, place)
         if self._lost and decision == DeduplicationDecision("different", why=decision.why):
             decision = self._filling(step) or decision
+        if moved_from := next((each for each in elsewhere if each.record == how.record), None):
+            step.versions_that_stay = count_versions_that_stay(moved_from, facts)
         step.decision = decision
         step.record = f"{PLANNED}{place}" if decision.verdict in ADDING else decision.record
         if decision.verdict in ADDING | CORRECTING:

@@ -162,7 +162,7 @@ def decide_record_identity(
     """
     of_any_type = existing
     existing = existing if delivery_options.record else _of_its_type(existing, new)
-    elsewhere = [each for each in elsewhere if delivery_options.record or not _has_left(each, new)]
+    elsewhere = [each for each in elsewhere if delivery_options.record or not count_versions_that_stay(each, new)]
     if delivery_options.record:
         found = _chosen(existing, elsewhere, new, delivery_options)
     elif delivery_options.put:
@@ -286,8 +286,6 @@ def _chosen(
         copy = _copied(existing, new)
         if copy and not copy.is_erased and not copy.newest.withdrawn and _has_later_version(copy, new):
             return DeduplicationDecision("older", copy.record, _LATER)
-        if _has_left(document, new):
-            return copy
         return copy or DeduplicationDecision("moved", document.record, f"{_ELSEWHERE}; it is withdrawn there")
     if document.is_erased and delivery_options.is_again:
         live = [each for each in existing if not each.is_erased]
@@ -558,13 +556,14 @@ def _moved(elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys) -> Dedu
     return _ask(f"{_ELSEWHERE}: was it moved?", found) if found and not new.withdrawn else None
 
 
-def _has_left(document: VersionedRecord, new: DeduplicationKeys) -> bool:
-    """Tell whether a document was withdrawn from a record that a related one continues. That record must not move."""
-    if document.is_erased or not any(each.replaces for each in document.versions):
-        return False
+def count_versions_that_stay(document: VersionedRecord, new: DeduplicationKeys) -> int:
+    """Count the versions that related documents have added since this one was withdrawn. They do not move with it."""
+    if document.is_erased or not any(each.replaces for each in document.versions) or not _has_id(document, new):
+        return 0
     since = [*takewhile(lambda each: not each.withdrawn, reversed(document.versions))]
-    is_continued = 0 < len(since) < len(document.versions)
-    return is_continued and _has_id(document, new) and all(each.address.name != new.address.name for each in since)
+    if len(since) == len(document.versions) or any(each.address.name == new.address.name for each in since):
+        return 0
+    return len(since)
 
 
 def _is_same_event(document: VersionedRecord, new: DeduplicationKeys) -> bool:

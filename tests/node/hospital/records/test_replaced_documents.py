@@ -248,6 +248,26 @@ async def test_confirming_a_move_late_spares_the_document_that_has_stayed(town):
     assert await town.search(ALLERGY) == ["Heparin"]
 
 
+async def test_confirming_the_move_of_a_deleted_document_closes_its_version(town):
+    await start_sync(town, REPLACED, patient("p2", "4800", given="Ole"))
+    await sync_change(town, REPLACEMENT)
+    await sync_change(town, "d2")
+    record = await town.town.record_of(REPLACED)
+    ole = Actor("ole")
+    await town.town.link(ole, "4800")
+    town.town.grant(ole)
+    await town.town.settle()
+
+    town.town.ehr.put(REPLACEMENT | in_ehr("d2", SECOND.replace(b"4711", b"4800")) | MOVED)
+    await town.town.source.request_sync(ole.key, {"DocumentReference/d2": IdKind.RECORD.id(record)})
+    await town.town.settle()
+    await town.settle()
+
+    versions = load_versions(town.chain.kept.state, record)
+    assert [await town.can_read(each) for each in versions] == [False, False, False, True]
+    assert await town.search(ALLERGY) == ["Heparin"]
+
+
 @pytest.mark.parametrize("fate", ["deleted", "entered-in-error"])
 async def test_staff_decide_whether_an_exported_document_outlasts_its_replacement(town, fate):
     replaced = stamped(REPLACED, 1)
