@@ -43,6 +43,8 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield from obstacles_to_chart(world, person, ADMITTING[asker], "")
     if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):
         yield "a node that may know of the person's exclusions is down or damaged"
+    if fact.now.labels and fact.hospital != person.home and _keeps_topic_from(person, asker):
+        yield "the hospital cannot tell which topic the person has excluded elsewhere"
     if fact.awaits_move and fact.is_only_in_duplicate and asker not in (*ADMITTING, Asker.RESCUER):
         yield "the desk has not moved it from a merged duplicate yet"
     if fact.hospital in person.objections and not fact.is_imported:
@@ -57,6 +59,13 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "an excluded record was lost, and this may be its new copy"
     if asker is Asker.STUDY and person.has_left(person.home):
         yield "only the person's present hospital can open their research rule"
+
+
+def _keeps_topic_from(person: Person, asker: Asker) -> bool:
+    topics = [each for each in person.exclusions if each.label]
+    if asker is Asker.RESCUER:
+        return any(each.in_emergencies for each in topics)
+    return bool(topics) and asker is not Asker.PATIENT
 
 
 def _obstacles_to_second_chart(world: World, person: Person, asker: Asker) -> Iterator[str]:

@@ -183,6 +183,15 @@ def test_the_laws_hold_where_the_order_of_background_work_matters(name: str) -> 
 
 
 @pytest.mark.slow
+def test_the_laws_hold_where_a_private_topic_closes_another_label_in_a_matched_chart() -> None:
+    events = "appoint_guardian:tina@south keep_private:tina@south label_entry:tina admit:tina transfer:tina@south"
+
+    report = short_story(f"{events} change_phone:tina", seed=WITH_A_CHILD)
+
+    assert (len(report.steps), report.refusals, report.breaches) == (6, {}, {}), str(report)
+
+
+@pytest.mark.slow
 def test_a_file_that_a_new_number_finds_after_a_restoration_gets_no_forgotten_name() -> None:
     report = short_story("declare_treatment forget restore correct_number freeze_file", seed=ASKING_AT_THE_END)
 
