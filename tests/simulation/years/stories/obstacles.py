@@ -43,7 +43,7 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield from obstacles_to_chart(world, person, ADMITTING[asker], "")
     if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):
         yield "a node that may know of the person's exclusions is down or damaged"
-    if fact.now.labels and fact.hospital != person.home and _keeps_topic_from(person, asker):
+    if fact.now.labels and _has_unreadable_topic(person, fact.hospital, asker):
         yield "the hospital cannot tell which topic the person has excluded elsewhere"
     if fact.awaits_move and fact.is_only_in_duplicate and asker not in (*ADMITTING, Asker.RESCUER):
         yield "the desk has not moved it from a merged duplicate yet"
@@ -61,11 +61,13 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "only the person's present hospital can open their research rule"
 
 
-def _keeps_topic_from(person: Person, asker: Asker) -> bool:
+def _has_unreadable_topic(person: Person, hospital: str, asker: Asker) -> bool:
+    if hospital == person.home or not person.exclusions_reach(hospital):
+        return False
     topics = [each for each in person.exclusions if each.label]
     if asker is Asker.RESCUER:
         return any(each.in_emergencies for each in topics)
-    return bool(topics) and asker is not Asker.PATIENT
+    return bool(topics) and asker not in (Asker.PATIENT, Asker.RELATIVE)
 
 
 def _obstacles_to_second_chart(world: World, person: Person, asker: Asker) -> Iterator[str]:
