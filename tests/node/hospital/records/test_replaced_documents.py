@@ -248,11 +248,15 @@ async def test_confirming_a_move_late_spares_the_document_that_has_stayed(town):
     assert await town.search(ALLERGY) == ["Heparin"]
 
 
-async def test_confirming_the_move_of_a_deleted_document_closes_its_version(town):
+@pytest.mark.parametrize("is_all_blocked", [False, True])
+async def test_confirming_the_move_of_a_deleted_document_closes_its_version_and_opens_none(town, is_all_blocked):
     await start_sync(town, REPLACED, patient("p2", "4800", given="Ole"))
     await sync_change(town, REPLACEMENT)
     await sync_change(town, "d2")
     record = await town.town.record_of(REPLACED)
+    versions = load_versions(town.chain.kept.state, record)
+    if is_all_blocked:
+        await town.north.chart_holds.mark_misfiled(versions, len(versions), None)
     ole = Actor("ole")
     await town.town.link(ole, "4800")
     town.town.grant(ole)
@@ -263,9 +267,8 @@ async def test_confirming_the_move_of_a_deleted_document_closes_its_version(town
     await town.town.settle()
     await town.settle()
 
-    versions = load_versions(town.chain.kept.state, record)
-    assert [await town.can_read(each) for each in versions] == [False, False, False, True]
-    assert await town.search(ALLERGY) == ["Heparin"]
+    assert [await town.can_read(each) for each in versions] == [False, False, False, not is_all_blocked]
+    assert ("Heparin" in await town.search(ALLERGY)) is not is_all_blocked
 
 
 @pytest.mark.parametrize("fate", ["deleted", "entered-in-error"])
