@@ -41,10 +41,7 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "her key reads an activated chart only through her own hospital's node"
     if asker in (Asker.CLINIC, Asker.SPECIALIST):
         yield from obstacles_to_chart(world, person, ADMITTING[asker], "")
-    if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):
-        yield "a node that may know of the person's exclusions is down or damaged"
-    if fact.now.labels and _has_unreadable_topic(person, fact.hospital, asker):
-        yield "the hospital cannot tell which topic the person has excluded elsewhere"
+    yield from _doubts_about_exclusions(world, fact, asker)
     if fact.awaits_move and fact.is_only_in_duplicate and asker not in (*ADMITTING, Asker.RESCUER):
         yield "the desk has not moved it from a merged duplicate yet"
     if fact.hospital in person.objections and not fact.is_imported:
@@ -55,10 +52,18 @@ def obstacles_to_fact(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
         yield "a label that the restored node cannot read may be TBOO"
     if fact.is_lost:
         yield "it is newer than the backup that was restored"
-    if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):
-        yield "an excluded record was lost, and this may be its new copy"
     if asker is Asker.STUDY and person.has_left(person.home):
         yield "only the person's present hospital can open their research rule"
+
+
+def _doubts_about_exclusions(world: World, fact: Fact, asker: Asker) -> Iterator[str]:
+    person = fact.now.owner
+    if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):
+        yield "a node that may know of the person's exclusions is down or damaged"
+    if fact.now.labels and _has_unreadable_topic(person, fact.hospital, asker):
+        yield "the hospital cannot tell which topic the person has excluded elsewhere"
+    if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):
+        yield "an excluded record was lost, and this may be its new copy"
 
 
 def _has_unreadable_topic(person: Person, hospital: str, asker: Asker) -> bool:
