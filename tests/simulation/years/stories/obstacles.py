@@ -7,6 +7,8 @@ from tests.simulation.years.stories.model import ADMITTING, Asker, Fact, Person,
 
 OTHER_CHART_CAUSES = ("linked", "not_permitted")
 """The gaps that say: this person has another chart, which this request does not cover."""
+UNREADABLE_TOPIC = "the hospital cannot tell which topic the person has excluded elsewhere"
+"""This obstacle only justifies a gap whose cause is that doubt."""
 
 
 def obstacles_to_chart(world: World, person: Person, hospital: str, kind: str) -> Iterator[str]:
@@ -61,7 +63,7 @@ def _doubts_about_exclusions(world: World, fact: Fact, asker: Asker) -> Iterator
     if world.broken_nodes & {*person.numbers} and (fact.now.labels or person.exclusions):
         yield "a node that may know of the person's exclusions is down or damaged"
     if fact.now.labels and _has_unreadable_topic(person, fact.hospital, asker):
-        yield "the hospital cannot tell which topic the person has excluded elsewhere"
+        yield UNREADABLE_TOPIC
     if asker is not Asker.PATIENT and any(each.record and each.record.was_restored for each in person.exclusions):
         yield "an excluded record was lost, and this may be its new copy"
 
@@ -101,11 +103,11 @@ def obstacles_behind_gap(
     if person.undecided & {asker, hospital} or hospital in person.objections:
         yield "the person has stopped the copying"
     if person.exclusions and hospital != person.home and cause in ("identity", "in_doubt", "record.in_doubt"):
-        yield "the hospital cannot tell which topic the person has excluded elsewhere"
+        yield UNREADABLE_TOPIC
     for fact in world.facts:
         if fact.hospital == hospital and any(each.owner is person for each in fact.versions):
             if fact.now.owner is person and fact.kind == kind:
-                yield from obstacles_to_fact(world, fact, asker)
+                yield from (each for each in obstacles_to_fact(world, fact, asker) if each != UNREADABLE_TOPIC)
             if fact.awaits_move and cause in OTHER_CHART_CAUSES:
                 yield "the desk has not emptied a merged duplicate yet"
             if fact.is_erased and fact.was_restored and (fact.kind, cause) == (kind, "refused"):

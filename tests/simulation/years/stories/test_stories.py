@@ -438,6 +438,19 @@ def test_a_missing_fact_and_a_warning_need_a_cause_in_the_model_whatever_the_ans
     assert [*case.judge.needless_lacks(warned)] == []
 
 
+@pytest.mark.parametrize(("cause", "needless"), [("identity", 0), ("unreachable", 1), ("lost", 1)])
+def test_a_private_topic_at_home_justifies_only_a_warning_that_names_the_doubt(cause: str, needless: int) -> None:
+    case = Case()
+    case.person.numbers["south"] = "1"
+    case.person.acquainted = [{"north", "south"}]
+    case.person.exclusions.append(Exclusion("x-1", in_emergencies=False, label="HIV"))
+    case.world.add_fact(case.person, "south", "Condition", ("NOPAT",), 100)
+
+    warned = Answer("a way", Asker.PHYSICIAN, case.person, {"south"}, gaps=[Gap("south", ["Condition"], cause)])
+
+    assert len([*case.judge.needless_lacks(warned)]) == needless
+
+
 def test_a_record_that_does_not_open_excuses_only_the_lack_of_a_fact_like_it() -> None:
     case = Case()
 
