@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from node.hospital.ehr.fhir.former_copies import InheritedSyncIndexMerger
-from node.hospital.ehr.fhir.ingest import NO_FILE, ChartSyncTarget, EhrIngester
+from node.hospital.ehr.fhir.ingest import NO_FILE, UNCLEAR, ChartSyncTarget, EhrIngester
 from node.hospital.ehr.fhir.patients import EhrPerson
 from node.hospital.ehr.progress import SyncedResourceIndex, SyncStateStore
 from node.hospital.member.context import MemberContext
@@ -19,6 +19,10 @@ from node.ledger.contracts.entries import PEOPLE, Patient
 
 NOBODY = EhrPerson((), "")
 """The placeholder person of a task that ingests nothing."""
+_REMAINING = (
+    "another entry, such as its replacement, has withdrawn its record; does it count again? "
+    "Import an export that has it, or let the node search the EHR"
+)
 
 
 class ChartLocks:
@@ -53,17 +57,26 @@ class ChartLocks:
             copies.patients |= labels
             person = person.without({each for each, mrn in labels.items() if mrn in copies.separated})
             answers = (await self._progress.of(patient)).answers
-            target = ChartSyncTarget(
-                patient=patient, person=person, copies=copies, answers=answers, is_live=is_live, withdrawn_records=set()
-            )
+            target = ChartSyncTarget(patient=patient, person=person, copies=copies, answers=answers, is_live=is_live)
             try:
                 yield target
             finally:
                 target.resend_remaining()
                 # Also after an error: a record that this list lacks would not be withdrawn.
-                if copies != stored:
-                    with trio.CancelScope(shield=True):
+                with trio.CancelScope(shield=True):
+                    if copies != stored:
                         await self._progress.store_copies(patient, copies)
+                    if target.remaining and not is_live:
+                        await self._ask_about_remaining(target)
+
+    async def _ask_about_remaining(self, target: ChartSyncTarget) -> None:
+        """Report the resources whose record another one has withdrawn. An export of changes never repeats them."""
+        problems = [
+            self._intake.problem(name, UNCLEAR, _REMAINING, [target.copies.entries[name].record])
+            for name in sorted(target.remaining)
+        ]
+        async with self._progress.change(target.patient) as progress:
+            progress.replace_problems((), problems)
 
     async def withdraw(self, target: ChartSyncTarget, name: str, record: str, belongs_to: bytes | None = None) -> bool:
         """Withdraw the record of a resource, like ``EhrIngester.withdraw``. A deletion spares its replacement."""

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
-from msgspec import Struct, structs
+from msgspec import Struct, field, structs
 
 from caretrace.protocol.codes import category_of
 from caretrace.protocol.ids import IdKind
@@ -69,6 +69,7 @@ class ChartSyncTarget(Struct, frozen=True, kw_only=True):
 
     ``is_live``: the resources are the EHR's newest, whatever their times say. An export may be old.
     ``withdrawn_records``: those that wait for ``resend_remaining``, which scans ``copies`` once for all of them.
+    ``remaining``: the resources that it has found, and that were not ingested since.
     ``may_have_new_id``: the entries of ``copies`` that may come under another name, from a replaced server.
     """
 
@@ -77,7 +78,8 @@ class ChartSyncTarget(Struct, frozen=True, kw_only=True):
     copies: SyncedResourceIndex
     answers: Mapping[str, str]
     is_live: bool
-    withdrawn_records: set[str]
+    withdrawn_records: set[str] = field(default_factory=set)
+    remaining: set[str] = field(default_factory=set)
     may_have_new_id: Collection[str] = ()
 
     def resend_remaining(self) -> set[str]:
@@ -86,6 +88,7 @@ class ChartSyncTarget(Struct, frozen=True, kw_only=True):
             return set()
         names = set[str]().union(*self.copies.current_names_of(self.withdrawn_records).values())
         self.withdrawn_records.clear()
+        self.remaining.update(names)
         for name in names:
             self.copies.entries[name] = structs.replace(self.copies.entries[name], digest="")
         return names
@@ -419,6 +422,7 @@ class EhrIngester:
             detail = f"it was ingested without {resource.missing_part}, which the EHR did not return"
             sync_result.problems.append(self.problem(resource.name, "source.part_missing", detail))
         sync_result.outcomes[resource.name] = result.answer
+        target.remaining.discard(resource.name)
         is_gone = resource.classification.is_withdrawn or result.answer == "erased"
         target.copies.entries[resource.name] = SyncedResource(
             digest, result.first, target.person.server, is_gone, resource.patient

@@ -126,7 +126,8 @@ class BulkExportReconciler:
         async with self._progress.change(patient) as progress:
             settled = {(name, NOT_EXPORTED) for name, answer in tally.outcomes.items() if answer != "missing"}
             progress.problems = [each for each in progress.problems if (each.entry, each.code) not in settled]
-            progress.replace_problems((), tally.problems)
+            withdrawn = [name for name, answer in tally.outcomes.items() if answer == "withdrawn"]
+            progress.replace_problems(withdrawn, tally.problems)
         return SyncResult(tally.outcomes, [])
 
     async def _mark_imported(self) -> None:

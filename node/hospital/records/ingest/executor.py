@@ -386,11 +386,9 @@ class IngestExecutor:
             first = self._known.first_of(IdKind.RECORD.parse(record))
             # If the ledger refuses the new record, the old one must stay. Otherwise neither patient would have it.
             await self._require_registered(added)
-            versions = chart_records.ids(first)
-            count = len(versions) - step.versions_that_stay
-            # A lower count would reopen versions that are blocked already.
-            if step.versions_that_stay and not await in_thread(self._components.holds.is_misfiled, versions[count]):
-                await self.block_misfiled(chart_records, versions[:count], count, plan.chart_records.patient)
+            if step.versions_that_stay:
+                versions = chart_records.ids(first)[: -step.versions_that_stay]
+                await self.block_misfiled(chart_records, versions, len(versions), plan.chart_records.patient)
             elif done := await self.withdraw_misfiled(chart_records, first, plan.chart_records.patient):
                 await self._require_registered(done)
 

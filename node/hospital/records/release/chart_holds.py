@@ -166,19 +166,25 @@ class ChartHolds(Worker[str]):
             self.on_freeze(patient)
 
     async def mark_misfiled(self, versions: Sequence[bytes], count: int, right_patient: bytes | None) -> None:
-        """Block the first ``count`` versions of another patient's record, and tell that patient who has read it."""
-        await self._close(versions[0], count, None)
+        """Block the first ``count`` versions of another patient's record, and tell that patient who has read it.
+
+        Later versions that are blocked already stay so.
+        """
+        await self._close(versions[0], count, None, may_reopen=False)
         if right_patient:
             await in_thread(self._notify_of_reads, right_patient, versions)
 
-    async def _close(self, subject: bytes, count: int, cause: ChangeAttribution | None) -> None:
+    async def _close(
+        self, subject: bytes, count: int, cause: ChangeAttribution | None, *, may_reopen: bool = True
+    ) -> None:
         context = self._context
         custodian = self._context.custodian
         others = self._others()
         async with self._changing:
             known = (each.signed.closure for each in await in_thread(self._holds.load, subject))
             own = next((each for each in known if are_same_member(each.member, context.member, context.state)), None)
-            if count != (own.count if own else 0):
+            before = own.count if own else 0
+            if count > before or (may_reopen and count < before):
                 hold = ChartHold(context.member, subject, count, max(context.wall_ms(), own.time_ms + 1 if own else 0))
                 signature = sign(custodian.service_seed, _preimage(custodian.chain_id, hold))
                 signed = SignedHold(hold, custodian.service_key, signature)

@@ -5,6 +5,7 @@ import json
 import pytest
 
 from caretrace.protocol.ids import IdKind
+from node.hospital.ehr.fhir.inventories import ExportedResourceList
 from node.hospital.ehr.progress import SyncedResourceIndex
 from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.ledger.contracts.entries import RECORDS
@@ -154,11 +155,17 @@ async def sync_change(town, change):
     await town.settle()
 
 
-async def import_export(town, *resources):
+async def import_export(town, *resources, missing=""):
+    inventory = ExportedResourceList(time_ms=1, covered=[ALLERGY, "DocumentReference"], missing=missing)
     contents = {f"DocumentReference/{each['id']}": json.dumps(each).encode() for each in resources}
     stated = json.dumps(patient("p1", "4711")).encode()
-    await town.town.source.exports.import_patient("Patient/p1", stated, contents, None, registers=False)
+    await town.town.source.exports.import_patient("Patient/p1", stated, contents, inventory, registers=False)
     await town.settle()
+
+
+async def is_a_document_reported_missing(town):
+    _, outcomes = await town.resources("DocumentReference")
+    return any("DocumentReference" in issue["diagnostics"] for each in outcomes for issue in each["issue"])
 
 
 @pytest.mark.parametrize("has_meta", [False, True])
@@ -248,15 +255,20 @@ async def test_confirming_a_move_late_spares_the_document_that_has_stayed(town):
     assert await town.search(ALLERGY) == ["Heparin"]
 
 
-@pytest.mark.parametrize("is_all_blocked", [False, True])
-async def test_confirming_the_move_of_a_deleted_document_closes_its_version_and_opens_none(town, is_all_blocked):
+@pytest.mark.parametrize(
+    ("state", "readable", "allergies"),
+    [("open", [3], {"Heparin"}), ("blocked", [], set()), ("blocked and corrected", [4], {"Egg"})],
+)
+async def test_confirming_the_move_of_a_deleted_document_only_closes_its_versions(town, state, readable, allergies):
     await start_sync(town, REPLACED, patient("p2", "4800", given="Ole"))
     await sync_change(town, REPLACEMENT)
     await sync_change(town, "d2")
     record = await town.town.record_of(REPLACED)
     versions = load_versions(town.chain.kept.state, record)
-    if is_all_blocked:
+    if "blocked" in state:
         await town.north.chart_holds.mark_misfiled(versions, len(versions), None)
+    if "corrected" in state:
+        await sync_change(town, in_ehr("d1", document(1, "Egg")))
     ole = Actor("ole")
     await town.town.link(ole, "4800")
     town.town.grant(ole)
@@ -267,29 +279,52 @@ async def test_confirming_the_move_of_a_deleted_document_closes_its_version_and_
     await town.town.settle()
     await town.settle()
 
-    assert [await town.can_read(each) for each in versions] == [False, False, False, not is_all_blocked]
-    assert ("Heparin" in await town.search(ALLERGY)) is not is_all_blocked
+    versions = load_versions(town.chain.kept.state, record)
+    assert [place for place, each in enumerate(versions) if await town.can_read(each)] == readable
+    assert {*await town.search(ALLERGY)} - {"gap"} == allergies
 
 
+@pytest.mark.parametrize("is_whole", [True, False], ids=["whole export", "export of changes"])
 @pytest.mark.parametrize("fate", ["deleted", "entered-in-error"])
-async def test_staff_decide_whether_an_exported_document_outlasts_its_replacement(town, fate):
+async def test_staff_decide_whether_an_exported_document_outlasts_its_replacement(town, fate, is_whole):
     replaced = stamped(REPLACED, 1)
     await import_export(town, replaced)
     await import_export(town, replaced, stamped(REPLACEMENT, 2))
 
+    unchanged = [replaced] if is_whole else []
     if fate == "deleted":
         await town.town.source.exports.delete(["DocumentReference/d2"], "")
-        await import_export(town, replaced)
+        await import_export(town, *unchanged)
     else:
-        await import_export(town, replaced, stamped(REPLACEMENT | IN_ERROR, 3))
+        await import_export(town, *unchanged, stamped(REPLACEMENT | IN_ERROR, 3))
 
     assert await town.town.problems() == [("DocumentReference/d1", "record.unclear")]
-    assert "Heparin" not in await town.search(ALLERGY)
+    assert await town.search(ALLERGY) == []
+    assert await is_a_document_reported_missing(town)
     record = IdKind.RECORD.id(await town.town.record_of(REPLACED))
     await town.town.source.request_sync(PIA.key, {"DocumentReference/d1": record})
     await import_export(town, replaced)
     assert await town.town.problems() == []
-    assert "Heparin" in await town.search(ALLERGY)
+    assert await town.search(ALLERGY) == ["Heparin"]
+    assert not await is_a_document_reported_missing(town)
+
+
+@pytest.mark.parametrize("fate", ["deleted", "entered-in-error", "superseded", "missing"])
+async def test_the_question_about_a_replaced_document_ends_when_an_export_ends_that_one_too(town, fate):
+    exports = town.town.source.exports
+    await import_export(town, stamped(REPLACED, 1))
+    await import_export(town, stamped(REPLACEMENT, 2))
+    await exports.delete(["DocumentReference/d2"], "")
+    assert await town.town.problems() == [("DocumentReference/d1", "record.unclear")]
+
+    if fate == "deleted":
+        await exports.delete(["DocumentReference/d1"], "")
+    elif fate == "missing":
+        await import_export(town, missing="withdraw")
+    else:
+        await import_export(town, stamped(REPLACED | {"status": fate}, 3))
+
+    assert await town.town.problems() == []
 
 
 async def test_a_search_counts_the_document_that_an_export_has_left_unclear(town):
