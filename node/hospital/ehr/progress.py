@@ -180,6 +180,12 @@ class SyncedResource(msgspec.Struct, frozen=True, array_like=True):
     is_withdrawn: bool = False
     patient: str = ""
     parts: str = ""
+    is_superseded: bool = False
+
+    @property
+    def counts(self) -> bool:
+        """Whether the resource was still valid in the EHR when it was last seen."""
+        return not (self.is_withdrawn or self.is_superseded)
 
 
 class ErasureCandidates(msgspec.Struct, frozen=True):

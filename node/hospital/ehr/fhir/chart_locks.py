@@ -56,8 +56,11 @@ class ChartLocks:
             labels = {each: person.mrn_of(each, self._index_store.system) for each in person.ids}
             copies.patients |= labels
             person = person.without({each for each, mrn in labels.items() if mrn in copies.separated})
-            answers = (await self._progress.of(patient)).answers
-            target = ChartSyncTarget(patient=patient, person=person, copies=copies, answers=answers, is_live=is_live)
+            state = await self._progress.of(patient)
+            target = ChartSyncTarget(
+                patient=patient, person=person, copies=copies, answers=state.answers, is_live=is_live
+            )
+            target.remaining.update(each.entry for each in state.problems if each.detail == _REMAINING)
             try:
                 yield target
             finally:
@@ -71,11 +74,16 @@ class ChartLocks:
 
     async def _ask_about_remaining(self, target: ChartSyncTarget) -> None:
         """Report the resources whose record another one has withdrawn. An export of changes never repeats them."""
-        problems = [
-            self._intake.problem(name, UNCLEAR, _REMAINING, [target.copies.entries[name].record])
-            for name in sorted(target.remaining)
-        ]
+        entries = target.copies.entries
+        names = [name for name in sorted(target.remaining) if name in entries and entries[name].counts]
+        # A further replacement may have continued the record.
+        current = await self._intake.current_records(target, names)
+        missing = {name: entries[name].record for name in names if name not in current}
+        problems = [self._intake.problem(name, UNCLEAR, _REMAINING, [record]) for name, record in missing.items()]
         async with self._progress.change(target.patient) as progress:
+            progress.problems = [
+                each for each in progress.problems if each.detail != _REMAINING or each.entry in missing
+            ]
             progress.replace_problems((), problems)
 
     async def withdraw(self, target: ChartSyncTarget, name: str, record: str, belongs_to: bytes | None = None) -> bool:

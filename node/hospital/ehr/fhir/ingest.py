@@ -69,7 +69,7 @@ class ChartSyncTarget(Struct, frozen=True, kw_only=True):
 
     ``is_live``: the resources are the EHR's newest, whatever their times say. An export may be old.
     ``withdrawn_records``: those that wait for ``resend_remaining``, which scans ``copies`` once for all of them.
-    ``remaining``: the resources that it has found, and that were not ingested since.
+    ``remaining``: the resources that it has found, also in earlier tasks, and that were not ingested since.
     ``may_have_new_id``: the entries of ``copies`` that may come under another name, from a replaced server.
     """
 
@@ -425,7 +425,7 @@ class EhrIngester:
         target.remaining.discard(resource.name)
         is_gone = resource.classification.is_withdrawn or result.answer == "erased"
         target.copies.entries[resource.name] = SyncedResource(
-            digest, result.first, target.person.server, is_gone, resource.patient
+            digest, result.first, target.person.server, is_gone, resource.patient, is_superseded=resource.is_superseded
         )
         if result.answer == "withdrawn":
             target.withdrawn_records.add(result.first)

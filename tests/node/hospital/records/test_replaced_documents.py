@@ -327,6 +327,25 @@ async def test_the_question_about_a_replaced_document_ends_when_an_export_ends_t
     assert await town.town.problems() == []
 
 
+ANOTHER_REPLACEMENT = REPLACEMENT | in_ehr("d3", document(3, "Egg", replaces=1))
+CLEAR_EXPORTS = {
+    "it was superseded": ([[REPLACED | {"status": "superseded"}], [REPLACEMENT | IN_ERROR]], []),
+    "another replaces it at once": ([[REPLACEMENT | IN_ERROR, ANOTHER_REPLACEMENT]], ["Egg"]),
+    "another replaces it later": ([[REPLACEMENT | IN_ERROR], [ANOTHER_REPLACEMENT]], ["Egg"]),
+}
+
+
+@pytest.mark.parametrize("case", CLEAR_EXPORTS)
+async def test_exports_leave_no_question_about_a_replaced_document_that_cannot_count(town, case):
+    exports, allergies = CLEAR_EXPORTS[case]
+
+    for month, resources in enumerate(([REPLACED], [REPLACEMENT], *exports), 1):
+        await import_export(town, *(stamped(each, month) for each in resources))
+
+    assert await town.town.problems() == []
+    assert await town.search(ALLERGY) == allergies
+
+
 async def test_a_search_counts_the_document_that_an_export_has_left_unclear(town):
     await start_sync(town, REPLACED)
     await sync_change(town, REPLACEMENT)
