@@ -167,7 +167,7 @@ class ChartSyncState(msgspec.Struct, kw_only=True, omit_defaults=True):
         self.problems = [each for kind in kinds for each in [one for one in kept if one.kind == kind][-PROBLEMS_MAX:]]
 
 
-class SyncedResource(msgspec.Struct, frozen=True, array_like=True):
+class SyncedResource(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     """An ingested resource: its digest, its record, and the EHR's address then. No digest: it is sent again.
 
     ``patient`` is the id of the EHR's patient to whom it referred; empty if that is not known. ``parts`` is the

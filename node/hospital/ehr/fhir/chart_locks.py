@@ -15,14 +15,11 @@ from node.hospital.ehr.progress import SyncedResourceIndex, SyncStateStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mpi_store import MpiStore
+from node.hospital.records.store.record_identity import COUNTS_AGAIN
 from node.ledger.contracts.entries import PEOPLE, Patient
 
 NOBODY = EhrPerson((), "")
 """The placeholder person of a task that ingests nothing."""
-_REMAINING = (
-    "another entry, such as its replacement, has withdrawn its record; does it count again? "
-    "Import an export that has it, or let the node search the EHR"
-)
 
 
 class ChartLocks:
@@ -60,7 +57,7 @@ class ChartLocks:
             target = ChartSyncTarget(
                 patient=patient, person=person, copies=copies, answers=state.answers, is_live=is_live
             )
-            target.remaining.update(each.entry for each in state.problems if each.detail == _REMAINING)
+            target.remaining.update(each.entry for each in state.problems if each.detail == COUNTS_AGAIN)
             try:
                 yield target
             finally:
@@ -79,10 +76,10 @@ class ChartLocks:
         # A further replacement may have continued the record.
         current = await self._intake.current_records(target, names)
         missing = {name: entries[name].record for name in names if name not in current}
-        problems = [self._intake.problem(name, UNCLEAR, _REMAINING, [record]) for name, record in missing.items()]
+        problems = [self._intake.problem(name, UNCLEAR, COUNTS_AGAIN, [record]) for name, record in missing.items()]
         async with self._progress.change(target.patient) as progress:
             progress.problems = [
-                each for each in progress.problems if each.detail != _REMAINING or each.entry in missing
+                each for each in progress.problems if each.detail != COUNTS_AGAIN or each.entry in missing
             ]
             progress.replace_problems((), problems)
 

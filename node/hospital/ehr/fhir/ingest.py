@@ -425,7 +425,12 @@ class EhrIngester:
         target.remaining.discard(resource.name)
         is_gone = resource.classification.is_withdrawn or result.answer == "erased"
         target.copies.entries[resource.name] = SyncedResource(
-            digest, result.first, target.person.server, is_gone, resource.patient, is_superseded=resource.is_superseded
+            digest=digest,
+            record=result.first,
+            server=target.person.server,
+            is_withdrawn=is_gone,
+            patient=resource.patient,
+            is_superseded=resource.is_superseded,
         )
         if result.answer == "withdrawn":
             target.withdrawn_records.add(result.first)

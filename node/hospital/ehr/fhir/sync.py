@@ -77,6 +77,7 @@ from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.labels.service import LabelKeyUnavailableError
 from node.hospital.records.release.release_policy import FROZEN
+from node.hospital.records.store.record_identity import COUNTS_AGAIN
 from node.ledger.contracts.entries import PEOPLE, former_hospitals, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.settings.config import EhrSettings
@@ -633,7 +634,12 @@ class ChartSynchroniser:
         sync_result: SyncResult,
     ) -> None:
         """Ingest the ``given`` resources whose record another one has just withdrawn, as a wrong replacement does."""
-        if remaining := sorted(target.resend_remaining() & given.keys()):
+        # A replacement later in the same export may have settled these questions.
+        asked = {each.entry for each in sync_result.problems if each.detail == COUNTS_AGAIN} & given.keys()
+        sync_result.problems[:] = [
+            each for each in sync_result.problems if each.detail != COUNTS_AGAIN or each.entry not in asked
+        ]
+        if remaining := sorted(asked | (target.resend_remaining() & given.keys())):
             for name in remaining:
                 sync_result.outcomes.pop(name, None)
             await self._ingest(target, reader, {name: given[name] for name in remaining}, sync_result, given)

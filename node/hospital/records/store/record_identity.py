@@ -27,6 +27,11 @@ IdentityVerdict = Literal["same", "older", "corrected", "withdrawn", "moved", "d
 """``same`` and ``older`` add no version. ``nothing`` withdraws a resource that never came here."""
 
 OPTIONS_MAX = 8
+COUNTS_AGAIN = (
+    "its record was withdrawn with another entry, such as its replacement; does it count again? "
+    "If so, answer and import an export that has it"
+)
+"""The question about a resource that the EHR still has. It ends when the record is current again."""
 _ONE_PER_NUMBER = frozenset(
     {"AllergyIntolerance", "CarePlan", "Composition", "Condition", "Encounter", "EpisodeOfCare"}
 )
@@ -690,7 +695,7 @@ def _replaced(
         if before.withdrawn and (delivery_options.is_live or delivery_options.record):
             return DeduplicationDecision("corrected", document.record)
         if before.withdrawn:
-            return _ask("the document that replaced it is withdrawn; does it count again?", [document])
+            return _ask(COUNTS_AGAIN, [document])
     return older if before.replaces & new.names and not (new.replaces or delivery_options.record) else None
 
 

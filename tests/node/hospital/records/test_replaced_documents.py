@@ -332,6 +332,8 @@ CLEAR_EXPORTS = {
     "it was superseded": ([[REPLACED | {"status": "superseded"}], [REPLACEMENT | IN_ERROR]], []),
     "another replaces it at once": ([[REPLACEMENT | IN_ERROR, ANOTHER_REPLACEMENT]], ["Egg"]),
     "another replaces it later": ([[REPLACEMENT | IN_ERROR], [ANOTHER_REPLACEMENT]], ["Egg"]),
+    "another follows a whole export": ([[REPLACED, REPLACEMENT | IN_ERROR], [ANOTHER_REPLACEMENT]], ["Egg"]),
+    "a whole export has another": ([[REPLACEMENT | IN_ERROR], [REPLACED, ANOTHER_REPLACEMENT]], ["Egg"]),
 }
 
 
