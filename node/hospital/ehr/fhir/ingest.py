@@ -48,7 +48,7 @@ from node.hospital.records.ingest.request import EHR_SYSTEM, IngestComponents, I
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadError
 from node.hospital.records.labels.service import InvalidLabelError
-from node.hospital.records.store.record_identity import LETTERS, DeliveryOptions
+from node.hospital.records.store.record_identity import COUNTS_AGAIN, LETTERS, DeliveryOptions
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.contracts.record_state import load_holders, members_with_valid_copy, require_record
@@ -416,6 +416,11 @@ class EhrIngester:
     ) -> None:
         if result.answer == "ask":
             sync_result.problems.append(self.problem(resource.name, UNCLEAR, result.why, result.candidates))
+            if result.why == COUNTS_AGAIN:
+                # The question lasts while the index says that the EHR has the resource.
+                target.copies.entries[resource.name] = SyncedResource(
+                    digest="", record=result.candidates[0], server=target.person.server, patient=resource.patient
+                )
             return
         if resource.missing_part and result.answer != "erased":
             digest = ""

@@ -327,6 +327,17 @@ async def test_the_question_about_a_replaced_document_ends_when_an_export_ends_t
     assert await town.town.problems() == []
 
 
+@pytest.mark.parametrize("status", ["superseded", "entered-in-error"])
+async def test_the_question_about_a_document_that_is_current_again_outlasts_other_exports(town, status):
+    exports = ([REPLACED], [REPLACEMENT], [REPLACED | {"status": status}], [REPLACEMENT | IN_ERROR], [REPLACED], [])
+
+    for month, resources in enumerate(exports, 1):
+        await import_export(town, *(stamped(each, month) for each in resources))
+
+    assert await town.town.problems() == [("DocumentReference/d1", "record.unclear")]
+    assert await is_a_document_reported_missing(town)
+
+
 ANOTHER_REPLACEMENT = REPLACEMENT | in_ehr("d3", document(3, "Egg", replaces=1))
 CLEAR_EXPORTS = {
     "it was superseded": ([[REPLACED | {"status": "superseded"}], [REPLACEMENT | IN_ERROR]], []),
