@@ -36,6 +36,8 @@ RELEASE_0_9 = "e44c0026"
 """Release 0.9.0. It stores neither retractions nor the source of a death."""
 RELEASE_0_10 = "71fb9150"
 """Release 0.10.0. Its backups have no archive of the ledger."""
+RELEASE_0_11 = "8e62e5af7"
+"""Release 0.11.1, the last program that knows no more than protocol version 6."""
 COMMITS = {
     VERSION_0: "77cfba0e92bca8d1bb9028284cd93a01c87f7a30",
     VERSION_1: "cfeebc1ae8c856768b24d04a1221b677c4d68e71",
@@ -47,6 +49,7 @@ COMMITS = {
     RELEASE_0_8_2: "fd22432335ed59c2279c5fde9fb030e796915aa1",
     RELEASE_0_9: "e44c0026053bf58254287983a457da3cc9621275",
     RELEASE_0_10: "71fb91500c9197571884e25ade1bdd4b838f428c",
+    RELEASE_0_11: "8e62e5af768fbaf1822f3081dcdc147c8fca9f31",
 }
 
 
