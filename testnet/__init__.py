@@ -1,6 +1,7 @@
 """A test network on one machine, and the demo, the tour and the benchmarks that run on it.
 
-``commands`` is ``caretrace testnet``, and ``cluster`` manages the processes. ``relay``, ``tampering`` and ``byzantine``
+``commands``, ``member_commands`` and ``fault_commands`` are ``caretrace testnet``, and ``overview`` is its status.
+``lifecycle`` creates a network, and ``cluster`` manages its processes. ``relay``, ``tampering`` and ``byzantine``
 inject faults. ``people`` and ``openid_provider`` provide test users and their logins. ``bench`` and ``gateway_bench``
 are the benchmarks, with ``aging``, ``machine``, ``population`` and ``plain_server``.
 ``demo`` and ``tour`` show the five uses, with the shared ``actors``, ``medicine`` and ``studies``.

@@ -37,9 +37,9 @@ from cli.options import INPUT_FOLDER
 from cli.options import engine as engine_option
 from cli.summary import StatusMark
 from testnet.cluster import Cluster, ClusterNode, interrupting_on_termination
-from testnet.commands import create_or_start_network, require_pilot_options, stop_network
 from testnet.demo_runner import DemoRunner
 from testnet.gateway_bench import CASES, DISTANT, GatewayBenchmark, format_metric_rows
+from testnet.lifecycle import create_or_start_network, require_pilot_options, stop_network
 from testnet.machine import (
     MachineProfile,
     cpu_seconds,

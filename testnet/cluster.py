@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import shutil
 import signal
 import socket
@@ -23,7 +24,13 @@ import click
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, UnreachableError
 from caretrace.client.http import NodeClient
-from caretrace.client.locator import DAMAGED_HINT, TESTNET_FILE, find_added_homes, pid_holding_lock
+from caretrace.client.locator import (
+    DAMAGED_HINT,
+    TESTNET_FILE,
+    find_added_homes,
+    path_from_environment,
+    pid_holding_lock,
+)
 from caretrace.protocol.genesis import Genesis, load_file
 from cli.home import format_home_option, running_pid, start_with_pid_file, stop_by_pid_file
 from cli.options import FOLDER
@@ -56,13 +63,14 @@ _SOON_LASTING = ("refuse its key", "which these members do not support")
 _MOMENT_S = 10.0
 _OTHERS_S = 5.0
 _REQUEST_S = 30.0
+_DEFAULT_FOLDER = Path("caretrace-testnet")
 
 testnet_folder = click.option(
     "--dir",
     "folder",
     type=FOLDER,
     envvar="CARETRACE_TESTNET",
-    default=Path("caretrace-testnet"),
+    default=_DEFAULT_FOLDER,
     show_default=True,
     help="The network's folder.",
 )
@@ -101,6 +109,11 @@ class ClusterNode:
         return self.home / "run" / "node.log"
 
     @property
+    def organisation_key_file(self) -> Path:
+        """The key with which its hospital votes. As at a real hospital, it is outside the home."""
+        return self.home.parent / "cold" / f"{self.name}-organisation.key"
+
+    @property
     def socket(self) -> Path:
         """The node's socket for its operator."""
         return self.home / "run" / "node.sock"
@@ -131,6 +144,12 @@ class Cluster:
         return (*self.places, *self.added)
 
     @property
+    def dir_option(self) -> str:
+        """What a suggested command needs at its end to find this network."""
+        found = path_from_environment("CARETRACE_TESTNET") or _DEFAULT_FOLDER
+        return "" if found.resolve() == self.folder else f" --dir {shlex.quote(str(self.folder))}"
+
+    @property
     def ehr_url(self) -> str:
         """The FHIR address of the pilot's EHR."""
         return f"http://{self.ehr}/fhir"
@@ -151,7 +170,7 @@ class Cluster:
             ClusterError: there is no such node.
         """
         for node in self.nodes:
-            if node.name == name:
+            if node.name == name.lower():
                 return node
         names = ", ".join(node.name for node in self.nodes)
         raise ClusterError(f"no node {name}; there are {names}", "node.not_found")
@@ -402,12 +421,20 @@ def catch_up(cluster: Cluster, node: ClusterNode) -> int:
         CareTraceError: it does not answer, or does not get them in time.
     """
     newest = 0
-    for other in cluster.places:
+    for other in cluster.nodes:
         with suppress(UnreachableError):  # Somebody has stopped or frozen it.
             newest = max(newest, _height(other, _OTHERS_S))
     if not _wait(lambda: _height(node, _REQUEST_S) >= newest, READY_TIMEOUT_S):
         raise ClusterError(f"{node.name} is at block {_height(node, _REQUEST_S)} of {newest}")
     return newest
+
+
+def current_quorum(cluster: Cluster) -> int:
+    """Return how many validators must agree. Members may have changed, so a running node knows it best."""
+    for node in cluster.nodes:
+        with suppress(CareTraceError):  # It is stopped or frozen.
+            return NodeClient(node.name, node.socket, _OTHERS_S).get("/v1/status", Status).quorum.need
+    return min(cluster.genesis().validators.quorum, len(cluster.nodes))
 
 
 def _height(node: ClusterNode, timeout_s: float) -> int:
@@ -556,6 +583,12 @@ def stop_gateways(cluster: Cluster) -> None:
     """Stop the provider, the EHR and all gateways."""
     for name in _gateway_commands(cluster):
         stop_by_pid_file(_pid_file(cluster, name))
+
+
+def stop_gateway(cluster: Cluster, node: ClusterNode) -> None:
+    """Stop a hospital's gateway, if it has one."""
+    if node.gateway:
+        stop_by_pid_file(_pid_file(cluster, node.name))
 
 
 def gateway_urls_and_tokens(cluster: Cluster, node: ClusterNode) -> dict[str, Any]:

@@ -22,22 +22,23 @@ _COMMAND_TIMEOUT_S = 900
 class DemoRunner:
     """Runs commands in the folder of a test network. With ``is_verbose``, it prints them and their details."""
 
-    def __init__(self, folder: Path, *, is_verbose: bool = False) -> None:
+    def __init__(self, folder: Path, *, is_verbose: bool = False, uses_stderr: bool = False) -> None:
         self.folder = folder
         self._is_verbose = is_verbose
+        self._uses_stderr = uses_stderr
 
     def chapter(self, title: str) -> None:
         """Print the title of the next steps."""
-        click.secho(f"\n{title}", bold=True, err=True)
+        click.secho(f"\n{title}", bold=True, err=self._uses_stderr)
 
     def tick(self, sentence: str) -> None:
         """Print a step whose result has been checked."""
-        click.echo(format_with_mark(StatusMark.GOOD, sentence), err=True)
+        click.echo(format_with_mark(StatusMark.GOOD, sentence), err=self._uses_stderr)
 
     def detail(self, text: str) -> None:
         """Print a line if verbose."""
         if self._is_verbose:
-            click.secho(format_for_stderr(f"    {text}", "  "), dim=True, err=True)
+            click.secho(format_for_stderr(f"    {text}", "  "), dim=True, err=self._uses_stderr)
 
     def run(self, *arguments: str, expect: int = Exit.OK, cwd: Path | None = None) -> dict[str, Any]:
         """Run a command with ``--json`` and return its output.
@@ -62,7 +63,7 @@ class DemoRunner:
         if done.returncode != Exit.OK:
             raise _surprise(arguments, done.stderr.strip())
         for line in (done.stdout or "").splitlines():
-            click.echo(f"    {line}", err=True)
+            click.echo(f"    {line}", err=self._uses_stderr)
 
     def refused(self, *arguments: str, exit_code: Exit, code: str, cwd: Path | None = None) -> None:
         """Run a command that must be refused with this exit code and code, and show its message.
@@ -79,14 +80,14 @@ class DemoRunner:
         self, arguments: Sequence[str], *, json_too: bool, cwd: Path | None
     ) -> subprocess.CompletedProcess[str]:
         if self._is_verbose:
-            click.secho(f"    $ caretrace {shlex.join(arguments)}", dim=True, err=True)
+            click.secho(f"    $ caretrace {shlex.join(arguments)}", dim=True, err=self._uses_stderr)
         environment = {name: value for name, value in os.environ.items() if not name.startswith("CARETRACE_")}
         environment["CARETRACE_TESTNET"] = str(self.folder)
         command = [sys.executable, "-P", "-m", "cli.main", *arguments, *(["--json"] if json_too else [])]
         return subprocess.run(
             command,
             # A command fits its output to a terminal only if it writes there itself.
-            stdout=sys.stderr if not json_too and is_terminal() and sys.stderr.isatty() else subprocess.PIPE,
+            stdout=None if not json_too and is_terminal() and not self._uses_stderr else subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
             timeout=_COMMAND_TIMEOUT_S,

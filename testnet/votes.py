@@ -17,10 +17,11 @@ def vote_for(cluster: Cluster, change: tuple[str, ...], is_this_change: Callable
         CareTraceError: a command was refused, or too few members run.
     """
     runner = DemoRunner(cluster.folder)
-    for voter in (place for place in cluster.places if place.pid is not None):
+    voters = [node for node in cluster.nodes if node.pid is not None and node.organisation_key_file.exists()]
+    for voter in voters:
         catch_up(cluster, voter)
         node = NodeClient(voter.name, voter.socket, _TIMEOUT_S)
-        options = ("--key", str(cluster.folder / "cold" / f"{voter.name}-organisation.key"), "--node", voter.name)
+        options = ("--key", str(voter.organisation_key_file), "--node", voter.name)
         proposal = _find_proposal(node, is_this_change)
         if proposal is None:
             runner.run("members", "propose", *change, *options)

@@ -18,8 +18,8 @@ from statistics import median
 from caretrace.client.http import Json, NodeClient
 from testnet.aging import fill_state_with_expired_permits
 from testnet.cluster import Cluster, physician_token, send_signal
-from testnet.commands import create_or_start_network, stop_network
 from testnet.gateway_bench import CHART, FhirClient, GatewayBenchmark, _laboratory, register_bench_patients
+from testnet.lifecycle import create_or_start_network, stop_network
 from testnet.machine import cpu_seconds, memory_mib
 from tests.support.patience import PATIENCE_S, until
 

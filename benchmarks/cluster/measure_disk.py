@@ -15,8 +15,8 @@ from pathlib import Path
 
 from benchmarks.figures.steps import read_ledger_size
 from testnet.cluster import ClusterNode, interrupting_on_termination
-from testnet.commands import create_or_start_network, stop_network
 from testnet.histories.hl7 import result_message
+from testnet.lifecycle import create_or_start_network, stop_network
 from testnet.pilot.feeds import MllpSender
 from testnet.pilot.network import await_backlogs, complete_pilot
 from testnet.pilot_bench.ward import Ward

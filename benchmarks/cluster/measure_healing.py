@@ -22,7 +22,7 @@ from caretrace.client.http import Json, NodeClient
 from caretrace.protocol.genesis import load_file
 from testnet.bench import LoadState, _populate, _tell, read_node_counters, run_saturating_load
 from testnet.cluster import Cluster, ClusterNode, kill_node, start_node, stop_node
-from testnet.commands import create_or_start_network, stop_network
+from testnet.lifecycle import create_or_start_network, stop_network
 from testnet.machine import describe_machine
 
 WITHIN_S = 300.0

@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 from testnet.bench import _tell
-from testnet.commands import create_or_start_network, stop_network
+from testnet.lifecycle import create_or_start_network, stop_network
 
 SETTLE_S = 15.0
 

@@ -42,7 +42,7 @@ from testnet.bench import (
     run_paced_load,
 )
 from testnet.cluster import Cluster, interrupting_on_termination
-from testnet.commands import create_or_start_network, stop_network
+from testnet.lifecycle import create_or_start_network, stop_network
 from tests.simulation.whole.many_members import ManyMembers
 from tests.support.source_tree import ROOT
 

@@ -28,7 +28,7 @@ from node.settings.home import Home
 from storage.files import LEDGER_FOLDER
 from testnet.bench import _tell
 from testnet.cluster import Cluster, load_cluster, start_node
-from testnet.commands import create_or_start_network, stop_network
+from testnet.lifecycle import create_or_start_network, stop_network
 from testnet.population import BenchSigner, make_bench_signer, typical_grant_to
 from tests.support.chain import certify_by
 from tests.support.persistent_ledger import KeptLedger

@@ -22,8 +22,8 @@ from caretrace.client.locator import TESTNET_FILE
 from storage.database import AREAS, STATE, opened_copy
 from testnet.bench import LoadPlan, measure_transactions
 from testnet.cluster import Cluster, ClusterNode, await_hospital_systems, load_cluster, send_signal, start_gateways
-from testnet.commands import create_network, stop_network
 from testnet.gateway_bench import GatewayBenchmark
+from testnet.lifecycle import create_network, stop_network
 from testnet.machine import MachineProfile, describe_machine
 from testnet.pilot.network import complete_pilot, configure_pilot
 from testnet.pilot_bench.cases import PilotOptions, run_pilot_case

@@ -1,5 +1,6 @@
 """``caretrace demo``: shows the five uses on a four-hospital network, in about a minute."""
 
+import os
 import shlex
 import shutil
 import sys
@@ -11,11 +12,10 @@ from pathlib import Path
 import click
 
 from caretrace.protocol.versions import RELEASED
-from cli.command import CliCommand, CommandResult
+from cli.command import CliCommand, CommandResult, wants_json
 from cli.commands.record.bundle_reader import read_patient_bundles
-from cli.layout import VERBOSE
+from cli.layout import VERBOSE, is_terminal
 from testnet.cluster import Cluster, interrupting_on_termination
-from testnet.commands import create_or_start_network, open_tour, stop_network
 from testnet.demo.cast import DemoCast
 from testnet.demo.consent import ConsentStory
 from testnet.demo.crash import show_crash
@@ -24,7 +24,8 @@ from testnet.demo.records import DemoRecordSelection, choose_demo_records
 from testnet.demo.research import show_research_rule
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import run_patient_transfer_demo
-from testnet.people import TEST_PATIENT_BUNDLE, create_test_people_files
+from testnet.lifecycle import create_or_start_network, open_tour, stop_network
+from testnet.people import TEST_PATIENT_BUNDLE
 
 _PATIENTS = Path(__file__).parents[2] / "cli" / "patients"
 _PATIENTS_MAX = 8
@@ -54,7 +55,10 @@ def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) ->
     taken = TEST_PATIENT_BUNDLE.resolve() if keep else None
     bundles, selection = choose_demo_records([each for each in found if each.path.resolve() != taken])
     folder = Path(tempfile.mkdtemp(prefix="caretrace-demo-"))
-    runner = DemoRunner(folder, is_verbose=click.get_current_context().meta[VERBOSE])
+    is_verbose = click.get_current_context().meta[VERBOSE]
+    # Programs take the JSON, or the address of a kept network, from the first line of standard output.
+    is_output_parsed = wants_json() or (keep and not is_terminal())
+    runner = DemoRunner(folder, is_verbose=is_verbose, uses_stderr=is_output_parsed)
     started = time.monotonic()
     kept = False
     tour = ""
@@ -69,7 +73,6 @@ def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) ->
                 runner.tick(f"The demo uses {_PATIENTS_MAX} of the {len(bundles)} Bundles.")
             tell_story(DemoCast(cluster, runner, bundles[:_PATIENTS_MAX]), selection)
             if keep:
-                create_test_people_files(cluster)
                 tour = open_tour(cluster, partial(click.echo, err=True))
             kept = keep
         finally:
@@ -82,7 +85,15 @@ def demo(count: int, keep: bool, bundles_folder: Path, base_port: int | None) ->
     fields = {"ok": True, "seconds": round(elapsed, 1), "dir": str(cluster.folder) if kept else None}
     if kept:
         return CommandResult(fields | {"tour": tour}, _kept_text(cluster, tour))
-    return CommandResult(fields, f"\nEverything worked, in {elapsed:.0f} s. Nothing is left running.")
+    ending = f"\nEverything worked, in {elapsed:.0f} s. Nothing is left running."
+    return CommandResult(fields, f"{ending}\nNext, start a network of your own: {_program()} testnet up")
+
+
+def _program() -> str:
+    """Return how to call this program: ``scripts/demo`` runs it from an environment that is not activated."""
+    if shutil.which("caretrace"):
+        return "caretrace"
+    return shlex.quote(os.path.relpath(Path(sys.executable).with_name("caretrace")))
 
 
 def tell_story(cast: DemoCast, selection: DemoRecordSelection) -> None:

@@ -11,8 +11,8 @@ from testnet.people import TEST_PATIENT_BUNDLE
 from tests.support.forks import run_in_fork
 from tests.support.running_network import COMMAND_TIMEOUT_S, running_network
 
-LINES_MAX = 45
-LINES_OF_THE_COMMAND = 5
+LINES_MAX = 46
+LINES_OF_THE_COMMAND = 6
 """Those about the network's start and its end."""
 
 
@@ -30,7 +30,7 @@ def test_the_five_uses_and_a_crash_work_on_real_nodes(tmp_path_factory, monkeypa
         monkeypatch.setattr(DemoRunner, "_process", run_without_loading_again)
         tell_story(DemoCast(network.cluster, DemoRunner(network.folder), bundles[:1]), selection)
 
-    lines = capsys.readouterr().err.splitlines()
+    lines = capsys.readouterr().out.splitlines()
     assert [line for line in lines if line[:1].isdigit()] == [
         "1. Sharing with an audit trail",
         "2. Patient control",

@@ -260,9 +260,9 @@ def remove(network: RunningNetwork) -> None:
         cluster = load_cluster(network.folder)
         stop_tour(cluster)
         stop_gateways(cluster)
-        for place in cluster.places:
+        for place in cluster.nodes:
             if place.pid is not None:
                 os.kill(place.pid, signal.SIGKILL)
-        until(lambda: not any(place.pid for place in cluster.places))
+        until(lambda: not any(place.pid for place in cluster.nodes))
         stop_relay(cluster)
     shutil.rmtree(network.folder, ignore_errors=True)

@@ -25,7 +25,7 @@ def test_a_command_is_run_and_shown_and_its_answer_returned(
 
     assert answer["name"] == "pia"
     assert (runner.folder / "a wallet" / "pia.key").exists()
-    assert capsys.readouterr().err == "    $ caretrace key new pia --no-passphrase --wallet 'a wallet'\n"
+    assert capsys.readouterr().out == "    $ caretrace key new pia --no-passphrase --wallet 'a wallet'\n"
 
 
 def test_what_the_story_does_not_expect_ends_it(runner: DemoRunner) -> None:
@@ -46,7 +46,7 @@ def test_a_refusal_counts_only_for_its_own_reason(runner: DemoRunner, capsys: py
     with pytest.raises(CareTraceError, match=r"refused with testnet\.failed, not consent\.denied"):
         runner.refused("testnet", "kill", "north", exit_code=Exit.ERROR, code="consent.denied")
 
-    assert "refused: testnet.failed: north is not running (exit 1)" in capsys.readouterr().err
+    assert "refused: testnet.failed: north is not running (exit 1)" in capsys.readouterr().out
 
 
 def test_nothing_of_the_users_own_reaches_the_story(runner: DemoRunner, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -68,4 +68,4 @@ def test_without_verbose_only_titles_and_ticked_steps_are_printed(
     runner.detail("a detail")
     runner.tick("It works.")
 
-    assert capsys.readouterr().err == "\nKeys\n✓ It works.\n"
+    assert capsys.readouterr().out == "\nKeys\n✓ It works.\n"

@@ -6,11 +6,11 @@ import pytest
 
 from node.formats.fhir.patient_matching import demographics_of
 from node.settings.home import Home, load_config
-from testnet.commands import create_network
 from testnet.histories.fhir import patient_resource, visit_updates
 from testnet.histories.generator import generate_history, generate_person
 from testnet.histories.hl7 import adt_messages
 from testnet.histories.model import NATIONAL_SYSTEM, NORTH, ZONE, Culture, ImagingReport, Panel
+from testnet.lifecycle import create_network
 from testnet.pilot.network import configure_pilot
 from tests.support.fhir_profiles import faults
 from tests.support.running_network import RunningNetwork, base_port

@@ -14,7 +14,8 @@ from caretrace.protocol.genesis import load_file
 from cli.main import caretrace
 from node.settings.home import Home, load_config
 from testnet.cluster import Cluster, load_cluster
-from testnet.commands import _refuse_changes, create_network
+from testnet.commands import _refuse_changes
+from testnet.lifecycle import create_network
 from testnet.relay import start_relay, stop_relay
 from tests.support.program import PATIENCE_S
 from tests.support.running_network import base_port
