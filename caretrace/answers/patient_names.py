@@ -120,9 +120,9 @@ class PatientMatches(Struct, kw_only=True):
     visit_ended: Omittable[str] = UNSET
     """The day on which the one patient's last visit ended, if it no longer lets the clinician read."""
     cannot_answer: Omittable[bool] = UNSET
+    """Neither that patient nor a guardian has a key with which to answer a request for a consent."""
     access_ended: Omittable[Time] = UNSET
     """When the last consent for the asking clinician ended, if they may no longer read."""
-    """Neither that patient nor a guardian has a key with which to answer a request for a consent."""
 
 
 class ForgottenName(Struct, kw_only=True):

@@ -9,7 +9,7 @@ from tests.support.past_release import VERSION_3, past_release
 from tests.support.patience import until
 from tests.support.running_network import installed_program, running_network
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 UPGRADED = ("north", "east")
 

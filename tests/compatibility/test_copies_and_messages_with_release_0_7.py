@@ -12,7 +12,7 @@ from tests.support.past_release import VERSION_5, past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 from tests.support.store_damage import reading, rows_in
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
 @pytest.fixture(scope="module")

@@ -22,7 +22,7 @@ from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.source_tree import ROOT
 from tests.support.upgrades import accept_upgrade
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 NOT_CHECKED = "(access.disclosed). Its hash is checked, but not what other lists say about it."
 VERIFIER = ROOT / "scripts" / "verify_export.py"

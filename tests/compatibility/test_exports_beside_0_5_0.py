@@ -13,7 +13,7 @@ from tests.support.past_release import VERSION_3, past_release
 from tests.support.patience import PATIENCE_S
 from tests.support.studies import NAMED_RECORD, Studies, result
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
 def test_it_proves_and_exports_her_trail_withdraws_and_cannot_approve_a_plan(tmp_path_factory, tmp_path):

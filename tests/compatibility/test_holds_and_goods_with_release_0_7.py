@@ -30,6 +30,7 @@ def test_goods_that_the_old_release_adopts_after_a_downgrade_are_in_stock(tmp_pa
         assert store.holdings.current_holdings(lambda _: False) == [b"adopted"]
 
 
+@pytest.mark.older_release
 def test_freezes_pass_between_the_releases_and_outlast_a_downgrade(tmp_path):
     with running_network(
         tmp_path / "n", "--no-people", "--protocol", "5", program=past_release(VERSION_5).program

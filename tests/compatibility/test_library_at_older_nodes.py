@@ -10,7 +10,7 @@ from tests.support.past_release import VERSION_0, VERSION_3, past_release
 from tests.support.program import PATIENCE_S
 from tests.support.running_network import running_network
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
 @pytest.mark.parametrize("release", [VERSION_0, VERSION_3])

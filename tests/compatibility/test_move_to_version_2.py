@@ -10,7 +10,7 @@ from tests.support.running_network import installed_program, running_network, un
 from tests.support.upgrades import move_to
 from tests.support.workload import Workload
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
 def test_a_network_of_0_3_0_moves_to_version_2_under_load_without_losing_anything(

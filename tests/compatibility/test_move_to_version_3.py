@@ -14,7 +14,7 @@ from tests.support.running_network import installed_program, running_network, un
 from tests.support.upgrades import move_to
 from tests.support.workload import Workload
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 FOLLOWS_DRAFTS = (("CARETRACE_DRAFT_PROTOCOL", "1"),)
 

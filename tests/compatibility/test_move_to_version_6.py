@@ -26,7 +26,7 @@ from tests.support.running_network import RunningNetwork, installed_program, run
 from tests.support.upgrades import accept_upgrade, move_to
 from tests.support.workload import Workload
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 VOTERS = ("north", "south", "east")
 WITH_A_LIBRARY = pytest.mark.parametrize("release", [VERSION_4, VERSION_5], ids=["0.6.0", "0.7.0"])

@@ -9,7 +9,7 @@ from tests.support.fixtures.moved_nodes_fixtures import hears, move, where
 from tests.support.past_release import past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from tests.support.operated_nodes import operated
 from tests.support.past_release import past_release
 from tests.support.patience import PATIENCE_S
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
 def test_its_calls_are_carried_out_and_the_node_tells_it_so(

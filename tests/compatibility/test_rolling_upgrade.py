@@ -16,7 +16,7 @@ from tests.support.store_damage import rows_in
 from tests.support.upgrades import move_to
 from tests.support.workload import Workload
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 PACK = ("--gtin", "00614141123452", "--lot", "A-17")
 
@@ -58,7 +58,6 @@ def store_everything(network: RunningNetwork, files: Path) -> dict[str, str]:
     return {"record": record, "case": case}
 
 
-@pytest.mark.long
 def test_a_network_of_77cfba0_is_upgraded_under_load_and_moves_through_all_versions_without_losing_anything(
     old: RunningNetwork, tmp_path: Path
 ) -> None:
@@ -127,7 +126,6 @@ def test_old_and_new_programs_order_blocks_together_and_the_old_one_can_take_a_h
     old.add_record()
 
 
-@pytest.mark.long
 def test_a_program_that_is_too_old_stops_before_the_change_and_continues_once_the_new_one_is_installed(
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:

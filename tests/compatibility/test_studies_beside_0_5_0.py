@@ -11,7 +11,7 @@ from tests.support.studies import IDENTIFIERS, NAMED_RECORD, appoint_board, appr
 from tests.support.upgrades import move_to
 from tests.support.workload import Workload
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
 def participant(network, home):

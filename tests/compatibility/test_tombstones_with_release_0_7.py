@@ -11,7 +11,7 @@ from testnet.cluster import stop_node
 from tests.support.past_release import VERSION_5, past_release
 from tests.support.running_network import installed_program, running_network, until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
 @pytest.fixture(scope="module")

@@ -20,7 +20,7 @@ from testnet.chart_page import ChartPageClient
 from testnet.cluster import await_gateways, choose_ports, gateway_pid, physician_token, start_gateways
 from testnet.demo_runner import DemoRunner
 from testnet.demo_transfer import send_by_mllp, vote_for_treatment_based_access
-from tests.support.past_release import RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9, RELEASE_0_10, past_release
+from tests.support.past_release import RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9, RELEASE_0_10, RELEASE_0_11, past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 from tests.support.settled_charts import UnhurriedReader, await_charts
 
@@ -305,9 +305,10 @@ def assert_nothing_is_left_to_repair(hospitals: list[Hospital]) -> None:
         assert "Traceback" not in hospital.network.log(hospital.name)
 
 
-def test_charts_choices_and_backups_of_0_10_outlast_an_upgrade_and_a_rollback(tmp_path_factory):
+@pytest.mark.parametrize("release", [RELEASE_0_11, pytest.param(RELEASE_0_10, marks=pytest.mark.older_release)])
+def test_charts_choices_and_backups_outlast_an_upgrade_and_a_rollback(release, tmp_path_factory):
     folder = tmp_path_factory.mktemp("u") / "net"
-    with ExitStack() as processes, network_with_feeds(RELEASE_0_10, folder) as (old, hospitals):
+    with ExitStack() as processes, network_with_feeds(release, folder) as (old, hospitals):
         new = replace(old, program=installed_program())
         north, south = hospitals
         record_at_north, consent = share_a_record(old, "ada", "north", reader="south")
@@ -334,7 +335,8 @@ def test_charts_choices_and_backups_of_0_10_outlast_an_upgrade_and_a_rollback(tm
         assert old.ask("ledger", "verify", "--node", "west")["ok"]
 
         Hospital(old, "north", "4712", "Olga", "19660228", north.port).send("ADT^A31", OPT_OUT)
-        assert_rollback_is_refused(old, new, north)
+        if release == RELEASE_0_10:  # It would not know of that opt-out.
+            assert_rollback_is_refused(old, new, north)
         for name in ("east", "west"):
             upgrade_under_the_feeds(new, name, hospitals)
         read_in_both_directions(north, south)
@@ -346,8 +348,8 @@ def test_charts_choices_and_backups_of_0_10_outlast_an_upgrade_and_a_rollback(tm
     "release",
     [
         RELEASE_0_8,
-        pytest.param(RELEASE_0_8_2, marks=pytest.mark.intermediate_release),
-        pytest.param(RELEASE_0_9, marks=pytest.mark.intermediate_release),
+        pytest.param(RELEASE_0_8_2, marks=pytest.mark.older_release),
+        pytest.param(RELEASE_0_9, marks=pytest.mark.older_release),
     ],
 )
 def test_both_hospitals_read_the_whole_chart_at_each_step_of_the_upgrade(release, tmp_path_factory):

@@ -13,7 +13,7 @@ from tests.support.running_network import RunningNetwork, installed_program, run
 from tests.support.upgrades import move_to
 from tests.support.workload import Workload
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
 def ask(network: RunningNetwork, command: str, exit_code: int = 0) -> Json:

@@ -11,11 +11,12 @@ from tests.support.tiers import may_have_fast_tests, tier_of
     [
         ("storage", "", "fast"),
         ("storage", "slow", "slow"),
+        ("storage", "public_samples", "slow"),
         ("cli", "cluster", "slow"),
         ("cluster", "cluster smoke", "fast"),
         ("cluster", "cluster long", "long"),
         ("compatibility", "cluster long", "slow"),
-        ("compatibility", "cluster long intermediate_release", "long"),
+        ("compatibility", "cluster long older_release", "long"),
     ],
 )
 def test_markers_and_folder_give_each_test_one_tier(folder: str, markers: str, tier: str) -> None:

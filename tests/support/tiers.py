@@ -13,6 +13,7 @@ from tests.support.required_programs import MISSING
 from tests.support.source_tree import ROOT
 
 FILES_SHOWN = 8
+FOLDER_DEPTH = 3
 LEDGER = (
     "tests/consensus/",
     "tests/storage/",
@@ -33,15 +34,15 @@ INTEGRATION_MODULES = {
 
 
 def tier_of(test_id: str, markers: Collection[str]) -> str:
-    """Return the one tier of a test. CI runs "fast" and "slow", and so most long tests of compatibility."""
+    """Return the one tier of a test. CI runs "fast" and "slow", and so the long tests of stored data."""
     file = test_id.partition("::")[0]
-    if "intermediate_release" in markers:
+    if "older_release" in markers:
         return "long"
     if "long" in markers:
         return "slow" if file.startswith("tests/compatibility/") else "long"
     if "smoke" in markers:
         return "fast"
-    if "slow" in markers or "cluster" in markers:
+    if {"slow", "cluster", "public_samples"}.intersection(markers):
         return "slow"
     return "fast" if is_ledger_or_unit_test(file) else "slow"
 
@@ -93,6 +94,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     items.sort(key=lambda item: not markers[item] & {"cluster", "simulation", "smoke"})
 
 
+def seconds_by_folder(seconds_by_file: Counter[str]) -> Counter[str]:
+    seconds = Counter[str]()
+    for file, total in seconds_by_file.items():
+        seconds["/".join(Path(file).parent.parts[:FOLDER_DEPTH])] += total
+    return seconds
+
+
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     reports = [each for kind in terminalreporter.stats.values() for each in kind if isinstance(each, pytest.TestReport)]
     seconds = Counter[str]()
@@ -102,6 +110,9 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
         terminalreporter.section("slowest files")
         for file, total in seconds.most_common(FILES_SHOWN):
             terminalreporter.line(f"{total:5.0f} s  {file}")
+        terminalreporter.section("folders")
+        for folder, total in seconds_by_folder(seconds).most_common():
+            terminalreporter.line(f"{total:5.0f} s  {folder}")
     if count := sum(report.skipped and MISSING in report.longreprtext for report in reports):
         command = subprocess.check_output([ROOT / "scripts" / "setup", "--print-install-command"], text=True)
         terminalreporter.section(f"{count} tests lack a program")

@@ -169,6 +169,7 @@ def is_accepted(data: bytes) -> bool:
     return False
 
 
+@pytest.mark.public_samples
 @pytest.mark.skipif(not PUBLIC_SUITE.exists(), reason="the public MessagePack test suite is not here")
 def test_of_all_encodings_of_the_public_suite_only_the_shortest_of_our_kinds_is_accepted() -> None:
     counted = 0

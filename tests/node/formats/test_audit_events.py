@@ -45,6 +45,7 @@ def event_of(**other: Any) -> dict[str, Any]:
     return event
 
 
+@pytest.mark.public_samples
 @pytest.mark.skipif(not EXAMPLES.is_dir(), reason="IHE's examples are not beside the repository")
 def test_the_rules_hold_for_ihes_own_examples() -> None:
     events = [json.loads(path.read_text()) for path in sorted(EXAMPLES.glob("*.json"))]

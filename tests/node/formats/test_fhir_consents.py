@@ -66,6 +66,7 @@ def refused(resource: dict[str, Any]) -> tuple[str, str]:
     return error.value.code, error.value.field
 
 
+@pytest.mark.public_samples
 @pytest.mark.skipif(not EXAMPLES.is_dir(), reason="IHE's example Consents are not beside the repository")
 @pytest.mark.parametrize(
     ("name", "performer", "call"),

@@ -342,6 +342,7 @@ def test_events_are_found_by_what_they_name_however_that_is_written(partners: Pa
         assert found(partners, (name, value)) == steps, (name, value)
 
 
+@pytest.mark.public_samples
 @pytest.mark.skipif(not GS1_DOCUMENTS.is_dir(), reason="GS1's example documents are not beside this repository")
 @pytest.mark.parametrize("member", ["north", "south"])
 def test_gs1s_documents_are_captured_completely(partners: Partners, member: str) -> None:

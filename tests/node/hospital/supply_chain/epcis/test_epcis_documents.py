@@ -19,6 +19,7 @@ def check(event: dict[str, Any]) -> Any:
     return read_event(content.events[0], content.prefixes)
 
 
+@pytest.mark.public_samples
 @pytest.mark.skipif(not GS1_DOCUMENTS.is_dir(), reason="GS1's example documents are not beside this repository")
 def test_each_of_gs1s_documents_holds_the_rules() -> None:
     paths = sorted(GS1_DOCUMENTS.rglob("*.jsonld"))

@@ -17,6 +17,7 @@ def id_of(event: dict[str, Any], **fields: Any) -> str:
     return event_hash_id(content.events[0], content.prefixes)
 
 
+@pytest.mark.public_samples
 @pytest.mark.skipif(not GS1_DOCUMENTS.is_dir(), reason="GS1's example documents are not beside this repository")
 def test_events_are_named_as_the_reference_implementation_names_them() -> None:
     ours = {}

@@ -32,6 +32,7 @@ def only_event(data: bytes) -> dict[str, Any]:
     return event
 
 
+@pytest.mark.public_samples
 @pytest.mark.skipif(not GS1_DOCUMENTS.is_dir(), reason="GS1's example documents are not beside this repository")
 def test_each_of_gs1s_xml_documents_holds_the_rules() -> None:
     counts = {path.name: len(ids(path.read_bytes())) for path in sorted(GS1_DOCUMENTS.rglob("*.xml"))}
@@ -42,6 +43,7 @@ def test_each_of_gs1s_xml_documents_holds_the_rules() -> None:
         assert FIRST_EVENT in ids((GS1_DOCUMENTS / name).read_bytes())[0]
 
 
+@pytest.mark.public_samples
 @pytest.mark.skipif(not GS1_DOCUMENTS.is_dir(), reason="GS1's example documents are not beside this repository")
 def test_xml_with_all_fields_becomes_the_json_that_gs1_writes_for_it() -> None:
     kinds = ("aggregation", "association", "object", "transaction", "transformation")
