@@ -24,8 +24,8 @@ CHANGING_FLAGS = {"vault refused": ("discard", "retry"), "vault verify": ("backu
 def run_command(ctx: click.Context, name: str, run: Callable[[], CommandResult]) -> CommandResult:
     """Run any command, and record it if it is an administrative change."""
     has_changing_flag = any(ctx.params[flag] for flag in CHANGING_FLAGS.get(name, ()))
-    is_always_a_change = has_changing_flag or _is_among(name, ALWAYS_A_CHANGE)
-    if not is_always_a_change and not _is_among(name, MAY_CHANGE_SETTINGS):
+    is_always_a_change = has_changing_flag or is_among(name, ALWAYS_A_CHANGE)
+    if not is_always_a_change and not is_among(name, MAY_CHANGE_SETTINGS):
         return run()
     # Imported late: other commands do not need it.
     from cli.admin_events import run_and_record
@@ -33,5 +33,6 @@ def run_command(ctx: click.Context, name: str, run: Callable[[], CommandResult])
     return run_and_record(ctx, name, run, is_always_a_change=is_always_a_change)
 
 
-def _is_among(command: str, names: Sequence[str]) -> bool:
+def is_among(command: str, names: Sequence[str]) -> bool:
+    """Tell whether a command is one of these, or below one."""
     return any(f"{command} ".startswith(f"{name} ") for name in names)

@@ -17,7 +17,8 @@ from cli.home import run_as_home_owner
 from cli.local_gateway import LocalGateway
 from cli.passphrases import CliPassphraseSource
 from cli.service import home_and_service
-from cli.session import CliNodeLocator, home_of_node, resolve_home
+from cli.session import home_of_node, resolve_home
+from cli.testnet_defaults import locator_of_command
 from node.settings.changes import AdminChange, compare_fingerprints, fingerprint_settings, save_admin_change
 from node.settings.config import ConfigError
 from node.settings.home import Home
@@ -53,9 +54,7 @@ def _find_home(ctx: click.Context, command: str) -> Home | None:
     # The command itself reports options that are wrong.
     with suppress(CareTraceError, OSError):
         if "node_home" in options:
-            locator = CliNodeLocator(
-                options["node_name"], options["node_home"], options["folder"], options["wallet_folder"]
-            )
+            locator = locator_of_command(ctx)
             session = Session(locator, CliPassphraseSource(), TerminalFeedback(), options["timeout_s"], waits=True)
             return home_of_node(session)
         if command in _FOR_THE_SERVICE:

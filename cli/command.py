@@ -21,9 +21,11 @@ from typing import Any, Self
 import click
 from typing_extensions import override
 
+from caretrace.client.code_names import code_named
 from caretrace.client.errors import CareTraceError, Exit, coded_error_types
 from caretrace.client.feedback import Feedback
 from caretrace.keys.private_file import user_name_of_uid
+from caretrace.protocol.codes import ROLES
 from cli.layout import (
     VERBOSE,
     format_for_stderr,
@@ -36,6 +38,7 @@ from cli.layout import (
     with_short_ids,
     wrap_to_width,
 )
+from cli.patient_spellings import missing_patient_spelling
 from cli.progress import Progress
 from cli.summary import StatusMark, Summary
 
@@ -128,6 +131,8 @@ class CommandResult:
     exit_code: Exit = field(default=Exit.OK)
     data: bytes = b""
     summary: tuple[str, Callable[[], Summary]] | None = field(default=None, compare=False)
+    is_announced: bool = False
+    """Whether the summary's sentence goes to standard error if a pipe gets the text."""
 
     def with_summary(self, summary: Callable[[], Summary]) -> Self:
         """Return the result with a summary of its present text. The function is only called in a terminal."""
@@ -205,6 +210,9 @@ def print_result(result: CommandResult, schema: str, *, as_json: bool) -> None:
         sys.stdout.buffer.flush()
     if result.text:
         click.echo(escape_control_codes(render_result(result)))
+    if result.is_announced and result.summary and not is_terminal():
+        with suppress(CareTraceError):  # As in ``render_result``.
+            click.echo(format_for_stderr(result.summary[1]().sentence), err=True)
     if result.note:
         is_below = bool(result.text) and is_brief() and sys.stderr is not None and sys.stderr.isatty()
         click.echo(_set_apart(result.note) if is_below else format_for_stderr(result.note), err=True)
@@ -246,14 +254,14 @@ _DISK_FULL = {errno.ENOSPC, errno.EDQUOT}
 
 
 class _AnyCaseChoice(click.Choice[str]):
-    """Words to choose from, in any letter case; the help shows them as they are."""
+    """Words to choose from, in any letter case or as results print them; the help shows them as they are."""
 
     @override
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the word that is meant."""
         if "," in value and isinstance(param, click.Option) and param.multiple:
             self.fail(f"{value!r} is not one word: {_repeated(param, value)}", param, ctx)
-        meant = next((word for word in self.choices if word.lower() == value.lower()), value)
+        meant = code_named(value, {word: ROLES.get(word, word) for word in self.choices}) or value
         return super().convert(meant, param, ctx)
 
 
@@ -267,6 +275,9 @@ class CliCommand(click.Command):
     def __init__(self, *args: Any, example: str, schema: str = "", **kwargs: Any) -> None:
         """Take click's arguments, an example, and a schema if the command's name does not give it."""
         super().__init__(*args, **kwargs)
+        self._patient_spelling = missing_patient_spelling(self)
+        if self._patient_spelling:
+            self.params.insert(0, self._patient_spelling.added)
         self.params.append(click.Option(["--json", "as_json"], is_flag=True, help="Print one JSON object."))
         self.params.append(
             click.Option(["--verbose"], is_flag=True, help="In a terminal, show all fields and whole ids.")
@@ -279,6 +290,18 @@ class CliCommand(click.Command):
                 param.help = f"{text} May be repeated.{gap}{default}"
         self.example = example
         self.schema = schema
+
+    @override
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Read the command's words, with the patient in either spelling."""
+        try:
+            if self._patient_spelling and not ctx.resilient_parsing:
+                typed, _, _ = self.make_parser(ctx).parse_args(list(args))
+                args = [*self._patient_spelling.as_declared(ctx, typed), *args]
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            error.ctx = error.ctx or ctx  # Click leaves it out if an option lacks its value.
+            raise
 
     @override
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
@@ -296,7 +319,7 @@ class CliCommand(click.Command):
         schema = _schema_of(ctx)
         try:
             work = partial(super().invoke, ctx)
-            result = ctx.meta[RUNNER](ctx, " ".join(_names_of(ctx)), work) if RUNNER in ctx.meta else work()
+            result = ctx.meta[RUNNER](ctx, " ".join(command_names(ctx)), work) if RUNNER in ctx.meta else work()
             assert isinstance(result, CommandResult), "a command returns its result"
             print_result(result, schema, as_json=wants_json())
         except CareTraceError as error:
@@ -379,10 +402,11 @@ def _schema_of(ctx: click.Context) -> str:
     command: click.Command = ctx.command
     if isinstance(command, CliCommand) and command.schema:
         return command.schema
-    return ".".join(["caretrace", *_names_of(ctx)]) + "/1"
+    return ".".join(["caretrace", *command_names(ctx)]) + "/1"
 
 
-def _names_of(ctx: click.Context) -> list[str]:
+def command_names(ctx: click.Context) -> list[str]:
+    """Return the words of the running command, without the program's name."""
     names: list[str] = []
     step: click.Context | None = ctx
     while step is not None and step.parent is not None:

@@ -19,13 +19,16 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.block import EngineName
 from caretrace.protocol.versions import FOUNDING, NEWEST
 from cli.command import CommandResult, TerminalFeedback
+from cli.layout import is_terminal
 from cli.passphrases import CliPassphraseSource
-from cli.session import CliNodeLocator
+from cli.testnet_defaults import LOCATOR_OPTIONS, locator_of_command
 
 # --- Node and wallet --------------------------------------------------------------------------------------------------
 
 
 TIMEOUT_S = 30.0
+SEARCHED_PERIOD = "caretrace.searched_period"
+"""In ``Context.meta``: the times that limit a search, as texts by the names of their options."""
 
 Function = Callable[..., Any]
 FOLDER = click.Path(path_type=Path, file_okay=False)
@@ -72,8 +75,17 @@ class SinglePatientOption(click.Option):
         if not isinstance(values := opts.get(name), list):
             return super().consume_value(ctx, opts)
         if len({*values}) > 1:
-            raise click.UsageError("--patient and --as name the same person in this command; give only --patient", ctx)
+            raise click.UsageError("--patient and --as name the same person in this command; give only one", ctx)
         return super().consume_value(ctx, {**opts, name: values[0]})
+
+
+def patient_signer_option(
+    help_text: str, *, name: str = "who", required: bool = False
+) -> Callable[[Function], Function]:
+    """Return the option for a patient who signs. It has the names ``--as`` and ``--patient``."""
+    return click.option(
+        "--as", "--patient", name, cls=SinglePatientOption, metavar="NAME", required=required, help=help_text
+    )
 
 
 class SecondsParam(click.FloatRange):
@@ -207,16 +219,10 @@ def new_passphrase_options(function: Function) -> Function:
 def _session(function: Function, *, sends_first: bool = True) -> Function:
     @wraps(function)
     def with_session(
-        node_name: str | None,
-        node_home: Path | None,
-        folder: Path | None,
-        wallet_folder: Path | None,
-        timeout_s: float,
-        passphrase_file: Path | None = None,
-        no_wait: bool = False,
-        **values: Any,
+        timeout_s: float, passphrase_file: Path | None = None, no_wait: bool = False, **values: Any
     ) -> Any:
-        locator = CliNodeLocator(node_name, node_home, folder, wallet_folder)
+        ctx = click.get_current_context()
+        locator = locator_of_command(ctx)
         session = Session(
             locator, CliPassphraseSource(passphrase_file), TerminalFeedback(), timeout_s, waits=not no_wait
         )
@@ -225,10 +231,19 @@ def _session(function: Function, *, sends_first: bool = True) -> Function:
         known = {
             name: value.read(session) if isinstance(value, NodeResolvedArgument) else value
             for name, value in values.items()
+            if name not in LOCATOR_OPTIONS
         }
-        return function(session, **known)
+        return _naming_period(function(session, **known), ctx.meta.get(SEARCHED_PERIOD, {}))
 
     return with_session
+
+
+def _naming_period(result: CommandResult, bounds: Mapping[str, str]) -> CommandResult:
+    """Say which period a search has covered, so that nobody takes an empty list for "never"."""
+    period = " ".join(f"{word} {bounds[word]}" for word in ("from", "until") if word in bounds)
+    if not (period and result.summary and is_terminal()):
+        return result
+    return result.followed_by(f"\n\nSearched {period}.")
 
 
 def _flush_outbox(session: Session) -> None:

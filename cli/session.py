@@ -1,6 +1,7 @@
 """Finds the home of a node on this machine, for commands."""
 
 import os
+from dataclasses import dataclass
 from pathlib import Path
 
 from typing_extensions import override
@@ -60,8 +61,27 @@ def load_config_file_or_running(home: Home) -> Config:
         return config
 
 
+@dataclass(frozen=True)
 class CliNodeLocator(NodeAndWalletLocator):
     """Finds a node's socket even if its other settings are wrong or from a newer release, and warns of them."""
+
+    default_node: str | None = None
+    """The node of the test network that stands in for a missing ``--node``."""
+
+    @property
+    def names_a_node(self) -> bool:
+        """Whether an option or a variable names the node."""
+        return self._home_named
+
+    @override
+    def node_home(self, wallet_home: Path | None = None) -> tuple[str, Path]:
+        """Return the node's name and its home; ``wallet_home`` is the wallet's home node."""
+        usual_name, usual_home = super().node_home(wallet_home)
+        home = self._home_of(self.default_node) if self.default_node else usual_home
+        # The wallet caches what it needs to sign offline under the node's name, so that must not change.
+        if self.default_node is None or home.resolve() == usual_home.resolve():
+            return usual_name, usual_home
+        return self.default_node, home
 
     @override
     def socket_of(self, home: Path) -> Path:

@@ -1,85 +1,26 @@
-"""Times as people write them: RFC 3339, a day, a month, a year, or a duration such as ``90d``, ``48h`` or ``30m``."""
+"""The types of options that take a time, a day or an expiry. ``time_parsing`` reads the texts."""
 
-import re
-import time
 from calendar import monthrange
 from contextlib import suppress
-from datetime import UTC, date, datetime
-from functools import partial
+from datetime import UTC, datetime
 
 import click
 from typing_extensions import override
 
+from caretrace.client.session import Session
+from caretrace.client.times import datetime_from_ms, rfc3339_from_ms
 from caretrace.protocol.gs1 import Gs1Error, calendar_date, days_meant
-from cli.local_time import Zone, hospital_zone
-from cli.options import NodeResolvedArgument
-
-_DURATION = re.compile(r"\A(\d{1,6})([smhdwy])\Z", re.ASCII)
-_MONTH = re.compile(r"\A(\d{4})-(\d{2})(?:-00)?\Z", re.ASCII)
-_YEAR = re.compile(r"\A\d{4}\Z", re.ASCII)
-# With dots, the day always comes first. With slashes, that depends on the country.
-_DOTTED = re.compile(r"\A(\d{1,2})\. ?(\d{1,2})\. ?(\d{4}|\d{2})\Z", re.ASCII)
-_MONTH_FIRST = re.compile(r"\A(\d{1,2})[./](\d{4})\Z", re.ASCII)
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 24 * 3600, "w": 7 * 24 * 3600, "y": 365 * 24 * 3600}
+from cli.command import TerminalFeedback
+from cli.local_time import hospital_zone, local_time
+from cli.options import SEARCHED_PERIOD, NodeResolvedArgument
+from cli.summary import format_local_time
+from cli.time_parsing import ISO_MONTH, UnknownZoneError, may_mean_months, parse_days, parse_time
 
 
-def _days(text: str, year_max: int = 2099, zone: Zone = None) -> tuple[date, date] | None:
-    """Return the first and the last day of a day, a month or a year; None if the text is another kind of time.
-
-    A year of two digits is the latest one up to ``year_max``. "today" is that of ``zone``.
-
-    Raises:
-        ValueError: there is no such day, or the text has several meanings.
-    """
-    if text.lower() == "today":
-        today = datetime.now(UTC).astimezone(zone).date()
-        return today, today
-    if _YEAR.match(text):
-        return date(int(text), 1, 1), date(int(text), 12, 31)
-    if month := _MONTH_FIRST.match(text):
-        text = f"{month[2]}-{month[1].zfill(2)}"
-    if month := _MONTH.match(text):
-        first = date(int(month[1]), int(month[2]), 1)
-        return first, first.replace(day=monthrange(first.year, first.month)[1])
-    if dotted := _DOTTED.match(text):
-        year = int(dotted[3])
-        if len(dotted[3]) == 2:
-            year = year_max - (year_max - year) % 100
-        day = date(year, int(dotted[2]), int(dotted[1]))
-        return day, day
-    if text.count("/") != 2:
-        return None
-    meant = days_meant(text)
-    if len(meant) != 1:
-        several = " or ".join(sorted(map(str, meant)))
-        raise ValueError(f"{text!r} can mean {several}" if meant else f"{text!r} is not a day")
-    (day,) = meant
-    return day, day
-
-
-def _seconds(text: str, zone: Zone, *, is_end: bool, direction: int = 1) -> int:
-    """Read a time. A day, a month or a year is one in ``zone``, and means its last second with ``is_end``.
-
-    Raises:
-        ValueError: it is not a time, or before 1970.
-    """
-    if match := _DURATION.match(text):
-        return max(0, int(time.time()) + direction * int(match[1]) * _SECONDS[match[2]])
-    try:
-        days = _days(text, zone=None if direction > 0 else zone)
-    except ValueError as error:
-        raise ValueError(f"{error}: write it as 2026-11-03") from None
-    text = str(days[is_end]) if days else text
-    with suppress(ValueError, OverflowError):
-        moment = datetime.fromisoformat(text)
-        if moment.tzinfo and moment.timestamp() >= 0:
-            return int(moment.timestamp())
-        # A time of day needs a time zone.
-        if not moment.tzinfo and len(text) == len("2026-11-03") and moment.year >= 1970:
-            # Where clocks go back at midnight, the day ends with the later 23:59:59.
-            moment = moment.replace(hour=23, minute=59, second=59, fold=1) if is_end else moment
-            return max(0, int(moment.replace(tzinfo=zone if moment.year < 9999 else UTC).timestamp()))
-    raise ValueError(f"{text!r} is not a time: 90d, 48h, 30m, 2026-11-03 or 2026-11-03T10:00:00Z")
+def _warn_of_minutes(text: str, time_s: int) -> None:
+    if may_mean_months(text):
+        when = format_local_time(datetime_from_ms(time_s * 1000))
+        TerminalFeedback().note(f"{text} means minutes, so {when}. For months, write {text.replace('m', 'mo')}")
 
 
 class TimeParam(click.ParamType[int]):
@@ -90,7 +31,7 @@ class TimeParam(click.ParamType[int]):
     def __init__(self, *, is_end: bool = False, is_past: bool = False) -> None:
         """Read the start of a period, or its last second with ``is_end``. With ``is_past`` a duration counts back."""
         self._is_end = is_end
-        self._direction = -1 if is_past else 1
+        self._is_past = is_past
 
     @override
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
@@ -102,9 +43,24 @@ class TimeParam(click.ParamType[int]):
         if isinstance(value, int):
             return value
         try:
-            return _seconds(value.strip(), UTC, is_end=self._is_end, direction=self._direction)
+            time_s = parse_time(text := value.strip(), UTC, is_end=self._is_end, is_past=self._is_past)
         except ValueError as error:
             self.fail(str(error), param, ctx)
+        _warn_of_minutes(text, time_s)
+        return time_s
+
+
+class RetentionParam(TimeParam):
+    """The time of the oldest backup to keep."""
+
+    @override
+    def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Read a time. If ``6m`` may mean months, keep everything: an error would leave a script without backups."""
+        if isinstance(value, str) and may_mean_months(text := value.strip()):
+            choices = f"{text.replace('m', 'mo')} for months, or {text.replace('m', 'min')} for minutes"
+            TerminalFeedback().note(f"no backup is removed for its age, because {text} is unclear. Write {choices}")
+            return 0
+        return super().convert(value, param, ctx)
 
 
 class SearchBoundParam(click.ParamType[NodeResolvedArgument]):
@@ -117,7 +73,7 @@ class SearchBoundParam(click.ParamType[NodeResolvedArgument]):
 
     def __init__(self, *, is_end: bool = False) -> None:
         """Read the start of a period, or its last second with ``is_end``."""
-        self._read = partial(_seconds, is_end=is_end, direction=-1)
+        self._is_end = is_end
 
     @override
     def convert(
@@ -130,11 +86,25 @@ class SearchBoundParam(click.ParamType[NodeResolvedArgument]):
         """
         if isinstance(value, NodeResolvedArgument):
             return value
+        text = value.strip()
         try:
-            self._read(text := value.strip(), UTC)
+            with suppress(UnknownZoneError):  # It may be the hospital's.
+                _warn_of_minutes(text, parse_time(text, UTC, is_end=self._is_end, is_past=True))
         except ValueError as error:
             self.fail(str(error), param, ctx)
-        return NodeResolvedArgument(lambda session: self._read(text, hospital_zone(session)))
+
+        def read(session: Session) -> int:
+            zone = hospital_zone(session)
+            try:
+                time_s = parse_time(text, zone, is_end=self._is_end, is_past=True)
+            except ValueError as error:
+                self.fail(str(error), param, ctx)
+            if ctx and param:
+                bounds = ctx.meta.setdefault(SEARCHED_PERIOD, {})
+                bounds[param.opts[0].removeprefix("--")] = local_time(rfc3339_from_ms(time_s * 1000), zone)
+            return time_s
+
+        return NodeResolvedArgument(read)
 
 
 class ProductExpiryParam(TimeParam):
@@ -151,7 +121,7 @@ class ProductExpiryParam(TimeParam):
         Raises:
             BadParameter: it is not one.
         """
-        if isinstance(value, str) and (month := _MONTH.match(value)) and 1 <= int(month[2]) <= 12:
+        if isinstance(value, str) and (month := ISO_MONTH.match(value)) and 1 <= int(month[2]) <= 12:
             value = f"{month[1]}-{month[2]}-{monthrange(int(month[1]), int(month[2]))[1]}"
         return super().convert(value, param, ctx)
 
@@ -169,7 +139,7 @@ class PrintedExpiryParam(click.ParamType[str]):
             BadParameter: there is no such day.
         """
         value = value.strip()
-        month = _MONTH.match(value)
+        month = ISO_MONTH.match(value)
         if month:
             digits = f"{month[1][2:]}{month[2]}00"
         elif "-" in value:
@@ -228,13 +198,12 @@ class ClinicalDateParam(click.ParamType[tuple[str, str]]):
         value = value.strip()
         try:
             # No record is from the future, so 1.3.58 is a day of 1958.
-            days = _days(value, datetime.now(UTC).year + 1)
+            days = parse_days(value, datetime.now(UTC).year + 1)
         except ValueError as error:
             self.fail(f"{error}: write it as 2026-11-03", param, ctx)
-        try:
-            first, last = days or (date.fromisoformat(value), date.fromisoformat(value))
-        except ValueError:
+        if days is None:
             self.fail(f"{value!r} is not a day: 2026-11-03, 2026-11 or 2026", param, ctx)
+        first, last = days
         return first.isoformat(), last.isoformat()
 
 
@@ -245,6 +214,6 @@ MOMENT = TimeParam()
 END = TimeParam(is_end=True)
 EXPIRY = ProductExpiryParam()
 PRINTED_EXPIRY = PrintedExpiryParam()
-AGO = TimeParam(is_past=True)
+RETENTION = RetentionParam(is_past=True)
 SINCE = SearchBoundParam()
 UP_TO = SearchBoundParam(is_end=True)

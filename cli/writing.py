@@ -23,6 +23,11 @@ from cli.summary import StatusMark, Summary
 
 T = TypeVar("T")
 ResultFields = Callable[[Receipt], dict[str, Any]]
+_ANNOUNCED = (
+    *("consent.grant", "consent.revoke", "consent.exclude", "consent.end_exclusion"),
+    *("identity.register_patient", "identity.enrol_practitioner", "identity.revoke_practitioner"),
+)
+"""A pipe gets only ids from these, which do not show who may now do what."""
 
 
 def submit_payload(
@@ -98,7 +103,8 @@ def await_commit_result(
 
         return summarise_transaction(session, committed, things)
 
-    return CommandResult(place | things, text).with_summary(summary)
+    is_announced = committed.method.partition("/")[0] in _ANNOUNCED
+    return CommandResult(place | things, text, is_announced=is_announced).with_summary(summary)
 
 
 def with_summary_sentence(

@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from caretrace.answers.consent import LabelKeeper, LabelTag, SealedLabelRule
+from caretrace.client.code_names import code_named
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import current_members, find_signing_key_for_patient, resolve_id_prefix
@@ -35,6 +36,8 @@ from caretrace.protocol.versions import NEWEST
 
 _NAMED = (IdKind.RECORD, IdKind.STUDY, IdKind.TEAM)
 _USUAL_PURPOSES = ("TREAT", "HPAYMT", "HRESCH", "PUBHLTH", "PATRQT", "FAMRQT")
+_CATEGORY_NAMES = {code: category.display for code, category in CATEGORIES.items()}
+_SENSITIVITY_NAMES = {code: name for code, (_, name) in SENSITIVITIES.items()}
 _LOINC = re.compile(r"\d{1,7}-\d", re.ASCII)
 
 
@@ -107,30 +110,31 @@ def parse_category(code: str, version: int = NEWEST) -> str:
 
 
 def _category(code: str, version: int) -> str | None:
-    return category_of(code, version) or category_of(code.lower(), version)
+    return category_of(code, version) or code_named(code, _CATEGORY_NAMES)
 
 
 def parse_purpose(code: str) -> str:
-    """Return a purpose of use, in any letter case.
+    """Return a purpose of use from its code or its name, in any letter case.
 
     Raises:
         CareTraceError: HL7 has no such purpose.
     """
-    if code.upper() not in PURPOSES:
+    purpose = code_named(code, PURPOSES)
+    if purpose is None:
         near = [each for each, words in PURPOSES.items() if code.lower() in words]
         named = ", ".join(f"{each} ({PURPOSES[each]})" for each in near or _USUAL_PURPOSES)
         hint = f"a code of HL7's PurposeOfUse, such as {named}"
         raise CareTraceError("purpose.unknown", f"there is no purpose of use {code}", exit_code=Exit.USAGE, hint=hint)
-    return code.upper()
+    return purpose
 
 
 def parse_sensitivity(code: str) -> str:
-    """Return a sensitivity, in any letter case. A law that protects one topic counts as that topic.
+    """Return a sensitivity from its code or its name. A law that protects one topic counts as that topic.
 
     Raises:
         CareTraceError: HL7 has no such sensitivity.
     """
-    meant = sensitivities_of(code)
+    meant = sensitivities_of(code_named(code, _SENSITIVITY_NAMES) or code)
     if len(meant) != 1:
         known = ", ".join(f"{name} ({words})" for name, (_, words) in SENSITIVITIES.items())
         hint = f"name its topics: {', '.join(meant)}" if meant else f"one of {known}"
@@ -171,9 +175,9 @@ def resolve_actor_name(session: Session, name: str) -> str:
         not is_person and not is_did(name) and thing not in _NAMED and member in _present_members(session)
     )
     if slash:
-        if not is_member or role not in ROLES:
+        if not is_member or (code := code_named(role, ROLES)) is None:
             raise usage_error(f"{given} is not a role at a member", f"MEMBER/ROLE, with one of {', '.join(ROLES)}")
-        return name
+        return f"{member}/{code}"
     if is_member and is_person:
         raise usage_error(f"{name} is both a member and a key in the wallet", "give the person's DID, or rename them")
     if is_member:
@@ -220,8 +224,7 @@ def _excepted_name(session: Session, text: str) -> str:
     except CareTraceError as error:
         if error.code == "name.not_found" and text.isupper():
             parse_sensitivity(text)
-        described = {name: category.display for name, category in CATEGORIES.items()}
-        described |= {name: words for name, (_, words) in SENSITIVITIES.items()}
+        described = _CATEGORY_NAMES | _SENSITIVITY_NAMES
         meant = [f"{name} ({words})" for name, words in described.items() if text.lower() in words.lower()]
         if meant:
             error.message = f"{text} is not the code of a category or sensitivity, and {error.message}"
@@ -232,7 +235,7 @@ def _excepted_name(session: Session, text: str) -> str:
 def _is_label(session: Session, text: str) -> bool:
     """Tell a sensitivity from a person or member: in small letters, it is one only if nobody has this name."""
     is_somebody = session.genesis.member(text) is not None or session.wallet.knows(text, session.status.member)
-    return text.upper() in SENSITIVITIES and (text.isupper() or not is_somebody)
+    return text in SENSITIVITIES or (code_named(text, _SENSITIVITY_NAMES) is not None and not is_somebody)
 
 
 def _labels_meant(codes: Sequence[str], effect: Effect) -> tuple[bytes, ...]:

@@ -23,7 +23,7 @@ from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
 from cli.session import load_config_file_or_running, resolve_home
 from cli.summary import StatusMark, format_count, format_size
-from cli.times import AGO
+from cli.times import RETENTION
 from node.hospital.backup import mirror
 from node.hospital.backup.acceptance import (
     end_acceptance,
@@ -97,7 +97,7 @@ def generate_backup_key(file: Path, show: bool, passphrases: CliPassphraseSource
     required=True,
     help="Public key to encrypt the backup to: see backup key.",
 )
-@click.option("--keep", "oldest_s", type=AGO, default="28d", show_default=True, help="Remove older backups.")
+@click.option("--keep", "oldest_s", type=RETENTION, default="28d", show_default=True, help="Remove older backups.")
 @click.option("--make-room", is_flag=True, help="If the disk is full, remove the oldest backups, but never the newest.")
 @click.option("--thin", is_flag=True, help="Keep only one backup an hour after an hour, and one a day after a day.")
 @click.option("--upload", is_flag=True, help="Then copy FOLDER to the bucket of the setting backup_bucket.")

@@ -15,7 +15,7 @@ from caretrace.operations.mail import CHOOSE_MAIL, CONFIRM_MAIL, END_MAIL, MAIL,
 from caretrace.operations.people import OfPerson
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, printable
-from cli.options import with_read_only_session, with_signing_session
+from cli.options import patient_signer_option, with_read_only_session, with_signing_session
 from cli.session import home_of_node, load_config_file_or_running
 from node.hospital.mail.messages import (
     MailError,
@@ -27,7 +27,7 @@ from node.hospital.mail.messages import (
 )
 
 _PAGE = "see docs/operating/mail.md"
-_who = click.option("--as", "who", metavar="NAME", help="Who gets the messages.  [the only key]")
+_who = patient_signer_option("Who gets the messages.  [the only key]")
 
 
 @click.group(cls=CommandGroup)

@@ -1,4 +1,5 @@
 import time
+from collections.abc import Iterator
 from datetime import datetime
 
 import click
@@ -8,8 +9,9 @@ from caretrace.client.errors import CareTraceError, Exit, exit_for
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.protocol.refusals import REFUSALS
 from cli.command import CommandError, CommandResult, print_result
-from cli.layout import format_fields, format_table, printable
-from cli.times import CLINICAL_DATE, END, FIRST_DAY, LAST_DAY, MOMENT, PRINTED_EXPIRY
+from cli.layout import format_fields, format_table, printable, shorten_ids_and_times
+from cli.summary import format_local_time
+from cli.times import CLINICAL_DATE, END, FIRST_DAY, LAST_DAY, MOMENT, PRINTED_EXPIRY, RETENTION
 
 
 @pytest.mark.parametrize(
@@ -102,7 +104,19 @@ def test_a_time_is_read(text: str, seconds: int) -> None:
     assert MOMENT.convert(text, None, None) == seconds
 
 
-@pytest.mark.parametrize(("text", "seconds"), [("90d", 90 * 86_400), ("48h", 172_800), ("30m", 1800), ("5s", 5)])
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [
+        ("90d", 90 * 86_400),
+        ("48h", 172_800),
+        ("30m", 1800),
+        ("5s", 5),
+        ("6min", 360),
+        ("7 Days", 604_800),
+        ("3 h ago", -10_800),
+        ("now", 0),
+    ],
+)
 def test_a_duration_counts_from_now(text: str, seconds: int) -> None:
     before = int(time.time())
 
@@ -112,7 +126,24 @@ def test_a_duration_counts_from_now(text: str, seconds: int) -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["", "soon", "90", "-1d", "1x", "2026-11-03T10:00:00", "2026-13-01", "1969-12-31", "٣d", "9999999d", "1.5h"]
+    "text",
+    [
+        "",
+        "soon",
+        "90",
+        "-1d",
+        "1x",
+        "2026-11-03T10:00:00",
+        "2026-13-01",
+        "1969-12-31",
+        "٣d",
+        "9999999d",
+        "1.5h",
+        "6M",
+        "999999mo",
+        "2026-11-03 25:00",
+        "2026-11-03 10:00 XYZ",
+    ],
 )
 def test_what_is_no_time_is_a_usage_error(text: str) -> None:
     with pytest.raises(click.BadParameter):
@@ -192,8 +223,44 @@ def test_days_are_read_as_people_write_them(written: str, first: int, last: int)
     )
 
 
-@pytest.mark.parametrize("written", ["03/11/2026", "31.02.2026", "2026-13", "yesterday"])
+@pytest.mark.parametrize("written", ["03/11/2026", "31.02.2026", "2026-13", "31 Feb 2026"])
 def test_a_day_that_there_is_not_or_that_can_mean_two_is_refused(written: str) -> None:
     for kind in (FIRST_DAY, END):
         with pytest.raises(click.BadParameter):
             kind.convert(written, None, None)
+
+
+@pytest.fixture(params=["UTC", "Europe/Berlin", "America/Sao_Paulo", "Asia/Kathmandu"])
+def machine_zone(request: pytest.FixtureRequest) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", request.param)
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.usefixtures("machine_zone")
+def test_a_printed_time_is_read_back_also_in_the_hour_that_comes_twice() -> None:
+    for moment in ("2026-10-25T00:30:00Z", "2026-10-25T01:30:00Z", "2027-01-02T05:10:00Z"):
+        expected = datetime.fromisoformat(moment).timestamp()
+        assert END.convert(format_local_time(moment), None, None) == expected
+        assert END.convert(shorten_ids_and_times(moment), None, None) == expected
+    assert END.convert(shorten_ids_and_times(moment, "%Y-%m-%d %H:%M"), None, None) == expected
+    assert END.convert("2027-01-02 05:10 UTC", None, None) == expected
+
+
+def test_months_are_those_of_the_calendar(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time, "time", datetime.fromisoformat("2026-08-31T10:00:00Z").timestamp)
+
+    assert END.convert("6mo", None, None) == END.convert("2027-02-28T10:00:00Z", None, None)
+    assert RETENTION.convert("8 months", None, None) == END.convert("2025-12-31T10:00:00Z", None, None)
+
+
+@pytest.mark.parametrize(("text", "is_noted"), [("6m", True), ("24m", True), ("30m", False), ("6min", False)])
+def test_minutes_that_may_be_months_get_a_note_and_expire_no_backup(
+    text: str, is_noted: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert END.convert(text, None, None) <= time.time() + 1800
+    assert (f"For months, write {text}o" in capsys.readouterr().err) is is_noted
+    assert (RETENTION.convert(text, None, None) == 0) is is_noted
+    assert ("no backup is removed" in capsys.readouterr().err) is is_noted

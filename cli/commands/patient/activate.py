@@ -15,7 +15,7 @@ from caretrace.operations.worklist import ACTIVATE_CHART, ChartToActivate
 from cli.command import CliCommand, CommandResult
 from cli.consent_text import format_consent_sentence
 from cli.layout import printable
-from cli.options import normalise_id_or_member_name, with_signing_session
+from cli.options import normalise_id_or_member_name, patient_signer_option, with_signing_session
 from cli.writing import confirm_cosigning
 
 _CLOSES_ALL_TOPICS = (
@@ -31,7 +31,7 @@ _CLOSES_ALL_TOPICS = (
     "caretrace patient activate south --code 7K2M-9QXA-41TD --extend-consents --as pia --node north",
 )
 @click.argument("member", metavar="HOSPITAL", type=normalise_id_or_member_name)
-@click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
+@patient_signer_option("The patient.  [the only key]")
 @click.option("--code", metavar="CODE", help="The code from the hospital's letter or desk.")
 @click.option("--extend-consents", "extends", is_flag=True, help="Let your earlier consents cover that chart too.")
 @click.option("--yes", is_flag=True, help="Do not ask before extending them.")

@@ -19,7 +19,7 @@ from caretrace.answers.worklist import OwnChart
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, convert_response
-from caretrace.client.lookup import fetch_person, find_did
+from caretrace.client.lookup import fetch_person, find_did, find_signing_key_for_patient
 from caretrace.client.many_reads import BatchRecordReader, RecordToRead
 from caretrace.client.own_charts import (
     PatientAccount,
@@ -355,7 +355,7 @@ def export_chart(session: Session, who: str | None, patient: str | None, out: Pa
     It includes the charts that you have activated, and your linked charts at this hospital if the wallet has their
     keys. Of your other charts, it names the hospitals, and proves the trails.
     """
-    key = session.only_key(who)
+    key = find_signing_key_for_patient(session, patient) if patient and not who else session.only_key(who)
     did = find_did(session, patient) if patient else encode_did(key.did)
     if fetch_person(session, did).kind != "patient":
         raise usage_error(

@@ -6,7 +6,7 @@
 import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import date
 from shlex import quote
 from typing import Any, NamedTuple
 
@@ -48,14 +48,12 @@ from cli.local_time import hospital_zone, local_time
 from cli.options import current_os_user_name, with_read_only_session
 from cli.progress import Progress
 from cli.summary import StatusMark, Summary, format_count
+from cli.times import CLINICAL_DATE
 from node.formats.fhir.elements import URI_SYSTEM
 from node.formats.fhir.mrn import Mrn
 from node.hospital.access_log.ingest import FORGET
 
 # --- Names ------------------------------------------------------------------------------------------------------------
-
-
-_DAY = click.DateTime(["%Y-%m-%d", "%d.%m.%Y"])
 
 
 @click.command(
@@ -233,14 +231,14 @@ def _forget_with_log(session: Session, request: NameToForget, *, is_confirmed: b
 
 @click.command("searches", cls=CliCommand, example="caretrace patient searches --number 4712 --node north")
 @click.option("--number", help="Only searches that showed the patient with this MRN.")
-@click.option("--from", "first", type=_DAY, metavar="DAY", help="First day, in local time.  [30 days before the last]")
-@click.option("--to", "last", type=_DAY, metavar="DAY", help="Last day, in local time.  [today]")
+@click.option("--from", "first", type=CLINICAL_DATE, help="First day, in local time.  [30 days before the last]")
+@click.option("--to", "--until", "last", type=CLINICAL_DATE, help="Last day, in local time.  [today]")
 @with_read_only_session
 def list_patient_searches(
-    session: Session, number: str | None, first: datetime | None, last: datetime | None
+    session: Session, number: str | None, first: tuple[str, str] | None, last: tuple[str, str] | None
 ) -> CommandResult:
     """List who has searched for which patients, the newest first. Other hospitals' searches here are included."""
-    days = (each.date() if each else None for each in (first, last))
+    days = date.fromisoformat(first[0]) if first else None, date.fromisoformat(last[1]) if last else None
     found, _ = call_operation(session, SEARCHES, SearchesQuestion(number, *days))
     rows = [
         [

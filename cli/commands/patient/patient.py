@@ -53,6 +53,7 @@ from cli.lookup import wallet_with_display_names, with_consents_left_by_delegate
 from cli.options import (
     FILE,
     normalise_id_or_member_name,
+    patient_signer_option,
     scoped_to_member,
     with_read_only_session,
     with_revocation_session,
@@ -60,6 +61,7 @@ from cli.options import (
     with_transaction_session,
 )
 from cli.summary import Summary, format_count
+from cli.testnet_defaults import create_missing_test_key
 from cli.times import END
 from cli.writing import (
     await_commit_result,
@@ -121,22 +123,28 @@ def patient() -> None:
     """Patients: each has a DID, and is registered by a member."""
 
 
-@patient.command("register", example="caretrace patient register --as pia --node north")
-@click.option("--as", "who", metavar="NAME", help="The patient's name in the wallet.  [the only key in it]")
+@patient.command("register", example="caretrace patient register pia --node north")
+@click.argument("name", required=False)
+@patient_signer_option("The patient's name in the wallet.  [the only key in it]")
 @click.option("--without-key", "number", metavar="MRN", help="Register the patient with this MRN.")
 @with_transaction_session
-def register_patient(session: Session, who: str | None, number: str | None) -> CommandResult:
+def register_patient(session: Session, name: str | None, who: str | None, number: str | None) -> CommandResult:
     """Register a patient; the node's member sponsors them.
 
-    The patient and the node's member both sign.
+    The patient and the node's member both sign. On a test network, a missing key is created.
 
     With --without-key, the patient need not be there, and claims the chart later (patient claim). This needs their name
     (patient name), the setting register_without_key, and protocol version 4.
     """
+    if name is not None and who not in (None, name):
+        raise usage_error(f"{name} and {who} are two patients", "name one of them")
+    who = who or name
     if number is not None:
         if who:
-            raise usage_error("--without-key and --as exclude each other", "leave out one of them")
+            raise usage_error("--without-key and a key's name exclude each other", "leave out one of them")
         return unclaimed.register_without_key(session, number)
+    if who:
+        create_missing_test_key(session, who, "patient")
     return submit_prepared(session, prepare_registration(session.only_key(who)), lambda made: {"patient": made.did})
 
 
@@ -276,7 +284,7 @@ def _has_encrypted_rule(session: Session, patient: str) -> bool:
     help="; ".join(f"{name}: {words}" for name, words in DELEGATED.items()) + ".",
 )
 @click.option("--until", "until_s", type=END, required=True, help="Until when.")
-@click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
+@patient_signer_option("The patient.  [the only key]")
 @with_transaction_session
 def appoint_delegate(
     session: Session, delegate_name: str, scopes: tuple[str, ...], until_s: int, who: str | None
@@ -307,12 +315,13 @@ def _delegated(committed: Receipt) -> dict[str, Any]:
 )
 @click.option("--patient", "patient_name", metavar="PATIENT", required=True, help="The patient.")
 @click.option("--to", "delegate_name", metavar="WHO", required=True, help="Who acts.")
-@click.option("--as", "who", metavar="NAME", required=True, help="Who signs: the patient, or the delegate.")
+@click.option("--as", "who", metavar="NAME", help="Who signs: the patient, or the delegate.  [the patient]")
 @with_revocation_session
-def end_delegation(session: Session, patient_name: str, delegate_name: str, who: str) -> CommandResult:
+def end_delegation(session: Session, patient_name: str, delegate_name: str, who: str | None) -> CommandResult:
     """End a delegation at once, and list the consents that the delegate has granted, because they stay in force."""
     patient = find_did(session, patient_name)
     delegate = find_did(session, delegate_name)
+    who = who or patient_name
     key = session.key(who)
     ended = submit_payload(
         session,
@@ -526,7 +535,7 @@ def end_guardianship(session: Session, patient_name: str, guardian: str) -> Comm
 
 
 _other_keys = click.option("--with", "other", metavar="NAME", required=True, help="The other keys, such as pia@south.")
-_linking_patient = click.option("--as", "who", metavar="NAME", required=True, help="The patient.")
+_linking_patient = patient_signer_option("The patient.", required=True)
 
 
 @patient.command("link", example="caretrace patient link --as pia --with pia@south --node north")

@@ -36,6 +36,7 @@ from cli.layout import format_fields, format_table
 from cli.lookup import wallet_with_display_names
 from cli.options import (
     normalise_id_or_member_name,
+    patient_signer_option,
     scoped_to_member,
     with_read_only_session,
     with_revocation_session,
@@ -74,7 +75,7 @@ def recover() -> None:
     help="A hospital whose desk may help, after an ID check.",
 )
 @click.option("--nobody", is_flag=True, help="Withdraw your earlier choice.")
-@click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
+@patient_signer_option("The patient.  [the only key]")
 @with_transaction_session
 def choose_key_recovery_helpers(
     session: Session, parties: tuple[str, ...], desk: str | None, nobody: bool, who: str | None
@@ -240,7 +241,7 @@ def attest_at_desk(
 
 
 @recover.command("object", example="caretrace patient recover object --as pia --node north")
-@click.option("--as", "who", metavar="NAME", help="The patient, whose key is not lost.  [the only key]")
+@patient_signer_option("The patient, whose key is not lost.  [the only key]")
 @with_revocation_session
 def object_to_recovery(session: Session, who: str | None) -> CommandResult:
     """Stop a recovery, as the patient whose key is not lost. A desk that has started it can start no other."""

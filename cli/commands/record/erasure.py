@@ -54,7 +54,13 @@ from cli.command import CliCommand, CommandResult, wants_json
 from cli.commands.record.record import fetch_record_metadata
 from cli.layout import format_fields, format_table, plain_layout, short_id
 from cli.lookup import format_actor, format_hospital_contacts
-from cli.options import FILE, with_read_only_session, with_signing_session, with_transaction_session
+from cli.options import (
+    FILE,
+    patient_signer_option,
+    with_read_only_session,
+    with_signing_session,
+    with_transaction_session,
+)
 from cli.prompts import confirm
 from cli.summary import StatusMark, format_count
 from cli.times import END
@@ -64,7 +70,7 @@ from cli.writing import submit_payload
 @click.command("erase", cls=CliCommand, example="caretrace record erase r-mfrgg --as pia --node north")
 @click.argument("record_id", metavar="RECORD")
 @click.option("--only", is_flag=True, help="This version alone, and not those that it corrects or that correct it.")
-@click.option("--as", "who", metavar="NAME", help="The patient.  [the only key in the wallet]")
+@patient_signer_option("The patient.  [the only key in the wallet]")
 @click.option("--yes", is_flag=True, help="Do not ask at a terminal whether a shortened id means this record.")
 @click.option("--forget", is_flag=True, help="Also remove the digests by which the hospital recognises it.")
 @click.option(
