@@ -22,6 +22,18 @@ from cli.summary import format_count, format_list, format_local_time
 CONSENT_COLUMNS = ["CONSENT", "STATUS", "EFFECT", "TO", "PURPOSE", "CATEGORY", "LIMITS", "UNTIL", "USES"]
 _CODES = ("purposes", "categories", "actions")
 _VERBS = {"share": "keep copies of"}
+_DORMANT_REASONS = {
+    "revoked": "the hospital has revoked their enrolment",
+    "expired": "their enrolment has expired",
+    "not-yet-valid": "their enrolment has not begun",
+    "removed": "the hospital has left the network",
+    "used-up": "all reads are used",
+    "withdrawn": "the patient has withdrawn",
+    "new-version": "the study has changed, and needs a new consent",
+    "study-closed": "the study is not open",
+    "no-leader": "its researcher is no longer enrolled for it",
+    "export-only": "a study with criteria reads no single records",
+}
 _DECIDED_BY = re.compile(r"([cx]-\w+), (?:the consent itself|(provision [\d.]+)), ([^:]+): (?:permit|deny)(?:; .*)?")
 """A node's explanation of a check: the rule, the provision in it, what that does, and its conditions as codes."""
 
@@ -34,8 +46,8 @@ class _Clause(NamedTuple):
 
 
 def consent_status_text(consent: Consent) -> str:
-    """Return the status of a consent, or ``paused``."""
-    return "paused" if consent.paused else consent.status
+    """Return the status of a consent, or ``paused`` if it permits nothing now."""
+    return "paused" if consent.dormant or consent.paused else consent.status
 
 
 def consent_row(wallet: Wallet, consent: Consent) -> list[object]:
@@ -207,6 +219,9 @@ def _other_limits(wallet: Wallet, consent: Consent) -> Iterator[str]:
         yield f"by {wallet.shown(consent.delegate)}{less}"
     if consent.paused_for:
         yield f"paused for {', '.join(map(wallet.shown, consent.paused_for))}"
+    for each in consent.dormant_for:
+        if each.recipient not in consent.paused_for:
+            yield f"paused for {wallet.shown(each.recipient)} ({_DORMANT_REASONS.get(each.reason, each.reason)})"
 
 
 def _says(value: object) -> bool:

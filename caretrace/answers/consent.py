@@ -56,18 +56,32 @@ class Provision(Struct, kw_only=True):
     labels: list[str] = []
 
 
+class DormantRecipient(Struct, kw_only=True):
+    """A practitioner, member or study that cannot use a consent now.
+
+    The ``reason`` is ``revoked``, ``expired``, ``not-yet-valid``, ``removed``, ``moved`` or ``used-up``. For a study it
+    can also be ``withdrawn``, ``new-version``, ``study-closed``, ``no-leader`` or ``export-only``. More may be added.
+    """
+
+    recipient: str
+    reason: str
+
+
 class Consent(Struct, kw_only=True):
     """A ``consent`` or an ``exclusion``, as ``kind`` says.
 
     Its ``status`` is ``pending``, ``active``, ``expired``, ``revoked`` or ``ended``. ``paused_for`` are the people whom
     it does not permit now, because they have changed hospital. ``withheld``: a delegate gets only a part of it.
     ``delegate_excluded``: the exclusions of the delegate who granted it limit it.
+    ``dormant``: it is active, but none of its recipients can use it now. ``dormant_for`` has those who cannot.
     """
 
     consent: Id
     kind: str
     patient: Did
     status: str
+    dormant: bool = False
+    dormant_for: list[DormantRecipient] = []
     paused: bool = False
     paused_for: list[Did] = []
     emergency: bool

@@ -190,7 +190,8 @@ def _find_other_grounds(session: Session, charts: list[str], recipient: str) -> 
 def _grounds_in(session: Session, chart: str) -> Iterator[OtherGround]:
     for consent in _grants_in_force(session, chart):
         if not consent.provision.actions or "read" in consent.provision.actions:
-            yield from (OtherGround("consent", actor) for actor in sorted(_permitted_actors(consent.provision)))
+            actors = _permitted_actors(consent.provision) - {each.recipient for each in consent.dormant_for}
+            yield from (OtherGround("consent", actor) for actor in sorted(actors))
     for treatment in call_operation(session, TREATMENTS, OfPatient(chart))[0].treatments:
         if treatment.status != "excluded":
             yield OtherGround("treatment", treatment.member)

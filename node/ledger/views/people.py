@@ -10,6 +10,7 @@ from itertools import islice
 from typing import TypeVar
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from caretrace.answers.people import (
     Delegation,
@@ -68,7 +69,8 @@ from node.ledger.contracts.signers import (
 )
 from node.ledger.views.access import PractitionerChartRights
 from node.ledger.views.activations import is_activated_by
-from node.ledger.views.consent import grantees_paused_by_hospital_change, list_consent_requests
+from node.ledger.views.consent import list_consent_requests
+from node.ledger.views.consent_status import grantees_paused_by_hospital_change
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.ended_access import show_end_of_access
 from node.ledger.views.index import LedgerIndex
@@ -364,8 +366,10 @@ def show_consenting_patient(
 ) -> PractitionersPatient | None:
     """Show until when a patient's consents let a practitioner read.
 
-    Return None unless one of them names the practitioner.
+    Return None unless one of them names the practitioner, and the practitioner is enrolled.
     """
+    if enrolment_refusal_code(practitioner, time_ms // 1000, state):
+        return None
     treatment = PractitionerChartRights(state, did, practitioner, patient, time_ms)
     return _shown(state, patient, treatment) if treatment.is_by_name and treatment.purposes else None
 
@@ -384,7 +388,9 @@ def list_recent_patients(ledger: Ledger, did: bytes, practitioner: Practitioner)
         shown = _shown(state, patient, PractitionerChartRights(state, did, practitioner, patient, time_ms))
         shown.last = format_time_ms(last_ms)
         shown.emergency_until = emergencies.get(shown.patient)
-        if not shown.let_in:
+        if enrolment_refusal_code(practitioner, time_ms // 1000, state):
+            shown = replace(shown, let_in=False, purposes=[], until=None, emergency_until=None)
+        elif not shown.let_in:
             shown.access_ended = show_end_of_access(state, did, patient, time_ms)
         recent.append(shown)
     return recent
