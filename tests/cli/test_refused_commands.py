@@ -9,7 +9,7 @@ STUDY = ("study", "register", "--permission", "GRU", "--category", "laboratory",
     ("arguments", "exit_code", "code"),
     [
         (("patient", "register", "--as", "pia", "--node", "north"), 1, "identity.already_registered"),
-        (("patient", "register", "--as", "nobody", "--node", "north"), 5, "keyfile.not_found"),
+        (("patient", "recover", "object", "--as", "nobody", "--node", "north"), 5, "keyfile.not_found"),
         (("patient", "show", "zoe", "--node", "north"), 5, "name.not_found"),
         (("record", "show", "r-aaaaa", "--node", "north"), 5, "record.not_found"),
         (("record", "show", "c-aaaaa", "--node", "north"), 2, "usage"),
