@@ -14,7 +14,7 @@ import { live } from './live.js';
 import { namedKinds } from './names.js';
 import { naming } from './naming.js';
 import { RecordFile } from './record_list.js';
-import { USUAL } from './scope.js';
+import { omittedKinds } from './scope.js';
 import { searchForm } from './search.js';
 import { doing, h, icon, lead, nothing, present, printOnEachSheet, troubleWords } from './view.js';
 
@@ -219,10 +219,10 @@ function otherFiles({ names }, others, cases) {
 
 /** What the consent covers, and the way to more. */
 async function scopeLine(here, patient, scope) {
-  const isSummary = USUAL.every((category) => scope.includes(category));
-  const what = namedKinds(isSummary ? ['imaging', 'genetics'].filter((category) => !scope.includes(category)) : scope);
+  const omitted = scope.length ? omittedKinds(scope) : null;
+  const what = namedKinds(omitted ?? scope);
   const letters = !(scope.includes('note') && scope.includes('document')) && h('p', {}, words('patient.scopeNoLetters'));
-  return what && h('div', { id: 'scope' }, h('p', {}, words(isSummary ? 'patient.scopeSummary' : 'patient.scope', { what })), letters, await asking(here, patient, true));
+  return what && h('div', { id: 'scope' }, h('p', {}, words(omitted ? 'patient.scopeSummary' : 'patient.scope', { what })), letters, await asking(here, patient, true));
 }
 
 /** How to be let in: by a request, or before protocol version 2 by asking in person. The page updates itself after the answer. */
@@ -240,10 +240,11 @@ async function asking(here, patient, isForMore = false) {
   }
   // The ledger takes no second request until the declined one has ended.
   if (last?.status === 'declined' && Date.parse(last.ends) > nowS() * 1000) {
+    if (isForMore) return h('p', {}, words('ask.moreFrom', { time: time(last.ends) }));
     return h('p', {}, words('ask.wasDeclined', { time: time(last.answered) }), ' ', words('ask.againFrom', { time: time(last.ends) }));
   }
   return [
-    last?.status === 'declined' && h('p', {}, words('ask.wasDeclined', { time: time(last.answered) })),
+    last?.status === 'declined' && !isForMore && h('p', {}, words('ask.wasDeclined', { time: time(last.answered) })),
     h('p', {}, h('a', { class: isForMore ? 'no-print' : 'button main', id: 'ask-patient', href: `#ask/${encodeURIComponent(patient)}` }, words(isForMore ? 'patient.askMore' : 'page.ask'))),
   ];
 }

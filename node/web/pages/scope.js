@@ -2,12 +2,26 @@
 import { words } from '../words/words.js';
 import { namedKinds } from './names.js';
 
-export const WITHOUT_LETTERS = ['condition', 'medication', 'allergy', 'laboratory', 'vital-signs', 'procedure', 'immunization', 'device'];
-/** The fewest categories that cover the International Patient Summary. Alerts are documents, and pregnancy and social history are notes. */
+export const WITHOUT_LETTERS = ['condition', 'medication', 'allergy', 'laboratory', 'vital-signs', 'procedure', 'immunization', 'device', 'imaging'];
+/** All but genetic results. Alerts are documents, pregnancy and social history are notes, and a radiologist's report is imaging. */
 export const USUAL = [...WITHOUT_LETTERS, 'note', 'document'];
 
 /** @type {(purpose: string) => string} What a patient must know before signing, whatever the categories. */
 export const consentNotice = (purpose) => [words('letIn.sensitive'), ...purpose === 'TREAT' ? [words('letIn.contacts')] : []].join(' ');
 
+export const ALL_KINDS = [...USUAL, 'genetics'];
+
+/**
+ * The kinds that a scope lacks, if it is shorter to name those: it lacks at most scans and genetic results. Otherwise null.
+ * @param {string[]} categories none means all
+ */
+export function omittedKinds(categories) {
+  const omitted = categories.length ? ALL_KINDS.filter((kind) => !categories.includes(kind)) : [];
+  return omitted.every((kind) => ['imaging', 'genetics'].includes(kind)) ? omitted : null;
+}
+
 /** @param {string[]} categories */
-export const formatScope = (categories) => (String([...categories].sort()) === String([...USUAL].sort()) ? words('named.usual') : namedKinds(categories));
+export function formatScope(categories) {
+  const omitted = omittedKinds(categories);
+  return omitted?.length ? words('named.usual', { what: namedKinds(omitted) }) : namedKinds(categories);
+}

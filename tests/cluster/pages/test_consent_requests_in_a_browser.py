@@ -81,7 +81,7 @@ def test_who_decides_for_a_patient_answers_a_request(network: RunningNetwork, pa
         his.press(".request .yes")
         his.see("[data-consent]", "A physician at South Hospital may read all your records")
         his.press("#let-in")
-        his.see("#grant", "Everything except images")
+        his.see("#grant", "Everything except genetic")
         check(his, NOT_CLOSE)
     (consent,) = network.ask("consent", "list", "--patient", "vera", "--node", "north")["consents"]
     assert (consent["patient"], consent["delegate"]) == (vera, tim)

@@ -20,11 +20,12 @@ KINDS = {
     "laboratory": "laboratory results",
     "medication": "medicines",
     "document": "letters and documents",
-    "imaging": "images",
+    "imaging": "scans with their reports",
+    "genetics": "genetic results",
 }
 PRESETS = {
-    "Everything except images": {"laboratory", "medication", "document"},
-    "The same without letters": {"laboratory", "medication"},
+    "Everything except genetic": {"laboratory", "medication", "document", "imaging"},
+    "The same without letters": {"laboratory", "medication", "imaging"},
     "All my records": set(KINDS),
 }
 SHOWN_TEXTS = """return [...document.querySelectorAll(arguments[0])]
@@ -50,8 +51,8 @@ def promised_by(text):
     sentence = text.splitlines()[0]
     if "may read all your records" in sentence:
         kinds = set(KINDS)
-    elif "everything except images" in sentence:
-        kinds = set(KINDS) - {"imaging"}
+    elif "everything except genetic" in sentence:
+        kinds = set(KINDS) - {"genetics"}
     else:
         kinds = {kind for kind, name in KINDS.items() if name in sentence}
     only = [hospital for hospital in HOSPITALS if f"Only for your records at {hospital}" in text]
@@ -233,9 +234,9 @@ def pia(signed_in):
 
 
 def test_one_stop_ends_what_she_has_shared_and_approved_in_both_charts(pia):
-    pia.share("Everything except images")
-    pia.share("Everything except images")  # The same provision again must keep its copy.
-    pia.approve("East", ["imaging"])
+    pia.share("Everything except genetic")
+    pia.share("Everything except genetic")  # The same provision again must keep its copy.
+    pia.approve("East", ["genetics"])
     pia.check_promises()
     pia.phone.see(pia.card, "Last read")
     check(pia.phone)

@@ -91,8 +91,8 @@ def share(phone, *choices):
     ("choices", "read"),
     [
         (["All my records"], set(TEXTS)),
-        (["the full text of letters and notes"], FACTS | {"letter", "alert"}),
-        (["Their lists of diagnoses, medicines and results are still shared"], FACTS),
+        (["the full text of letters and notes"], FACTS | {"letter", "alert", "image"}),
+        (["Their lists of diagnoses, medicines and results are still shared"], FACTS | {"image"}),
         (["Only some kinds", "Laboratory results", "Medicines", "A day"], {"result", "medicine"}),
     ],
 )
@@ -109,10 +109,10 @@ def test_the_specialist_has_one_line_for_her_and_she_sees_which_letter_was_read(
     phone.see("#checked.passed")
     phone.press("#all-activity")
     phone.see("#checked.passed")
-    phone.press("[data-came=read] .letters button")
-    phone.see(".letters li")
+    phone.press("[data-came=read] .letter-titles button")
+    phone.see(".letter-titles li")
     check(phone)
-    assert "discharge summary" in phone.see(".letters").lower()
+    assert "discharge summary" in phone.see(".letter-titles").lower()
 
     with browsing() as pc:
         sign_in(pc, pilot.place("east").web, pilot, "falk")

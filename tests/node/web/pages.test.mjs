@@ -103,7 +103,7 @@ test('each condition of a consent or an exclusion is in its sentences', async ()
     [{ provisions: [{ ...DENY, categories: ['genetics'] }] }, 'consent', /may read a part of your records.Except: genetic results/],
     [{ provisions: [{ ...DENY, tags: ['ab'], labels: ['PSY'] }] }, 'consent', /a part of your records.Except records with these labels: PSY/],
     [{ provisions: [{ ...DENY, members: ['north'], categories: ['note'] }] }, 'consent', /a part of your records.*More conditions apply/],
-    [{ categories: ['imaging'], days: { start: '2020-01-01' } }, 'consent', /some of your images.Only records from 1 Jan 2020 on/],
+    [{ categories: ['imaging'], days: { start: '2020-01-01' } }, 'consent', /some of your scans with their reports.Only records from 1 Jan 2020 on/],
     [{ actions: ['read', 'share'] }, 'consent', /also permits keeping copies.Each person at most 3 times/, { uses: 3 }],
     [{ ...DENY, provisions: [permit] }, 'consent', /^Everybody who works at West Hospital may read all/],
     [{ ...DENY, provisions: [permit, permit] }, 'consent', /rules that this page cannot describe/],
@@ -566,7 +566,7 @@ test('a patient sees who keeps copies, and can take back those that are not take
   const copies = (records, version = 3, more = {}) =>
     page('copies', { '/v1/records': { records: records.slice(0, 1) }, atSouth: { records: records.slice(1) }, '/v1/status': { protocol: { version } } }, more);
   const both = await copies([copy, { ...copy, record: 'r-2', category: 'imaging', taken_back: ['west'] }]);
-  assert.match(both.textContent, /West Hospital keeps a copy of 1 laboratory result.*You took back the copy of 1 image.*Take the copies back/);
+  assert.match(both.textContent, /West Hospital keeps a copy of 1 laboratory result.*You took back the copy of 1 scan.*Take the copies back/);
   assert.match((await copies([{ ...copy, holders: ['north'] }])).textContent, /No copy at another hospital/);
   for (const drawing of [await copies([{ ...copy, taken_back: ['west'] }]), await copies([copy], 2), await copies([copy], 3, { offers: () => false })]) {
     assert.deepEqual(drawing.all('button'), []);

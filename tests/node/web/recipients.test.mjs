@@ -167,7 +167,7 @@ test('Change begins with what is in force, and keeps who was left out', async ()
 
 test('Change begins with the kinds of all consents to the recipient', async () => {
   const form = await page('let_in', `change:${BEN}`, [toBen({ categories: ['allergy'] }), toBen({ categories: ['imaging'] })]);
-  assert.match(form.all('.draft')[0].wording, /may read your allergies and images/);
+  assert.match(form.all('.draft')[0].wording, /may read your allergies and scans with their reports/);
 });
 
 test('a consent to somebody who was left out says so before it is signed', async () => {
@@ -182,7 +182,7 @@ test('no ticked kind is no answer, because the ledger would read it as all kinds
   document.createElement('form').append(question.fieldset);
   choose(question, 'Only some kinds');
   assert.equal(question.chosen(), null);
-  choose(question, 'Images');
+  choose(question, 'Scans and their reports');
   assert.deepEqual(question.chosen(), ['imaging']);
 });
 

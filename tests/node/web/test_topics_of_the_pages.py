@@ -25,14 +25,14 @@ def test_each_switch_has_the_labels_of_its_codes_and_each_guessed_topic_has_a_sw
     assert {each for topic in topics for each in (*topic["labels"], *topic["categories"])} >= {*RULES}
 
 
-def test_the_default_consent_has_the_categories_of_the_patient_summary_and_no_other() -> None:
+def test_the_default_consent_has_the_categories_of_the_patient_summary_and_imaging() -> None:
     scope = "console.log((await import('./pages/scope.js')).USUAL.join(' '))"
     command = [require_nodejs(), "--input-type=module", "--eval", scope]
     usual = subprocess.run(command, cwd=ROOT / "node/web", check=True, capture_output=True, text=True).stdout.split()
     types = ("AllergyIntolerance", "Condition", "Device", "Flag", "Immunization", "MedicationStatement", "Procedure")
     summary = [{"resourceType": name} for name in types] + [
         {"resourceType": "Observation", "category": [{"coding": [{"system": OBSERVATION_CATEGORY, "code": code}]}]}
-        for code in ("laboratory", "vital-signs", "social-history")
+        for code in ("laboratory", "vital-signs", "social-history", "imaging")
     ]
 
     assert {name for each in summary for name in classify_resource(each, None, 2030).categories} == {*usual}

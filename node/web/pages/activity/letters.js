@@ -30,6 +30,6 @@ export function lettersButton(here, { came, lines }) {
     ]));
     place.focus();
   }
-  const place = h('div', { class: 'letters', tabindex: '-1' }, h('button', { class: 'plain', onclick: doing(showTitles) }, words('activity.letters')));
+  const place = h('div', { class: 'letter-titles', tabindex: '-1' }, h('button', { class: 'plain', onclick: doing(showTitles) }, words('activity.letters')));
   return place;
 }

@@ -1,7 +1,7 @@
 // The form's questions "What?" and "For how long?".
 import { nowS } from '../../js/node.js';
 import { time, words } from '../../words/words.js';
-import { USUAL, WITHOUT_LETTERS } from '../scope.js';
+import { ALL_KINDS, USUAL, WITHOUT_LETTERS } from '../scope.js';
 import { choice as untypedChoice, h, several } from '../view.js';
 
 /** @type {(name: string, value: string | number, label: string, hint?: any, isChosen?: boolean) => HTMLElement} */
@@ -11,7 +11,6 @@ const DAY_S = 86_400;
 const DEFAULT_DAYS = 7;
 /** @type {[string, number][]} */
 const SPANS = [['letIn.day', 1], ['letIn.week', DEFAULT_DAYS], ['letIn.month', 30], ['letIn.year', 365]];
-const ALL_KINDS = [...USUAL, 'imaging', 'genetics'];
 const PRESETS = [
   { categories: USUAL, label: 'letIn.usual', hint: 'letIn.usualHint' },
   { categories: WITHOUT_LETTERS, label: 'letIn.noLetters', hint: 'letIn.noLettersHint' },
