@@ -16,13 +16,17 @@ from functools import cache, cached_property, wraps
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 from fastapi import FastAPI
+from fastapi.dependencies.models import Dependant
 from fastapi.params import Depends
 from fastapi.routing import APIRoute
+from starlette.datastructures import MutableHeaders
+from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Match, compile_path
-from starlette.types import Receive, Scope, Send
+from starlette.types import Message, Receive, Scope, Send
 from typing_extensions import override
 
+from node.servers.api.parameters import WARNING_HEADER, check_parameters
 from node.servers.api.responses import JSON_TYPE, MSGPACK, OCTETS, json_response
 from node.servers.api.tags import openapi_tags_of
 
@@ -254,7 +258,25 @@ class LazyRoute(BaseRoute):
 
     @override
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
-        await self.built.handle(scope, receive, send)
+        # FHIR, EPCIS and GS1 have their own rules for parameters, and their routes apply them.
+        warning = check_parameters(Request(scope), self._parameters) if self.path.startswith("/v1/") else ""
+
+        async def send_with_warning(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                MutableHeaders(scope=message)[WARNING_HEADER] = warning
+            await send(message)
+
+        await self.built.handle(scope, receive, send_with_warning if warning else send)
+
+    @cached_property
+    def _parameters(self) -> frozenset[str]:
+        return frozenset(_query_parameters(self.built.dependant))
+
+
+def _query_parameters(handler: Dependant) -> Iterator[str]:
+    yield from (parameter.alias for parameter in handler.query_params)
+    for dependency in handler.dependencies:
+        yield from _query_parameters(dependency)
 
 
 def _answering(handler: Callable[..., Any], status: int) -> Callable[..., Any]:
