@@ -6,6 +6,7 @@ from msgspec import UNSET, Struct
 
 from caretrace.answers.fields import Did, Hex, Id, Omittable, Time, moment_in
 from caretrace.answers.gaps import EhrCopy, RecordGap
+from caretrace.answers.limits import LimitedChart
 
 
 class Record(Struct, kw_only=True):
@@ -61,7 +62,7 @@ class RecordPage(Struct, kw_only=True):
     """A page of a patient's records, the newest first. ``next`` is ``before`` of the next page.
 
     ``withheld``: a delegate gets only some records. The first page says if the chart is ``incomplete``, and how old
-    the ``ehr_copies`` are.
+    the ``ehr_copies`` are. ``limited_access``: a practitioner was granted only a part of the chart.
     """
 
     records: list[Record]
@@ -69,6 +70,7 @@ class RecordPage(Struct, kw_only=True):
     withheld: Omittable[bool] = UNSET
     incomplete: Omittable[list[RecordGap]] = UNSET
     ehr_copies: Omittable[list[EhrCopy]] = UNSET
+    limited_access: Omittable[tuple[LimitedChart, ...]] = UNSET
 
 
 class CategoryCount(Struct, kw_only=True):

@@ -7,6 +7,7 @@ from typing import NamedTuple
 import msgspec
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
+from caretrace.answers.limits import LimitedChart
 from caretrace.answers.record import Record, RecordPage
 from caretrace.client.http import Json, split_off_raw_list
 from caretrace.client.lookup import fetch_all_pages
@@ -43,6 +44,7 @@ class RecordListing(NamedTuple):
     gaps: list[RecordGap]
     ehr_copies: list[EhrCopy]
     is_withheld: bool
+    limits: tuple[LimitedChart, ...] = ()
 
     def notes(self) -> list[str]:
         """Return a message for each gap in the list."""
@@ -69,7 +71,9 @@ def list_records(session: Session, patient: str, **query: object) -> RecordListi
     """Return all records of a DID. ``query`` has more arguments of the route."""
     fields = fetch_all_pages(session, LIST_RECORDS.path(), "records", "before", patient=patient, **query)
     page, records = split_off_raw_list(fields, RecordPage, "records")
-    return RecordListing(records, page.incomplete or [], page.ehr_copies or [], bool(page.withheld))
+    return RecordListing(
+        records, page.incomplete or [], page.ehr_copies or [], bool(page.withheld), page.limited_access or ()
+    )
 
 
 def wait_for_ehr_sync(session: Session, patient: str, **query: object) -> list[RecordGap]:

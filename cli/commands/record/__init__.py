@@ -1,6 +1,7 @@
 """``caretrace record``: clinical records.
 
-``record`` has the command group. ``record_import`` ingests the files that ``bundle_reader`` parses, ``review`` finds
-misclassified records, ``erasure`` erases or retains them, and ``export`` writes them to a folder. ``options`` has
-shared options, and ``study_view`` the de-identified reads of studies.
+``record`` has the command group. ``add`` stores files as they are, and ``record_import`` ingests those that
+``bundle_reader`` parses. ``get`` reads one record, and ``export`` many; ``selection`` finds them by their patient.
+``review`` finds misclassified records, and ``erasure`` erases or retains them. ``options`` has shared options, and
+``study_view`` the de-identified reads of studies.
 """

@@ -1,20 +1,16 @@
-"""``caretrace record``: adds, lists, reads, corrects, copies and releases clinical records."""
+"""``caretrace record``: lists, corrects, copies and releases clinical records."""
 
-import sys
 import time
-from codecs import getincrementaldecoder
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
 from caretrace.answers.record import (
     Correction,
-    FiledRecord,
     Record,
 )
 from caretrace.client.errors import usage_error
@@ -24,12 +20,10 @@ from caretrace.client.provisions import parse_category, parse_sensitivity
 from caretrace.client.records import (
     new_record_from_receipt,
     retry_with_new_record_id,
-    upload_new_record,
     upload_record_content,
 )
 from caretrace.client.sending import encrypt_text_for_readers
 from caretrace.client.session import Session
-from caretrace.client.wallet import Wallet
 from caretrace.client.writing import await_commit, commit_each
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.operations.record import (
@@ -55,13 +49,11 @@ from caretrace.protocol.record import (
     release_preimage,
 )
 from caretrace.protocol.signatures import sign
-from cli.command import CommandGroup, CommandResult, wants_json
-from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
-from cli.commands.record.options import build_reingest_query, reingest_options
+from cli.command import CommandGroup, CommandResult
+from cli.commands.record.conversion import await_conversions
 from cli.consent_text import format_categories
-from cli.layout import format_fields, format_table, in_local_time, is_brief, printable, short_id
+from cli.layout import format_fields, format_table, in_local_time, printable, short_id
 from cli.options import (
-    FILE,
     INPUT,
     decided_by_option,
     scoped_to_member,
@@ -69,13 +61,9 @@ from cli.options import (
     with_signing_session,
     with_transaction_session,
 )
-from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time, format_size
+from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
 from cli.times import CLINICAL_DATE
 from cli.writing import await_commit_result, submit_payload, with_summary_sentence
-
-if TYPE_CHECKING:
-    from caretrace.client.reading import Reading
-
 
 _SECTIONS = {
     "Add and read": ("add", "import", "list", "show", "get", "export"),
@@ -87,10 +75,12 @@ _SECTIONS = {
 @click.group(
     cls=CommandGroup,
     elsewhere={
+        "add": "cli.commands.record.add:add_record",
         "erase": "cli.commands.record.erasure:erase_record",
         "erasure": "cli.commands.record.erasure:show_erasure_progress",
         "erasures": "cli.commands.record.erasure:list_pending_erasures",
         "export": "cli.commands.record.export:export_records",
+        "get": "cli.commands.record.get:read_record_content",
         "import": "cli.commands.record.record_import:import_bundle",
         "retain": "cli.commands.record.erasure:declare_legal_retention",
         "review": "cli.commands.record.review:review_ingest_mistakes",
@@ -101,96 +91,7 @@ def record() -> None:
     """Records: added by their custodian, read under consent."""
 
 
-# --- Adding, listing and reading --------------------------------------------------------------------------------------
-
-
-@record.command(
-    "add", example="caretrace record add result.json --patient pia --category laboratory --date 2026-11-03 --node north"
-)
-@click.argument("path", metavar="FILE", type=click.Path(path_type=Path, exists=True))
-@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
-@click.option(
-    "--category",
-    "code",
-    metavar="CODE",
-    required=True,
-    help="A category: its name, its own FHIR or LOINC code, or a FHIR resource type.",
-)
-@click.option("--sensitivity", "sensitivities", metavar="CODE", multiple=True, help="An HL7 sensitivity, such as PSY.")
-@click.option("--date", "days", metavar="YYYY-MM-DD", type=CLINICAL_DATE, help="The clinical day, month or year.")
-@click.option("--dry-run", is_flag=True, help="Show how the file would be classified; store nothing.")
-@reingest_options
-@with_transaction_session
-def add_record(
-    session: Session,
-    path: Path,
-    who: str,
-    code: str,
-    sensitivities: tuple[str, ...],
-    days: tuple[str, str] | None,
-    dry_run: bool,
-    again: tuple[str, ...],
-    basis: str | None,
-    by: str,
-) -> CommandResult:
-    """Encrypt a file into the vault of the node's member, and register it on the ledger.
-
-    If the file is a FHIR resource, the categories, dates and labels that it states count as well. The ledger gets its
-    category, its year, a commitment, and its encrypted location. It never gets the content.
-
-    If the patient has a record with this content, the new one gets its labels. If they have erased it, it is refused.
-
-    FILE may be a folder with a DICOM study. It is stored as a zip archive.
-    """
-    # Imported late: only adding needs to understand FHIR.
-    from cli.commands.record.dicom_folder import pack_study
-    from cli.commands.record.record_import import (
-        classification_fields,
-        classify_file,
-        format_classification_table,
-        missing_attachment_notes,
-    )
-    from node.formats.analysis.classification import NOT_COMPARED, ClassificationHints
-
-    stated = ClassificationHints((parse_category(code),), days, tuple(map(parse_sensitivity, sensitivities)))
-    if path.is_dir():
-        path = click.get_current_context().with_resource(pack_study(path))
-    filed = classify_file(path, stated)
-    if dry_run:
-        return CommandResult(
-            {"record": None, "dry_run": True} | classification_fields(filed),
-            format_classification_table([(path.name, filed)]),
-        )
-    more = build_reingest_query(session, again, basis) | {"by": by} if again or basis else {}
-    more["guessed"] = filed.guessed_labels
-    with path.open("rb") as file:
-        deposited = upload_new_record(
-            session, file, find_did(session, who), filed.categories, filed.labels, filed.days, **more
-        )
-    if not deposited.transaction:
-        return CommandResult({"record": deposited.record or None}, deposited.record or "", "it was added again before")
-    # Wait the full time for the commit, however long the upload took.
-    added = await_commit_result(
-        session,
-        deposited.transaction,
-        time.monotonic(),
-        lambda receipt: {"record": new_record_from_receipt(receipt, deposited).id},
-    )
-    notes = [*missing_attachment_notes(path.name, filed), *(f"guessed: {guess}" for guess in filed.guesses)]
-    if NOT_COMPARED in deposited.guesses:
-        notes.append(NOT_COMPARED)
-    if (lost := deposited.amends) and not again:
-        added = replace(added, fields=added.fields | {"amends": lost})
-        added = with_summary_sentence(added, lambda: "The file replaces a lost record.", keeps_fields=True)
-        notes.append(f"it becomes the next version of the lost record {lost}: category, date and length match")
-    return _with_conversion(session, added, deposited, notes)
-
-
-def _with_conversion(session: Session, added: CommandResult, made: FiledRecord, notes: list[str]) -> CommandResult:
-    """Add notes to a result, and what the node has derived from a C-CDA document or an HL7 v2 message."""
-    done = await_conversions(session, [made.record]) if made.converts and made.record and session.waits else []
-    note = "\n".join(filter(None, (added.note, *notes, *conversion_notes(done))))
-    return replace(added, fields=added.fields | conversion_fields(done), note=note)
+# --- Listing ----------------------------------------------------------------------------------------------------------
 
 
 @record.command(
@@ -230,7 +131,7 @@ def list_records(session: Session, who: str, linked: bool) -> CommandResult:
             record.year,
             record.custodian,
             record.time,
-            _format_status(record),
+            _format_status(record, session.status.member),
         ]
         for record in records
     ]
@@ -249,29 +150,45 @@ def list_records(session: Session, who: str, linked: bool) -> CommandResult:
             custodians = sorted({record.custodian for record in records})
             sentence += f" at {format_list(custodians)}"
         sentence += " in this list, which is incomplete." if is_partial else "."
-        brief = format_table(["RECORD", "CATEGORY", "YEAR", "AT", "ADDED", "STATUS"], map(_brief_row, records), "")
+        brief = format_brief_records(records, session.status.member)
         return Summary(sentence, body=brief, mark=StatusMark.WARNING if is_partial else None)
 
     note = "\n".join(map(printable, dict.fromkeys(notes)))
     return CommandResult(fields, format_table(columns, rows, "no records"), note).with_summary(summary)
 
 
-def _brief_row(shown: Record) -> list[object]:
-    added = in_local_time(datetime.fromisoformat(shown.time)).date()
-    return [shown.record, shown.categories or shown.category, shown.year, shown.custodian, added, _format_status(shown)]
+def format_brief_records(records: Iterable[Record], member: str) -> str:
+    """Return the table of records for a terminal, as the node of ``member`` has listed them."""
+    rows = [
+        [
+            shown.record,
+            shown.categories or shown.category,
+            shown.year,
+            shown.custodian,
+            in_local_time(datetime.fromisoformat(shown.time)).date(),
+            _format_status(shown, member),
+        ]
+        for shown in records
+    ]
+    return format_table(["RECORD", "CATEGORY", "YEAR", "AT", "ADDED", "STATUS"], rows, "")
 
 
-def _format_status(shown: Record) -> str:
+def _format_status(shown: Record, member: str) -> str:
     """Say whether a record is erased, waits for a clinician, was corrected, or corrects or withdraws another."""
     if shown.erasure:
         said = {"complete": "erased", "incomplete": "erased by all holders that answered"}
         return said.get(shown.erasure, "to be erased")
     if shown.waits_until:
         return f"opens for the patient at {shown.waits_until}, or when a clinician releases it"
+    if _custodian(shown) != member:  # The ledger does not tell the two apart.
+        replaced, replaces = "corrected or withdrawn", "corrects or withdraws"
+    elif shown.entered_in_error:
+        replaced, replaces = "withdrawn as entered in error", "withdraws"
+    else:
+        replaced, replaces = "corrected", "corrects"
     if shown.newest != shown.record:
-        return f"corrected by {shown.newest}"
-    verb = "withdraws" if shown.entered_in_error else "corrects"
-    return f"{verb} {shown.amends}" if shown.amends else "-"
+        return f"{replaced} by {shown.newest}"
+    return f"{replaces} {shown.amends}" if shown.amends else "-"
 
 
 @record.command("show", example="caretrace record show r-mfrgg --node north")
@@ -283,21 +200,20 @@ def show_record_metadata(session: Session, record_id: str) -> CommandResult:
     def shown(record: str) -> CommandResult:
         found, fields = call_operation(session, RECORD, OneRecord(record))
         return CommandResult(fields, format_fields(fields.items())).with_summary(
-            lambda: _record_summary(session.wallet, found)
+            lambda: _record_summary(session, found)
         )
 
-    return _at_current_id(resolve_id_prefix(session, IdKind.RECORD, record_id), shown)
+    return at_current_id(resolve_id_prefix(session, IdKind.RECORD, record_id), shown)
 
 
-def _record_summary(wallet: Wallet, shown: Record) -> Summary:
+def _record_summary(session: Session, shown: Record) -> Summary:
     kinds = format_categories(shown.categories or [shown.category])
     if shown.year:
         kinds += f" of {shown.year}"
-    sentence = (
-        f"{short_id(shown.record)} has {wallet.shown(shown.patient)}'s {kinds}. Its custodian is {_custodian(shown)}."
-    )
+    patient = session.wallet.shown(shown.patient)
+    sentence = f"{short_id(shown.record)} has {patient}'s {kinds}. Its custodian is {_custodian(shown)}."
     version = f"version {shown.version} of {len(shown.versions)}" if len(shown.versions) > 1 else ""
-    standing = _format_status(shown)
+    standing = _format_status(shown, session.status.member)
     more = {
         "status": None if standing == "-" else standing,
         "copies at": sorted(_copies(shown)) or None,
@@ -326,123 +242,10 @@ def fetch_record_metadata(session: Session, record: str) -> Record:
     return call_operation(session, RECORD, OneRecord(record))[0]
 
 
-@record.command(
-    "get",
-    example="caretrace record get r-mfrgg --as ben --purpose TREAT --out result.json --node south\n"
-    "caretrace record get r-mfrgg --as ben --case b-mfrgg --out result.json --node south",
-)
-@click.argument("record_id", metavar="RECORD")
-@click.option("--purpose", "code", metavar="CODE", help="Purpose of use, such as TREAT.  [PATRQT for your own records]")
-@click.option("--study", "study_id", metavar="STUDY", help="For this study, as its researcher: without names.")
-@click.option("--case", "case_id", metavar="CASE", help="In this emergency, which you have opened.")
-@click.option("--access", metavar="ACCESS", help="Read again with an earlier permit that is still valid.")
-@click.option("--as", "who", metavar="NAME", help="Who reads.  [the only key in the wallet]")
-@click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [standard output]")
-@with_signing_session
-def read_record_content(
-    session: Session,
-    record_id: str,
-    code: str | None,
-    study_id: str | None,
-    case_id: str | None,
-    access: str | None,
-    who: str | None,
-    out: Path | None,
-) -> CommandResult:
-    """Read a record under the patient's consent. The ledger records each read.
-
-    First the ledger decides about your request. Then the custodian records that it serves the record, and releases the
-    key. The command checks each step by its receipt, and the content by the commitment on the ledger. Finally it
-    confirms on the ledger that you have the record. If the read fails, repeat it with --access, which uses no further
-    permit.
-
-    After an interruption, the encrypted part that was fetched stays beside FILE, and is not fetched again. If the
-    permit has expired, request the record again with the same FILE.
-    """
-    # Imported late: only reading needs it.
-    from caretrace.client.reading import ReadRequest, read_record, resolve_read_request, warnings_about
-
-    if out is None and wants_json():
-        raise usage_error("--json requires --out FILE", "--out FILE")
-    key = session.only_key(who)
-    place = out or _StandardOutput()
-    views = None
-    if study_id or access:
-        # Imported late: it loads the rules of research.
-        from cli.commands.record.study_view import StudyExtractReader
-
-        views = StudyExtractReader(session, key, place)
-
-    def read(record: str) -> CommandResult:
-        request = ReadRequest(
-            record=record, purpose=code, study=study_id, case=case_id, access=access, out=place, views=views
-        )
-        reading = read_record(session, key, resolve_read_request(session, key, request))
-        fields = _reading_fields(reading, out, views.fields if views else {})
-        text = format_fields(fields.items())
-        notes = [*warnings_about(reading), views.warning if views else ""]
-        if out is None:
-            # The content has taken standard output.
-            text, notes = "", [_reading_summary(reading, out).text() if is_brief() else text, *notes]
-        answer = CommandResult(fields, text, "\n".join(filter(None, notes)))
-        return answer.with_summary(
-            lambda: _reading_summary(reading, out, format_fields(views.fields.items()) if views else "")
-        )
-
-    return _at_current_id(resolve_id_prefix(session, IdKind.RECORD, record_id), read)
-
-
-def _reading_summary(reading: "Reading", out: Path | None, body: str = "") -> Summary:
-    done = f"Wrote {format_size(reading.size_bytes)} to {out}" if out else f"Read {format_size(reading.size_bytes)}"
-    grounds = {"emergency": reading.case, "study": reading.study, "consent": reading.consent}
-    why = next(
-        (f"{name} {short_id(ground_id)}" for name, ground_id in grounds.items() if ground_id),
-        reading.ground or "your own record",
-    )
-    details = [why, f"access {short_id(reading.access)}", f"in the patient's trail, block {reading.served.height:,}"]
-    # A study gets a view of the record, which the commitment does not cover.
-    return Summary(f"{done}." if reading.study else f"{done}. The content matches the ledger.", details, body)
-
-
-def _at_current_id(record: str, command: Callable[[str], CommandResult]) -> CommandResult:
+def at_current_id(record: str, command: Callable[[str], CommandResult]) -> CommandResult:
+    """Run a command on a record. If the record was ingested again, use its new id, and say so."""
     answer, moved = retry_with_new_record_id(record, command)
     return replace(answer, note="\n".join(filter(None, [moved, answer.note])))
-
-
-class _StandardOutput:
-    """Writes a record's content. Another hospital chose these bytes, so they must not control a terminal."""
-
-    def __init__(self) -> None:
-        self._decoder = getincrementaldecoder("utf-8")("replace")
-
-    def write(self, data: bytes, /) -> None:
-        if sys.stdout.isatty():
-            data = printable(self._decoder.decode(data).replace("\r\n", "\n").expandtabs()).encode()
-        sys.stdout.buffer.write(data)
-        sys.stdout.buffer.flush()
-
-
-def _reading_fields(reading: "Reading", out: Path | None, of_view: Json) -> Json:
-    return {
-        "record": reading.record,
-        "bytes": reading.size_bytes,
-        "sha256": reading.sha256,
-        "access": reading.access,
-        "served": reading.served.transaction,
-        "consent": reading.consent,
-        **({"ground": reading.ground} if reading.ground else {}),
-        "study": reading.study,
-        "case": reading.case,
-        "height": reading.served.height,
-        "transaction": reading.permitted.transaction,
-        "status": "ok",
-        "file": None if out is None else str(out),
-        "newest": reading.newest,
-        "latency_ms": reading.latency_ms,
-        **of_view,
-        "received": reading.received.transaction if reading.received else None,
-        **({"not_confirmed": reading.not_confirmed} if reading.not_confirmed else {}),
-    }
 
 
 # --- Versions and copies ----------------------------------------------------------------------------------------------
@@ -539,6 +342,10 @@ def withdraw_record(session: Session, record_id: str, wrong_patient: bool, by: s
     record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     session.require_same_network()
     made, _ = call_operation(session, WITHDRAW_RECORD, RecordWithdrawal(record, wrong_patient, by))
+    if wrong_patient:
+        sentence = "The record is withdrawn as another person's. None of its versions opens any more."
+    else:
+        sentence = "The record is withdrawn as entered in error."
     if made.transaction:
         result = await_commit_result(
             session,
@@ -546,10 +353,18 @@ def withdraw_record(session: Session, record_id: str, wrong_patient: bool, by: s
             time.monotonic(),
             lambda receipt: {"record": new_record_from_receipt(receipt, made).id, "amends": made.amends},
         )
+        result = with_summary_sentence(result, lambda: sentence, keeps_fields=True)
     else:
-        result = CommandResult({"record": made.record, "amends": None}, f"{record} was withdrawn before")
+        text = f"{record} was withdrawn before" + ("; now none of its versions opens any more" if wrong_patient else "")
+        result = CommandResult({"record": made.record, "amends": None}, text).with_sentence(sentence)
     await_conversions(session, [record])
-    return with_summary_sentence(result, lambda: "The record is withdrawn as entered in error.", keeps_fields=True)
+    if wrong_patient:
+        return result
+    note = (
+        "A record that is only withdrawn stays readable for the patient and those whom they permit. "
+        f"If it is about another person, close it: caretrace record withdraw {record} --wrong-patient"
+    )
+    return replace(result, note=note)
 
 
 @record.command("hold", example="caretrace record hold r-mfrgg --node south")

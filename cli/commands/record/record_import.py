@@ -5,8 +5,6 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence, Sized
 from contextlib import contextmanager
-from datetime import UTC, datetime
-from functools import partial
 from io import BytesIO
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -35,18 +33,12 @@ from cli.summary import StatusMark, Summary, format_count
 from node.formats.analysis.classification import (
     NO_CONTENT,
     NOT_COMPARED,
-    UNREAD,
     Classification,
-    ClassificationHints,
-    classify_resource,
     is_unread_content_warning,
 )
-from node.formats.analysis.contents import embedded_documents_in
 from node.formats.analysis.identity_keys import (
     dependency_order,
 )
-from node.formats.analysis.large_files import read_stream_as_resource
-from node.formats.fhir.elements import FhirError
 
 T = TypeVar("T")
 
@@ -409,28 +401,7 @@ def _with_records(error: CareTraceError, rows: Sequence[_Row]) -> CareTraceError
     return error
 
 
-# --- Classifying one file ---------------------------------------------------------------------------------------------
-
-
-def classify_file(path: Path, stated: ClassificationHints) -> Classification:
-    """Determine a file's categories, dates and labels. For unreadable content, such as pictures, ``stated`` decides.
-
-    Raises:
-        CareTraceError: it looks like FHIR or CDA and cannot be parsed, or has a duplicate name in an object.
-    """
-    try:
-        with path.open("rb") as file:
-            resource = read_stream_as_resource(iter(partial(file.read, 1 << 20), b""))
-        if resource is not None:
-            embedded_documents_in(resource)
-    except FhirError as error:
-        raise CareTraceError(error.code, f"{path}: {printable(str(error))}") from None
-    if resource is None:
-        first, last = stated.days or ("", "")
-        return Classification(
-            categories=stated.categories, first_day=first, last_day=last, labels=stated.labels, guesses=(UNREAD,)
-        )
-    return classify_resource(resource, None, datetime.now(UTC).year + 1, stated)
+# --- Showing classifications ------------------------------------------------------------------------------------------
 
 
 def classification_fields(classification: Classification) -> dict[str, Any]:

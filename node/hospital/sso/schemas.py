@@ -15,6 +15,7 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
+from caretrace.answers.limits import LimitedChart
 from caretrace.answers.record import Record
 from caretrace.keys.did import DidError, parse_did
 from caretrace.protocol.access import DISCLOSED_MAX, DISCLOSURES_SINCE, READS_MAX
@@ -395,30 +396,6 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     is_counted: bool = False
     status: str = ""
     is_closed_message: bool = False
-
-
-class GrantedRecords(msgspec.Struct, frozen=True, kw_only=True):
-    """The records that one consent or emergency names. Empty ``categories`` are all, and a null day is an open end.
-
-    ``is_selection``: it names single records or labels among these.
-    """
-
-    categories: tuple[str, ...]
-    first_day: str | None
-    last_day: str | None
-    is_selection: bool
-
-    @property
-    def has_whole_categories(self) -> bool:
-        """Whether it names every record of its categories."""
-        return not (self.first_day or self.last_day or self.is_selection)
-
-
-class LimitedChart(msgspec.Struct, frozen=True, kw_only=True):
-    """A chart of which the reader was granted only a part, and its hospital."""
-
-    member: str
-    grants: tuple[GrantedRecords, ...]
 
 
 class Candidates(msgspec.Struct, frozen=True, kw_only=True):

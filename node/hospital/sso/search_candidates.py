@@ -35,8 +35,6 @@ from node.hospital.sso.schemas import (
     CandidateRequest,
     Candidates,
     FailureKind,
-    GrantedRecords,
-    LimitedChart,
     SsoRequestError,
     parse_did_field,
     parse_id_field,
@@ -48,9 +46,9 @@ from node.ledger.contracts.entries import (
     RECORDS,
     latest_successor_or_self,
 )
-from node.ledger.contracts.policy import format_day_number
 from node.ledger.contracts.record_state import load_versions
 from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.limits import show_limits
 from node.ledger.views.record import show_record
 
 GapListener = Callable[[Sequence[RecordGap]], Awaitable[None]]
@@ -126,26 +124,10 @@ async def list_search_candidates(
         unanswered=tuple(hits.unanswered),
         asked_nobody=not_asked.asked_nobody,
         not_asked=tuple(not_asked.members),
-        limited_charts=_limits_of(rights, sponsor_of_chart(state, patient)),
+        limited_charts=show_limits(rights, sponsor_of_chart(state, patient)),
     )
     await add_custodian_fields(services, [each.entry for each in (*response.sorted, *response.unsorted) if each.entry])
     return response
-
-
-def _limits_of(rights: PractitionerChartRights, member: str) -> tuple[LimitedChart, ...]:
-    """Return what the reader was granted of a chart; nothing if that is all of it."""
-    grants = tuple(
-        GrantedRecords(
-            categories=permit.categories,
-            first_day=format_day_number(permit.days.start),
-            last_day=format_day_number(permit.days.end),
-            is_selection=bool(permit.records or permit.tags),
-        )
-        for permit in rights.granted
-    )
-    if not grants or any(grant.has_whole_categories and not grant.categories for grant in grants):
-        return ()
-    return (LimitedChart(member=member, grants=grants),)
 
 
 async def _find_statuses(

@@ -16,6 +16,7 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from caretrace.answers.gaps import RecordGap
+from caretrace.answers.limits import LimitedChart
 from caretrace.answers.record import Record, RecordOverview, RecordPage, RecordRelease
 from caretrace.keys.did import DidError, parse_did
 from caretrace.operations import record as operations
@@ -23,6 +24,7 @@ from caretrace.protocol.codec import Bytes32, Bytes64
 from caretrace.protocol.ids import IdKind
 from node.hospital.ehr.gap_messages import FRESH_KINDS, SyncCoverageQuery
 from node.hospital.ehr.gaps import ChartCompleteness
+from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.member.batching import run_both
 from node.hospital.member.priorities import Priority, at_priority
@@ -34,6 +36,8 @@ from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
 from node.ledger.contracts.people import LINKS_MAX
 from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import may_read_as_patient_or_delegate
+from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.limits import show_limits
 from node.ledger.views.record import show_record
 from node.ledger.views.rendering import LIST_LENGTH_MAX, walk_linked_list
 from node.servers.api import authorization
@@ -136,11 +140,9 @@ class RecordRoutes:
         for each in with_gaps:
             gaps += await gaps_of_departed_members(self._ledger.state, each, partial(_is_selected, select))
         if not overview:
-            select_listed = select
             # A question about the records of a linked chart would tell their custodian that both are one person's.
-            if not is_for_patient and not linked:
-                listed_for = reader or _stated_reader(for_reader, signed_pass)
-                select_listed = self._readable_by(listed_for, did, select, gaps, is_export=export)
+            listed_for = None if is_for_patient or linked else reader or _stated_reader(for_reader, signed_pass)
+            select_listed = self._readable_by(listed_for, did, select, gaps, is_export=export)
             # The last page may have ended with a message that has been converted since, and is no longer listed.
             cursor = await _parse_cursor(self._services, patients, select, before)
             found = await _page_of_records(self._services, patients, select_listed, cursor, limit)
@@ -149,6 +151,7 @@ class RecordRoutes:
                 await find_visible_groups(self._services, did, patients, select, decides_each=True)
             found.incomplete = [*gaps, *listing.gaps] or UNSET
             found.ehr_copies = ehr_copies or UNSET
+            found.limited_access = self._limits_for(listed_for, did) or UNSET
             await add_custodian_fields(self._services, found.records)
             found.withheld = bool(await caller_as_restricted_delegate(request, self._services, did)) or UNSET
             return found
@@ -205,14 +208,29 @@ class RecordRoutes:
         is_unchanged = PEOPLE.get(self._ledger.state, patient) == before
         return gaps, conversions if is_unchanged else await ask_custodians(reader)
 
+    def _find_practitioner(self, reader: bytes, patient: bytes) -> Practitioner | None:
+        """Return a reader who needs a grant: a practitioner who is not the patient's delegate."""
+        state = self._ledger.state
+        person = PEOPLE.get(state, reader)
+        if not isinstance(person, Practitioner):
+            return None
+        is_delegate = may_read_as_patient_or_delegate(state, patient, reader, self._services.context.now_s())
+        return None if is_delegate else person
+
+    def _limits_for(self, reader: bytes | None, patient: bytes) -> tuple[LimitedChart, ...]:
+        state = self._ledger.state
+        if reader is None or not isinstance(PEOPLE.get(state, patient), Patient):
+            return ()
+        if (practitioner := self._find_practitioner(reader, patient)) is None:
+            return ()
+        rights = PractitionerChartRights(state, reader, practitioner, patient, self._services.wall_ms())
+        return show_limits(rights, sponsor_of_chart(state, patient))
+
     def _readable_by(
         self, reader: bytes | None, patient: bytes, select: RecordFilter, gaps: Sequence[RecordGap], *, is_export: bool
     ) -> RecordFilter:
         """Narrow a practitioner's list to what its custodians would release, or report as a gap."""
-        state = self._ledger.state
-        if reader is None or not isinstance(PEOPLE.get(state, reader), Practitioner):
-            return select
-        if may_read_as_patient_or_delegate(state, patient, reader, self._services.context.now_s()):
+        if reader is None or self._find_practitioner(reader, patient) is None:
             return select
         unlisted = self._services.record_search.unlisted
         unreachable = {gap.member for gap in gaps if gap.cause == "unreachable" and not gap.types}

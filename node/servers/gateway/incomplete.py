@@ -6,12 +6,14 @@ from dataclasses import dataclass, field
 from msgspec.structs import replace
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
+from caretrace.answers.limits import LimitedChart
+from caretrace.client.access_limits import describe_limits
 from caretrace.protocol.refusals import refusal_of
 from node.formats.fhir.elements import operation_outcome
 from node.formats.fhir.search import DOCUMENT
-from node.hospital.sso.schemas import Candidate, LimitedChart
+from node.hospital.sso.schemas import Candidate
 from node.servers.api.responses import RETRY_AFTER_S, ProblemError
-from node.servers.gateway.access_limits import describe_limits, searched_categories
+from node.servers.gateway.access_limits import searched_categories
 from node.servers.gateway.requests import Json, Resource
 
 GAP_EXTENSION = "urn:caretrace:gap"

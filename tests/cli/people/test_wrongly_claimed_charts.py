@@ -165,7 +165,7 @@ def test_an_export_that_lacks_unlisted_records_ends_as_refused(desk: Desk, cause
     desk.new_patient(patient := cause.replace("_", "-"))
     gaps = [RecordGap(member="south", cause=cause, types=[])]
     monkeypatch.setattr(
-        "cli.commands.record.export.list_records",
+        "cli.commands.record.selection.list_records",
         lambda *args, **query: list_records(*args, **query)._replace(gaps=gaps),
     )
     export = f"record export --patient {patient} --as {patient} --out {tmp_path / 'out'}"

@@ -1,0 +1,228 @@
+"""``caretrace record add``: stores files as they are, each as one record."""
+
+import sys
+import time
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from shutil import copyfileobj
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+import click
+
+from caretrace.client.errors import CareTraceError
+from caretrace.client.http import Json
+from caretrace.client.lookup import find_did
+from caretrace.client.provisions import parse_category, parse_sensitivity
+from caretrace.client.records import (
+    new_record_from_receipt,
+    upload_new_record,
+)
+from caretrace.client.session import Session
+from cli.command import CliCommand, CommandResult
+from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
+from cli.commands.record.dicom_folder import pack_study
+from cli.commands.record.options import build_reingest_query, reingest_options
+from cli.commands.record.record_import import (
+    classification_fields,
+    format_classification_table,
+    missing_attachment_notes,
+)
+from cli.consent_text import format_categories
+from cli.layout import format_table, printable
+from cli.lookup import wallet_with_display_names
+from cli.options import (
+    with_transaction_session,
+)
+from cli.summary import Summary, format_count
+from cli.times import CLINICAL_DATE
+from cli.writing import await_commit_result, with_summary_sentence
+from node.formats.analysis.classification import (
+    NOT_COMPARED,
+    UNREAD,
+    Classification,
+    ClassificationHints,
+    classify_resource,
+)
+from node.formats.analysis.contents import embedded_documents_in
+from node.formats.analysis.large_files import read_stream_as_resource
+from node.formats.fhir.elements import FhirError
+
+_STANDARD_INPUT = Path("-")
+
+
+class _Upload(NamedTuple):
+    """A file that is ready to be sent. Standard input has no name of its own."""
+
+    path: Path
+    name: str
+    classification: Classification
+
+    @property
+    def title(self) -> str:
+        return printable(self.name) or "the input"
+
+
+@click.command(
+    "add",
+    cls=CliCommand,
+    example="caretrace record add result.json --patient pia --category laboratory --date 2026-11-03 --node north\n"
+    "caretrace record add scan.pdf note.txt --patient pia --node north",
+)
+@click.argument(
+    "paths", metavar="FILE...", nargs=-1, required=True, type=click.Path(path_type=Path, exists=True, allow_dash=True)
+)
+@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
+@click.option(
+    "--category",
+    "code",
+    metavar="CODE",
+    help="A category: its name, its own FHIR or LOINC code, or a FHIR resource type.  [as in the file, or document]",
+)
+@click.option("--sensitivity", "sensitivities", metavar="CODE", multiple=True, help="An HL7 sensitivity, such as PSY.")
+@click.option("--date", "days", metavar="YYYY-MM-DD", type=CLINICAL_DATE, help="The clinical day, month or year.")
+@click.option("--dry-run", is_flag=True, help="Show how each file would be classified; store nothing.")
+@reingest_options
+@with_transaction_session
+def add_record(
+    session: Session,
+    paths: tuple[Path, ...],
+    who: str,
+    code: str | None,
+    sensitivities: tuple[str, ...],
+    days: tuple[str, str] | None,
+    dry_run: bool,
+    again: tuple[str, ...],
+    basis: str | None,
+    by: str,
+) -> CommandResult:
+    """Encrypt files into the vault of the node's member, and register each on the ledger.
+
+    If a file is a FHIR resource, the categories, dates and labels that it states count as well. The ledger gets its
+    category, its year, a commitment, and its encrypted location. It never gets the content.
+
+    If the patient has a record with this content, the new one gets its labels. If they have erased it, it is refused.
+
+    FILE may be - for standard input, or a folder with a DICOM study, which is stored as a zip archive. With several
+    files, --json lists their results under "records".
+    """
+    categories = () if code is None else (parse_category(code),)
+    stated = ClassificationHints(categories, days, tuple(map(parse_sensitivity, sensitivities)))
+    uploads = [_prepare(path, stated) for path in paths]
+    if dry_run:
+        return _dry_run_result(uploads)
+    patient = find_did(session, who)
+    query = build_reingest_query(session, again, basis) | {"by": by} if again or basis else {}
+    if len(uploads) == 1:
+        return _add_one(session, uploads[0], patient, query)
+    return _add_several(session, uploads, patient, query)
+
+
+def _prepare(path: Path, stated: ClassificationHints) -> _Upload:
+    context = click.get_current_context()
+    if path == _STANDARD_INPUT:
+        # It is read twice: to classify it, and to send it.
+        path = Path(context.with_resource(TemporaryDirectory())) / "input"
+        with path.open("wb") as file:
+            copyfileobj(sys.stdin.buffer, file)
+        return _Upload(path, "", _classify(path, stated))
+    if path.is_dir():
+        path = context.with_resource(pack_study(path))
+    return _Upload(path, path.name, _classify(path, stated))
+
+
+def _classify(path: Path, stated: ClassificationHints) -> Classification:
+    """Determine a file's categories, dates and labels. For unreadable content, such as pictures, ``stated`` decides.
+
+    Raises:
+        CareTraceError: it looks like FHIR or CDA and cannot be parsed, or has a duplicate name in an object.
+    """
+    try:
+        with path.open("rb") as file:
+            resource = read_stream_as_resource(iter(partial(file.read, 1 << 20), b""))
+        if resource is not None:
+            embedded_documents_in(resource)
+    except FhirError as error:
+        raise CareTraceError(error.code, f"{path}: {printable(str(error))}") from None
+    if resource is None:
+        first, last = stated.days or ("", "")
+        return Classification(
+            categories=stated.categories or ("document",),
+            first_day=first,
+            last_day=last,
+            labels=stated.labels,
+            guesses=(UNREAD,),
+        )
+    return classify_resource(resource, None, datetime.now(UTC).year + 1, stated)
+
+
+def _dry_run_result(uploads: Sequence[_Upload]) -> CommandResult:
+    planned = [{"record": None, "dry_run": True} | classification_fields(each.classification) for each in uploads]
+    return CommandResult(
+        planned[0] if len(planned) == 1 else {"records": planned, "dry_run": True},
+        format_classification_table([(each.title, each.classification) for each in uploads]),
+    )
+
+
+def _add_one(session: Session, upload: _Upload, patient: str, query: Json) -> CommandResult:
+    filed = upload.classification
+    with upload.path.open("rb") as file:
+        made = upload_new_record(
+            session, file, patient, filed.categories, filed.labels, filed.days, guessed=filed.guessed_labels, **query
+        )
+    if not made.transaction:
+        return CommandResult({"record": made.record or None}, made.record or "", "it was added again before")
+    # Wait the full time for the commit, however long the upload took.
+    added = await_commit_result(
+        session,
+        made.transaction,
+        time.monotonic(),
+        lambda receipt: {"record": new_record_from_receipt(receipt, made).id},
+    )
+    notes = [*missing_attachment_notes(upload.title, filed), *(f"guessed: {guess}" for guess in filed.guesses)]
+    if NOT_COMPARED in made.guesses:
+        notes.append(NOT_COMPARED)
+    if (lost := made.amends) and "again" not in query:
+        added = with_summary_sentence(added.with_fields(amends=lost), lambda: "The file replaces a lost record.")
+        notes.append(f"it becomes the next version of the lost record {lost}: category, date and length match")
+    else:
+        kinds = format_categories(filed.categories)
+        added = with_summary_sentence(
+            added, lambda: f"Added {upload.title} to {_chart_of(session, patient)}, under {kinds}."
+        )
+    converted = await_conversions(session, [made.record]) if made.converts and made.record and session.waits else []
+    return replace(
+        added,
+        fields=added.fields | conversion_fields(converted),
+        note="\n".join([*notes, *conversion_notes(converted)]),
+    )
+
+
+def _add_several(session: Session, uploads: Sequence[_Upload], patient: str, query: Json) -> CommandResult:
+    """Add files in their order, and stop at the first that fails."""
+    records = list[Json]()
+    rows = list[list[object]]()
+    notes = list[str]()
+    for number, upload in enumerate(uploads, 1):
+        try:
+            added = _add_one(session, upload, patient, query)
+        except CareTraceError as error:
+            done = format_count(len(records), "file")
+            error.message = f"stopped at file {number} of {len(uploads)}, after adding {done}: {error.message}"
+            error.facts |= {"records": records}
+            raise
+        records.append({"name": upload.name or None} | added.fields)
+        rows.append([added.fields.get("record"), upload.title, upload.classification.categories])
+        notes += [f"{upload.title}: {line}" for line in added.note.splitlines()]
+    table = format_table(["RECORD", "FILE", "CATEGORY"], rows, "")
+    verb = "Added" if session.waits else "Sent"
+    return CommandResult({"records": records}, table, "\n".join(notes)).with_summary(
+        lambda: Summary(f"{verb} {len(records):,} files to {_chart_of(session, patient)}.", body=table)
+    )
+
+
+def _chart_of(session: Session, patient: str) -> str:
+    return f"{wallet_with_display_names(session, [patient]).shown(patient)}'s chart"

@@ -1,0 +1,194 @@
+"""``caretrace record get``: reads one record."""
+
+import sys
+from codecs import getincrementaldecoder
+from operator import attrgetter
+from pathlib import Path
+
+import click
+
+from caretrace.client.errors import usage_error
+from caretrace.client.http import Json
+from caretrace.client.lookup import find_did, resolve_id_prefix
+from caretrace.client.provisions import parse_category, parse_purpose
+from caretrace.client.reading import Reading, ReadRequest, read_record, resolve_read_request, warnings_about
+from caretrace.client.session import Session
+from caretrace.client.wallet import Key
+from caretrace.protocol.ids import IdKind
+from cli.command import CliCommand, CommandResult, wants_json
+from cli.commands.record.record import at_current_id, format_brief_records
+from cli.layout import format_fields, is_brief, printable, short_id
+from cli.options import (
+    FILE,
+    with_signing_session,
+)
+from cli.summary import Summary, format_size
+
+_CHOICES_SHOWN = 10
+
+
+@click.command(
+    "get",
+    cls=CliCommand,
+    example="caretrace record get r-mfrgg --as ben --purpose TREAT --out result.json --node south\n"
+    "caretrace record get --patient pia --latest --as ben --purpose TREAT --out scan.pdf --node south\n"
+    "caretrace record get r-mfrgg --as ben --case b-mfrgg --out result.json --node south",
+)
+@click.argument("record_id", metavar="[RECORD]", required=False)
+@click.option(
+    "--patient", metavar="PATIENT", help="Instead of RECORD: this patient's record, if you may read just one."
+)
+@click.option("--category", "categories", metavar="CODE", multiple=True, help="With --patient: only such a record.")
+@click.option("--latest", is_flag=True, help="With --patient: of several records, the one that was added last.")
+@click.option("--purpose", "code", metavar="CODE", help="Purpose of use, such as TREAT.  [PATRQT for your own records]")
+@click.option("--study", "study_id", metavar="STUDY", help="For this study, as its researcher: without names.")
+@click.option("--case", "case_id", metavar="CASE", help="In this emergency, which you have opened.")
+@click.option("--access", metavar="ACCESS", help="Read again with an earlier permit that is still valid.")
+@click.option("--as", "who", metavar="NAME", help="Who reads.  [the only key in the wallet]")
+@click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [standard output]")
+@with_signing_session
+def read_record_content(
+    session: Session,
+    record_id: str | None,
+    patient: str | None,
+    categories: tuple[str, ...],
+    latest: bool,
+    code: str | None,
+    study_id: str | None,
+    case_id: str | None,
+    access: str | None,
+    who: str | None,
+    out: Path | None,
+) -> CommandResult:
+    """Read a record under the patient's consent. The ledger records each read.
+
+    First the ledger decides about your request. Then the custodian records that it serves the record, and releases the
+    key. The command checks each step by its receipt, and the content by the commitment on the ledger. Finally it
+    confirms on the ledger that you have the record. If the read fails, repeat it with --access, which uses no further
+    permit.
+
+    After an interruption, the encrypted part that was fetched stays beside FILE, and is not fetched again. If the
+    permit has expired, request the record again with the same FILE.
+    """
+    if out is None and wants_json():
+        raise usage_error("--json requires --out FILE", "--out FILE")
+    key = session.only_key(who)
+    if record_id and not (patient or categories or latest):
+        chosen, remarks = resolve_id_prefix(session, IdKind.RECORD, record_id), list[str]()
+    elif patient and not (record_id or study_id or access):
+        chosen, remarks = _choose_record(session, key, find_did(session, patient), categories, code, latest=latest)
+    else:
+        hint = "--category and --latest go with --patient; --study and --access go with RECORD"
+        raise usage_error("give either RECORD or --patient", hint)
+    screen = _StandardOutput()
+    place = out or screen
+    views = None
+    if study_id or access:
+        # Imported late: it loads the rules of research.
+        from cli.commands.record.study_view import StudyExtractReader
+
+        views = StudyExtractReader(session, key, place)
+
+    def read(record: str) -> CommandResult:
+        request = ReadRequest(
+            record=record, purpose=code, study=study_id, case=case_id, access=access, out=place, views=views
+        )
+        reading = read_record(session, key, resolve_read_request(session, key, request))
+        fields = _reading_fields(reading, out, views.fields if views else {})
+        text = format_fields(fields.items())
+        notes = [*remarks, *warnings_about(reading), views.warning if views else ""]
+        screen.end_line()
+        if out is None and not is_brief():
+            # The content has taken standard output.
+            text, notes = "", [text, *notes]
+        answer = CommandResult(fields, text, "\n".join(filter(None, notes)))
+        return answer.with_summary(
+            lambda: _reading_summary(reading, out, format_fields(views.fields.items()) if views else "")
+        )
+
+    return at_current_id(chosen, read)
+
+
+def _choose_record(
+    session: Session, key: Key, patient: str, categories: tuple[str, ...], purpose: str | None, *, latest: bool
+) -> tuple[str, list[str]]:
+    """Return the record that is meant, and notes on the choice.
+
+    A reader without any permission asks for the newest record, so that the refusal is in the patient's trail.
+
+    Raises:
+        CareTraceError: there is none, or there are several.
+    """
+    # Imported late: a read by id lists nothing.
+    from cli.commands.record.selection import select_records
+
+    code = parse_purpose(purpose) if purpose else ""
+    selection = select_records(session, key, patient, {*map(parse_category, categories)}, code)
+    permitted = selection.charts.keys() - selection.refused
+    listed = (record for chart in sorted(permitted or selection.charts) for record in selection.charts[chart])
+    records = sorted((each for each in listed if not each.entered_in_error), key=attrgetter("height"), reverse=True)
+    if not records:
+        raise selection.empty_error()
+    if len(records) == 1:
+        return records[0].record, selection.notes()
+    if permitted and not latest:
+        table = click.unstyle(format_brief_records(records[:_CHOICES_SHOWN], session.status.member))
+        hint = "give one as RECORD, or add --latest or --category; caretrace record export reads all"
+        raise usage_error(f"{len(records):,} records match; the newest are:\n{table}", hint)
+    return records[0].record, [f"Of {len(records):,} records, this one was added last.", *selection.notes()]
+
+
+def _reading_summary(reading: Reading, out: Path | None, body: str = "") -> Summary:
+    done = f"Wrote {format_size(reading.size_bytes)} to {out}" if out else f"Read {format_size(reading.size_bytes)}"
+    grounds = {"emergency": reading.case, "study": reading.study, "consent": reading.consent}
+    why = next(
+        (f"{name} {short_id(ground_id)}" for name, ground_id in grounds.items() if ground_id),
+        reading.ground or "your own record",
+    )
+    details = [why, f"access {short_id(reading.access)}", f"in the patient's trail, block {reading.served.height:,}"]
+    # A study gets a view of the record, which the commitment does not cover.
+    return Summary(f"{done}." if reading.study else f"{done}. The content matches the ledger.", details, body)
+
+
+class _StandardOutput:
+    """Writes a record's content. Another hospital chose these bytes, so they must not control a terminal."""
+
+    def __init__(self) -> None:
+        self._decoder = getincrementaldecoder("utf-8")("replace")
+        self._is_in_line = False
+
+    def write(self, data: bytes, /) -> None:
+        if sys.stdout.isatty():
+            data = printable(self._decoder.decode(data).replace("\r\n", "\n").expandtabs()).encode()
+            if data:
+                self._is_in_line = not data.endswith(b"\n")
+        sys.stdout.buffer.write(data)
+        sys.stdout.buffer.flush()
+
+    def end_line(self) -> None:
+        """In a terminal, end the content's last line. A pipe gets the exact bytes."""
+        if self._is_in_line:
+            self.write(b"\n")
+
+
+def _reading_fields(reading: Reading, out: Path | None, of_view: Json) -> Json:
+    return {
+        "record": reading.record,
+        "bytes": reading.size_bytes,
+        "sha256": reading.sha256,
+        "access": reading.access,
+        "served": reading.served.transaction,
+        "consent": reading.consent,
+        **({"ground": reading.ground} if reading.ground else {}),
+        "study": reading.study,
+        "case": reading.case,
+        "height": reading.served.height,
+        "transaction": reading.permitted.transaction,
+        "status": "ok",
+        "file": None if out is None else str(out),
+        "newest": reading.newest,
+        "latency_ms": reading.latency_ms,
+        **of_view,
+        "received": reading.received.transaction if reading.received else None,
+        **({"not_confirmed": reading.not_confirmed} if reading.not_confirmed else {}),
+    }

@@ -1,0 +1,21 @@
+"""Shows how a practitioner's grants limit a chart."""
+
+from caretrace.answers.limits import GrantedRecords, LimitedChart
+from node.ledger.views.access import PractitionerChartRights
+from node.ledger.views.rendering import format_day_number
+
+
+def show_limits(rights: PractitionerChartRights, member: str) -> tuple[LimitedChart, ...]:
+    """Return what the reader was granted of a chart; nothing if that is all of it."""
+    grants = tuple(
+        GrantedRecords(
+            categories=permit.categories,
+            first_day=format_day_number(permit.days.start),
+            last_day=format_day_number(permit.days.end),
+            is_selection=bool(permit.records or permit.tags),
+        )
+        for permit in rights.granted
+    )
+    if not grants or any(grant.has_whole_categories and not grant.categories for grant in grants):
+        return ()
+    return (LimitedChart(member=member, grants=grants),)

@@ -1,0 +1,138 @@
+"""Somebody adds their own files, reads them without an id, and withdraws a mistake."""
+
+import json
+from dataclasses import dataclass
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from tests.support.operated_nodes import Operated
+from tests.support.terminal import on_screen
+
+BEN = ("--as", "ben", "--purpose", "TREAT", "--node", "south")
+PICTURE = b"\xff\xd8\xff\xe0\0" * 99
+_NUMBERS = count()
+
+
+@dataclass
+class Chart:
+    """A new patient of north."""
+
+    network: Operated
+    patient: str
+    folder: Path
+
+    @property
+    def options(self):
+        return "--patient", self.patient, "--node", "north"
+
+    def file(self, name, content):
+        (self.folder / name).write_bytes(content)
+        return str(self.folder / name)
+
+    def add(self, name, content, *options):
+        return self.network.ask("record", "add", self.file(name, content), *self.options, *options)["record"]
+
+    def grant(self, *options):
+        self.network.ask("consent", "grant", "--to", "ben", "--purpose", "TREAT", *self.options, *options)
+
+    def get(self, *options):
+        return self.network.run("record", "get", "--patient", self.patient, *BEN, *options)
+
+    def export(self, *options):
+        out = str(self.folder / "out")
+        return self.network.run("record", "export", "--patient", self.patient, "--out", out, *BEN, *options)
+
+
+@pytest.fixture
+def chart(shared, tmp_path):
+    patient = f"patient{next(_NUMBERS)}"
+    shared.ask("key", "new", patient, "--no-passphrase")
+    shared.ask("patient", "register", "--as", patient, "--node", "north")
+    return Chart(shared, patient, tmp_path)
+
+
+def test_a_physician_is_refused_in_the_trail_and_then_reads_without_an_id(shared, chart):
+    chart.add("scan.jpg", PICTURE)
+
+    refused = chart.get()
+    chart.grant()
+
+    assert refused.exit_code == 4
+    assert "consent.denied" in shared.run("audit", "patient", chart.patient, "--node", "north").stdout
+    assert chart.get().stdout_bytes == PICTURE
+
+
+def test_several_records_are_listed_only_to_a_permitted_reader_who_then_chooses(chart):
+    first = chart.add("labs.csv", b"potassium,4.1", "--category", "laboratory")
+    chart.add("note.txt", b"sleeps well")
+
+    refused = chart.get()
+    chart.grant()
+    listed = chart.get()
+
+    assert (refused.exit_code, first in refused.stderr) == (4, False)
+    assert (listed.exit_code, first in listed.stderr) == (2, True)
+    assert chart.get("--latest").stdout == "sleeps well"
+    assert chart.get("--category", "laboratory").stdout == "potassium,4.1"
+
+
+def test_files_and_standard_input_are_added_together_under_their_own_categories(shared, chart):
+    allergy = chart.file("a.json", b'{"resourceType": "AllergyIntolerance"}')
+
+    result = shared.run("record", "add", allergy, "-", *chart.options, "--json", input=PICTURE)
+
+    added = [each["record"] for each in json.loads(result.stdout)["records"]]
+    listed = {each["record"]: each["category"] for each in shared.ask("record", "list", *chart.options)["records"]}
+    assert [listed[each] for each in added] == ["allergy", "document"]
+
+
+def test_a_file_that_fails_says_which_were_added_before(shared, chart):
+    files = [chart.file("a.txt", b"one"), chart.file("b.txt", b""), chart.file("c.txt", b"three")]
+
+    result = shared.ask("record", "add", *files, *chart.options, exit_code=1)
+
+    assert "stopped at file 2 of 3, after adding 1 file" in result["error"]["message"]
+    assert [each["name"] for each in result["records"]] == ["a.txt"]
+
+
+def test_a_withdrawal_says_that_the_record_stays_readable_and_how_to_close_it(shared, chart):
+    record = chart.add("letter.txt", b"Dear Carol")
+    chart.grant()
+    withdraw = ("record", "withdraw", record, "--node", "north")
+
+    note = shared.run(*withdraw).stderr
+
+    assert "stays readable" in note
+    assert "--wrong-patient" in note
+    assert "withdrawn as entered in error" in shared.run("record", "list", *chart.options).stdout
+    assert "none of its versions opens" in shared.run(*withdraw, "--wrong-patient").stdout
+    assert shared.run("record", "get", record, *BEN).exit_code == 4
+
+
+@pytest.mark.parametrize("has_medicines", [False, True])
+def test_an_export_names_its_limits_whatever_else_the_chart_has(chart, has_medicines):
+    chart.add("labs.csv", b"potassium,4.1", "--category", "laboratory")
+    if has_medicines:
+        chart.add("plan.txt", b"aspirin", "--category", "medication")
+    chart.grant("--category", "laboratory")
+
+    whole = chart.export()
+    granted = chart.export("--category", "laboratory")
+    both = chart.export("--category", "laboratory", "--category", "medication", "--json")
+
+    assert (whole.exit_code, "your access covers only" in whole.stderr) == (0, True)
+    assert (granted.exit_code, granted.stderr) == (0, "")
+    fields = json.loads(both.stdout)
+    assert (both.exit_code, len(fields["records"]), fields["not_granted"]) == (4, 1, ["medication"])
+    assert fields["limited_access"][0]["grants"][0]["categories"] == ["laboratory"]
+    assert chart.export("--category", "medication").exit_code == 4
+
+
+def test_a_terminal_shows_the_check_mark_on_the_line_after_the_content(shared, chart):
+    record = chart.add("note.txt", b"sleeps well")
+
+    screen = on_screen(shared, f"record get {record} --as {chart.patient} --node north")
+
+    assert screen.startswith("sleeps well\n✓ Read ")
