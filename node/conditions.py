@@ -415,6 +415,12 @@ _EHR = {
         "let the node search Consent, or send opt-outs in the ADT feed (docs/operating/go-live.md)",
         no_alarm_because="many EHRs do not offer Consent",
     ),
+    "consent_forms_unknown": ConditionKind(
+        "warning",
+        "sharing",
+        "a consent form or its value is not standard, so an opt-out on it would close no chart",
+        "name it in source.consent_forms. To list the forms: caretrace source status",
+    ),
     "matches_blocked": ConditionKind(
         "warning",
         "sharing",

@@ -244,6 +244,8 @@ class ObjectionStatus(Struct, kw_only=True):
     """The other hospitals with a matched chart. This change has no effect there."""
     still_closed_by: Omittable[list[str]] = UNSET
     """After a withdrawal: the MRNs of merged charts whose own objection or protection closes this chart."""
+    ended_sources: Omittable[list[str]] = UNSET
+    """After a withdrawal: the opt-outs of the EHR that it has ended."""
 
 
 class ObjectionNote(Struct, kw_only=True):
@@ -252,6 +254,8 @@ class ObjectionNote(Struct, kw_only=True):
     number: str
     by: str
     time: Time
+    source: Omittable[str] = UNSET
+    """Where the EHR has this opt-out, such as ``Consent/17``."""
 
 
 class ObjectionNotes(Struct, kw_only=True):

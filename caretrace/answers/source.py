@@ -60,6 +60,19 @@ class FeedMessages(Struct, kw_only=True):
     logged_since: Time | None
 
 
+class ConsentFormCount(Struct, kw_only=True):
+    """How often a form has come with one ``value`` since the start.
+
+    The setting ``source.consent_forms`` takes any of its ``names``.
+    It ``counts_as`` ``opt-out``, ``opt-in``, ``ended``, ``task``, ``unrelated`` or ``unknown``.
+    """
+
+    names: list[str]
+    value: str
+    counts_as: str
+    count: int
+
+
 class SourceStatus(Struct, kw_only=True):
     """The EHR, and why it cannot be read if there is an ``outage``. ``mllp`` is where the node takes its messages.
 
@@ -85,6 +98,7 @@ class SourceStatus(Struct, kw_only=True):
     problems: int
     feed: Omittable[FeedCounts] = UNSET
     senders: Omittable[list[FeedSender]] = UNSET
+    consent_forms: Omittable[list[ConsentFormCount]] = UNSET
 
 
 class SourceProblem(Struct, kw_only=True):

@@ -41,6 +41,8 @@ class WorklistTask(Struct, kw_only=True):
     The kind ``assign`` asks which of the ``unassigned`` records in the first chart are the second person's.
     The kind ``refusal`` asks to read the ``source`` in the EHR, by which ``first`` refuses some sharing.
     A ``stale_opt_out`` holds until the decision ``end``, although its ``source`` is missing or now has limits.
+    So does an ``unclear_opt_out``, which a permission may have followed; ``done`` keeps it.
+    One chart's list has each opt-out of the EHR as ``opt_out``.
 
     One chart's list also has what the decision ``end`` ends: a ``death`` that a ``source`` has stated under the MRN of
     ``first``, and a ``merged_opt_out`` or ``merged_protection`` under that MRN, which closes the chart too.

@@ -18,6 +18,7 @@ import click
 import msgspec
 
 from caretrace.answers.source import (
+    ConsentFormCount,
     ExportedPatient,
     FeedCounts,
     FeedSender,
@@ -216,7 +217,7 @@ def _message_counts(status: SourceStatus) -> Iterator[tuple[str, int | str]]:
 @click.option("--message", metavar="ID", help="Show what became of the HL7 v2 message with this control id (MSH-10).")
 @with_read_only_session
 def show_ehr_sync_status(session: Session, message: str | None) -> CommandResult:
-    """Show whether the node reads the EHR, and what each HL7 v2 sender has sent.
+    """Show whether the node reads the EHR, what each HL7 v2 sender has sent, and which consent forms arrive.
 
     Exits with 1 if the EHR cannot be read, or if the feed's log of 14 days does not have the --message.
     """
@@ -257,8 +258,22 @@ def show_ehr_sync_status(session: Session, message: str | None) -> CommandResult
     text = format_fields(pairs)
     if senders:
         text += f"\n\n{_format_senders(senders)}"
+    if found.consent_forms:
+        text += f"\n\n{_format_consent_forms(found.consent_forms)}"
     exit_code = Exit.ERROR if found.outage else Exit.OK
     return CommandResult(msgspec.to_builtins(found), text, "", exit_code).with_heading(sentence, mark)
+
+
+def _format_consent_forms(forms: Sequence[ConsentFormCount]) -> str:
+    rows = [
+        [printable(", ".join(form.names)), printable(form.value) or "-", form.count, form.counts_as] for form in forms
+    ]
+    table = format_table(["CONSENT FORM", "VALUE", "SEEN", "COUNTS AS"], rows, "")
+    if any(form.counts_as == "unknown" for form in forms):
+        table += (
+            '\nAn unknown form closes no chart. Name it in source.consent_forms: "opt-out", "opt-in" or "unrelated".'
+        )
+    return table
 
 
 def _format_senders(senders: Sequence[FeedSender]) -> str:

@@ -149,6 +149,9 @@ _Search = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}(\?[!-\"$-~
 
 
 ProtectionPolicy = Literal["closed", "emergency", "open"]
+FormMeaning = Literal["opt-out", "opt-in", "unrelated"] | dict[str, Literal["opt-out", "opt-in"]]
+"""What it means to sign a consent form, or what each of its values means."""
+_FormName = Annotated[str, msgspec.Meta(pattern=r"\A[^*\s_][^*]{0,199}\*?\Z")]
 
 
 OVER_TLS = "tls://"
@@ -206,6 +209,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     time_zone: str = ""
     sender_categories: dict[str, str] = {}
     sensitive_tests: dict[str, str] = {}
+    consent_forms: dict[_FormName, FormMeaning] = {}
     protected_patients: ProtectionPolicy = "closed"
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
     follow_up_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 0

@@ -69,7 +69,7 @@ def register_without_key(session: Session, mrn: str) -> CommandResult:
 
 @click.command("object", cls=CliCommand, example="caretrace patient object 4712 --node north")
 @click.argument("number", metavar="[SYSTEM|]MRN")
-@click.option("--withdraw", is_flag=True, help="The patient no longer objects.")
+@click.option("--withdraw", is_flag=True, help="The patient no longer objects. Also ends opt-outs from the EHR.")
 @with_read_only_session
 def record_registration_opt_out(session: Session, number: str, withdraw: bool) -> CommandResult:
     """Record that a patient objects to a chart without a key. The node then does not register them.
@@ -89,6 +89,8 @@ def record_registration_opt_out(session: Session, number: str, withdraw: bool) -
         note = "this patient has a key, so the objection changes nothing; they can use caretrace consent exclude"
     else:
         note = "" if done.known else "the node does not know this MRN yet: check that it is typed correctly"
+    for source in done.ended_sources or ():
+        note += f"\nthis ends the opt-out {printable(source)}: have it corrected in the EHR too"
     for mrn in done.still_closed_by or ():
         note += (
             f"\nthe merged MRN {printable(format_mrn(mrn))} still closes the chart. "
@@ -105,9 +107,12 @@ def record_registration_opt_out(session: Session, number: str, withdraw: bool) -
 @click.command("objections", cls=CliCommand, example="caretrace patient objections --node north")
 @with_read_only_session
 def list_registration_opt_outs(session: Session) -> CommandResult:
-    """List the MRNs of the patients who object to a chart without a key."""
+    """List the MRNs of the patients who have opted out, at the desk or in the EHR."""
     found, fields = call_operation(session, OBJECTIONS, NoQuestion())
-    rows = [[format_mrn(each.number), each.time, each.by] for each in found.objections]
+    rows = [
+        [format_mrn(each.number), each.time, f"{each.by}: {printable(each.source)}" if each.source else each.by]
+        for each in found.objections
+    ]
     return CommandResult(fields, format_table(["MRN", "RECORDED", "BY"], rows, "nobody has objected")).listing(
         rows, f"This hospital has recorded {format_count(len(rows), 'objection')}."
     )

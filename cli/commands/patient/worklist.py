@@ -34,6 +34,9 @@ _QUESTIONS = {
     "To stop all sharing: caretrace patient object",
     "stale_opt_out": "This opt-out still stops all sharing, but the EHR no longer shows it, or has limited it. "
     "Ask the patient. If she still refuses, record that again before you end this one.",
+    "unclear_opt_out": "The EHR has this opt-out and a permission, and does not say which is later. "
+    "Ask the patient: --end allows sharing, and --done keeps the opt-out.",
+    "opt_out": "This opt-out in the EHR stops all sharing. End it only if the patient agrees to sharing.",
     "not_moved": "A merge could not move the listed records. Have them sent again.",
     "link": "The EHR has linked two patients who differ, such as a mother and her baby.",
     "unmerge": "The EHR has undone a merge. Check the first chart, and have the listed records sent again.",
@@ -59,7 +62,7 @@ _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 @click.option("--staying", metavar="TASK", help="Confirm that the patient is still in the hospital.")
 @click.option("--left", metavar="TASK", help="End the stay of a patient who has left.")
 @click.option(
-    "--end", metavar="TASK", help="End a stale opt-out; with --patient, a wrong death or a merged MRN's restriction."
+    "--end", metavar="TASK", help="End an opt-out; with --patient, a wrong death or a merged MRN's restriction."
 )
 @click.option("--of-second", metavar="RECORD", multiple=True, help="With --done: this record is the second person's.")
 @with_read_only_session

@@ -9,6 +9,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
+from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms
 from node.formats.fhir.privacy_choices import PrivacyChoice, choice_in_con_segment, opt_out_flags
 from node.formats.hl7v2.contacts import read_contact_elements
 from node.formats.hl7v2.content import has_corrected_order
@@ -91,7 +92,7 @@ class Hl7Event:
     subjects: tuple[Hl7Patient, ...]
 
 
-def parse_hl7_event(message: bytes) -> Hl7Event:
+def parse_hl7_event(message: bytes, forms: ConsentForms = NO_FORMS) -> Hl7Event:
     """Parse the event, the patients and the visit of a message.
 
     Raises:
@@ -128,11 +129,11 @@ def parse_hl7_event(message: bytes) -> Hl7Event:
             discharged=_instant(whole.first("PV1", 45), header[6], time_of_day="235959"),
             expected=_instant(whole.first("PV2", 8), header[6]),
             is_correction=kind.upper() == "MDM" or has_corrected_order(message),
-            subjects=tuple(map(_subject_of, by_patient)),
+            subjects=tuple(_subject_of(patient, forms) for patient in by_patient),
         )
 
 
-def salvage_patients(message: bytes) -> list[Hl7Patient]:
+def salvage_patients(message: bytes, forms: ConsentForms) -> list[Hl7Patient]:
     """Return what can be read of a damaged message's patients and their protections. Its last segment may be cut."""
     segments = segments_of(message[:SEGMENTS_BYTES_MAX])
     if segments and segments[-1].startswith(b"PID"):
@@ -142,7 +143,7 @@ def salvage_patients(message: bytes) -> list[Hl7Patient]:
     patients = list[Hl7Patient]()
     for group in groups:
         with suppress(ValueError), translate_parser_errors():  # The operator learns of the message in any case.
-            patients.append(_subject_of(Hl7Message(decode_hl7(start + b"\rPID" + group))))
+            patients.append(_subject_of(Hl7Message(decode_hl7(start + b"\rPID" + group)), forms))
     return patients
 
 
@@ -212,12 +213,12 @@ def _instant(text: str, sent: str, time_of_day: str = "") -> datetime | None:
     return None
 
 
-def _subject_of(message: Hl7Message) -> Hl7Patient:
+def _subject_of(message: Hl7Message, forms: ConsentForms) -> Hl7Patient:
     def identifiers(segment: str, field: int) -> tuple[Hl7Identifier, ...]:
         found = (each for each in message.all(segment, field) if each[0])
         return tuple(Hl7Identifier(each[0], message.authorities(each[3]), each[4].upper()) for each in found)
 
-    choices = (*_privacy_choices(message),)
+    choices = (*_privacy_choices(message, forms),)
     # Up to version 2.3, the events about a person have their identifiers in PID-2 and MRG-4.
     return Hl7Patient(
         identifiers=identifiers("PID", 3) or identifiers("PID", 2),
@@ -292,14 +293,14 @@ def _protections(message: Hl7Message) -> dict[str, bool]:
     return found
 
 
-def _privacy_choices(message: Hl7Message) -> Iterator[PrivacyChoice]:
+def _privacy_choices(message: Hl7Message, forms: ConsentForms) -> Iterator[PrivacyChoice]:
     def first_component(fields: FieldReader, number: int) -> str:
         return next(fields(number), [""])[0].strip('"').upper()
 
     for name, fields in message.segments():
         if name == "CON":
             sent = _instant(message.first("MSH", 7), "")
-            choice = choice_in_con_segment(partial(first_component, fields), sent.date() if sent else None)
+            choice = choice_in_con_segment(partial(first_component, fields), sent.date() if sent else None, forms)
             if choice:
                 yield choice
 

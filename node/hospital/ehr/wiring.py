@@ -289,6 +289,9 @@ class EhrConnector:
         if self.pulls.opt_outs.blocks_matches and self.treatments.may_declare() and not self.client.outage:
             text = "other hospitals cannot find some patients, because the search for their Consents keeps failing"
             yield report_condition("matches_blocked", text)
+        if self._expects_sharing and (count := self.index.store.opt_outs.count_unknown_forms()):
+            text = f"the EHR sends consent forms whose meaning the node does not know ({count})"
+            yield report_condition("consent_forms_unknown", text)
         if count := self._count_not_ingested():
             text = f"some EHR data could not be ingested ({count})"
             yield report_condition("not_ingested", text)

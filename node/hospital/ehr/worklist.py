@@ -4,6 +4,7 @@ Tasks are derived from the index, so one ends as soon as its cause does.
 """
 
 import logging
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -15,6 +16,7 @@ from caretrace.keys.did import encode_did
 from caretrace.operations.worklist import Decision
 from caretrace.protocol.ids import IdKind
 from node.formats.fhir.patient_matching import Demographics
+from node.formats.fhir.privacy_choices import form_of_source
 from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
 from node.hospital.ehr.fhir.unassigned import UnassignedRecords
 from node.hospital.ehr.hl7.mismatches import MessageMismatchReview, MismatchedMessages
@@ -52,6 +54,7 @@ _URGENCY = (
     "duplicate",
     "merge",
     "silent_stay",
+    "unclear_opt_out",
     "stale_opt_out",
     "lost_mrn",
     "unmerge",
@@ -98,6 +101,18 @@ def _kind_of(link: ChartLink, *, is_local: bool) -> str:
     return "merge" if is_local else "match"
 
 
+def _choose_shown(tasks: Mapping[str, _Task]) -> list[tuple[str, _Task]]:
+    """Give the places in the list to each kind and each CON form in turn, so that none can hide the others."""
+    counts = Counter[tuple[str, ...]]()
+    turns = dict[str, int]()
+    for name, task in tasks.items():
+        group = (task.kind, *form_of_source(task.source)[-1:])
+        counts[group] += 1
+        turns[name] = counts[group]
+    chosen = {*sorted(turns, key=turns.__getitem__)[:TASKS_SHOWN]}
+    return [(name, task) for name, task in tasks.items() if name in chosen]
+
+
 class IdentityReviewWorklist:
     """The worklist of one hospital."""
 
@@ -133,7 +148,7 @@ class IdentityReviewWorklist:
         tasks = await self._find_tasks("", chart)
         silent = set[str]()
         shown = []
-        for name, task in [*tasks.items()][:TASKS_SHOWN]:
+        for name, task in _choose_shown(tasks):
             traits = task.traits or (compare_traits(task.first.person, task.second.person) if task.second else {})
             shown.append(
                 WorklistTask(
@@ -196,7 +211,7 @@ class IdentityReviewWorklist:
             tasks += (self._message_task(each) for each in mismatches if not self._store.is_held(each.chart))
             tasks += (self._letter_task(*each) for each in letters.items())
             tasks += self._assignment_tasks(theirs)
-            tasks += map(self._refusal_task, self._store.registrar.protections.partial_refusals.waiting())
+            tasks += map(self._refusal_task, self._store.opt_outs.tasks.waiting())
             tasks.sort(key=lambda each: (_URGENCY.index(each.kind), each.first.mrn))
             return {self._task_id(each): each for each in tasks}
 
@@ -316,17 +331,28 @@ class IdentityReviewWorklist:
         return _Task(kind="hand_over", first=self._entry_of(chart), second=account, code=request.code, actions={})
 
     def _refusal_task(self, refusal: PartialRefusal) -> _Task:
-        protections = self._store.registrar.protections
-        entry = self._store.load(refusal.mrn)
-        if refusal.source in protections.opt_out_sources([refusal.mrn]):
-            # It cannot be dismissed: she may have no chart, and then the desk has no other way to her opt-out.
-            end = partial(protections.end_opt_out, refusal.mrn, refusal.source)
-            return _Task(kind="stale_opt_out", first=entry, source=refusal.source, actions={"end": end})
-
         async def close() -> None:
-            await in_thread(protections.partial_refusals.mark_done, refusal)
+            await in_thread(self._store.opt_outs.tasks.mark_done, refusal)
 
-        return _Task(kind="refusal", first=entry, source=refusal.source, actions={"done": close})
+        task = partial(_Task, first=self._store.load(refusal.mrn), source=refusal.source)
+        if refusal.source not in self._store.registrar.protections.opt_out_sources([refusal.mrn]):
+            return task(kind="refusal", actions={"done": close})
+        end = partial(self._end_opt_out, refusal.mrn, refusal.source)
+        if refusal.has_unclear_order:
+            return task(kind="unclear_opt_out", actions={"end": end, "done": close})
+        return task(kind="stale_opt_out", actions={"end": end})
+
+    def _opt_out_tasks(self, chart: bytes) -> Iterator[_Task]:
+        protections = self._store.registrar.protections
+        mrns = reversed(self._store.mrns_of(chart))
+        mrn_by_source = {source: mrn for mrn in mrns for source in protections.opt_out_sources([mrn])}
+        for source, mrn in mrn_by_source.items():
+            end = partial(self._end_opt_out, mrn, source)
+            yield _Task(kind="opt_out", first=self._store.load(mrn), source=source, actions={"end": end})
+
+    async def _end_opt_out(self, mrn: str, source: str) -> None:
+        known = await in_thread(self._store.names.by_mrn, mrn)
+        await self._store.opt_outs.end([*dict.fromkeys((mrn, *(known.mrns if known else ())))], [source])
 
     def _silent_stay_task(self, chart: bytes) -> _Task:
         confirm = partial(self._visits.confirm, chart)
@@ -364,6 +390,7 @@ class IdentityReviewWorklist:
 
     def _tasks_of_chart(self, chart: bytes, by: str) -> Iterator[_Task]:
         yield from self._death_tasks(chart)
+        yield from self._opt_out_tasks(chart)
         yield from self._merged_restriction_tasks(chart, by)
         if not self._index.treatments.current(chart) and self._visits.find_visit(chart):
             confirm = partial(self._visits.confirm, chart)

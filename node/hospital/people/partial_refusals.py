@@ -12,6 +12,8 @@ from node.hospital.vault.table_rules import BY_MRN, Erase, Import, Merger
 from node.hospital.vault.tables import Table
 
 KEPT_MAX = 64
+UNCLEAR_ORDER = "unclear order"
+"""The terms of a task about a general refusal that a permission may have followed."""
 
 
 class PartialRefusal(msgspec.Struct, frozen=True):
@@ -21,6 +23,15 @@ class PartialRefusal(msgspec.Struct, frozen=True):
     source: str
     digest: str
     is_done: bool = False
+
+    @property
+    def has_unclear_order(self) -> bool:
+        """Whether the desk must find out which of two choices is her last."""
+        return self.digest == _digest(UNCLEAR_ORDER)
+
+
+def _digest(terms: str) -> str:
+    return sha256(ascii(terms).encode()).hexdigest()[:16]
 
 
 class PartialRefusalStore:
@@ -35,8 +46,8 @@ class PartialRefusalStore:
         stated = set[tuple[str, str]]()
         for choice in choices:
             sources.add(choice.source)
-            if choice.refusal == "partial":
-                stated.add((choice.source, sha256(ascii(choice.terms).encode()).hexdigest()[:16]))
+            if choice.reading == "task":
+                stated.add((choice.source, _digest(choice.terms)))
         with self._rows.transaction():
             before = self._rows.get(mrn) or []
             kept = [old for old in before if old.source not in sources or (old.source, old.digest) in stated]

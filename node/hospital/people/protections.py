@@ -4,23 +4,21 @@ Both are flags on the hospital's MRNs, because such a patient may have neither a
 ``node.hospital.people.patient_erasure`` has the other members keep the flags, so that they outlast the disk.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, datetime
-from threading import Lock
+from threading import RLock
 from typing import Any, NamedTuple
 
 from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id, normalise_mrn
 from node.formats.fhir.patient_matching import patient_security_labels
 from node.formats.fhir.privacy_choices import (
     OPT_OUT,
-    PrivacyChoice,
     has_opt_out_expired,
-    opt_out_flags,
     source_of_opt_out,
 )
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
-from node.hospital.people.partial_refusals import PartialRefusalStore
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.release_guard import OPT_OUT_MARK
 from node.hospital.vault.store_marks import mark_store
@@ -85,7 +83,7 @@ class PatientProtections:
         on_flagged: called then too, with the MRNs.
     """
 
-    _changing = Lock()
+    _changing = RLock()
 
     on_flagged = RequiredHook[Callable[[Sequence[str]], Awaitable[None]]]()
 
@@ -97,7 +95,6 @@ class PatientProtections:
         self._rows = PROTECTIONS.open(data_keys)
         self._wall_ms = wall_ms
         self.policy = policy
-        self.partial_refusals = PartialRefusalStore(data_keys)
         self.on_change: Callable[[], None] = lambda: None
 
     def policy_for(self, mrns: Iterable[str]) -> ProtectionPolicy:
@@ -113,11 +110,22 @@ class PatientProtections:
         own = {source_of_opt_out(flag) for flag in flags if _FROM not in flag}
         return {source: source in own for source in map(source_of_opt_out, flags)}
 
-    async def end_opt_out(self, mrn: str, source: str) -> None:
-        """End a general refusal and its task, as if its source had withdrawn it."""
-        withdrawal = [PrivacyChoice(source, "none")]
-        await self.learn([mrn], opt_out_flags(withdrawal))
-        await in_thread(self.partial_refusals.record, mrn, withdrawal)
+    def opt_out_times(self, mrn: str) -> dict[str, int]:
+        """Return when each general refusal under one MRN was stored, by its source."""
+        return {source_of_opt_out(flag.reason): flag.time_ms for flag in self._of(mrn) if self._is_opt_out(flag)}
+
+    def all_opt_outs(self) -> list[ProtectionFlag]:
+        """Return the general refusals of all patients."""
+        return [flag for row in self._rows.values() for flag in row if self._is_opt_out(flag)]
+
+    def _is_opt_out(self, flag: ProtectionFlag) -> bool:
+        return flag.is_set and flag.reason.startswith(OPT_OUT) and not self._has_expired(flag)
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """Let this thread read and change flags, and other rows with them, in one step."""
+        with self._changing, self._rows.transaction():
+            yield
 
     def policy_for_chart(self, mrns: Iterable[str], *, is_keyless: bool) -> ProtectionPolicy:
         """Like ``policy_for``, but a patient with a key decides about emergencies herself."""
@@ -167,8 +175,12 @@ class PatientProtections:
         mrns = [*mrns]
         has_changed = await in_thread(self.set_flags, mrns, marks) if marks else False
         if has_changed:
-            self.on_change()
-            await self.on_flagged(mrns)
+            await self.announce(mrns)
+
+    async def announce(self, mrns: Sequence[str]) -> None:
+        """Have treatments and the other members follow, after ``set_flags`` has changed a flag."""
+        self.on_change()
+        await self.on_flagged(mrns)
 
     def set_flags(self, mrns: Iterable[str], marks: Mapping[str, bool]) -> bool:
         """Set or end flags, and tell whether one has changed. Ending ``ARV`` also ends ``ARV LOC``."""
@@ -189,7 +201,7 @@ class PatientProtections:
 
     def merge(self, reported_flags: Iterable[ProtectionFlag]) -> None:
         """Store the flags that are newer than the stored ones. Their order does not matter."""
-        with self._changing, self._rows.transaction():
+        with self.transaction():
             self._keep(reported_flags)
 
     def _keep(self, marks: Iterable[ProtectionFlag]) -> None:

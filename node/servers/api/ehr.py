@@ -9,6 +9,7 @@ import msgspec
 from fastapi import Query, Request
 
 from caretrace.answers.source import (
+    ConsentFormCount,
     ExportedPatient,
     FeedCounts,
     SourceFile,
@@ -85,6 +86,10 @@ class EhrRoutes:
             outcomes=dict(ehr.inbox.outcomes),
             ccda_not_converted=ehr.messages.embedded_cda_count,
         )
+        forms = [
+            ConsentFormCount(names=[*names], value=value, counts_as=reading, count=count)
+            for (names, value, reading), count in sorted(ehr.index.store.opt_outs.arrivals.items())
+        ]
         return SourceStatus(
             fhir=ehr.client.base or None,
             outage=ehr.client.outage or None,
@@ -101,6 +106,7 @@ class EhrRoutes:
             waiting=figures.waiting,
             delay_seconds=round(figures.delay_s),
             problems=figures.problems,
+            consent_forms=forms or msgspec.UNSET,
         )
 
     @route(operations.PROBLEMS.name, reveals=DisclosureLevel.IDENTITY)

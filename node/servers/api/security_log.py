@@ -37,7 +37,11 @@ CHANGING_METHODS = {
     "consent.end_exclusion": "end-guardians-rule",
 }
 """The routes and sponsored transactions that change who controls a chart. The sponsoring route sets ``change``."""
-CHANGING_TASKS = {"merged_opt_out": "withdraw-objection", "merged_protection": "end-protection", "death": "end-death"}
+CHANGING_TASKS = {
+    **dict.fromkeys(("opt_out", "stale_opt_out", "unclear_opt_out", "merged_opt_out"), "withdraw-objection"),
+    "merged_protection": "end-protection",
+    "death": "end-death",
+}
 
 PER_CALLER_MAX = 120
 PER_EVENT_MAX = 1200

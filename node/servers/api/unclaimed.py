@@ -22,6 +22,7 @@ from caretrace.operations.operation import ShortText
 from caretrace.operations.patient_names import CheckedIdentity, ObjectionChange
 from node.formats.fhir.mrn import Mrn
 from node.formats.fhir.patient_matching import demographics_of, preferred_mrn, sanitise_text
+from node.formats.fhir.privacy_choices import source_of_opt_out
 from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import PatientWithDemographics
@@ -182,6 +183,7 @@ class UnclaimedChartRoutes:
     async def object(self, request: Request) -> ObjectionStatus:
         """Store that the patient with an MRN (``number``) objects to an unclaimed chart; ``withdraw`` ends that.
 
+        A withdrawal also ends the opt-outs from the EHR.
         The response names the ``patient`` if there is a chart already, and says whether it is ``unclaimed``.
         The other members keep the objection in encrypted form, so that a restored backup gets it back.
         """
@@ -191,8 +193,11 @@ class UnclaimedChartRoutes:
         cause = self._cause(request, body.by)
         known = await in_thread(self._names.by_mrn, mrn)
         numbers = known.mrns if known and body.withdraw else [mrn]
-        if body.withdraw and not await in_thread(objections.find, numbers):
+        in_ehr = await in_thread(self._registrar.protections.opt_out_sources, numbers) if body.withdraw else {}
+        if body.withdraw and not in_ehr and not await in_thread(objections.find, numbers):
             raise ProblemError(404, "objection.not_found", "there is no objection for this MRN", field="number")
+        if in_ehr:
+            await self._services.ehr.index.store.opt_outs.end(numbers, in_ehr)
         kept_by = await self._services.patient_erasure.record_objection(numbers, cause.by, is_withdrawn=body.withdraw)
         request.scope["change"] = "withdraw-objection" if body.withdraw else ""
         did = known.did if known else None
@@ -208,18 +213,21 @@ class UnclaimedChartRoutes:
             kept_by=kept_by,
             other_charts_at=[each for each in hospitals if each != self._services.custodian.member] or UNSET,
             still_closed_by=closing or UNSET,
+            ended_sources=[*in_ehr] or UNSET,
         )
 
     @route(operations.OBJECTIONS.name, reveals=DisclosureLevel.IDENTITY)
     async def objections(self) -> ObjectionNotes:
-        """The MRNs of the patients who object to an unclaimed chart, the newest first."""
+        """The MRNs of the patients who have opted out at the desk or in the EHR, the newest first."""
         found = await in_thread(self._registrar.objections.all, reads_only=True)
-        return ObjectionNotes(
-            objections=[
-                ObjectionNote(number=each.number, by=each.cause.by, time=format_time_ms(each.cause.time_ms))
-                for each in found
-            ]
-        )
+        notes = [
+            ObjectionNote(number=each.number, by=each.cause.by, time=format_time_ms(each.cause.time_ms))
+            for each in found
+        ]
+        for flag in await in_thread(self._registrar.protections.all_opt_outs, reads_only=True):
+            source = source_of_opt_out(flag.reason)
+            notes.append(ObjectionNote(number=flag.mrn, by="EHR", time=format_time_ms(flag.time_ms), source=source))
+        return ObjectionNotes(objections=sorted(notes, key=lambda note: note.time, reverse=True))
 
     def _hospitals_of_matches(self, chart: bytes) -> list[str]:
         same = self._services.ehr.index.person_of(chart).same

@@ -63,7 +63,7 @@ class IdentityWorklistRoutes:
             status = 404 if error.code == "task.not_found" else 400
             hint = "list the tasks: caretrace patient worklist"
             raise ProblemError(status, error.code, str(error), hint=hint) from None
-        request.scope["change"] = CHANGING_TASKS.get(kind, "")
+        request.scope["change"] = CHANGING_TASKS.get(kind, "") if stated.decision == "end" else ""
         return await self.worklist(stated.patient or "")
 
     @route(

@@ -20,32 +20,37 @@ def denying(**limits):
 @pytest.mark.parametrize(
     ("changes", "refusal"),
     [
-        ({}, "general"),
-        ({"provision": None}, "general"),
-        ({"policyRule": None}, "general"),
-        (denying(purpose=[{"code": "TREAT"}, {"code": "HPAYMT"}], action=[coded("disclose")]), "general"),
-        (denying(period={"start": "2026-03-01T10:00:00Z", "end": "2027"}), "general"),
-        (denying(period={"start": "2027-09-01"}), "partial"),
-        (denying(actor=[{"reference": {"reference": "Organization/1"}}]), "partial"),
-        (denying(securityLabel=[{"code": "HIV"}]), "partial"),
-        (denying(purpose=[{"code": "HRESCH"}]), "partial"),
-        (denying(action=[coded("correct")]), "partial"),
-        (denying(provision=[{"type": "permit", "purpose": [{"code": "ETREAT"}]}]), "partial"),
-        ({"policyRule": coded("OPTIN"), "provision": {"provision": [{"type": "deny"}]}}, "partial"),
-        ({"policyRule": coded("OPTIN"), "provision": None, "status": "rejected"}, "partial"),
-        ({"scope": "privacy"}, "partial"),
-        ({"policyRule": coded("OPTIN"), "provision": {"type": "permit"}}, "none"),
-        (denying(period={"end": "2027-05"}), "none"),
-        ({"status": "inactive"}, "none"),
+        ({}, "opt-out"),
+        ({"provision": None, "policyRule": coded("425691002")}, "unknown"),
+        (
+            {"provision": None, "policyRule": None, "policy": [{"uri": "http://hl7.org/fhir/ConsentPolicy/opt-out"}]},
+            "opt-out",
+        ),
+        ({"provision": None}, "opt-out"),
+        ({"policyRule": None}, "opt-out"),
+        (denying(purpose=[{"code": "TREAT"}, {"code": "HPAYMT"}], action=[coded("disclose")]), "opt-out"),
+        (denying(period={"start": "2026-03-01T10:00:00Z", "end": "2027"}), "opt-out"),
+        (denying(period={"start": "2027-09-01"}), "task"),
+        (denying(actor=[{"reference": {"reference": "Organization/1"}}]), "task"),
+        (denying(securityLabel=[{"code": "HIV"}]), "task"),
+        (denying(purpose=[{"code": "HRESCH"}]), "task"),
+        (denying(action=[coded("correct")]), "task"),
+        (denying(provision=[{"type": "permit", "purpose": [{"code": "ETREAT"}]}]), "task"),
+        ({"policyRule": coded("OPTIN"), "provision": {"provision": [{"type": "deny"}]}}, "task"),
+        ({"policyRule": coded("OPTIN"), "provision": None, "status": "rejected"}, "task"),
+        ({"scope": "privacy"}, "task"),
+        ({"policyRule": coded("OPTIN"), "provision": {"type": "permit"}}, "opt-in"),
+        (denying(period={"end": "2027-05"}), "ended"),
+        ({"status": "inactive"}, "ended"),
         ({"status": "draft"}, None),
-        ({"scope": coded("adr")}, None),
-        ({"scope": coded("treatment")}, None),
+        ({"scope": coded("adr")}, "unrelated"),
+        ({"scope": coded("treatment")}, "unrelated"),
     ],
 )
 def test_a_consent_is_a_general_refusal_only_if_it_is_in_force_and_has_no_limit(changes, refusal):
     choice = choice_in_consent(opt_out("p1") | changes, date(2027, 6, 15))
 
-    assert (choice and choice.refusal) == refusal
+    assert (choice and choice.reading) == refusal
 
 
 def patient_with(*segments):
@@ -59,24 +64,28 @@ def patient_with(*segments):
 @pytest.mark.parametrize(
     ("fields", "refusals"),
     [
-        ({}, ["general"]),
-        ({2: "1^Release of information^HL70496", 11: "r^Refused"}, ["general"]),
-        ({5: "A long form. " * 6000, 15: "00000000"}, ["general"]),
-        ({11: "X", 15: "20270101"}, ["general"]),
-        ({14: "20270901"}, ["partial"]),
-        ({11: "L"}, ["partial"]),
-        ({11: "NO"}, ["partial"]),
-        ({11: "A", 9: "Not to my employer"}, ["partial"]),
-        ({2: "HIE"}, ["partial"]),
-        ({11: "A"}, ["none"]),
-        ({15: "20270101"}, ["none"]),
+        ({}, ["opt-out"]),
+        ({2: "1^Release of information^HL70496", 11: "r^Refused"}, ["opt-out"]),
+        ({5: "A long form. " * 6000, 15: "00000000"}, ["opt-out"]),
+        ({11: "X", 15: "20270101"}, ["opt-out"]),
+        ({14: "20270901"}, ["task"]),
+        ({11: "L"}, ["task"]),
+        ({11: "NO"}, ["task"]),
+        ({11: "A", 9: "Not to my employer"}, ["task"]),
+        ({2: "HIE"}, ["task"]),
+        ({11: "A"}, ["opt-in"]),
+        ({15: "20270101"}, ["ended"]),
         ({11: "A", 15: "20270101"}, []),
         ({11: "P"}, []),
-        ({2: "002"}, []),
+        ({2: "002"}, ["unrelated"]),
+        ({2: "Insurance card", 11: "RECEIVED"}, ["unknown"]),
+        ({2: "Living will", 11: "No"}, ["unknown"]),
+        ({2: "Attorney", 11: ""}, ["unknown"]),
+        ({2: "HIE", 11: "Opted out"}, ["task"]),
     ],
 )
 def test_a_con_segment_is_a_general_refusal_only_for_the_release_of_information(fields, refusals):
-    assert [choice.refusal for choice in patient_with(fields).choices] == refusals
+    assert [choice.reading for choice in patient_with(fields).choices] == refusals
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from typing_extensions import override
 
 from node.formats.fhir.elements import FhirError
 from node.formats.fhir.file_formats import parse_resource
-from node.formats.fhir.privacy_choices import PrivacyChoice, choice_in_consent, opt_out_flags
+from node.formats.fhir.privacy_choices import PrivacyChoice, choice_in_consent
 from node.hospital.ehr.fhir.client import (
     EhrClient,
     EhrDownError,
@@ -23,7 +23,7 @@ from node.hospital.ehr.fhir.threads import run_ehr_request
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker, run_jobs_concurrently
-from node.hospital.people.protections import PatientProtections
+from node.hospital.people.mpi_store import MpiStore
 from node.hospital.vault.lru_cache import BoundedCache
 
 CONSENT = "Consent"
@@ -49,10 +49,11 @@ class EhrOptOutReader(Worker[Mrns]):
     name = "source_opt_outs"
     retry_s = 30.0
 
-    def __init__(self, context: MemberContext, ehr: EhrClient, protections: PatientProtections) -> None:
+    def __init__(self, context: MemberContext, ehr: EhrClient, store: MpiStore) -> None:
         super().__init__(context)
         self._ehr = ehr
-        self._protections = protections
+        self._protections = store.registrar.protections
+        self._opt_outs = store.opt_outs
         self._wall_ms = context.wall_ms
         self._failed_ms = 0
         self._unread = dict[Mrns, EhrPerson]()
@@ -124,10 +125,13 @@ class EhrOptOutReader(Worker[Mrns]):
         choices = list[PrivacyChoice]()
         has_failed = False
         sources = await in_thread(self._protections.opt_out_sources, mrns, reads_only=True)
+        permissions = await in_thread(self._opt_outs.permission_sources, mrns, reads_only=True)
         if self.is_on:
             own_sources = [source for source, is_own in sources.items() if is_own]
             try:
-                choices, self.problem, has_failed = await run_ehr_request(self._search, person, own_sources)
+                choices, self.problem, has_failed = await run_ehr_request(
+                    self._search, person, [*own_sources, *permissions]
+                )
             except EhrError as error:
                 self.problem = str(error)
                 has_failed = not isinstance(error, EhrRefusedError)
@@ -137,29 +141,14 @@ class EhrOptOutReader(Worker[Mrns]):
             # Such a Consent can never be withdrawn, as after a change of the EHR. It stays in force, and is a task.
             missing = sources.keys() - {choice.source for choice in choices}
             choices += [
-                PrivacyChoice(source, "partial", "missing") for source in missing if resource_type_of(source) == CONSENT
+                PrivacyChoice(source, "missing", "missing") for source in missing if resource_type_of(source) == CONSENT
             ]
-        await self._store(mrns, choices)
+        await self._opt_outs.record(mrns, choices)
         return not has_failed
 
     async def learn_from(self, mrns: Sequence[str], person: EhrPerson, resources: Mapping[str, bytes]) -> None:
         """Store the choices among a person's resources, such as those of an export."""
-        await self._store(mrns, [*self._choices_in(person, resources)])
-
-    async def _store(self, mrns: Sequence[str], choices: Sequence[PrivacyChoice]) -> None:
-        if mrns and choices:
-            await self._protections.learn(mrns, opt_out_flags(choices))
-            await in_thread(self._record_tasks, mrns, choices)
-
-    def _record_tasks(self, mrns: Sequence[str], choices: Sequence[PrivacyChoice]) -> None:
-        """A refusal is a task under each MRN that its source still closes, or else under the first. This blocks."""
-        for choice in choices:
-            task_mrns = mrns
-            if choice.refusal == "partial":
-                closed = [mrn for mrn in mrns if choice.source in self._protections.opt_out_sources([mrn])]
-                task_mrns = closed or mrns[:1]
-            for mrn in task_mrns:
-                self._protections.partial_refusals.record(mrn, [choice])
+        await self._opt_outs.record(mrns, [*self._choices_in(person, resources)])
 
     def _search(self, person: EhrPerson, sources: Iterable[str]) -> tuple[list[PrivacyChoice], str, bool]:
         """Return the choices, why some may be missing, and whether that may pass. This blocks."""
@@ -187,11 +176,11 @@ class EhrOptOutReader(Worker[Mrns]):
             if resource_type_of(name) != CONSENT:
                 continue
             if content is None or is_another_patients(person, content):
-                yield PrivacyChoice(name, "none")
+                yield PrivacyChoice(name, "ended")
                 continue
             try:
-                choice = choice_in_consent(parse_resource(content), today)
+                choice = choice_in_consent(parse_resource(content), today, self._opt_outs.forms)
             except (FhirError, ValueError, RecursionError):
-                choice = PrivacyChoice(name, "partial")
+                choice = PrivacyChoice(name, "task")
             if choice:
                 yield choice._replace(source=name)

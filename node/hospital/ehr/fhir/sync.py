@@ -127,7 +127,7 @@ class ChartSynchroniser:
         self._ehr = ehr
         self._index_store = index_store
         self._registrar = index_store.registrar
-        self.opt_outs = EhrOptOutReader(context, ehr, self._registrar.protections)
+        self.opt_outs = EhrOptOutReader(context, ehr, index_store)
         self.refresh_ms = settings.refresh_minutes * 60_000
         self._ingester = ingester
         self._chart_locks = chart_locks

@@ -52,6 +52,7 @@ class MessageDescriber:
         self._digest = data_keys.digest
         self._handler = handler
         self._index_store = index_store
+        self.forms = index_store.opt_outs.forms
         self._takes_tests = is_test_network or settings.mllp_test_messages
 
     def describe(self, message: bytes, fault: str = "") -> tuple[InboxEntry, bytes]:
@@ -102,7 +103,7 @@ class MessageDescriber:
         return sorted(mrns)
 
     def _describe_whole(self, message: bytes) -> InboxEntry:
-        notice = parse_hl7_event(message)
+        notice = parse_hl7_event(message, self.forms)
         entry = self._build_entry(message, notice.kind, notice.event, notice.fingerprint)
         try:
             mrns = self._handler.check(notice)
@@ -122,7 +123,7 @@ class MessageDescriber:
     def _describe_unusable(self, unusable: UnusableMessage, *, is_cut: bool) -> tuple[InboxEntry, bytes]:
         message = unusable.beginning
         kind, event, *_ = msh_components_of(message, 9)
-        patients = salvage_patients(message)
+        patients = salvage_patients(message, self.forms)
         identifiers = [each.value for patient in patients for each in patient.identifiers]
         entry = self._build_entry(message, kind, event, repr((control_id(message), identifiers)))
         types = {*entry.types}
@@ -177,4 +178,4 @@ class MessageDescriber:
 
 
 def _opts_out(patients: Iterable[Hl7Patient]) -> bool:
-    return any(choice.refusal == "general" for patient in patients for choice in patient.choices)
+    return any(choice.reading == "opt-out" for patient in patients for choice in patient.choices)

@@ -306,7 +306,7 @@ class Hl7Inbox(SingleJobWorker):
 
     def _read(self, entry: InboxEntry) -> tuple[Hl7Event, bytes] | None:
         message = self.store.message(entry)
-        return (parse_hl7_event(message), message) if message else None
+        return (parse_hl7_event(message, self._describer.forms), message) if message else None
 
     async def _describe_again(self, entry: InboxEntry) -> InboxEntry:
         """Find the patients of a message that was unusable. Raise ``Hl7MessageError`` if it still is."""
@@ -324,7 +324,7 @@ class Hl7Inbox(SingleJobWorker):
         return entry
 
     async def _set_protections(self, unusable: bytes) -> None:
-        patients = await in_thread(salvage_patients, unusable)
+        patients = await in_thread(salvage_patients, unusable, self._describer.forms)
         event_s = await in_thread(salvage_event_s, unusable)
         for mrn, reasons in self._describer.protections_in(patients).items():
             await self._handler.visits.protect(mrn, reasons, event_s)

@@ -8,6 +8,7 @@ from weakref import WeakValueDictionary
 import trio
 from msgspec.structs import replace
 
+from node.formats.fhir.privacy_choices import OPT_OUT
 from node.formats.hl7v2.events import Hl7Event, Hl7Patient
 from node.hospital.ehr.fhir.sync import ChartSynchroniser
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
@@ -66,12 +67,12 @@ class VisitTracker:
     ) -> None:
         """Carry out a message for its patient at a ``position``. A repeated one does not ``update_index`` again."""
         async with self._locks.setdefault(subject.mrns[0], trio.Lock()):
-            if choices := subject.stated.choices:
-                await in_thread(self._registrar.protections.partial_refusals.record, subject.mrns[0], choices)
             if notice.kind == "ADT" or subject.stated.protections:
                 await self._act_once(notice, subject, position, update_index)
-            elif not await self._follow_clinical_message(notice, subject):
-                return
+            else:
+                await self._index.store.opt_outs.record(subject.mrns, subject.stated.choices)
+                if not await self._follow_clinical_message(notice, subject):
+                    return
         await self._review(*subject.mrns, *subject.former)
 
     async def protect(self, mrn: str, reasons: Sequence[str], event_s: int) -> None:
@@ -114,9 +115,8 @@ class VisitTracker:
         person, history, key = await in_thread(self._load_visits, subject.mrns, fingerprint)
         if key in history.messages:
             return
-        await self._registrar.protections.learn(
-            person.own_mrns, history.apply_protections(subject.stated.protections, notice.event_s)
-        )
+        flags = history.apply_protections(subject.stated.protections, notice.event_s)
+        await self._record_protections(person.own_mrns, subject.stated, flags)
         stated = self._read_statement(notice, self._context.wall_ms())
         if stated.admitted_ms and person.chart and self._synchroniser.opt_outs.is_on:
             # She may have opted out, or in again, since her last visit. The partners are about to learn of this one.
@@ -131,6 +131,18 @@ class VisitTracker:
             # Whoever loses the chart takes their visit along.
             await self._register(subject, await in_thread(self._histories.of, subject.mrns), is_admission=True)
         await self._record(notice, subject, person.mrns, fingerprint)
+
+    async def _record_protections(self, mrns: Sequence[str], stated: Hl7Patient, flags: dict[str, bool]) -> None:
+        """``flags`` are the stated protections, without the ends that a newer message has overtaken."""
+        overtaken = stated.protections.keys() - flags.keys()
+        choices = [
+            choice
+            for choice in stated.choices
+            if choice.reading not in ("opt-in", "ended") or OPT_OUT + choice.source not in overtaken
+        ]
+        await self._index.store.opt_outs.record(mrns, choices)
+        others = {name: is_set for name, is_set in flags.items() if not name.startswith(OPT_OUT)}
+        await self._registrar.protections.learn(mrns, others)
 
     async def _follow_clinical_message(self, notice: Hl7Event, subject: MessageSubject) -> bool:
         """Let a result or an order open or prolong an inpatient stay. Return whether it has changed one."""

@@ -31,6 +31,7 @@ async function record({ me, names }, number, form) {
   const done = await post(me, `${FILES}/objections`, { number, by, withdraw: wish === 'withdraw' });
   return [
     words(`unclaimed.${outcomeOf(done)}`, { number: mrnValue(done.number) }),
+    done.ended_sources && words('unclaimed.endedInEhr', { sources: listed(done.ended_sources) }),
     done.still_closed_by && words('unclaimed.stillClosed', { numbers: listed(done.still_closed_by.map(mrnValue)) }),
     done.other_charts_at && words('desk.notCovered', { hospitals: names.hospitals(done.other_charts_at) }),
     words('unclaimed.onlyHere'),

@@ -5,6 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
+from node.hospital.ehr import worklist
 from node.hospital.ehr.fhir import directory, sync
 from node.settings.config import EhrSettings
 from tests.support.mock_ehr import opt_out, outcome
@@ -16,9 +17,13 @@ pytestmark = pytest.mark.slow
 MESSAGES_SENT_S = 1_796_126_400
 
 
-def connect(north, south, policy="closed"):
+def connect(north, south, policy="closed", forms=None):
     source = EhrSettings(
-        fhir=north.ehr.base, searches=(ALLERGY, "Consent?directives"), fresh_seconds=3600, protected_patients=policy
+        fhir=north.ehr.base,
+        searches=(ALLERGY, "Consent?directives"),
+        fresh_seconds=3600,
+        protected_patients=policy,
+        consent_forms=forms or {},
     )
     north.start(source=source, expect_sharing=True)
     south.start(discovery_partners=("north",))
@@ -179,3 +184,143 @@ async def test_a_refusal_with_limits_is_one_task_however_often_it_comes(north, s
     await north.report("A01", "101")
 
     assert await north.tasks() == []
+
+
+OBJECTIONS = "/v1/patient-files/objections"
+FORMS = {
+    "hie opt out": "opt-out",
+    "Care network*": "opt-in",
+    "SHARE": {"No": "opt-out", "Yes": "opt-in"},
+    "INSURER": "unrelated",
+    "urn:north:no-sharing": "opt-out",
+    "Text messages": "unrelated",
+}
+PERMIT = {"policyRule": {"coding": [{"code": "OPTIN"}]}, "provision": {"type": "permit"}}
+
+
+def con(form, status, decided="", consent_type="001"):
+    return f"CON|1|{consent_type}|{form}{'|' * 8}{status}||{decided}"
+
+
+async def state_in_turn(north, mrn, *choices):
+    """A choice is a message's CON segments, or how a Consent differs from a standard opt-out."""
+    for number, choice in enumerate(choices):
+        if isinstance(choice, str):
+            assert await north.send("A31", north.pid(mrn), choice) == "AA"
+        else:
+            north.ehr.put(opt_out(f"p{mrn}") | {"id": f"{mrn}-{number}"} | choice)
+            await north.node.ehr.pulls.find_labels([f"{north.system}|{mrn}"])
+
+
+def is_closed(north, mrn):
+    return north.node.protections.policy_for([f"{north.system}|{mrn}"]) != "open"
+
+
+HISTORIES = {
+    "a signed opt-out form": ("closed", con("", "A", consent_type="HIE OPT OUT")),
+    "a rescinded opt-out form": ("open", con("HIE OPT OUT", "A"), con("HIE OPT OUT", "X")),
+    "a local value": ("closed", con("", "NO", consent_type="SHARE")),
+    "a named policy": ("closed", {"policyRule": None, "provision": None, "policy": [{"uri": "urn:north:no-sharing"}]}),
+    "no text messages": ("open", {"category": [{"text": "Text messages"}]}),
+    "a rescinded release to an insurer": ("open", con("INSURER", "X")),
+    "a later version": ("open", con("HIE-2024", "R", "20240301"), con("HIE-2026", "A", "20260301")),
+    "the old refusal comes last": ("open", con("HIE-2026", "A", "20260301"), con("HIE-2024", "R", "20240301")),
+    "the old permission comes last": ("closed", con("HIE", "R", "20260301"), con("HIE", "A", "20240301")),
+    "another named form": ("open", con("HIE OPT OUT", "A", "2024"), con("CARE NETWORK 7", "A", "2026")),
+    "another form's number": ("closed", con("F-101", "R", "2024"), con("F-102", "A", "2026")),
+    "no dates": ("closed unclear_opt_out", con("HIE-2024", "R"), con("HIE-2026", "A"), con("HIE-2024", "R")),
+    "a refusal after a permission": ("closed", con("HIE-2024", "A"), con("HIE-2026", "R")),
+    "a second Consent": ("open", {"dateTime": "2021-03-01"}, PERMIT | {"dateTime": "2026-03-01T10:00:00-05:00"}),
+    "the same day": (
+        "closed unclear_opt_out",
+        {"dateTime": "2021-03-01"},
+        PERMIT | {"dateTime": "2021-03-01T10:00:00Z"},
+    ),
+    "a permission for one recipient": (
+        "closed",
+        {"dateTime": "2021"},
+        PERMIT | {"dateTime": "2025", "provision": {"type": "permit", "actor": [{"role": {"text": "insurer"}}]}},
+    ),
+    "a permission entered in error": (
+        "closed",
+        {"dateTime": "2021"},
+        PERMIT | {"id": "wrong", "dateTime": "2025"},
+        PERMIT | {"id": "wrong", "status": "entered-in-error"},
+    ),
+}
+
+
+@in_region
+async def test_her_last_choice_on_a_sharing_form_counts(north, south):
+    connect(north, south, forms=FORMS)
+    found = {}
+    for number, (title, (_, *choices)) in enumerate(HISTORIES.items(), 200):
+        mrn = str(number)
+        north.put_patient(mrn, "Eve Quill", born=f"{1750 + number}-01-02")
+        await state_in_turn(north, mrn, *choices)
+        tasks = (await north.node.ehr.worklist.show_tasks()).tasks
+        kinds = [task.kind for task in tasks if task.first.number.endswith(mrn)]
+        found[title] = " ".join(["closed" if is_closed(north, mrn) else "open", *kinds])
+
+    assert found == {title: history[0] for title, history in HISTORIES.items()}
+
+
+@pytest.mark.parametrize(
+    ("source", "first", "second"),
+    [
+        ("CON/001/HIE", con("HIE", "R", "2024"), con("HIE", "R", "2026")),
+        ("Consent/101-0", {"dateTime": "2024"}, {"dateTime": "2026"}),
+    ],
+)
+@in_region
+async def test_the_desk_sees_and_ends_an_opt_out_which_only_a_new_refusal_brings_back(
+    north, south, source, first, second
+):
+    connect(north, south)
+    await state_in_turn(north, "101", first)
+    assert [note["source"] for note in (await north.desk(OBJECTIONS))["objections"]] == [source]
+
+    assert (await north.desk(OBJECTIONS, number="101", withdraw=True, by="Kim"))["ended_sources"] == [source]
+    await state_in_turn(north, "101", first)
+    assert await admit_and_read(south, "first") == ["Penicillin"]
+
+    await state_in_turn(north, "101", second)
+    assert "Penicillin" not in str(await south.see("901"))
+    card = await north.node.ehr.worklist.show_tasks(north.chart("101"))
+    assert [(task.source, task.decisions) for task in card.tasks if task.kind == "opt_out"] == [(source, ["end"])]
+
+
+@in_region
+async def test_an_opt_out_that_release_0_11_has_stored_outlasts_the_setting_but_not_the_desk(north, south):
+    connect(north, south, forms=FORMS)
+    await north.node.protections.learn([f"{north.system}|101"], {"opt-out CON/001/INSURER": True})
+
+    await state_in_turn(north, "101", con("INSURER", "X"))
+    assert is_closed(north, "101")
+
+    await north.decide("stale_opt_out", "end")
+    await state_in_turn(north, "101", con("INSURER", "X"))
+    assert (is_closed(north, "101"), await north.tasks()) == (False, [])
+
+
+@in_region
+async def test_registration_papers_are_one_warning_for_the_operator_and_no_task(north, south):
+    connect(north, south)
+    papers = con("", "RECEIVED", consent_type="Insurance card") + "\rCON|2|Attorney"
+
+    await state_in_turn(north, "101", papers, papers)
+
+    assert (await north.tasks(), conditions_of(north)) == ([], ["consent_forms_unknown"])
+    assert (await north.desk("/v1/source"))["consent_forms"] == [
+        {"names": ["ATTORNEY"], "value": "", "counts_as": "unknown", "count": 2},
+        {"names": ["INSURANCE CARD"], "value": "RECEIVED", "counts_as": "unknown", "count": 2},
+    ]
+
+
+@in_region
+async def test_one_kind_of_task_cannot_hide_the_others(north, south):
+    connect(north, south)
+    await state_in_turn(north, "101", *(con(form, "L") for form in "ABC"), con("HIE-V1", "R"), con("HIE-V2", "A"))
+
+    with patch.object(worklist, "TASKS_SHOWN", 3):
+        assert [task["kind"] for task in await north.tasks()] == ["refusal", "refusal", "unclear_opt_out"]

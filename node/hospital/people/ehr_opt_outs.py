@@ -1,0 +1,145 @@
+"""Stores a patient's choices about sharing that the EHR reports, and keeps her protection flags and tasks in step."""
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from node.formats.fhir.consent_forms import ConsentForms
+from node.formats.fhir.privacy_choices import PrivacyChoice, Reading, opt_out_flags
+from node.hospital.member.threads import in_thread
+from node.hospital.people.opt_out_rules import (
+    StoredChoice,
+    agree_with_flags,
+    apply_choices,
+    refusals_in_force,
+    standing_of,
+)
+from node.hospital.people.partial_refusals import UNCLEAR_ORDER, PartialRefusalStore
+from node.hospital.people.protections import PatientProtections
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.table_rules import BY_MRN, Drop, Erase
+from node.hospital.vault.tables import Table
+
+FORMS_COUNTED_MAX = 200
+_OTHER_FORMS = ("further forms",)
+
+
+class EhrOptOuts:
+    """The opt-outs in one hospital's EHR.
+
+    Attributes:
+        arrivals: how often each form has come since the start, by its names, its value and its reading.
+    """
+
+    def __init__(
+        self, data_keys: DataKeyStore, protections: PatientProtections, forms: ConsentForms, wall_ms: Callable[[], int]
+    ) -> None:
+        self._rows = _CHOICES.open(data_keys)
+        self._protections = protections
+        self._wall_ms = wall_ms
+        self.forms = forms
+        self.tasks = PartialRefusalStore(data_keys)
+        self.arrivals = Counter[tuple[tuple[str, ...], str, Reading]]()
+
+    async def record(self, mrns: Sequence[str], choices: Sequence[PrivacyChoice]) -> None:
+        """Apply what one message or one search says about the patient with these MRNs."""
+        self._count(choices)
+        if choices:
+            await self._change(mrns, choices, partial(apply_choices, choices=choices, now_ms=self._wall_ms()))
+
+    async def end(self, mrns: Sequence[str], sources: Collection[str]) -> None:
+        """End general refusals and their tasks for the desk. Only a new refusal closes the chart again."""
+
+        def ended(stored: Sequence[StoredChoice]) -> list[StoredChoice]:
+            now_ms = self._wall_ms()
+            return [
+                replace(old, is_ended_by_desk=True, seen_ms=now_ms) if old.source in sources else old for old in stored
+            ]
+
+        await self._change(mrns, (), ended)
+
+    def permission_sources(self, mrns: Iterable[str]) -> set[str]:
+        """Return where the EHR has stated a patient's general permissions. This blocks."""
+        return {choice.source for mrn in mrns for choice in self._rows.get(mrn) or () if not choice.is_refusal}
+
+    def count_unknown_forms(self) -> int:
+        """Count the forms that have come without a meaning that the node knows."""
+        return len({form for form, _, reading in self.arrivals if reading == "unknown"})
+
+    def _count(self, choices: Iterable[PrivacyChoice]) -> None:
+        for choice in choices:
+            key = (choice.form, choice.value, choice.reading)
+            if choice.form:
+                has_room = key in self.arrivals or len(self.arrivals) < FORMS_COUNTED_MAX
+                self.arrivals[key if has_room else (_OTHER_FORMS, "", choice.reading)] += 1
+
+    async def _change(
+        self,
+        mrns: Sequence[str],
+        choices: Sequence[PrivacyChoice],
+        change: Callable[[Sequence[StoredChoice]], list[StoredChoice]],
+    ) -> None:
+        def store() -> bool:
+            has_changed = False
+            with self._protections.transaction():
+                closing = self._protections.opt_out_sources(mrns)
+                with_task = set[str]()
+                for mrn in mrns:
+                    flagged_ms = self._protections.opt_out_times(mrn)
+                    before = self._rows.get(mrn) or []
+                    agreed = agree_with_flags(before, flagged_ms, self.forms)
+                    after = change(agreed)
+                    if {*after} != {*before}:
+                        self._rows.put(mrn, after)
+                    has_changed |= self._protections.set_flags([mrn], self._changed_flags(agreed, after))
+                    # A source is one task: under the first MRN that it closes, or else under the first.
+                    elsewhere = with_task | (closing.keys() - flagged_ms.keys())
+                    tasks = [*self._tasks(after, choices, flagged_ms)]
+                    own = [task._replace(reading="ended") if task.source in elsewhere else task for task in tasks]
+                    self.tasks.record(mrn, own)
+                    with_task.update(task.source for task in own if task.reading == "task")
+            return has_changed
+
+        if await in_thread(store):
+            await self._protections.announce(mrns)
+
+    def _changed_flags(self, before: Sequence[StoredChoice], after: Sequence[StoredChoice]) -> dict[str, bool]:
+        old = {*refusals_in_force(before, self.forms)}
+        new = {*refusals_in_force(after, self.forms)}
+        ended = {refusal.source for refusal in old} - {refusal.source for refusal in new}
+        changed = {refusal.source for refusal in old ^ new}
+        begun = [
+            PrivacyChoice(each.source, "opt-out", last_day=each.last_day) for each in new if each.source in changed
+        ]
+        return opt_out_flags(begun + [PrivacyChoice(source, "ended") for source in ended])
+
+    def _tasks(
+        self, stored: Sequence[StoredChoice], choices: Sequence[PrivacyChoice], flagged: Collection[str]
+    ) -> Iterator[PrivacyChoice]:
+        """Yield what the desk must read, and the other choices, which end their source's task."""
+        in_force = refusals_in_force(stored, self.forms)
+        closing = {refusal.source for refusal in in_force}
+        ended = {*flagged} - closing
+        yield from (PrivacyChoice(source, "ended") for source in ended)
+        for choice in choices:
+            if choice.source in closing and choice.reading in ("unknown", "unrelated", "missing"):
+                yield choice._replace(reading="task")
+            else:
+                yield choice
+        for refusal in in_force:
+            if standing_of(refusal, stored, self.forms) == "unclear":
+                yield PrivacyChoice(refusal.source, "task", UNCLEAR_ORDER)
+
+
+_CHOICES = Table(
+    "choices",
+    BY_MRN,
+    list[StoredChoice],
+    content="forms and dates of a patient's [choices about sharing](ehr.md#opt-outs-in-the-ehr) in the EHR",
+    on_damage="rebuild",
+    at_merger=Drop("the refusals in force are in `protected`"),
+    at_forget=Erase(),
+    after_restore="backup",
+)
