@@ -10,7 +10,8 @@ from typing import TypeVar
 import click
 
 from caretrace.client.errors import CareTraceError, usage_error
-from cli.layout import format_for_stderr, printable, terminal_width, wrap_to_width
+from cli.command import wants_json
+from cli.layout import format_for_stderr, is_terminal, printable, terminal_width, wrap_to_width
 
 T = TypeVar("T")
 _LINE_MAX = 1 << 16
@@ -71,6 +72,11 @@ def ask_yes_or_no(question: str, option: str) -> bool:
 def has_terminal() -> bool:
     """Tell whether somebody can see a question, and answer it."""
     return sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def should_confirm(*, yes: bool) -> bool:
+    """Tell whether to ask before an irreversible step. Scripts and programs that read the output are never asked."""
+    return not yes and not wants_json() and has_terminal() and is_terminal()
 
 
 def ask_briefly(question: str, read: Callable[[str], T], correction: str, patience_s: int) -> T | None:

@@ -99,10 +99,17 @@ def terminal(*arguments: str, folder: Path, more: Mapping[str, str] | None = Non
         os.close(opened.master)
 
 
-def on_screen(network: Operated, line: str) -> str:
-    """Run a command in this process as if it had a terminal, and return what it shows, without colours."""
+@contextmanager
+def as_if_in_a_terminal(*streams: str) -> Iterator[None]:
+    """Let commands in this process take these streams, such as ``<stdout>``, for a terminal."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(testing._NamedTextIOWrapper, "isatty", lambda stream: stream.name == "<stdout>", raising=False)
+        patch.setattr(testing._NamedTextIOWrapper, "isatty", lambda stream: stream.name in streams, raising=False)
         patch.setattr(testing._NamedTextIOWrapper, "fileno", lambda _: 1, raising=False)
         patch.setattr(os, "get_terminal_size", lambda *_: os.terminal_size((80, 24)))
+        yield
+
+
+def on_screen(network: Operated, line: str) -> str:
+    """Run a command in this process as if it had a terminal, and return what it shows, without colours."""
+    with as_if_in_a_terminal("<stdout>"):
         return click.unstyle(network.run(*shlex.split(line)).stdout)

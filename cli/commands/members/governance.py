@@ -64,7 +64,7 @@ from cli.layout import format_fields, format_table, is_brief, short_id, shorten_
 from cli.lookup import find_equivocation_evidence
 from cli.options import FILE, allow_fewer, if_needed_option, normalise_id_or_member_name, with_read_only_session
 from cli.preflight import find_removal_risks, warn_or_refuse_on_risks
-from cli.prompts import print_status
+from cli.prompts import confirm, print_status, should_confirm
 from cli.summary import format_count
 from cli.times import MOMENT
 from cli.voting import (
@@ -214,11 +214,17 @@ def propose() -> None:
     """Propose a change; this also counts as your approval."""
 
 
+_card_compared = click.option(
+    "--yes", is_flag=True, help="Do not ask; you have compared the words of a new member's card."
+)
+
+
 @propose.command("admit", example="caretrace members propose admit harbour/card.json --key north-organisation.key")
 @click.argument("card_file", metavar="CARD", type=FILE)
 @click.option("--role", type=click.Choice(["observer", "validator"]), help="Role to offer to the new member.")
 @click.option("--treats", metavar="yes|no", type=bool, help="Whether it treats patients.  [yes for a validator]")
 @_or_vote
+@_card_compared
 @member_signer_options
 def propose_admission(
     session: Session,
@@ -227,6 +233,7 @@ def propose_admission(
     treats: bool | None,
     signer: MemberSigningOptions,
     if_needed: bool,
+    yes: bool,
 ) -> CommandResult:
     """Propose to admit a hospital with its card, from `members invite` or from its `init`.
 
@@ -241,9 +248,17 @@ def propose_admission(
     if role or treats is not None:
         treats = role == "validator" if treats is None else treats
         change = Join(card.name, *keys, card.addresses, role=role or "observer", treats=treats)
-    if sys.stderr.isatty():
-        print_status(_card_note(change))
+    _confirm_card(change, yes=yes)
     return _propose(session, signer, change, if_needed=if_needed)
+
+
+def _confirm_card(card: Admit, *, yes: bool) -> None:
+    """In a terminal, wait until the operator has compared the card's words: a vote cannot be taken back."""
+    if sys.stderr.isatty():
+        print_status(_card_note(card))
+    if should_confirm(yes=yes) and not confirm(f"Has {card.name} read you the same words?"):
+        hint = f"if the words differ, this is not the card of {card.name}: tell the other members"
+        raise CareTraceError("card.not_confirmed", "not confirmed; nothing was signed", hint=hint)
 
 
 def _card_note(card: Admit) -> str:
@@ -593,9 +608,10 @@ def _resolve_evidence(session: Session, name: str, which: str) -> bytes:
 @click.option("--reject", is_flag=True, help="Vote against it.")
 @vote_force_option
 @if_needed_option
+@_card_compared
 @member_signer_options
 def vote_on_proposal(
-    session: Session, proposal: str, reject: bool, signer: MemberSigningOptions, force: bool, if_needed: bool
+    session: Session, proposal: str, reject: bool, signer: MemberSigningOptions, force: bool, if_needed: bool, yes: bool
 ) -> CommandResult:
     """Vote on a proposal. You cannot change your vote.
 
@@ -613,7 +629,7 @@ def vote_on_proposal(
 
     def submit(payload: Value) -> CommandResult:
         if sys.stderr.isatty() and (card := _card_in(fetch())):
-            print_status(_card_note(card))
+            _confirm_card(card, yes=yes or reject)
         preflight_governance_vote(session, payload, force=force)
         return _decide(session, signer, payload)
 

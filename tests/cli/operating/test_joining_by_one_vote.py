@@ -9,6 +9,7 @@ from cli.founding.spoken_words import card_fingerprint_words
 from tests.support.fixtures.members_commands_fixtures import NAMES, card_file
 from tests.support.governance_ledger import card, organisation
 from tests.support.operated_nodes import operated
+from tests.support.terminal import as_if_in_a_terminal
 
 
 @pytest.fixture
@@ -33,6 +34,22 @@ def test_one_vote_decides_admission_seat_and_treating(keys: Path) -> None:
     assert decided == [(False, True, True), (False, True, False), (False, False, True)]
     assert "admit clinic as an observer that treats patients" in listed.stdout
     assert card_fingerprint_words(card("clinic")) in listed.stderr
+
+
+def test_in_a_terminal_an_approval_waits_until_the_words_are_confirmed(keys: Path) -> None:
+    with operated(keys) as network, as_if_in_a_terminal("<stdin>", "<stdout>", "<stderr>"):
+        admit = ("members", "propose", "admit", card_file(keys, "harbour"), "--key", f"{keys}/north.key")
+        assert "card.not_confirmed" in network.run(*admit, input="\n").stderr
+        assert network.ask("members", "proposals")["proposals"] == []
+
+        assert "the same words?" in network.run(*admit, input="yes\n").stderr
+        (proposal,) = network.ask("members", "proposals")["proposals"]
+        vote = ("members", "vote", proposal["proposal"], "--key")
+        assert "card.not_confirmed" in network.run(*vote, f"{keys}/east.key", input="no\n").stderr
+
+        for voter, option in (("west", "--reject"), ("east", "--yes"), ("south", "--json")):
+            assert network.run(*vote, f"{keys}/{voter}.key", option).exit_code == 0
+        assert not network.ask("members", "show", "harbour")["removed"]
 
 
 def test_an_older_network_says_which_version_that_needs(keys: Path) -> None:
