@@ -29,6 +29,18 @@ RESULTS_IN_A_SUMMARY = 50
 HISTORIES_IN_A_NETWORK = 10
 
 
+@pytest.mark.smoke
+@pytest.mark.parametrize("route", ["gateway", "ehr", "hl7"])
+def test_one_stay_gives_the_true_searches_and_summary_by_each_route(tmp_path, route):
+    rosa = rosa_history(datetime.now(ZONE).date())
+    _, stay, admission = rosa.visits
+    history = rosa._replace(visits=(replace(stay, reports=stay.reports[:1]), admission))
+
+    responses, _ = run_steadily(0, lambda: send_and_read(tmp_path, {"Rosa": history}, route))
+
+    assert list(find_differences(history, route, *responses["Rosa"])) == []
+
+
 @pytest.mark.slow
 def test_rosa_has_her_true_chart(tmp_path):
     check(tmp_path, {"Rosa": rosa_history(datetime.now(ZONE).date())}, "hl7")
@@ -131,14 +143,14 @@ def check(folder, histories, route):
     assert not differences, "\n".join(differences)
 
 
-def find_differences(history, route, found, summary, sections):
-    readings = {
-        "searches": read_searches(found),
-        "$summary": read_summary(summary),
-        "screen": read_screen(sections),
-        "printed summary": read_printed_summary(sections["paper"]["summary"]),
-        "printed records": read_printed_records(sections["paper"]["records"]),
-    }
+def find_differences(history, route, found, summary, sections=None):
+    readings = {"searches": read_searches(found), "$summary": read_summary(summary)}
+    if sections is not None:
+        readings |= {
+            "screen": read_screen(sections),
+            "printed summary": read_printed_summary(sections["paper"]["summary"]),
+            "printed records": read_printed_records(sections["paper"]["records"]),
+        }
     expected = stated_chart(history, route)
     optional = optional_facts(history)
     is_cut = len(of_kind(found, "Observation")) > RESULTS_IN_A_SUMMARY

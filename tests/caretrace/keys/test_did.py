@@ -28,6 +28,7 @@ def test_a_key_has_the_did_that_the_method_gives_it(number: int, did: str) -> No
     assert parse_did(did) == key
 
 
+@pytest.mark.public_samples
 def test_the_published_vectors_hold() -> None:
     if not PUBLISHED_VECTORS.exists():
         pytest.skip(f"the published did:key vectors are not here: {PUBLISHED_VECTORS}")

@@ -152,6 +152,7 @@ async def test_timeouts_hold_up_a_sync_only_for_a_minute(town):
     assert (sum("Binary" in each for each in town.ehr.requests), len(await town.problems())) == (2, 5)
 
 
+@pytest.mark.smoke
 async def test_a_lasting_failure_is_repeated_alone_and_ever_more_rarely(town):
     town.ehr.intercept = lambda path: outcome(504, "late") if path.startswith("Immunization") else None
     await copy(town, PENICILLIN)

@@ -207,6 +207,7 @@ async def test_a_message_after_a_restart_waits_for_those_before_it(town):
     assert [*(await town.north.ehr.inbox.load()).entries][:-1] == waiting
 
 
+@pytest.mark.smoke
 async def test_a_restored_inbox_waits_until_the_node_knows_who_has_opted_out_since(town, monkeypatch):
     await receive(town, oru(POTASSIUM))
     await town.start(**FEED)

@@ -80,6 +80,16 @@ def short_story(events: str, *bugs: str, is_real: bool = False, seed: int = ALWA
         return live(seed, steps, is_real=is_real)
 
 
+@pytest.mark.smoke
+def test_one_everyday_story_keeps_the_laws_and_each_has_something_to_decide() -> None:
+    events = "admit:anna get_key grant keep_private bring_to_emergency_ward back_up import_record restore"
+
+    report = short_story(events)
+
+    assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
+    assert set(report.decisions) >= {1, 2, 3, 4, 5, 6}
+
+
 @pytest.mark.slow
 def test_a_stay_follows_its_plan_a_protection_and_the_weeks() -> None:
     events = (
