@@ -11,16 +11,23 @@ OPERATING = Path(__file__).with_name("operating.md").read_text("utf-8")
 """Its table has the operators' pages in the order in which people need them."""
 
 CONTENTS = {
-    "Tutorial": ["Start here <self>", "docs/tour", "docs/how-it-works", "docs/guide/README", "docs/glossary"],
-    "Guides for operators": [
+    "Manual: first steps": [
+        "Start here <self>",
+        "docs/tour",
+        "docs/how-it-works",
+        "docs/guide/README",
+        "docs/test-networks",
+        "docs/glossary",
+    ],
+    "Manual for operators": [
         "docs/limits",
         "docs/operating/go-live",
         "docs/operating",
         "docs/upgrading",
         "Merge two hospitals <docs/guide/merger>",
     ],
-    "Guides for integrators": ["Connect an EHR by FHIR <docs/guide/integrator>", "docs/library"],
-    "Guides for users": [
+    "Manual for integrators": ["Connect an EHR by FHIR <docs/guide/integrator>", "docs/library"],
+    "Manual for users": [
         "Patients <docs/guide/patient>",
         "Clinicians <docs/guide/clinician>",
         "Registration desk <docs/guide/desk>",
@@ -31,7 +38,7 @@ CONTENTS = {
         "Track medicines and devices <docs/guide/products>",
     ],
     "Reference": ["docs/reference/README", "docs/http", "docs/spec/README", "docs/law", "CHANGELOG"],
-    "Design": [
+    "Reference: design and evidence": [
         "docs/architecture",
         "docs/security",
         "docs/reliability",
