@@ -118,6 +118,8 @@ class AccountActivity(Struct, kw_only=True):
     searches: list[AccountSearch]
     searches_total: int
     searches_damaged: int
+    ask_also: list[str] = []
+    """Other hospitals that see more accesses of these accounts, or know the names of listed patients."""
 
 
 class UnusualLook(PatientVisit, kw_only=True):
@@ -316,6 +318,8 @@ class BreachReport(Struct, kw_only=True):
     """Unreadable entries of the search log in the period. Each may hide patients."""
     kinds: list[KindCount]
     patients: list[AffectedPatient]
+    ask_also: list[str] = []
+    """Other hospitals that see more accesses of these accounts, or know the names of listed patients."""
 
 
 class OfficerNote(Struct, kw_only=True):

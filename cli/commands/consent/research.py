@@ -27,6 +27,7 @@ from caretrace.protocol.study import (
 )
 from cli.command import CommandGroup, CommandResult
 from cli.commands.consent.study_warnings import describe_rule_overrides
+from cli.commands.study.leaving import StudyConsents
 from cli.commands.study.study import (
     all_studies,
     exclude_dependant_from_studies,
@@ -200,22 +201,20 @@ def _followed(committed: Receipt) -> dict[str, object]:
 @signer_option
 @with_revocation_session
 def end_rule(session: Session, patient: str | None, who: str | None) -> CommandResult:
-    """End your research rule, and leave the studies that it permits.
+    """Leave all studies: end your research rule, and your consents to studies.
 
-    A consent that you gave to a study stays, and the command names that study.
     A guardian or delegate gives --patient and --as. That excludes all research.
     """
     key = session.only_key(who or patient)
     before = list[str]()
-    consented = list[str]()
+    has_rule = True
     if ward := find_represented_patient(session, key, patient, who):
         return exclude_dependant_from_studies(session, key, ward)
     try:
-        if supports_encrypted_rules(session):
-            session.require_node()
-            found = _fetch_research(session, key)
-            before = [each.study for each in found.studies]
-            consented = found.consented or []
+        session.require_node()
+        found = _fetch_research(session, key)
+        before = [each.study for each in found.studies]
+        has_rule = found.rule is not None and found.rule.status == "set"
     except CareTraceError as error:
         if error.exit_code in (Exit.USAGE, Exit.INTERRUPTED):
             raise
@@ -223,12 +222,14 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> CommandR
         if not session.mark_if_unreachable(error):
             click.echo(printable(f"note: cannot list the studies that you leave: {error.message}"), err=True)
 
-    def left(committed: Receipt) -> dict[str, object]:
-        named = [IdKind.STUDY.id(study) for study in committed.event(ResearchRuleEnded).left]
-        return {"left": [study for study in dict.fromkeys([*named, *before]) if study not in consented]}
+    consents = StudyConsents(session, key)
+    ending = SetResearchRule(None) if has_rule or not consents.studies else None
 
-    done = submit_payload(session, key, "consent.set_research_rule", SetResearchRule(None), left)
-    return _with_overrides(session, key, done)
+    def left(committed: Receipt) -> dict[str, object]:
+        by_rule = committed.event(ResearchRuleEnded).left if ending else ()
+        return {"left": [*dict.fromkeys([*map(IdKind.STUDY.id, by_rule), *before, *sorted(consents.studies)])]}
+
+    return _with_overrides(session, key, consents.end(ending, left))
 
 
 @research.command("show", example="caretrace consent research show --patient pia --node north")

@@ -10,6 +10,10 @@ from cli.encrypted_research import fetch_research_status
 _EXCLUDED = "An exclusion keeps all records from {study}. To end it: caretrace consent end-exclusion"
 _CONSENTED = "{study} can still read records by a consent. To end it: caretrace consent revoke --to {study}"
 _WITHDRAWN = "The withdrawal from {study} is final: no rule joins it again."
+_UNREADABLE = (
+    "The new hospital cannot decrypt this rule, so no study exports the patient by it. Studies that have had records "
+    "can still read single ones. To take part again: caretrace consent research set"
+)
 _NOT_EXPORTED = (
     "{study} may read single records, but the patient is not in its exports. "
     "That takes a research rule which permits the study, and no withdrawal from it."
@@ -22,6 +26,8 @@ def describe_rule_overrides(research: PatientResearch) -> list[str]:
     notes = [_CONSENTED.format(study=study) for study in research.consented or () if study not in joined]
     if research.rule is None or research.rule.status != "set":
         return notes
+    if research.rule_unreadable:
+        notes.append(_UNREADABLE)
     withdrawn = set(research.withdrawn or ())
     if research.sealed:
         withdrawn.update(withdrawal.study for withdrawal in research.sealed.withdrawals)
@@ -45,4 +51,6 @@ def describe_grant_to_studies(session: Session, patient: str, studies: list[str]
             notes.append(f"unknown whether the exports of {study} have the patient: the research rule is encrypted")
         elif study in (research.consented or ()) and study not in joined:
             notes.append(_NOT_EXPORTED.format(study=study))
+        elif study not in joined:
+            notes.append(f"{study} gets nothing by this consent now. See why: caretrace consent list")
     return notes

@@ -404,8 +404,13 @@ def show_accesses_by_staff(session: Session, people: Sequence[str], form: str, *
         form,
         fields["visits"],
         parts,
-        _cut(len(found.visits), found.total),
+        "\n".join([_cut(len(found.visits), found.total), *_whom_to_ask(found.ask_also)]).strip(),
     )
+
+
+def _whom_to_ask(hospitals: list[str]) -> list[str]:
+    why = "A hospital sees all accesses only of its own staff, and the names only of its own patients."
+    return [f"{why} Also ask: {', '.join(hospitals)}."] if hospitals else []
 
 
 @officer.command(
@@ -663,7 +668,7 @@ def list_patients_in_breach(
         f"{each.name} (from {_time(each.since)}, last delivery {_time(each.delivered)})" for each in found.sources
     )
     note = f"Covered: these accounts in {', '.join(['CareTrace', *sources])}. Other accesses are not listed."
-    note = "\n".join([note, *map(format_log_source_coverage, found.coverage)])
+    note = "\n".join([note, *_whom_to_ask(found.ask_also), *map(format_log_source_coverage, found.coverage)])
     return _in_form(
         f"The breach affects {format_count(len(found.patients), 'patient')}.",
         fields,

@@ -225,7 +225,9 @@ def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, o
     sentence = (
         f"{out} has {format_count(fields['records'], 'record')} of {format_count(fields['patients'], 'patient')}."
     )
-    details = short_id(study), f"permitting: {fields['permitting']}", f"withdrawn now: {fields['withdrawn_now']}"
+    details = [short_id(study), f"permitting: {fields['permitting']}", f"withdrawn now: {fields['withdrawn_now']}"]
+    if others := fields["removed_now"] - fields["withdrawn_now"]:
+        details.append(f"removed for other reasons: {others}")
     return CommandResult(
         fields | {"folder": str(out)}, format_fields((name, fields[name]) for name in shown), note
     ).with_sentence(sentence, *details, mark=StatusMark.WARNING if gaps else StatusMark.GOOD)
@@ -255,9 +257,8 @@ def _fetch(
     parts = _ChunkStore(members, data.begin(newest.version) / "parts", first, asked.proven.header.time_ms)
     parts.fetch(custodians, sorted(first))
     # Ask last who still takes part, because a chunk may be hours old.
-    last = {
-        name: time_ms for name, time_ms in members.roll(hospitals)[0].items() if name in first and time_ms is not None
-    }
+    roll, _ = members.roll(hospitals)
+    last = {name: time_ms for name, time_ms in roll.items() if name in first and time_ms is not None}
     if not last.items() <= first.items():
         raise _changed()
     about = {
@@ -270,7 +271,7 @@ def _fetch(
     patients = _unlocked(parts.patients(custodians), set(last), criteria)
     if criteria:
         patients = _at_least(least, patients, parts)
-    fields = data.replace(patients, parts.names, about | {"transactionTime": rfc3339_from_ms(parts.time_ms)})
+    fields = data.replace(patients, parts.names, about | {"transactionTime": rfc3339_from_ms(parts.time_ms)}, roll)
     return fields | {"parts": dict(parts.counts)}
 
 

@@ -36,7 +36,7 @@ NOTICE = (
 )
 MEANINGS = {
     "patient": "the patient's pseudonym, in this study only",
-    "age": "the band of the age that the patient reached in the year in which this version of the study was registered",
+    "age": "the band of the patient's age at the study's registration; after a second one, on 1 January of its year",
     "sex": "as the hospitals' files state it. Like age, it is empty if it is unknown or if they differ",
     "id": "the record. The parts of one measurement, such as a blood pressure, share it",
     "hospital": "the record's custodian",
@@ -57,6 +57,7 @@ MEANINGS = {
     "name": "the code's name; empty if none is known",
     "name_from": "the table that the name is from (see credits in manifest.json), or `hospital`",
     "since": "the first export that no longer had this patient. Remove their rows from your copies",
+    "reason": "withdrawn, or other: no longer meets the criteria, has changed hospital, or must consent again",
 }
 _COMMON = ("patient", "id", "hospital", "visit", "date", "end", "status", "code", "other_codes")
 COLUMNS = {
@@ -65,7 +66,7 @@ COLUMNS = {
     "DiagnosticReport": (*_COMMON, "value_code"),
     "Observation": (*_COMMON, "comparator", "value", "unit", "value_code", "low", "high", "flag"),
     "codes": ("code", "name", "name_from"),
-    "withdrawn": ("patient", "since"),
+    "withdrawn": ("patient", "since", "reason"),
 }
 _TABLES = [f"{kind}.{form}" for kind in ("Patient", *TYPES) for form in ("csv", "ndjson")]
 _PSEUDONYM = re.compile(rb"\bp[0-9a-f]{16}\b")
@@ -131,9 +132,16 @@ class StudyExportFolder:
         return self._work
 
     def replace(
-        self, patients: Iterable[tuple[str, Mapping[str, PatientExtracts]]], names: Mapping[str, str], about: Json
+        self,
+        patients: Iterable[tuple[str, Mapping[str, PatientExtracts]]],
+        names: Mapping[str, str],
+        about: Json,
+        remaining: Collection[str],
     ) -> Json:
-        """Replace the tables, and return the manifest. ``names`` are the hospitals' names for codes."""
+        """Replace the tables, and return the manifest.
+
+        ``names`` are the hospitals' names for codes. ``remaining`` are all pseudonyms that have not withdrawn.
+        """
         new = self._new_folder()
         left_out = Counter[str]()
         pseudonyms = list[str]()
@@ -157,7 +165,7 @@ class StudyExportFolder:
         about["unknown_units"] = sorted(
             name.removeprefix(UNIT_PREFIX) for name in names if name.startswith(UNIT_PREFIX)
         )
-        return self._finish(new, pseudonyms, about, about["transactionTime"])
+        return self._finish(new, pseudonyms, remaining, about, about["transactionTime"])
 
     def keep_only(self, remaining: Collection[str], time: str) -> Json:
         """Remove the rows of all other patients, and return the manifest."""
@@ -167,7 +175,7 @@ class StudyExportFolder:
         for name in (name for name in (*_TABLES, "codes.csv") if (self._folder / name).exists()):
             with (self._folder / name).open("rb") as old, open(new / name, "wb", opener=_private) as file:
                 file.writelines(line for line in old if not (found := _PSEUDONYM.search(line)) or found[0] in allowed)
-        return self._finish(new, kept, self._kept.manifest, time)
+        return self._finish(new, kept, remaining, self._kept.manifest, time)
 
     def _new_folder(self) -> Path:
         new = self._work / "tables"
@@ -177,11 +185,12 @@ class StudyExportFolder:
         new.mkdir(mode=0o700)
         return new
 
-    def _finish(self, new: Path, pseudonyms: list[str], about: Json, time: str) -> Json:
+    def _finish(self, new: Path, pseudonyms: list[str], remaining: Collection[str], about: Json, time: str) -> Json:
         present = set(pseudonyms)
         gone = dict.fromkeys((each for each in self._kept.patients if each not in present), time)
         withdrawn = {each: since for each, since in (self._kept.withdrawn | gone).items() if each not in present}
-        _write_csv(new / "withdrawn.csv", COLUMNS["withdrawn"], withdrawn.items())
+        rows = [(each, since, "other" if each in remaining else "withdrawn") for each, since in withdrawn.items()]
+        _write_csv(new / "withdrawn.csv", COLUMNS["withdrawn"], rows)
         tables = sorted(each for each in new.glob("*.csv"))
         words = [(table.name, name, MEANINGS[name]) for table in tables for name in COLUMNS[table.stem]]
         _write_csv(new / "dictionary.csv", ("file", "column", "meaning"), words)
@@ -190,7 +199,8 @@ class StudyExportFolder:
             "withdrawals_checked": time,
             "patients": len(pseudonyms),
             "records": sum(count for kind, count in counts.items() if kind != "Patient"),
-            "withdrawn_now": len(gone),
+            "withdrawn_now": sum(each not in remaining for each in gone),
+            "removed_now": len(gone),
             "notice": NOTICE,
             "output": [{"type": kind, "url": f"{kind}.ndjson", "count": count} for kind, count in counts.items()],
             "sha256": {each.name: _synced_digest(each) for each in sorted(new.iterdir())},

@@ -514,7 +514,8 @@ ACTIONS_SEEN = ("list-records", "hold-record", "declare-treatment", "end-treatme
 SAME_READ = timedelta(minutes=5)
 """How far apart the ledger and an EHR may have the same read."""
 TIME_MS_MAX = 253_402_300_799_000
-_ACTIONS = {"read", "emergency", *ACTIONS_SEEN}
+ACCESS_ACTIONS = {"read", "emergency", *ACTIONS_SEEN}
+"""The actions on the ledger that every report counts as an access."""
 _TITLES = {"dr", "prof", "med", "md", "rn"}
 
 AccessItem = dict[str, Any]
@@ -549,7 +550,7 @@ def to_access_item(line: Line, checkpoint: int | None, name: str | None, role: s
 
 def is_patient_data_access(entry: Mapping[str, Any]) -> bool:
     """Tell whether an entry of a trail says that somebody saw, or tried to see, a patient's data."""
-    return entry["action"] in _ACTIONS
+    return entry["action"] in ACCESS_ACTIONS
 
 
 def group_by_person_and_day(entries: Iterable[AccessItem], day_of: Callable[[str], str]) -> list[PersonDayAccesses]:

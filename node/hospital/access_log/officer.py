@@ -14,11 +14,13 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from caretrace.answers.officer import KnownPatient
+from caretrace.answers.trail import TrailLine
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.operations.officer import Judgement
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.receipt import Proven
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
+from caretrace.protocol.study import EXPORT_ACTION, CohortPulled
 from node.formats.fhir.mrn import Mrn, is_resource_id
 from node.formats.fhir.patient_matching import Demographics, name_edit_distance, name_tokens, preferred_mrn
 from node.hospital.access_log.anomaly_rules import (
@@ -48,6 +50,7 @@ from node.hospital.access_log.cases import (
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.days import Zone, is_night, local_date
 from node.hospital.access_log.entries import (
+    ACCESS_ACTIONS,
     LIST,
     OFFICES_SOURCE,
     OWN_SOURCE,
@@ -72,8 +75,14 @@ from node.hospital.people.demographics_store import DemographicsStore
 from node.hospital.people.identity_rules import without_placeholders
 from node.hospital.people.search_log import SearchLogEntry
 from node.hospital.people.staff import StaffListService
-from node.ledger.contracts.entries import MEMBER_KEYS, MEMBERS, PEOPLE, RECORDS, Practitioner
-from node.ledger.views.trail import LedgerViewer, audit_trail_for_viewer, trail_entries_of_outcome, visible_outcomes
+from node.ledger.contracts.entries import MEMBER_KEYS, MEMBERS, PEOPLE, RECORDS, Practitioner, latest_successor_or_self
+from node.ledger.views.access import mark_if_study_export
+from node.ledger.views.trail import (
+    LedgerViewer,
+    trail_entries_of_outcome,
+    trail_outcomes,
+    visible_outcomes,
+)
 from storage.ledger import Ledger
 
 T = TypeVar("T")
@@ -87,7 +96,7 @@ FOUND_MAX = 50
 _NAME_WORDS_MAX = 6
 _RESOURCE = re.compile(r"(?:\S*/)??([A-Z][a-z][A-Za-z]+)(?:/[^/\s]*[0-9][^/\s]*(?:/_history/\S*)?|\?\S*)")
 _TRANSACTION = re.compile(r"[0-9a-f]{12,64}")
-_ON_LEDGER = {"read": "", "emergency": "", "list-records": "list of records"}
+_KINDS = {"list-records": "list of records", EXPORT_ACTION: "study export"}
 
 
 class PatientIdentity(NamedTuple):
@@ -372,17 +381,36 @@ class PrivacyOfficerQueries:
         yield from ((patient, group_daily_accesses(rows, self._zone)) for patient, rows in on_ledger.items())
 
     def _reads(self, account: UserAccount, scope: AnomalyReviewScope) -> Iterator[tuple[str, AccessRow]]:
-        ledger = self._ledger
-        until_ms = None if scope.until_ms is None else scope.until_ms - 1
-        trail = (LedgerViewer(self._member), ledger, parse_did(account.id), ledger.head.header.height)
-        for height, entry in audit_trail_for_viewer(*trail, from_ms=scope.from_ms, until_ms=until_ms):
-            if not entry or entry.actor != account.id or entry.action not in _ON_LEDGER or not entry.patient:
+        for time_ms, entry in self._trail(parse_did(account.id), scope):
+            if entry.actor != account.id or entry.action not in ACCESS_ACTIONS or not entry.patient:
                 continue
-            act = entry.action
             is_ok = entry.outcome == "ok"
-            if act != "read" or entry.served or not is_ok:
-                what = _ON_LEDGER[act] or entry.category or ""
-                yield entry.patient, (0, ledger.header(height).time_ms, account, act, what, is_ok)
+            if entry.action != "read" or entry.served or not is_ok:
+                what = _KINDS.get(entry.action) or entry.category or ""
+                yield entry.patient, (0, time_ms, account, entry.action, what, is_ok)
+
+    def _trail(self, did: bytes, scope: AnomalyReviewScope) -> Iterator[tuple[int, TrailLine]]:
+        """Yield the entries of a practitioner's trail that this member may see. An export names its patient."""
+        ledger = self._ledger
+        viewer = LedgerViewer(self._member)
+        is_own = viewer.sees(ledger.state, "person", did)
+        until_ms = None if scope.until_ms is None else scope.until_ms - 1
+        outcomes = trail_outcomes(ledger, did, ledger.head.header.height, from_ms=scope.from_ms, until_ms=until_ms)
+        for height, index, time_ms, outcome in outcomes:
+            event = outcome.events[0]
+            exported = event.patients[0] if isinstance(event, CohortPulled) and event.is_export else None
+            sees_all = is_own or (exported is not None and viewer.sees(ledger.state, "person", exported))
+            for seen in visible_outcomes(None if sees_all else viewer, ledger, height, index, outcome):
+                for entry in trail_entries_of_outcome(ledger, height, index, time_ms, seen, did):
+                    yield time_ms, mark_if_study_export(entry, encode_did(exported) if exported else None)
+
+    def hospitals_to_ask(self, accounts: Sequence[UserAccount], patients: Iterable[PatientIdentity]) -> list[str]:
+        """Return the other hospitals that see all accesses of these accounts, or know a name that this one lacks."""
+        state = self._ledger.state
+        ids = [each.id for each in accounts if each.source == OWN_SOURCE]
+        ids += [each.ids[0] for each in patients if each.ids and not each.person.name]
+        people = (PEOPLE.get(state, parse_did(each)) for each in ids if is_did(each))
+        return sorted({latest_successor_or_self(each.member, state) for each in people if each} - {self._member})
 
     def _kind(self, account: UserAccount, what: str) -> str:
         if account.source != OWN_SOURCE:

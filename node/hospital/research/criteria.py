@@ -5,6 +5,7 @@ A criterion only sees extracts, so it cannot ask about anything that the study w
 
 import re
 from collections.abc import Collection, Iterable, Sequence
+from datetime import date
 
 from node.formats.fhir.patient_matching import SEXES
 from node.hospital.research.codes import NEWER_SYSTEMS, SYSTEMS, normalise_code
@@ -59,11 +60,16 @@ def _ages(typed: str) -> str:
     return f"{low}-{high}" if found[2] else f"{low}+"
 
 
-def age_band(birth_date: str, year: int) -> str:
-    """Return the band of the age that somebody reaches in a year, such as ``60-64``; empty if it is unknown."""
+def age_band(birth_date: str, day: date) -> str:
+    """Return the band of somebody's age on a day, such as ``60-64``; empty if it is unknown.
+
+    A birth date without a month or a day counts as the latest possible one, so that no minor passes as an adult.
+    """
     if not birth_date[:4].isdecimal():
         return ""
-    low = max(each for each in AGE_BANDS if each <= max(0, year - int(birth_date[:4])))
+    birthday = (int(birth_date[5:7] or 12), int(birth_date[8:10] or 31))
+    age = day.year - int(birth_date[:4]) - ((day.month, day.day) < birthday)
+    low = max(each for each in AGE_BANDS if each <= max(0, age))
     return f"{low}+" if low > AGE_MAX else f"{low}-{AGE_BANDS[AGE_BANDS.index(low) + 1] - 1}"
 
 

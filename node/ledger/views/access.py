@@ -79,6 +79,7 @@ from node.ledger.contracts.record_state import (
 from node.ledger.contracts.rule import StateOverlay
 from node.ledger.contracts.signers import enrolment_refusal_code, may_read_as_patient_or_delegate
 from node.ledger.contracts.standing_denials import decide_by_standing_denials, find_standing_denials
+from node.ledger.contracts.study_export import is_export_only
 from node.ledger.views.activations import exclusions_of_account, outdated_copies
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.rendering import format_id, format_time_ms, show_permit_basis
@@ -388,6 +389,9 @@ def check_study_may_read(
         return _checked(code)
     request = build_read_request(state, requester, person, record_id, record, STUDY_PURPOSE, time_s, study=study_id)
     code, decision = decide_for_study(state, record.patient, request, facts=facts)
+    consents = (entry for _, entry in applicable_consents(state, record.patient, request))
+    if not code and is_export_only(state, study_id, study, consents):
+        return _checked("study.export_only")
     shown = _checked(code or "ok")
     if code == "consent.denied":
         shown.hint = LEAVE_OUT_OF_STUDY

@@ -10,7 +10,6 @@ from typing import NamedTuple
 from caretrace.answers.consent import DormantRecipient
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.study import split_names_clause
 from node.ledger.contracts.access_decisions import study_grant_cutoff_ms
 from node.ledger.contracts.consent import CARE_TEAMS
 from node.ledger.contracts.entries import (
@@ -24,8 +23,8 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.policy import applies_to_every_actor
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import enrolment_refusal_code, is_removed
-from node.ledger.contracts.study import load_study_data_plan, withdrawn_ms
-from node.ledger.contracts.study_export import study_refusal_code
+from node.ledger.contracts.study import withdrawn_ms
+from node.ledger.contracts.study_export import is_export_only, study_refusal_code
 from node.ledger.views.rendering import format_id
 
 _ENROLMENT_REASONS = {
@@ -100,7 +99,7 @@ def _study_reason(state: StateReader, consent: bytes, entry: ConsentEntry, study
         return "new-version"
     if code := study_refusal_code(state, study, time_s):
         return "study-closed" if code == "study.not_open" else "no-leader"
-    if load_study_data_plan(state, study_id, study).include and study_id not in split_names_clause(entry.provision)[1]:
+    if is_export_only(state, study_id, study, [entry]):
         return "export-only"
     return _practitioner_reason(state, consent, entry, study.researcher, time_s)
 

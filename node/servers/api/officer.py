@@ -333,10 +333,12 @@ class PrivacyOfficerRoutes:
 
         newest = heapq.nlargest(asked.limit, every(), key=lambda each: each[1].last_ms)
         searches, total, damaged = self._searches(accounts, scope, asked.limit)
+        named = [(visit, self._inquiry.named_patient(patient)) for patient, visit in newest]
         return AccountActivity(
             accounts=[*map(_account, accounts)],
             scope=_show_scope(scope),
-            visits=[_visit(visit, self._inquiry.named_patient(patient)) for patient, visit in newest],
+            visits=[_visit(visit, patient) for visit, patient in named],
+            ask_also=self._inquiry.hospitals_to_ask(accounts, (patient for _, patient in named)),
             total=counts["visits"],
             accesses=counts["accesses"],
             searches=searches,
@@ -679,6 +681,7 @@ class PrivacyOfficerRoutes:
             coverage=self._log.coverage(self._zone),
             failed=failed,
             damaged_searches=searches.count(None),
+            ask_also=self._inquiry.hospitals_to_ask(accounts, (each.patient for each in affected)),
             kinds=[KindCount(kind=kind, patients=count) for kind, count in kinds.most_common()],
             patients=patients,
         )

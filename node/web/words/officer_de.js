@@ -228,6 +228,7 @@ export default {
   'breach.counts': 'Personen: {patients}, davon ohne bekannten Namen: {unnamed}. Zugriffe: {accesses}. Fehlversuche: {failed}.',
   'breach.kinds': 'Arten von Daten, mit der Zahl der Personen',
   'breach.explained': 'durch eine Behandlung erklärt',
+  'breach.askAlso': 'Ein Krankenhaus sieht nur beim eigenen Personal alle Zugriffe und kennt nur die Namen der eigenen Patienten. Fragen Sie auch: {hospitals}.',
   'breach.covered': 'Die Liste umfasst nur diese Konten, in CareTrace und in den Systemen, die ihr Protokoll senden.',
   'breach.source': '{name}: Einträge ab {since}, letzte Lieferung {delivered}.',
   'breach.save': 'Alle als Tabelle speichern, mit Anschriften',

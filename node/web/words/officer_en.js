@@ -228,6 +228,7 @@ export default {
   'breach.counts': 'Patients: {patients}, of them without a known name: {unnamed}. Accesses: {accesses}. Failed attempts: {failed}.',
   'breach.kinds': 'Kinds of data, with the number of patients',
   'breach.explained': 'explained by a treatment',
+  'breach.askAlso': 'A hospital sees all accesses only of its own staff, and the names only of its own patients. Also ask: {hospitals}.',
   'breach.covered': 'The list covers only these accounts, in CareTrace and in the systems that send their log.',
   'breach.source': '{name}: entries from {since}, last delivery {delivered}.',
   'breach.save': 'Save all as a table, with addresses',

@@ -10,7 +10,6 @@ from node.hospital.records.release.policy_factory import RequestPolicies
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
-from tests.support.terminal import on_screen
 
 pytestmark = pytest.mark.slow
 
@@ -114,18 +113,54 @@ def test_only_an_exclusion_of_all_that_the_study_reads_ends_the_participation(wo
         world.do(f"consent end-exclusion {exclusion}", pia)
 
 
-def test_the_end_of_a_rule_names_the_consent_that_stays(world, pia):
-    world.do(f"consent grant --to {world.study} --purpose HRESCH", pia)
+@pytest.mark.parametrize("leaving", ["consent research end", "study withdraw {}"])
+def test_leaving_ends_her_consents_to_the_study_also_a_second_time(world, pia, leaving):
+    for _ in range(2):
+        consent = world.do(f"consent grant --to {world.study} --purpose HRESCH", pia)["consent"]
 
-    ended = on_screen(world.network, f"consent research end --as {pia} --node south")
-    shown = told(world, pia, "consent research show")
+        said = told(world, pia, leaving.format(world.study))
 
-    assert ended.startswith("!")
-    assert "left" not in ended
-    assert f"consent revoke --to {world.study}" in shown
-    assert "no open study" not in shown
-    assert world.do(f"consent revoke --to {world.study}", pia)["other_grounds"] == []
-    assert "no open study" in told(world, pia, "consent research show")
+        assert "All hospitals can see" in said
+        assert "error" not in said
+        assert world.network.ask("consent", "show", consent, "--node", "south")["status"] == "revoked"
+        assert "no open study" in told(world, pia, "consent research show")
+
+
+def test_the_other_recipients_of_a_consent_keep_it_when_she_leaves(world, pia):
+    consent = world.do(f"consent grant --to {world.study} --to north --purpose HRESCH", pia)["consent"]
+
+    assert world.do("consent research end", pia)["left"] == [world.study]
+
+    assert world.do("consent research show", pia)["excluded"] == [world.study]
+    assert world.network.ask("consent", "show", consent, "--node", "south")["status"] == "active"
+
+
+def test_a_change_of_hospital_is_no_withdrawal_and_she_is_told_to_set_her_rule_again(world, pia):
+    world.export()
+    world.network.ask("patient", "choose-hospital", "--as", pia, "--node", "north")
+
+    exported = world.export()
+
+    assert (exported["withdrawn_now"], [row["reason"] for row in world.rows("withdrawn")]) == (0, ["other"])
+    assert "cannot decrypt this rule" in told(world, pia, "consent research show")
+    told(world, pia, "consent research end", "north")
+    world.export()
+    assert [row["reason"] for row in world.rows("withdrawn")] == ["withdrawn"]
+
+
+def test_the_officers_reports_list_the_exported_patients_and_say_whom_else_to_ask(world):
+    world.begin().export()
+    ren = world.network.ask("practitioner", "show", "ren", "--node", "south")["did"]
+    everybody = {encode_did(each.key) for each in world.patients}
+    of_north = {encode_did(did) for did, home in world.homes.items() if home == "north"}
+
+    for node, listed, others in (("south", everybody, ["east", "north"]), ("north", of_north, ["south"])):
+        asked = (ren, "--from", "2020-01-01", "--by", "Olga", "--node", node)
+        breach = world.network.ask("officer", "breach", *asked, "--noticed", "2020-01-02")
+        visits = world.network.ask("officer", "person", *asked)["visits"]
+
+        assert ({each["did"] for each in breach["patients"]} & everybody, breach["ask_also"]) == (listed, others)
+        assert {each["patient"]["did"] for each in visits} & everybody == listed
 
 
 def test_a_revocation_names_the_rule_that_stays(world, pia):

@@ -37,6 +37,7 @@ function report(found) {
     h('p', { class: 'card alarm', id: 'deadline' }, h('strong', {}, words(found.is_overdue ? 'breach.overdue' : 'breach.due', { time: time(found.deadline) }))),
     lacks.length > 0 && h('p', { class: 'card', id: 'lacks' }, lacks.join(' ')),
     found.damaged_searches > 0 && h('p', { class: 'card alarm' }, words('breach.damaged', { total: number(found.damaged_searches) })),
+    found.ask_also.length > 0 && h('p', { class: 'card' }, words('breach.askAlso', { hospitals: found.ask_also.join(', ') })),
     facts([
       [words('breach.hospital'), [found.hospital, found.contact].filter(Boolean).join(', ')], [words('breach.made'), time(found.time)],
       [words('breach.noticed'), time(found.noticed)], [words('officer.accounts'), found.accounts.map(accountWords).join('; ')],
