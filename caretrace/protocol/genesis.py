@@ -5,7 +5,6 @@ from the signed bytes and never trusted by itself (docs/spec/genesis.md).
 """
 
 import json
-from codecs import BOM_UTF8
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Annotated, Any
@@ -265,8 +264,12 @@ def _named_member(member: Member) -> dict[str, Any]:
 
 
 def as_rendered(data: bytes) -> bytes:
-    """Undo what mail and editors do to a genesis file: a byte order mark, Windows line ends, a lost last line end."""
-    return data.removeprefix(BOM_UTF8).replace(b"\r\n", b"\n").removesuffix(b"\n") + b"\n"
+    """Return a genesis file without what mail and editors have done to its encoding and layout.
+
+    Raises:
+        GenesisError: as for ``parse_file``.
+    """
+    return render_file(*parse_file(data))
 
 
 def load_file(data: bytes) -> Genesis:
@@ -275,7 +278,7 @@ def load_file(data: bytes) -> Genesis:
     Raises:
         GenesisError: the file was changed, or a founder's signature is missing or invalid.
     """
-    body, signatures = _parse_file(data)
+    body, signatures = parse_file(data)
     genesis = check_body(body)
     if set(signatures) != {member.name for member in genesis.body.members}:
         raise GenesisError("not every founder has signed, or a signer is not a founder")
@@ -288,19 +291,36 @@ def load_file(data: bytes) -> Genesis:
     return genesis
 
 
-def _parse_file(data: bytes) -> tuple[bytes, dict[str, bytes]]:
+def parse_file(data: bytes) -> tuple[bytes, dict[str, bytes]]:
+    """Return the body and the unchecked signatures of a genesis file, or of its draft.
+
+    Raises:
+        GenesisError: it is no such file, or what people read in it differs from the body.
+    """
     if len(data) > GENESIS_BYTES_MAX:
         raise GenesisError("the file is too large")
     try:
-        content = json.loads(data)
+        content = json.loads(data, object_pairs_hook=_without_duplicates)
         body = bytes.fromhex(content["body"])
         signatures = {str(name): bytes.fromhex(value) for name, value in content["signatures"].items()}
-        rendered = render_file(body, signatures)
+        rendered = json.loads(render_file(body, signatures))
+        # Compared as text, because for Python 1, 1.0 and true are equal.
+        is_same = json.dumps(content, sort_keys=True) == json.dumps(rendered, sort_keys=True)
+    except GenesisError:
+        raise
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise GenesisError("not a genesis file") from None
-    if rendered != as_rendered(data):
-        raise GenesisError("the file is not the canonical rendering of what was signed")
+    if not is_same:
+        raise GenesisError("its readable text differs from the bytes that founders sign; get a new copy from a member")
     return body, signatures
+
+
+def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Attack: a person reads the first of two values, and a program the last."""
+    content = dict(pairs)
+    if len(content) != len(pairs):
+        raise GenesisError("a name appears twice in one JSON object; get a new copy from a member")
+    return content
 
 
 def encode_body(

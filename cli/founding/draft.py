@@ -1,6 +1,5 @@
 """The draft of a genesis file, which the founders of a network read and sign."""
 
-import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -21,10 +20,10 @@ from caretrace.protocol.genesis import (
     GenesisError,
     Member,
     Parameters,
-    as_rendered,
     check_body,
     encode_body,
     founding_preimage,
+    parse_file,
     render_file,
 )
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
@@ -132,18 +131,12 @@ def load_draft(path: Path) -> GenesisDraft:
     Raises:
         GenesisError: it is damaged, or a signature is invalid.
     """
-    data = read_file_bounded(path, GENESIS_BYTES_MAX)
     try:
-        content = json.loads(data)
-        body = bytes.fromhex(content["body"])
-        signatures = {str(name): bytes.fromhex(value) for name, value in content["signatures"].items()}
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
-        raise GenesisError(f"{path} is not a draft of a genesis file") from None
+        body, signatures = parse_file(read_file_bounded(path, GENESIS_BYTES_MAX))
+    except GenesisError as error:
+        raise GenesisError(f"{path} is not a draft of a genesis file: {error}") from None
     genesis = check_body(body)
     draft = GenesisDraft(body, genesis, signatures)
-    # Founders read the text and sign the bytes, so both must say the same.
-    if draft.render() != as_rendered(data):
-        raise GenesisError(f"{path}: its readable text differs from the bytes to be signed")
     for name, signature in signatures.items():
         _check_signature(genesis, name, signature)
     return draft

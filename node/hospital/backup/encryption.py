@@ -3,6 +3,7 @@
 The machine that creates backups cannot decrypt them. The private key is an ``age`` file too, under a passphrase.
 """
 
+import json
 import os
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -19,6 +20,7 @@ from node.hospital.backup.sets import BackupError
 
 _KEY_BYTES_MAX = 64 * 1024
 _AGE_HEADER = b"age-encryption.org/"
+_AGE_ARMOR = b"-----BEGIN AGE ENCRYPTED FILE-----"
 _ESTIMATES_MAX = 50
 
 
@@ -46,10 +48,11 @@ def load_backup_key(path: Path, ask_passphrase: Callable[[], bytes]) -> list[x25
     """
     try:
         data = read_private(path, _KEY_BYTES_MAX)
-        if data.startswith(_AGE_HEADER):
+        if not data.startswith(_AGE_HEADER):
+            data = "\n".join(_text_lines(data)).encode()
+        if data.startswith((_AGE_HEADER, _AGE_ARMOR)):
             data = _decrypt_key_file(path, data, _passphrase_text(ask_passphrase()))
-        lines = [line.strip() for line in data.decode().splitlines()]
-        identities = [x25519.Identity.from_str(line) for line in lines if line and not line.startswith("#")]
+        identities = [x25519.Identity.from_str(line) for line in _text_lines(data) if not line.startswith("#")]
     except PrivateFileError as error:
         raise BackupError("keyfile.not_private", str(error)) from None
     except pyrage.DecryptError:
@@ -59,6 +62,13 @@ def load_backup_key(path: Path, ask_passphrase: Callable[[], bytes]) -> list[x25
     if not identities:
         raise BackupError("backup.no_key", f"{path} is not a private backup key (an age identity)")
     return identities
+
+
+def _text_lines(data: bytes) -> list[str]:
+    """Return the lines with text, however an editor or PowerShell has saved them."""
+    # JSON's detection fits each text that begins with ASCII.
+    text = data.decode(json.detect_encoding(data))
+    return [line.strip() for line in text.splitlines() if line.strip()]
 
 
 def _decrypt_key_file(path: Path, data: bytes, passphrase: str) -> bytes:

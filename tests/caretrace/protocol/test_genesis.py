@@ -110,12 +110,24 @@ def test_a_file_with_a_bit_of_any_byte_flipped_is_refused() -> None:
 def test_a_file_with_a_byte_put_in_or_left_out_is_refused(seed: int) -> None:
     generator = random.Random(seed)
     for _ in range(500):
-        at = generator.randrange(len(FILE) + 1)
-        refused(FILE[:at] + generator.choice([b" ", b"\n", b"0", b"\x00"]) + FILE[at:])
-        refused(FILE[:at] + FILE[at + 1 :] if at < len(FILE) - 1 else FILE[:-2])
+        at = generator.randrange(len(FILE))
+        refused(FILE[:at] + generator.choice([b"x", b"0", b"\x00"]) + FILE[at:])
+        if not FILE[at : at + 1].isspace():
+            refused(FILE[:at] + FILE[at + 1 :])
 
 
-@pytest.mark.parametrize("saved", [FILE.replace(b"\n", b"\r\n"), b"\xef\xbb\xbf" + FILE, FILE[:-1]], ids=len)
+@pytest.mark.parametrize(
+    "saved",
+    [
+        FILE.replace(b"\n", b"\r\n"),
+        b"\xef\xbb\xbf" + FILE,
+        FILE[:-1],
+        FILE + b"\n",
+        FILE.decode().encode("utf-16"),
+        json.dumps(json.loads(FILE), sort_keys=True).encode(),
+    ],
+    ids=len,
+)
 def test_a_file_that_mail_or_an_editor_has_saved_is_the_same_genesis(saved: bytes) -> None:
     assert (load_file(saved).chain_id, as_rendered(saved)) == (load_file(FILE).chain_id, FILE)
 
@@ -135,13 +147,10 @@ def test_a_file_that_mail_or_an_editor_has_saved_is_the_same_genesis(saved: byte
         b'{"body": "00", "signatures": {"east": 1}}',
         b'{"body": "' + b"9" * 2000 + b'", "signatures": {}}',
         b"9" * 5000,
-        FILE.decode().encode("utf-16"),
-        json.dumps(json.loads(FILE)).encode(),
-        FILE + b"\n",
     ],
     ids=lambda data: f"{len(data)} bytes {data[:12]!r}",
 )
-def test_what_is_not_the_canonical_file_is_refused(data: bytes) -> None:
+def test_what_is_no_genesis_file_is_refused(data: bytes) -> None:
     refused(data)
 
 
@@ -195,8 +204,9 @@ def test_signatures_over_another_body_do_not_count() -> None:
 
 
 def test_the_readable_part_cannot_say_something_else() -> None:
-    assert "canonical rendering" in refused(FILE.replace(b'"permit_s": 600', b'"permit_s": 601'))
-    assert "canonical rendering" in refused(FILE.replace(b'"tree_depth": 4', b'"tree_depth": 4.0'))
+    assert "text differs" in refused(FILE.replace(b'"permit_s": 600', b'"permit_s": 601'))
+    assert "twice" in refused(FILE.replace(b'"permit_s": 600', b'"permit_s": 1, "permit_s": 600'))
+    assert "text differs" in refused(FILE.replace(b'"tree_depth": 4', b'"tree_depth": 4.0'))
 
 
 @pytest.mark.parametrize("name", PARAMETER_BOUNDS)
