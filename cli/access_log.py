@@ -28,6 +28,7 @@ from cli.summary import Summary, format_count
 from cli.trail_formats import (
     GROUNDS,
     AnnotatedTrailEntry,
+    BriefRow,
     as_csv,
     as_excel_tsv,
     format_outcome,
@@ -503,11 +504,35 @@ def format_access_report(session: Session, report: PatientAccessReport, *, is_un
     for folded, title in _FOLDED.items():
         some = [row for row in rows if row.folded == folded]
         if folded and some and not is_unfolded:
-            parts.append(f"{title}: {sum(len(row.entries) for row in some)}. --unfold shows them.")
+            parts.append(_folded_line(folded, sum(len(row.entries) for row in some)))
         elif some or not folded:
             cells = [each for row in some for each in _cells(session, row, report.zone, is_unfolded=is_unfolded)]
             parts.append(f"{title}\n{format_table(_LIST_COLUMNS, cells, 'No access is listed.')}".lstrip("\n"))
     return "\n\n".join([*parts, "\n".join(_coverage(session, report))])
+
+
+def accesses_beside_trail(session: Session, report: PatientAccessReport, trail: Sequence[Json]) -> Iterator[BriefRow]:
+    """Yield what a trail lacks, as one row for each person and day: from hospitals' logs, and from linked charts."""
+    in_trail = {each.transaction for each in map(parse_trail_entry, trail)}
+    for row in report.rows:
+        others = [each for each in row.entries if "same_as" not in each and each.get("transaction") not in in_trail]
+        if others and not row.folded:
+            ((_, who, hospital, what),) = _cells(
+                session, PersonDayAccesses(row.day, None, others), report.zone, is_unfolded=False
+            )
+            first = min(map(parse_access_event, others), key=lambda each: each.time)
+            transaction = short_id(first.transaction) if isinstance(first, AnnotatedTrailEntry) else ""
+            yield BriefRow(first.time, ", ".join(dict.fromkeys((str(who), str(hospital)))), str(what), transaction)
+
+
+def format_report_coverage(session: Session, report: PatientAccessReport) -> str:
+    """Say which accesses are only counted, and what the report covers."""
+    counts = Counter(row.folded for row in report.rows if row.folded for _ in row.entries)
+    return "\n".join([*(_folded_line(folded, count) for folded, count in counts.items()), *_coverage(session, report)])
+
+
+def _folded_line(folded: str, count: int) -> str:
+    return f"{_FOLDED[folded]}: {count}. --unfold shows them."
 
 
 def _cells(session: Session, row: PersonDayAccesses, zone: Zone, *, is_unfolded: bool) -> Iterator[list[object]]:

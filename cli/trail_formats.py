@@ -6,9 +6,11 @@ import json
 import re
 import sys
 from codecs import BOM_UTF16_LE
-from collections.abc import Callable, Iterable, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Any
+from datetime import timedelta
+from typing import Any, NamedTuple
 
 import click
 import msgspec
@@ -45,6 +47,17 @@ class AnnotatedTrailEntry(TrailLine, kw_only=True):
     newer: tuple[str, ...] = ()
 
 
+class BriefRow(NamedTuple):
+    """A row of a trail in a terminal. Its ``time`` is RFC 3339 UTC."""
+
+    time: str
+    who: str
+    what: str
+    transaction: str
+
+
+_IMPORT_PAUSE_MAX = timedelta(minutes=1)
+_SINGLE_RECORDS_MAX = 3
 _UNSTATED = dict.fromkeys(("patient", "record", "category", "custodian", "purpose", "consent")) | {
     "member": "",
     "code": "",
@@ -137,9 +150,18 @@ format_option = click.option(
 
 
 def build_trail_output(
-    session: Session, fields: Json, output_format: str, columns: Sequence[str], *, empty: str = "the trail is empty"
+    session: Session,
+    fields: Json,
+    output_format: str,
+    columns: Sequence[str],
+    *,
+    empty: str = "the trail is empty",
+    accesses: Sequence[BriefRow] = (),
 ) -> CommandResult:
-    """Return the ``entries`` of ``fields`` as a command's result in the chosen format."""
+    """Return the ``entries`` of ``fields`` as a command's result in the chosen format.
+
+    In a terminal, ``accesses`` from other logs join the table.
+    """
     lines = response_field(fields, "entries", list[Json])
     zone = hospital_zone(session)
     select_output_format(output_format)
@@ -149,11 +171,15 @@ def build_trail_output(
         return CommandResult(fields, data=as_excel_tsv(with_local_times(lines, zone), FIELDS))
     if output_format == "fhir":
         return CommandResult(fields, json.dumps(audit_event_bundle(lines, session.genesis, session.members())))
-    rows = [[_COLUMNS[column](session, line) for column in columns] for line in map(parse_trail_entry, lines)]
+    entries = list(map(parse_trail_entry, lines))
+    rows = [[_COLUMNS[column](session, entry) for column in columns] for entry in entries]
     titles = [f"TIME ({format_zone_for_heading(zone)})" if each == "TIME" else each for each in columns]
 
     def summary() -> Summary:
-        brief = [_brief_row(dict(zip(columns, row, strict=True))) for row in rows]
+        joined = [*_brief_rows(session, entries, columns), *accesses]
+        if accesses:
+            joined.sort(key=lambda row: row.time)
+        brief = [[format_time_cell(time, zone)[:16], *cells] for time, *cells in joined]
         return Summary(
             body=format_table([f"TIME ({format_zone_for_heading(zone)})", "WHO", "WHAT", "TX"], brief, empty)
         )
@@ -162,7 +188,38 @@ def build_trail_output(
     return replace(listed, text=listed.text + format_hospital_contacts(lines))
 
 
-def _brief_row(cells: dict[str, object]) -> list[object]:
+def _brief_rows(session: Session, entries: Sequence[AnnotatedTrailEntry], columns: Sequence[str]) -> Iterator[BriefRow]:
+    """Yield a row for each entry, but only one for all records of an import."""
+
+    def row_of(entry: AnnotatedTrailEntry, **instead: object) -> BriefRow:
+        return _brief_row(entry, {column: _COLUMNS[column](session, entry) for column in columns} | instead)
+
+    runs = list[list[AnnotatedTrailEntry]]()
+    for entry in entries:
+        if not runs or not _is_same_import(runs[-1][-1], entry):
+            runs.append([])
+        runs[-1].append(entry)
+    for run in runs:
+        transactions = len({entry.transaction for entry in run})
+        if transactions == len(run) <= _SINGLE_RECORDS_MAX:
+            yield from map(row_of, run)
+            continue
+        categories = Counter(entry.category for entry in run).most_common()
+        counts = ", ".join(f"{count:,} {category}" for category, count in categories)
+        action = f"add {len(run):,} records" + f" in {transactions:,} transactions" * (transactions > 1)
+        yield row_of(run[0], ACTION=action, CATEGORY=None, RECORD=None, ABOUT=None, OUTCOME=counts)
+
+
+def _is_same_import(earlier: AnnotatedTrailEntry, later: AnnotatedTrailEntry) -> bool:
+    """Tell whether somebody has added two records in one go, and nothing else is to be said of either."""
+    return (
+        all(each.action == "add-record" and format_outcome(each) == "ok" for each in (earlier, later))
+        and (earlier.actor, earlier.patient, earlier.consent) == (later.actor, later.patient, later.consent)
+        and later.at - earlier.at <= _IMPORT_PAUSE_MAX
+    )
+
+
+def _brief_row(entry: AnnotatedTrailEntry, cells: dict[str, object]) -> BriefRow:
     """Put all cells of an entry into four columns, which fit a terminal."""
     said = {name: str(value) for name, value in cells.items() if value not in (None, "", "-")}
     who = dict.fromkeys(said[name] for name in ("ACTOR", "MEMBER") if name in said)
@@ -173,7 +230,7 @@ def _brief_row(cells: dict[str, object]) -> list[object]:
     what = " ".join(output_format.format(said[name]) for name, output_format in forms.items() if name in said)
     result = said.get("OUTCOME", "ok")
     what += "" if result in ("ok", action) else f": {result}"
-    return [said.get("TIME", "")[:16], ", ".join(who), what, cells.get("TX")]
+    return BriefRow(entry.time, ", ".join(who), what, short_id(entry.transaction))
 
 
 def select_output_format(output_format: str) -> None:

@@ -5,7 +5,7 @@
 
 import json
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import get_args
@@ -39,9 +39,17 @@ from caretrace.protocol.codes import CATEGORIES, PURPOSES
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from caretrace.protocol.transaction import METHODS
-from cli.access_log import AccessReportFetcher, build_access_report_output, format_access_report, show_permit_reuse
+from cli.access_log import (
+    AccessReportFetcher,
+    PatientAccessReport,
+    accesses_beside_trail,
+    build_access_report_output,
+    format_access_report,
+    format_report_coverage,
+    show_permit_reuse,
+)
 from cli.command import CommandGroup, CommandResult
-from cli.layout import format_action_or_status, format_refusal, format_table, format_timestamp, short_id
+from cli.layout import format_action_or_status, format_refusal, format_table, format_timestamp, is_brief, short_id
 from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, with_local_times
 from cli.lookup import format_actor
 from cli.lost_periods import noting_lost_periods
@@ -55,6 +63,7 @@ from cli.trail_formats import (
     OF_PATIENT,
     OF_PRACTITIONER,
     AnnotatedTrailEntry,
+    BriefRow,
     as_csv,
     as_excel_tsv,
     build_trail_output,
@@ -156,10 +165,11 @@ def show_patient_trail(
     prove: bool,
     **bounds: int | None,
 ) -> CommandResult:
-    """Show a patient's audit trail, oldest first, and then who accessed their records, newest first.
+    """Show a patient's audit trail, oldest first, and who accessed their records.
 
-    The second list has one row for each person and day. It covers linked DIDs, and the logs of the hospitals that have
-    records of the patient. Other hospitals answer only if the wallet has the key of the patient, or the requester.
+    Accesses in linked charts, and in the logs of the hospitals that have records of the patient, get one row for each
+    person and day. Other hospitals answer only if the wallet has the key of the patient, or the requester.
+    A pipe, or --verbose, gets each record of an import, and all accesses as a second list.
 
     Without --prove, you rely on the node. With it, the exit code is 6 if an entry differs from the ledger or from its
     checkpoint, or if the trail cannot be proved complete. That proof needs protocol version 3, and
@@ -181,15 +191,32 @@ def show_patient_trail(
     if looks and not prove:
         return build_access_report_output(session, history.fetch(query), form, is_unfolded=unfold)
     proved = verify_linked_trails(session, did, query, may_prompt=looks) if prove else None
+    trail = (
+        _proved_fields(proved, without)
+        if proved
+        else _fetch_trail(session, PATIENT_TRAIL.path(did=did), query, without)
+    )
+    report = None
+    if looks or (form in ("table", "json") and not _KINDS["reads"] <= without):
+        report = _fetch_accesses(session, history, query, trail["entries"], proved, is_required=looks)
+    is_one_table = is_brief() and not (looks or unfold)
+    accesses = [*accesses_beside_trail(session, report, trail["entries"])] if report and is_one_table else []
     if proved:
-        shown = _proved_trail(session, proved, form, without)
+        shown = _proved_trail(session, proved, trail, form, accesses)
     else:
-        shown = _trail_output(session, PATIENT_TRAIL.path(did=did), query, form, without, OF_PATIENT)
+        shown = _trail_output(session, trail, form, OF_PATIENT, accesses)
     if form in ("table", "json") and session.status.protocol.version >= 3:
         shown = _with_successions(session, shown, did)
-    if not looks and (form not in ("table", "json") or _KINDS["reads"] <= without):
+    if report is None:
         return shown
-    return _with_access_history(session, shown, history, query, form, looks=looks, unfold=unfold, trail=proved)
+    if looks:
+        return _with_proof_of_trail(build_access_report_output(session, report, form, is_unfolded=unfold), shown, form)
+    below = (
+        format_report_coverage(session, report)
+        if is_one_table
+        else format_access_report(session, report, is_unfolded=unfold)
+    )
+    return shown.with_fields(**report.fields).followed_by(f"\n\n{below}")
 
 
 def _with_successions(session: Session, shown: CommandResult, did: str) -> CommandResult:
@@ -210,38 +237,34 @@ def _with_successions(session: Session, shown: CommandResult, did: str) -> Comma
     return replace(shown, fields=shown.fields | {"successions": msgspec.to_builtins(found)}, text=text)
 
 
-def _with_access_history(
+def _fetch_accesses(
     session: Session,
-    shown: CommandResult,
     history: AccessReportFetcher,
     query: Query,
-    form: str,
+    entries: list[Json],
+    proved: Trail | None,
     *,
-    looks: bool,
-    unfold: bool,
-    trail: Trail | None,
-) -> CommandResult:
-    """Add the access history to the output of a trail, or of a proved ``trail``. ``--looks`` shows only the history."""
+    is_required: bool,
+) -> PatientAccessReport | None:
+    """Fetch the access history that goes with a trail's entries, and check it if the trail is ``proved``."""
     try:
-        if trail:
-            actions = {line["action"] for line in shown.fields["entries"]}  # What --without has left.
-            kept = {
-                did: [each for each in part.lines if each["action"] in actions] for did, part in trail.parts.items()
-            }
-            found = history.fetch_beside(query, kept)
-        else:
-            found = history.fetch(query, shown.fields["entries"])
+        if proved is None:
+            return history.fetch(query, entries)
+        actions = {line["action"] for line in entries}  # What --without has left.
+        kept = {did: [each for each in part.lines if each["action"] in actions] for did, part in proved.parts.items()}
+        found = history.fetch_beside(query, kept)
     except CareTraceError as error:
         # An earlier release lacks the route.
-        if looks or error.code != "http.no_such_path":
+        if is_required or error.code != "http.no_such_path":
             raise
-        return replace(shown, note=f"{shown.note}\nThis node does not support the access history: {error}".strip())
-    if trail:
-        history.check(found, query)
-    if not looks:
-        text = f"{shown.text}\n\n{format_access_report(session, found, is_unfolded=unfold)}"
-        return replace(shown, fields=shown.fields | found.fields, text=text)
-    listed = build_access_report_output(session, found, form, is_unfolded=unfold)
+        session.feedback.note(f"This node does not support the access history: {error}")
+        return None
+    history.check(found, query)
+    return found
+
+
+def _with_proof_of_trail(listed: CommandResult, shown: CommandResult, form: str) -> CommandResult:
+    """Add to a list of accesses what was proved of the trail, without the trail's entries."""
     proved = shown.text.rpartition("\n\n")[2] if form == "table" else shown.note
     fields = {name: value for name, value in shown.fields.items() if name != "entries"} | listed.fields
     return replace(listed, fields=fields, note=f"{listed.note}\n{proved}".strip(), exit_code=shown.exit_code)
@@ -260,7 +283,7 @@ def show_record_trail(
 ) -> CommandResult:
     """Show what happened to one record, oldest first."""
     path = RECORD_TRAIL.path(record=resolve_id_prefix(session, IdKind.RECORD, record_id))
-    return _trail_output(session, path, period_query(**bounds), form, without, OF_PATIENT)
+    return _trail_output(session, _fetch_trail(session, path, period_query(**bounds), without), form, OF_PATIENT)
 
 
 @audit.command(
@@ -280,26 +303,30 @@ def show_practitioner_trail(
 ) -> CommandResult:
     """Show what a practitioner requested, read and was refused, oldest first."""
     path = PRACTITIONER_TRAIL.path(did=find_practitioner(session, who))
-    return _trail_output(session, path, period_query(**bounds), form, without, OF_PRACTITIONER)
+    return _trail_output(session, _fetch_trail(session, path, period_query(**bounds), without), form, OF_PRACTITIONER)
 
 
-def _trail_output(
-    session: Session, path: str, query: Query, form: str, without: frozenset[str], columns: tuple[str, ...]
-) -> CommandResult:
+def _fetch_trail(session: Session, path: str, query: Query, without: frozenset[str]) -> Json:
     found = fetch_whole_trail(session, path, **query)
     found.entries = [line for line in found.entries if parse_trail_entry(line).action not in without]
     fields = msgspec.structs.asdict(found)
     del fields["next"]
     if not found.withheld:
         del fields["withheld"]
+    return fields
+
+
+def _trail_output(
+    session: Session, fields: Json, form: str, columns: tuple[str, ...], accesses: Sequence[BriefRow] = ()
+) -> CommandResult:
+    entries = [*fields["entries"], *accesses]
     note = "Some records may be hidden from you. Their entries, and some others, are left out."
-    answer = build_trail_output(session, fields, form, columns)
+    answer = build_trail_output(session, fields, form, columns, accesses=accesses)
     if form == "table":
         answer = answer.listing(
-            found.entries,
-            f"Found {format_count(len(found.entries), 'entry', 'entries')} in the trail, the oldest first.",
+            entries, f"Found {format_count(len(entries), 'entry', 'entries')} in the trail, the oldest first."
         )
-    return replace(answer, note=note) if found.withheld else answer
+    return replace(answer, note=note) if "withheld" in fields else answer
 
 
 # --- Findings for privacy officers and auditors -----------------------------------------------------------------------
@@ -770,7 +797,23 @@ def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool)
 _SINGLY = "Each {}entry has a valid receipt, but entries may be missing."
 
 
-def _proved_trail(session: Session, trail: Trail, form: str, without: frozenset[str]) -> CommandResult:
+def _proved_fields(trail: Trail, without: frozenset[str]) -> Json:
+    return {
+        "entries": [line for line in trail.entries if parse_trail_entry(line).action not in without],
+        "height": trail.height,
+        "time": format_rfc3339(trail.until),
+        "complete": trail.is_complete,
+        "complete_since": trail.complete_since and format_rfc3339(trail.complete_since),
+        "patients": trail.patients,
+        "not_proved": trail.gaps,
+        "unproved_charts": trail.unproved_charts,
+        "unchecked": trail.unchecked,
+    }
+
+
+def _proved_trail(
+    session: Session, trail: Trail, fields: Json, form: str, accesses: Sequence[BriefRow]
+) -> CommandResult:
     """Show a verified trail, and say what is proved.
 
     The exit code is 0 only if the node has proved all that a node can prove to this caller, from version 3 on.
@@ -779,17 +822,6 @@ def _proved_trail(session: Session, trail: Trail, form: str, without: frozenset[
     gaps = trail.gaps
     lines = trail.entries
     is_proved = trail.is_proved_where_permitted
-    fields: Json = {
-        "entries": [line for line in lines if parse_trail_entry(line).action not in without],
-        "height": trail.height,
-        "time": format_rfc3339(trail.until),
-        "complete": trail.is_complete,
-        "complete_since": trail.complete_since and format_rfc3339(trail.complete_since),
-        "patients": trail.patients,
-        "not_proved": gaps,
-        "unproved_charts": trail.unproved_charts,
-        "unchecked": trail.unchecked,
-    }
     said = [_statement(session.wallet.shown(each), part) for each, part in trails.items()] + gaps
     said += trail_lines.newer_in(lines)
     if trail.lost_periods:
@@ -801,7 +833,8 @@ def _proved_trail(session: Session, trail: Trail, form: str, without: frozenset[
         said.append(f"Not checked, because the signed outcomes do not always have them: {', '.join(trail.unchecked)}.")
     columns = OF_PATIENT if len(trails) == 1 else (*OF_PATIENT[:1], "PATIENT", *OF_PATIENT[1:])
     shown = replace(
-        build_trail_output(session, fields, form, columns), exit_code=Exit.OK if is_proved else Exit.UNVERIFIED
+        build_trail_output(session, fields, form, columns, accesses=accesses),
+        exit_code=Exit.OK if is_proved else Exit.UNVERIFIED,
     )
     words = "\n".join(said)
     if form != "table":

@@ -94,7 +94,9 @@ def test_a_trail_and_the_list_of_requests_stay_tables(network: Operated) -> None
         assert all(each in listed for each in ("ben, south", "laboratory", record[:12], "treatment", "consents"))
         assert not re.search(r"TREAT|consent\.denied", listed)
         assert max(map(len, listed.splitlines())) <= 80
-    assert "Who looked" in trail
+    assert trail.count("ben, south") == 1
+    assert "Who looked" not in trail
+    assert "Not covered: the own system of north" in trail
     assert "refused: consent.denied" in network.run("audit", "patient", "pia", "--node", "north").stdout
 
 
