@@ -6,7 +6,8 @@ the file or package of its first word. Everything else here serves several comma
 A command gets its session from ``options``, calls the library (``caretrace.client``), and returns a
 ``command.CommandResult``. ``writing`` builds that result for a transaction.
 
-What users type: ``provisions``, ``times``, ``passphrases``, ``prompts``, ``import_files``.
+What users type: ``provisions``, ``times``, ``passphrases``, ``prompts``, ``import_files``, ``patient_spellings``.
+``testnet_defaults`` fills in what they leave out, and ``suggestions`` answers a wrong guess.
 What they read: ``summary``, ``layout``, ``progress``, ``transaction_summaries``, ``consent_text``, ``trail_formats``.
 A node on this machine: ``home``, ``running``, ``service``, ``lifecycle``, ``local_gateway``, ``gateway_command``,
 ``environment``, ``settings_file``, ``addresses``, ``founding``. ``preflight`` checks what a command would break.

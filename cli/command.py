@@ -211,7 +211,8 @@ def print_result(result: CommandResult, schema: str, *, as_json: bool) -> None:
     if result.text:
         click.echo(escape_control_codes(render_result(result)))
     if result.is_announced and result.summary and not is_terminal():
-        with suppress(CareTraceError):  # As in ``render_result``.
+        # The command has done its work, so a name that cannot be looked up must not fail it.
+        with suppress(CareTraceError, OSError):
             click.echo(format_for_stderr(result.summary[1]().sentence), err=True)
     if result.note:
         is_below = bool(result.text) and is_brief() and sys.stderr is not None and sys.stderr.isatty()
@@ -324,6 +325,8 @@ class CliCommand(click.Command):
             print_result(result, schema, as_json=wants_json())
         except CareTraceError as error:
             error.hint = _separated(ctx, error.message) or error.hint
+            if error.code == "usage" and not error.hint:
+                error.hint = f"for example: {self.example.splitlines()[0]}"
             raise CommandError(error, schema, as_json=as_json) from None
         except _refusals() as error:
             raise CommandError(_refusal(error), schema, as_json=as_json) from None
@@ -390,10 +393,10 @@ class CommandGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command; for an unknown one, suggest similar names."""
+        """Find the command. Click would suggest names of this group only; ``suggestions`` knows all."""
         names = self.list_commands(ctx)
         if args[0] not in names and args[0][:1] != "-" and not ctx.resilient_parsing:
-            raise click.exceptions.NoSuchCommand(args[0], possibilities=names, ctx=ctx)
+            raise click.exceptions.NoSuchCommand(args[0], ctx=ctx)
         return super().resolve_command(ctx, args)
 
 

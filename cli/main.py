@@ -104,7 +104,7 @@ class RootCommandGroup(CommandGroup):
         """Run a command and leave the process with its exit code."""
         arguments = list(sys.argv[1:] if args is None else args)
         if not all(map(_is_text, arguments)):
-            _show_usage_error(click.UsageError("an argument is not text in UTF-8"), as_json="--json" in arguments)
+            _show_usage_error(click.UsageError("an argument is not text in UTF-8"), arguments)
             sys.exit(Exit.USAGE)
         extra |= {"standalone_mode": False, "color": False if os.environ.get("NO_COLOR") else None}
         try:
@@ -120,7 +120,7 @@ class RootCommandGroup(CommandGroup):
             return super().main(arguments, *rest, **extra)
         except click.UsageError as error:
             with suppress(BrokenPipeError):
-                _show_usage_error(error, as_json="--json" in arguments)
+                _show_usage_error(error, arguments)
             return Exit.USAGE
         except (CommandError, CareTraceError) as error:
             # A group or an option fails before a command has begun.
@@ -155,12 +155,20 @@ def _is_text(argument: str) -> bool:
     return True
 
 
-def _show_usage_error(error: click.UsageError, *, as_json: bool) -> None:
+def _show_usage_error(error: click.UsageError, arguments: list[str]) -> None:
+    # Imported late: a command that is typed correctly does not need it.
+    from cli.suggestions import advise, options_meant
+
+    if isinstance(error, click.NoSuchOption):
+        error.possibilities = options_meant(error) or error.possibilities
+    advice = advise(error, arguments)
     with suppress(OSError):
         error.show()
-    if as_json:
+        if advice:
+            click.echo(f"\n{advice}", err=True)
+    if "--json" in arguments:
         path = error.ctx.command_path.split()[1:] if error.ctx else []
-        content = {"code": "usage", "message": error.format_message()}
+        content = {"code": "usage", "message": error.format_message()} | ({"hint": advice} if advice else {})
         click.echo(json.dumps({"schema": ".".join(["caretrace", *path]) + "/1", "error": content}))
 
 
