@@ -1,6 +1,7 @@
 """Says in a sentence what a committed transaction has done, for the output in a terminal."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from string import Formatter
 
 from caretrace.client.http import Json
@@ -10,6 +11,7 @@ from caretrace.client.times import datetime_from_ms
 from caretrace.keys.did import encode_did
 from caretrace.protocol.block import single_events
 from caretrace.protocol.ids import kind_of_id
+from caretrace.protocol.receipt import Proven
 from cli.consent_text import fetch_consent_sentence
 from cli.layout import format_fields, short_id
 from cli.lookup import wallet_with_display_names
@@ -99,12 +101,8 @@ _PEOPLE = ("patient", "delegate", "practitioner")
 def summarise_transaction(session: Session, receipt: Receipt, things: Json) -> Summary:
     """Say what a transaction has done. ``things`` are the result's fields; those not in the sentence follow it."""
     method = receipt.method.partition("/")[0]
-    template = SENTENCES.get(method, "The transaction is on the ledger.")
-    if method in NEGATIVES and not getattr(receipt.proven.transaction.arguments, NEGATIVES[method][0], True):
-        template = NEGATIVES[method][1]
-    names = [name for _, name, _, _ in Formatter().parse(template) if name]
-    sentence = template.format_map({name: _format_placeholder(session, receipt, name) for name in names})
-    said = {name.removesuffix("_s") for name in names}
+    sentence = transaction_sentence(receipt.proven, partial(_display_name, session))
+    said = {name.removesuffix("_s") for name in _placeholders(_template(receipt.proven))}
     ids = {name: value for name, value in things.items() if isinstance(value, str) and kind_of_id(value)}
     if method.startswith("consent.") and (rule := ids.get("consent") or ids.get("exclusion")):
         is_ended = method in ("consent.revoke", "consent.end_exclusion")
@@ -125,12 +123,33 @@ def summarise_transaction(session: Session, receipt: Receipt, things: Json) -> S
     )
 
 
-def _format_placeholder(session: Session, receipt: Receipt, name: str) -> str:
-    value = next(_values(receipt, name), None)
+def transaction_sentence(proven: Proven, name_of: Callable[[bytes], str]) -> str:
+    """Say what an accepted transaction has done. ``name_of`` names the person with a DID."""
+    template = _template(proven)
+    return template.format_map({name: _format_placeholder(proven, name, name_of) for name in _placeholders(template)})
+
+
+def _template(proven: Proven) -> str:
+    method = proven.transaction.body.method.partition("/")[0]
+    if method in NEGATIVES and not getattr(proven.transaction.arguments, NEGATIVES[method][0], True):
+        return NEGATIVES[method][1]
+    return SENTENCES.get(method, "The transaction is on the ledger.")
+
+
+def _placeholders(template: str) -> list[str]:
+    return [name for _, name, _, _ in Formatter().parse(template) if name]
+
+
+def _display_name(session: Session, did: bytes) -> str:
+    return wallet_with_display_names(session, [encode_did(did)]).shown(encode_did(did))
+
+
+def _format_placeholder(proven: Proven, name: str, name_of: Callable[[bytes], str]) -> str:
+    value = next(_values(proven, name), None)
     if value is None:
         return f"the {name}"
     if name in _PEOPLE and isinstance(value, bytes):
-        return wallet_with_display_names(session, [encode_did(value)]).shown(encode_did(value))
+        return name_of(value)
     if isinstance(value, tuple):
         return ", ".join(map(str, value))
     return (
@@ -140,7 +159,7 @@ def _format_placeholder(session: Session, receipt: Receipt, name: str) -> str:
     )
 
 
-def _values(receipt: Receipt, name: str) -> Iterator[object]:
-    for source in (receipt.proven.transaction.arguments, *single_events(receipt.proven.outcome)):
+def _values(proven: Proven, name: str) -> Iterator[object]:
+    for source in (proven.transaction.arguments, *single_events(proven.outcome)):
         if (value := getattr(source, name, None)) is not None:
             yield value

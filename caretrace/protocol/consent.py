@@ -32,6 +32,11 @@ class Period(Value, frozen=True):
 ALWAYS = Period(None, None)
 
 
+def format_day_number(day: int | None) -> str | None:
+    """Write a day such as 20261103 as 2026-11-03. An open end is None."""
+    return None if day is None else f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}"
+
+
 class Provision(Value, frozen=True, kw_only=True):
     """One rule of a consent (FHIR R4 ``Consent.provision``); an empty list does not restrict.
 

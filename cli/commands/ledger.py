@@ -22,6 +22,7 @@ from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
 from cli.command import CommandGroup, CommandResult, print_result, read_file_bounded, wants_json
+from cli.commands.ledger_listing import format_named_transactions, list_blocks
 from cli.home import chown_new_files_to_owner
 from cli.layout import format_fields, format_table, is_brief, printable, short_id
 from cli.options import FILE, FOLDER, INPUT, INPUT_FOLDER, with_read_only_session
@@ -40,6 +41,9 @@ _genesis_option = click.option(
 @click.group(cls=CommandGroup)
 def ledger() -> None:
     """Blocks and transactions of the ledger, and its verification."""
+
+
+ledger.add_command(list_blocks)
 
 
 @ledger.command("status", example="caretrace ledger status --node north")
@@ -72,6 +76,8 @@ def show_ledger_head(session: Session) -> CommandResult:
 @with_read_only_session
 def show_block(session: Session, height: str, data: Path | None, genesis: Path | None) -> CommandResult:
     """Show a block: its header, its signers, and its outcomes."""
+    # Results print a height as 1,204.
+    height = "head" if height.lower() in ("head", "latest") else height.replace(",", "")
     if height != "head" and not (height.isascii() and height.isdigit() and len(height) < 20):
         raise usage_error(f"{height!r} is not a block height; use a number or head")
     if genesis and not data:
@@ -92,9 +98,13 @@ def show_block(session: Session, height: str, data: Path | None, genesis: Path |
         f"signed by {format_list(found.signers)}" if found.signers else "",
     ]
     sentence = f"Block {found.height:,} has {format_count(found.tx_count, 'transaction')}."
-    return CommandResult(fields, f"{format_fields(pairs.items())}\n\n{calls}").with_sentence(
-        sentence, *details, body=calls if rows else "", mark=None
-    )
+
+    def summary() -> Summary:
+        if not rows:
+            return Summary(sentence, details, mark=None)
+        return Summary(sentence, details, calls if data else format_named_transactions(session, found), None)
+
+    return CommandResult(fields, f"{format_fields(pairs.items())}\n\n{calls}").with_summary(summary)
 
 
 @ledger.command("tx", example="caretrace ledger tx 5f3a9c --node north")

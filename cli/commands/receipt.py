@@ -1,5 +1,6 @@
 """``caretrace receipt``: small files that prove to anyone what happened, or what the ledger contains."""
 
+import os
 from collections.abc import Callable, Sequence
 from itertools import chain, count
 from pathlib import Path
@@ -19,6 +20,7 @@ from caretrace.client.lookup import (
 from caretrace.client.receipts import fetch_receipt
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
+from caretrace.client.wallet import Wallet
 from caretrace.keys.did import parse_did
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import EPOCHS_FILE
@@ -41,9 +43,10 @@ from caretrace.protocol.receipt import (
 )
 from caretrace.protocol.study import SEALED_SINCE
 from cli.command import CommandGroup, CommandResult, read_file_bounded
-from cli.layout import format_field_name, format_fields, short_id
+from cli.layout import format_field_name, format_fields, is_brief, printable, short_id
 from cli.lookup import find_equivocation_evidence
 from cli.options import FILE, INPUT, normalise_id_or_member_name, with_read_only_session
+from cli.receipt_statements import receipt_statements
 from node.hospital.access_log.entries import (
     ENTRY_PROOF,
     Line,
@@ -100,7 +103,7 @@ def save_transaction_receipt(session: Session, transaction: str, out: Path | Non
     place = out or Path(f"{found[:16]}.receipt")
     write_private(place, fetched.data, replace=True)
     fields = {**_proven(fetched.proven), "file": str(place), "bytes": len(fetched.data)}
-    return _verified(fields)
+    return _verified(fields, statements=_statements(session, fetched.proven))
 
 
 @receipt.command("line", example="caretrace receipt line pia 5f3a9c --out look.proof --node north")
@@ -219,6 +222,7 @@ def verify_receipt_file(session: Session, path: Path, genesis: Path | None, epoc
     The certificate of an erasure proves the DIDs of those who had read the record. Their names come from your wallet,
     or with --node from the hospitals' staff lists.
     """
+    statements = list[str]()
     try:
         founded = load_file(read_file_bounded(genesis, GENESIS_BYTES_MAX) if genesis else _genesis_of(session))
         known = _epochs_of(session, epochs, founded)
@@ -238,7 +242,9 @@ def verify_receipt_file(session: Session, path: Path, genesis: Path | None, epoc
         elif is_product_proof(data):
             fields = _proven_pack(verify_product_proof(data, founded, known))
         else:
-            fields = _proven(verify_receipt(data, founded, known))
+            transaction = verify_receipt(data, founded, known)
+            fields = _proven(transaction)
+            statements = _statements(session, transaction)
     except (ReceiptError, GenesisError, EpochError, EvidenceError) as error:
         # Without a file of epochs, the only possible error is that the receipt is from a later epoch.
         lacks = epochs is None and isinstance(error.__context__, EpochError)
@@ -246,7 +252,7 @@ def verify_receipt_file(session: Session, path: Path, genesis: Path | None, epoc
         raise CareTraceError(
             error.code, str(error), exit_code=Exit.UNVERIFIED, hint=hint, facts={"valid": False}
         ) from None
-    return _verified(fields, caveat="" if known else _WITHOUT_EPOCHS)
+    return _verified(fields, caveat="" if known else _WITHOUT_EPOCHS, statements=statements)
 
 
 _WITHOUT_EPOCHS = "Only a current --epochs FILE, or --node, shows whether a reopening of the ledger has dropped it."
@@ -272,7 +278,17 @@ def _genesis_of(session: Session) -> bytes:
     return pin.genesis.encode()
 
 
-def _verified(fields: dict[str, Any], note: str = "", caveat: str = "") -> CommandResult:
+def _statements(session: Session, proven: Proven) -> list[str]:
+    try:
+        return receipt_statements(session.wallet, proven)
+    except (CareTraceError, OSError, RuntimeError):
+        # An auditor needs no usable wallet, and then sees DIDs.
+        return receipt_statements(Wallet(os.devnull), proven)
+
+
+def _verified(
+    fields: dict[str, Any], note: str = "", caveat: str = "", statements: Sequence[str] = ()
+) -> CommandResult:
     """Show what a valid receipt proves. People need neither its raw bytes nor its size."""
     left_out = {"valid", "file", "bytes", "value", "fields", "quorum", "epoch"}
     if fields.get("actor_name"):
@@ -280,6 +296,10 @@ def _verified(fields: dict[str, Any], note: str = "", caveat: str = "") -> Comma
     sentence = f"Wrote a valid receipt to {fields['file']}." if "file" in fields else "The receipt is valid."
     shown = {name: _brief_value(name, value) for name, value in fields.items() if name not in left_out}
     body = format_fields((format_field_name(name), value) for name, value in shown.items())
+    if statements:
+        said = "\n".join(map(printable, statements))
+        body = f"{said}\n\n{body}"
+        note = note if is_brief() else f"{said}\n{note}".strip()
     if fields.get("fields") is not None:
         body += "\n\n--verbose shows the entry's fields."
     if caveat:

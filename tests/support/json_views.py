@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from caretrace.answers.trail import TrailLine
+from caretrace.client import provision_view
 from node.ledger.views import access, consent, emergency, members, people, record, rendering, study, trail, treatment
 
 
@@ -41,7 +42,7 @@ show_newest_correction_request = _in_json(record.show_newest_correction_request)
 show_erasure = _in_json(record.show_erasure)
 show_record = _in_json(record.show_record)
 show_events = _in_json(rendering.show_events)
-show_provision = _in_json(rendering.show_provision)
+show_provision = _in_json(provision_view.show_provision)
 audit = _in_json(trail.audit_trail)
 audit_network = _in_json(trail.network_audit_trail)
 show_transaction = _in_json(trail.show_transaction)

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from caretrace.protocol.codes import covers, purposes_above
-from caretrace.protocol.consent import Provision
+from caretrace.protocol.consent import Provision, format_day_number
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
 from node.ledger.contracts.entries import ConsentEntry
@@ -577,8 +577,3 @@ def _describe(provision: Provision) -> str:
         last = format_day_number(provision.days.end)
         parts.append(f"records of {first or '...'} to {last or '...'}")
     return "; ".join(parts)
-
-
-def format_day_number(day: int | None) -> str | None:
-    """Write a day such as 20261103 as 2026-11-03. An open end is None."""
-    return None if day is None else f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}"

@@ -1,8 +1,8 @@
 """Shows how a practitioner's grants limit a chart."""
 
 from caretrace.answers.limits import GrantedRecords, LimitedChart
+from caretrace.protocol.consent import format_day_number
 from node.ledger.views.access import PractitionerChartRights
-from node.ledger.views.rendering import format_day_number
 
 
 def show_limits(rights: PractitionerChartRights, member: str) -> tuple[LimitedChart, ...]:

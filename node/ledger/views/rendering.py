@@ -1,4 +1,4 @@
-"""What all views use: formats ids, times, provisions and events, and reads lists in the state in pages."""
+"""What all views use: formats ids, times and events, and reads lists in the state in pages."""
 
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator
@@ -8,12 +8,10 @@ from typing import Any, Protocol, TypeVar, overload
 import msgspec
 from msgspec import UNSET
 
-from caretrace.answers import consent as answers
 from caretrace.answers import events
 from caretrace.answers.fields import Omittable
 from caretrace.keys.did import encode_did
 from caretrace.protocol.block import Event, Outcome, Refused, RefusedFor
-from caretrace.protocol.consent import Period, Provision
 from caretrace.protocol.declaring import StateReader, Table
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
@@ -28,7 +26,6 @@ from node.ledger.contracts.entries import (
     RecordEntry,
 )
 from node.ledger.contracts.members import EquivocationEvidenceEntry
-from node.ledger.contracts.policy import format_day_number
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _LAST_S = 253_402_300_799
@@ -74,34 +71,6 @@ def format_id(kind: str, raw: bytes | None) -> str | None:
 def show_permit_basis(consent: bytes | None) -> tuple[str | None, Omittable[str]]:
     """Show the consent that a permit names, or the legal basis (``ground``) that it names instead."""
     return (None, GROUNDS[consent]) if consent in GROUNDS else (format_id("consent", consent), UNSET)
-
-
-def _show_period(period: Period) -> answers.Period:
-    """Show a period of block time; an open end is None."""
-    return answers.Period(
-        start=None if period.start is None else format_time_s(period.start),
-        end=None if period.end is None else format_time_s(period.end),
-    )
-
-
-def show_provision(provision: Provision) -> answers.Provision:
-    """Show a provision and those in it; an empty list means no restriction."""
-    return answers.Provision(
-        effect=provision.effect,
-        period=_show_period(provision.period),
-        practitioners=[encode_did(practitioner) for practitioner in provision.practitioners],
-        members=list(provision.members),
-        roles=list(provision.roles),
-        care_teams=[IdKind.TEAM.id(team) for team in provision.care_teams],
-        studies=[IdKind.STUDY.id(study) for study in provision.studies],
-        actions=list(provision.actions),
-        purposes=list(provision.purposes),
-        categories=list(provision.categories),
-        tags=[tag.hex() for tag in provision.tags],
-        records=[IdKind.RECORD.id(record) for record in provision.records],
-        days=answers.Days(start=format_day_number(provision.days.start), end=format_day_number(provision.days.end)),
-        provisions=[show_provision(child) for child in provision.provisions],
-    )
 
 
 def show_events(outcome: Outcome) -> list[events.Event]:

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from caretrace.answers.treatment import StandingException, Treatment
+from caretrace.client.provision_view import show_provision
 from caretrace.protocol.codec import encode
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.treatment import DeclareTreatment
@@ -15,7 +16,7 @@ from node.ledger.contracts.policy import (
 from node.ledger.contracts.standing_denials import find_standing_denials
 from node.ledger.contracts.treatment import TREATMENT_PURPOSE, TreatmentEntry, load_unexpired_treatment
 from node.ledger.views.activations import activating_account
-from node.ledger.views.rendering import format_id, format_time_s, show_provision
+from node.ledger.views.rendering import format_id, format_time_s
 
 
 def show_treatment(patient: bytes, member: str, entry: TreatmentEntry | DeclareTreatment, time_s: int) -> Treatment:

@@ -28,6 +28,7 @@ from caretrace.answers.access_log import (
     StoredLines,
 )
 from caretrace.answers.trail import ActorNames
+from caretrace.client.provision_view import show_provision
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.encryption import SealError, open_at_rest
 from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
@@ -99,7 +100,7 @@ from node.ledger.contracts.signers import is_unclaimed_patient
 from node.ledger.views.access import AccessHistory, mark_if_study_export
 from node.ledger.views.delegates import DelegateViewer
 from node.ledger.views.disclosure import is_disclosure_outcome
-from node.ledger.views.rendering import format_time_ms, show_provision
+from node.ledger.views.rendering import format_time_ms
 from node.ledger.views.trail import LedgerViewer, trail_entries_of_outcome, trail_outcomes, visible_outcomes
 from node.servers.api import authorization
 from node.servers.api.authorization import caller_did, caller_may_read_for_patient, viewer_of

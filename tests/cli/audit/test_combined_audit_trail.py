@@ -33,6 +33,7 @@ from tests.support.operated_nodes import Operated, operated
 from tests.support.patience import until
 from tests.support.required_programs import require_nodejs
 from tests.support.source_tree import ROOT
+from tests.support.terminal import on_screen
 
 pytestmark = pytest.mark.slow
 
@@ -103,6 +104,16 @@ def test_the_list_has_a_row_for_each_person_and_day_over_all_numbers_and_hospita
     assert [word in text for word in ("Nora Neighbour, nurse", "Ward Clerk", "Stranger")] == [True, False, False]
     beside_trail = week.ask("audit", "patient", "pia", "--node", "north")
     assert (rows_of(beside_trail), len(beside_trail["looks"])) == (rows_of(answer), len(answer["looks"]))
+
+
+@pytest.mark.parametrize("option", ["", "--prove"])
+def test_in_a_terminal_the_hospitals_logs_join_the_trails_table(week: Operated, option: str) -> None:
+    screen = on_screen(week, f"audit patient pia {option}")
+
+    table = screen.split("\n\n")[1]
+    assert [table.count(name) for name in ("Nora Neighbour", "Sam South", "Late Comer", "OSEI")] == [2, 1, 1, 0]
+    assert table.index("Sam South") < table.index("grant consent") < table.index("Late Comer")
+    assert "Programs: 1. --unfold shows them." in screen
 
 
 def test_the_days_of_the_list_are_those_of_the_users_time_zone() -> None:

@@ -1,0 +1,75 @@
+"""``caretrace ledger blocks``, and the names of a block's transactions.
+
+A node names only those transactions that the caller may see, and only the first of a large block.
+"""
+
+from collections import Counter
+
+import click
+import msgspec
+
+from caretrace.answers.ledger import Block
+from caretrace.answers.network import BlockSummary
+from caretrace.client.errors import CareTraceError
+from caretrace.client.lookup import call_operation
+from caretrace.client.session import Session
+from caretrace.operations.node import BLOCKS, BlocksQuestion
+from cli.command import CliCommand, CommandResult
+from cli.layout import format_table
+from cli.options import with_read_only_session
+from cli.summary import format_count
+
+# The most that a node gives for one request.
+_PAGE_BLOCKS = 20
+_NAMED_TRANSACTIONS = 100
+
+
+@click.command("blocks", cls=CliCommand, example="caretrace ledger blocks --limit 5 --node north")
+@click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Number of blocks.")
+@click.option("--before", metavar="HEIGHT", type=click.IntRange(2), help="Only blocks below this one.")
+@with_read_only_session
+def list_blocks(session: Session, limit: int, before: int | None) -> CommandResult:
+    """List recent blocks with their transactions, the newest first."""
+    blocks = _fetch_blocks(session, before, limit)
+    rows = [[each.height, each.time, f"{len(each.signers)}/{each.validators}", _contents(each)] for each in blocks]
+    text = format_table(["BLOCK", "TIME", "SIGNED", "TRANSACTIONS"], rows, "no blocks")
+    listed = CommandResult({"blocks": msgspec.to_builtins(blocks)}, text)
+    return listed.listing(rows, f"{format_count(len(rows), 'block')}, the newest first.")
+
+
+def format_named_transactions(session: Session, block: Block) -> str:
+    """Write a block's transactions as a table, each with its method and the member that pays for it."""
+    summaries = _fetch_blocks(session, block.height + 1, 1)
+    names = {call.transaction: (call.method, call.member) for summary in summaries for call in summary.calls}
+    rows = [
+        [each.transaction, *names.get(each.transaction, ("", "")), each.status] for each in block.transactions or ()
+    ]
+    return format_table(["TRANSACTION", "METHOD", "MEMBER", "STATUS"], rows, "")
+
+
+def _fetch_blocks(session: Session, before: int | None, limit: int) -> list[BlockSummary]:
+    blocks = list[BlockSummary]()
+    while len(blocks) < limit and before != 1:
+        question = BlocksQuestion(
+            before=before, limit=min(limit - len(blocks), _PAGE_BLOCKS), calls=_NAMED_TRANSACTIONS
+        )
+        try:
+            page = call_operation(session, BLOCKS, question)[0].blocks
+        except CareTraceError as error:
+            if error.code != "history.incomplete" or not blocks:
+                raise
+            session.feedback.note(error.message)
+            break
+        if not page:
+            break
+        blocks += page
+        before = page[-1].height
+    return blocks
+
+
+def _contents(block: BlockSummary) -> str:
+    methods = Counter(call.method if call.done else f"{call.method} (refused)" for call in block.calls)
+    named = [method if count == 1 else f"{count} {method}" for method, count in methods.items()]
+    if others := block.tx_count - len(block.calls):
+        named.append(f"{others:,} not named")
+    return ", ".join(named) or "none"
