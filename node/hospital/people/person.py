@@ -24,6 +24,7 @@ class RelatedCharts(NamedTuple):
 
     ``unanswered`` are the hospitals that may know of more. ``moved`` is as in ``StoredChartRelations``.
     ``still_asking`` are the hospitals of its matches that wait for such an answer. That concerns only their own staff.
+    ``has_lost_charts``: a restore has lost the MRN of a chart with exclusions, which may be this person's.
     """
 
     linked: tuple[bytes, ...] = ()
@@ -31,6 +32,7 @@ class RelatedCharts(NamedTuple):
     unanswered: frozenset[str] = frozenset()
     moved: tuple[tuple[bytes, bytes], ...] = ()
     still_asking: frozenset[str] = frozenset()
+    has_lost_charts: bool = False
 
     def is_still_asking(self, state: StateReader, member: str) -> bool:
         """Tell whether a reader's hospital may yet find a chart with a private topic."""

@@ -10,6 +10,7 @@ from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
+import trio
 from typing_extensions import override
 
 from caretrace.operations.patient_names import NameText
@@ -23,11 +24,13 @@ from node.hospital.people.linked_charts import ChartRelationStore, PendingEmerge
 from node.hospital.people.name_requests import REQUEST_TIMEOUT_S, MatchedPatient, PatientQuery, is_clinician
 from node.hospital.people.patient_search import FOUND_MAX, PatientSearch
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import PEOPLE, Patient, is_member_or_successor
+from node.ledger.contracts.entries import PEOPLE, AccessEntry, Patient, RecordEntry, is_member_or_successor
 from node.ledger.contracts.signers import active_member_or_successor, is_unclaimed_patient
 from node.ledger.network.peers import NO_SUCH_SERVICE
 
 log = logging.getLogger("caretrace.custody")
+
+FIRST_COMPARISON_S = 1.0
 
 
 class UnclaimedChartMatchRequest(Value, frozen=True):
@@ -94,6 +97,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
         self._relation_store = relation_store
         self._search = search
         self._notify_patient = notify_patient
+        self._just_found = set[bytes]()
         self.send_notice: Callable[[bytes, str], Awaitable[None]] | None = None
         self.on_found: Callable[[], None] = lambda: None
         search.on_emergency = self.on_emergency
@@ -119,7 +123,16 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
                 self._relation_store.change(did, partial(replace, search=search))
             return fitting
 
-        self.enqueue(*await in_thread(note))
+        charts = await in_thread(note)
+        self._just_found.update(charts)
+        self.enqueue(*charts)
+
+    async def compare_before_release(self, _permit: AccessEntry, record: RecordEntry) -> None:
+        """Keep an emergency's read of a labelled record from overtaking the answers of the hospitals that are up."""
+        if record.tags and record.patient in self._just_found:
+            with trio.move_on_after(FIRST_COMPARISON_S):
+                await self._compare(record.patient, set())
+            self._just_found.discard(record.patient)
 
     @override
     async def pending_jobs(self) -> list[bytes]:
@@ -198,6 +211,7 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
 
         left = frozenset(await run_jobs_concurrently(search.members & members, ask))
         silent |= left
+        self._just_found.discard(patient)
 
         def settled(now: StoredChartRelations) -> StoredChartRelations:
             return replace(now, search=replace(search, members=left) if left else None) if now.search == search else now

@@ -182,13 +182,14 @@ class ReaderRights:
     def covers_all_of(self, categories: set[str]) -> bool:
         """Tell whether the patient's rules permit any record of some categories, whatever it says."""
         rights = self._unfrozen_rights
-        if rights.emergency_opens(categories) and not self._restrictions.related_charts.unanswered:
+        if rights.emergency_opens(categories) and not self._restrictions.related_charts.has_lost_charts:
             return not any(each.has_emergency_exclusions for each in (rights, *self._related))
         return rights.covers_all_of(categories) and not self._may_be_excluded_elsewhere
 
     @property
     def _may_be_excluded_elsewhere(self) -> bool:
-        if self._restrictions.related_charts.unanswered or self._is_still_asking:
+        related = self._restrictions.related_charts
+        if related.unanswered or related.has_lost_charts or self._is_still_asking:
             return True
         return any(rights.has_exclusions for rights in self._related)
 

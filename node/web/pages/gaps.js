@@ -62,12 +62,27 @@ function causeLine({ names }, { cause, member, holders }) {
 }
 
 /**
- * Return a paragraph for each gap, also for one whose cause this release does not know.
+ * Group the gaps that share a paragraph. Sensitive records wait for an unfinished search, so these two are one notice.
+ * @param {Gap[]} gaps
+ * @returns {Gap[][]}
+ */
+function noticesOf(gaps) {
+  const search = gaps.filter(({ cause }) => cause === 'matching');
+  if (!search.length) return gaps.map((gap) => [gap]);
+  search.push(...gaps.filter(({ cause }) => cause === 'in_doubt'));
+  return [search, ...noticesOf(gaps.filter((gap) => !search.includes(gap)))];
+}
+
+/** @type {(here: Here, gap: Gap) => string} */
+const describe = (here, gap) => [causeLine(here, gap), kindsLine(gap), gap.as_of && words('gap.asOf', { time: time(gap.as_of) })].filter(Boolean).join(' ');
+
+/**
+ * Return the paragraphs for some gaps, also for one whose cause this release does not know.
  * @type {(here: Here, gaps: Gap[]) => Node[]}
  */
-export const gapLines = (here, gaps) => gaps.map((gap) => h('p', {},
-  [causeLine(here, gap), kindsLine(gap), gap.as_of && words('gap.asOf', { time: time(gap.as_of) })].filter(Boolean).join(' '),
-  concerns(gap, 'AllergyIntolerance') && [' ', h('strong', {}, words('gap.allergies'))]))
+export const gapLines = (here, gaps) => noticesOf(gaps).map((notice) => h('p', {},
+  [...new Set(notice.map((gap) => describe(here, gap)))].join(' '),
+  notice.some((gap) => concerns(gap, 'AllergyIntolerance')) && [' ', h('strong', {}, words('gap.allergies'))]))
   // Two matched charts may have the same gap.
   .filter((line, place, all) => all.findIndex(({ textContent }) => textContent === line.textContent) === place);
 

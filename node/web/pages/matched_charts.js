@@ -35,14 +35,19 @@ export async function personOverview(me, query) {
   }
   if (!matches.linked.length) return named instanceof Error ? Promise.reject(named) : named;
   const charts = [{ patient: query.patient, member: me.member }, ...matches.linked];
+  // During an outage, the search of each chart is unfinished. The first one's gap names the hospital that is awaited.
+  const isSearching = !(named instanceof Error) && named.incomplete?.some(({ cause }) => cause === 'matching');
   return joinOverviews(await Promise.all(charts.map(async ({ patient, member }, place) => {
     const overview = place ? await list(patient) : named;
     if (overview instanceof Error) return { kinds: [], incomplete: [{ member, cause: 'not_permitted', types: [] }] };
     // A match of a match is not read, so it stays a gap.
     const { linked, unanswered } = place ? await matchesOf(patient) : matches;
-    const isFollowed = !unanswered.length && linked.every((each) => charts.some((chart) => chart.patient === each.patient));
+    // A hospital that still searches has its own gap.
+    const searching = (overview.incomplete ?? []).filter(({ cause }) => cause === 'matching').map((gap) => gap.member);
+    const isFollowed = unanswered.every((each) => searching.includes(each)) && linked.every((each) => charts.some((chart) => chart.patient === each.patient));
     const records = overview.records?.map((each) => ({ ...each, chart: patient }));
-    return { ...overview, records, charts: [patient], incomplete: overview.incomplete?.filter(({ cause }) => cause !== 'linked' || !isFollowed) };
+    const needless = [isFollowed && 'linked', place > 0 && isSearching && 'matching'];
+    return { ...overview, records, charts: [patient], incomplete: overview.incomplete?.filter(({ cause }) => !needless.includes(cause)) };
   })));
 }
 

@@ -36,6 +36,16 @@ test('a complete file says when its hospital last asked for allergies, and for t
   assert.match(page.wording, new RegExp(`allergies and medicines on ${time(LATE)}, and for other records on ${time(EARLY)}`));
 });
 
+test('unfinished searches, and the sensitive records that wait for them, are one notice', (context) => {
+  mockTimeouts(context);
+  const incomplete = [gap('matching'), { ...gap('matching'), member: 'east' }, gap('in_doubt')];
+
+  const [warning] = drawn(arrivingRecords(here, PIA, { ...EMPTY, incomplete }, () => [])).all('[role=alert]');
+
+  assert.equal(warning.childElementCount, 1);
+  assert.match(warning.textContent, /not finished the search.*may be private/);
+});
+
 test('the records are drawn again when the copying ends, although another gap stays', async (context) => {
   mockTimeouts(context);
   const first = { ...EMPTY, incomplete: [gap('copying'), gap('in_doubt')] };

@@ -56,6 +56,7 @@ class PermitChecks(NamedTuple):
     restored_home: PermitCheck
     guardian_limit: PermitCheck
     third_hospitals: PermitCheck
+    emergency_search: PermitCheck
     ehr_changes: PermitCheck
     unprocessed_messages: PermitCheck
 
@@ -100,7 +101,7 @@ class RequestPolicies:
         related = restrictions.related_charts
         return (
             replace(restrictions, related_charts=RelatedCharts()) != UNRESTRICTED
-            or bool(related.unanswered or related.still_asking)
+            or bool(related.unanswered or related.still_asking or related.has_lost_charts)
             or any(each.effect == "deny" for each in self._provisions_in(related.possible))
             # Other denials of the person's own charts are certain, and so are silent.
             or any(each.tags for each in self._provisions_in(related.linked))
@@ -187,7 +188,7 @@ class ReleasePolicyFactory:
         protection = self.protections.policy_for_chart(mrns, is_keyless=is_keyless)
         related = person.restricting
         if relations.follows_restore and is_keyless and self._lost_mrns.hides_exclusions(state):
-            related = related._replace(unanswered=related.unanswered | {self._context.member})
+            related = related._replace(has_lost_charts=True)
         has_freeze = bool(self.holds.freezes(patient))
         return ChartRestrictions(
             has_freeze=has_freeze,
@@ -228,7 +229,10 @@ class ReleasePolicyFactory:
             log.error("record %s is withheld, because its restrictions cannot be read: %s", record.hex(), error)
             return RecordReleasePolicy(record=record, entry=entry, facts=facts, closed=DAMAGED)
         is_only_frozen = closed == FROZEN and restrictions.objected_ms is None
-        has_other_charts = any(restrictions.related_charts)
+        # A topic in another chart closes no more than it would in this one. So a fact without a label stays open,
+        # whatever else its document mentions.
+        is_labelled = bool(entry.tags) or all(each.labels for each in limits.through_originals or [facts])
+        may_be_private = is_labelled and any(restrictions.related_charts)
         return RecordReleasePolicy(
             record=record,
             entry=entry,
@@ -244,7 +248,7 @@ class ReleasePolicyFactory:
             objected_ms=restrictions.objected_ms,
             protection=restrictions.protection,
             related_charts=restrictions.related_charts,
-            is_sensitive=has_other_charts and are_sensitive(entry.patient, self._tags_of(record, facts.together)),
+            is_sensitive=may_be_private and are_sensitive(entry.patient, self._tags_of(record, facts.together)),
         )
 
     def _why_closed(self, record: bytes, entry: RecordEntry, restrictions: ChartRestrictions) -> str:

@@ -239,16 +239,20 @@ def _excluded_in_another_chart(policy: RecordReleasePolicy, request: ReleaseRequ
     return _most_open([_decide_in_related_charts(policy, request.state, is_excluded) for is_excluded in tests])
 
 
-def _reader_still_asks(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
-    """The reader's hospital may yet find her chart with a private topic. An emergency does not wait for that."""
-    if not (policy.is_sensitive and isinstance(request, ClinicalRead | ClinicalSearch)):
+def _awaits_a_hospital(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
+    """A hospital that has yet to answer may have her chart with a private topic. An emergency waits for none."""
+    if not policy.is_sensitive or _is_the_patient(request):
         return RELEASED
-    if policy.related_charts.is_still_asking(request.state, request.member) and not request.has_broken_glass:
+    related = policy.related_charts
+    is_waiting = bool(related.unanswered)
+    if isinstance(request, ClinicalRead | ClinicalSearch):
+        is_waiting = is_waiting or related.is_still_asking(request.state, request.member)
+    if is_waiting and not request.has_broken_glass:
         return IN_DOUBT
     return RELEASED
 
 
-_PATIENTS_CHOICES = (_not_permitted, _opted_out, _protected, _excluded_in_another_chart, _reader_still_asks)
+_PATIENTS_CHOICES = (_not_permitted, _opted_out, _protected, _excluded_in_another_chart, _awaits_a_hospital)
 
 
 def _only_by_frozen_account(policy: RecordReleasePolicy, request: ReleaseRequest) -> str:
@@ -349,8 +353,8 @@ def _decide_in_related_charts(policy: RecordReleasePolicy, state: StateReader, i
         return IN_DOUBT
     if not policy.is_sensitive:
         return RELEASED
-    if related.unanswered:
-        return IN_DOUBT  # A hospital that has yet to answer may have a chart with a private topic.
+    if related.has_lost_charts:
+        return IN_DOUBT
     # This member cannot read the topics in another chart's rules. So each topic counts for each sensitive record.
     with_any_topic = replace(facts, marks=(HIDDEN_MARK,))
     if is_excluded_in((*related.linked, *related.possible), with_any_topic):

@@ -220,18 +220,16 @@ async def test_a_patients_list_has_the_reads_of_an_unclaimed_chart_only_while_it
     assert await charts_read_after(ChartLink(chart=town.second, grade="match")) == {encode_did(town.second)}
 
 
-async def test_sensitive_records_stay_closed_until_every_hospital_has_answered_once(town: Town) -> None:
+async def test_an_emergency_waits_for_no_hospital_and_keeps_the_exclusions_of_those_that_answer(town: Town) -> None:
     west = town.nodes.pop("west")
-    await town.search()
+    await town.east.patient_search.find(PatientQuery("", "Vera Lindqvist", "5.4.1980"), ELI.key, everywhere=True)
+    assert await town.reads(town.hiv, town.allergy) == ["ok", "ok"]
+    await town.keep_private()
     assert await town.reads(town.hiv, town.allergy) == [IN_DOUBT, "ok"]
 
     town.nodes["west"], town.south = west, town.start("south")
     await town.south.chart_matcher.step()
-    assert await town.reads(town.hiv) == ["ok"]
     assert town.south.release_policies.relation_store.relations(town.second).search is None, "the typed name is gone"
-    del town.nodes["west"]
-    await town.search()
-    assert await town.reads(town.hiv) == ["ok"]
 
 
 async def test_a_hospital_with_an_older_release_keeps_nothing_closed(town: Town) -> None:

@@ -198,6 +198,7 @@ REASONS = {
     "linked": lambda _: {"related_charts": RelatedCharts(linked=(OTHER_CHART.key,))},
     "possible": lambda _: {"related_charts": RelatedCharts(possible=(OTHER_CHART.key,))},
     "unanswered": lambda _: {"related_charts": RelatedCharts(unanswered=frozenset({"west"}))},
+    "lost_charts": lambda _: {"related_charts": RelatedCharts(has_lost_charts=True)},
     "others_still_ask": lambda _: {"related_charts": RelatedCharts(still_asking=frozenset({"south", "east", "west"}))},
     "sensitive": lambda _: {"is_sensitive": True},
     "excluded_there": lambda world: world.exclude(OTHER_CHART, categories=("laboratory",)),
@@ -276,7 +277,8 @@ excluded_before_a_move        .        denied   denied    denied   denied    den
 possible+excluded_there       .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
 possible+topic+sensitive      .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
 unanswered                    .        .        .         .        .         .         .        .
-unanswered+sensitive          .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
+unanswered+sensitive          .        doubt    doubt     doubt    doubt     .         doubt    doubt
+lost_charts+sensitive         .        doubt    doubt     doubt    doubt     doubt     doubt    doubt
 others_still_ask              .        .        .         .        .         .         .        .
 others_still_ask+sensitive    .        .        .         doubt    doubt     .         .        .
 
