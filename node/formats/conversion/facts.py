@@ -194,7 +194,7 @@ class Conversion:
     An excerpt has the content of ``copied_gaps``. Only a C-CDA has ``document_id`` and ``replaced_ids``.
     """
 
-    format: Literal["ccda", "hl7v2", "dicom"]
+    format: Literal["ccda", "hl7v2", "dicom", "fhir"]
     sender: str = ""
     document_id: str = ""
     replaced_ids: tuple[str, ...] = ()

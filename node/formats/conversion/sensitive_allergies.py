@@ -8,7 +8,6 @@ from node.formats.conversion.datatypes import (
     Hl7Time,
     build_hl7_concept,
     build_notes,
-    concept_key,
     concept_name,
     drop_empty,
 )
@@ -31,17 +30,23 @@ def separate_sensitive_text(allergy: ClinicalFact, written: Hl7Time | None = Non
     topics = _find_topics(allergy.resource)
     if not (topics and allergy.has_content):
         return []
-    reactions = [*map(_without_sensitive_signs, allergy.resource.get("reaction", ()))]
-    notes = _without_sensitive_notes(allergy.resource.get("note", []))
-    rest = drop_empty(allergy.resource | {"reaction": reactions, "note": notes})
-    if _find_topics(rest):
-        return [_build_stand_in(allergy)] if _is_current(allergy.resource) else []
+    if (rest := without_sensitive_text(allergy.resource)) is None:
+        # Even a key would tell the substance: a reader could try each against the stand-in's id.
+        return [ClinicalFact(build_stand_in(), (), quotes=(allergy,))] if is_current_allergy(allergy.resource) else []
     kept_lines = {*_lines_of(rest)}
     moved_lines = [line for line in _lines_of(allergy.resource) if line not in kept_lines]
     allergy.resource = rest
     excerpt = build_also_sent_excerpt(allergy, moved_lines, time=written)
     excerpt.topics |= topics
     return [excerpt]
+
+
+def without_sensitive_text(allergy: Json) -> Json | None:
+    """Return an allergy without its sensitive reactions and comments; None if the rest is still sensitive."""
+    reactions = [*map(_without_sensitive_signs, allergy.get("reaction", ()))]
+    notes = _without_sensitive_notes(allergy.get("note", []))
+    rest = drop_empty(allergy | {"reaction": reactions, "note": notes})
+    return None if _find_topics(rest) else rest
 
 
 def _find_topics(elements: Json) -> frozenset[str]:
@@ -67,17 +72,20 @@ def _lines_of(allergy: Json) -> Iterator[str]:
     yield from values_at(allergy, "note.text")
 
 
-def _is_current(allergy: Json) -> bool:
-    is_refuted = concept_key(allergy.get("verificationStatus", {})) == "refuted"
-    return concept_key(allergy["clinicalStatus"]) == "active" and not is_refuted
+def is_current_allergy(allergy: Json) -> bool:
+    """Tell whether no status ends or refutes it."""
+    statuses = (
+        *values_at(allergy, "clinicalStatus.coding.code"),
+        *values_at(allergy, "verificationStatus.coding.code"),
+    )
+    return not any(status in ("inactive", "resolved", "refuted") for status in statuses)
 
 
-def _build_stand_in(allergy: ClinicalFact) -> ClinicalFact:
-    """It is the same for all substances. Even a key would tell which: a reader could try each against its id."""
-    resource = {
+def build_stand_in() -> Json:
+    """Return an allergy that is the same for all substances."""
+    return {
         "resourceType": "AllergyIntolerance",
         "clinicalStatus": build_hl7_concept("allergyintolerance-clinical", "active"),
         "code": {"text": UNNAMED_SUBSTANCE},
         "note": build_notes([_ADVICE]),
     }
-    return ClinicalFact(resource, (), quotes=(allergy,))

@@ -7,6 +7,7 @@ import msgspec
 
 from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.codec import Uint, Value
+from node.formats.conversion.facts import DERIVED_TYPES
 from node.hospital.ehr.progress import LOST_ORIGINAL, STAY_UNREAD, WHOLE_CHART, ChartSyncState, SyncProblem
 from node.ledger.views.rendering import format_time_ms
 
@@ -88,7 +89,8 @@ def gaps_from_problems(problems: Iterable[SyncProblem]) -> list[CoverageGap]:
     for problem in problems:
         # The types of a failed search stay due, which is a gap already.
         if problem.code != STAY_UNREAD and not problem.is_failed_search:
-            kinds.setdefault(_cause_of(problem), {})[problem.kind] = None
+            missing = DERIVED_TYPES if problem.may_be_ccda else (problem.kind,)
+            kinds.setdefault(_cause_of(problem), {}).update(dict.fromkeys(missing))
     return [CoverageGap(cause, () if WHOLE_CHART in each else tuple(each)) for cause, each in kinds.items()]
 
 

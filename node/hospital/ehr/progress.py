@@ -35,7 +35,7 @@ HOSPITAL = b"hospital"
 class SyncProblem(msgspec.Struct, frozen=True, kw_only=True):
     """EHR data that is missing from a chart. ``entry`` is ``Type/id``, or a type for a whole search.
 
-    ``candidates`` are the records among which staff must decide.
+    ``candidates`` are the records among which staff must decide. A document that ``may_be_ccda`` may have any facts.
     """
 
     entry: str
@@ -43,6 +43,7 @@ class SyncProblem(msgspec.Struct, frozen=True, kw_only=True):
     detail: str
     time_ms: int
     candidates: tuple[str, ...] = ()
+    may_be_ccda: bool = False
 
     @property
     def kind(self) -> str:

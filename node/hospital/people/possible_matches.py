@@ -9,8 +9,8 @@ from functools import partial
 from typing import Annotated
 
 import msgspec
-from msgspec.structs import replace
 import trio
+from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.operations.patient_names import NameText

@@ -26,9 +26,10 @@ from caretrace.operations import record as operations
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.ids import IdKind
 from node.formats.conversion.originals import find_cda_or_hl7v2_attachment, is_original_file
-from node.formats.fhir.elements import FhirError
+from node.formats.fhir.elements import FhirError, values_at
+from node.formats.fhir.extensions import DERIVED_SYSTEM
 from node.hospital.member.threads import in_thread
-from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.conversion.converter import RecordConverter, may_be_sensitive_allergy
 from node.hospital.records.corrections.misfiled import IngestMistake, IngestMistakeReviewer
 from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.hospital.records.ingest.classification import RecordClassificationReview
@@ -100,8 +101,7 @@ class ClassificationReviewRoutes:
             try:
                 if reviewed := await in_thread(self._services.classification_reviewer.review, record, unstated):
                     found += await self._found(record, reviewed)
-                    is_original = await in_thread(is_original_file, reviewed.resource)
-                    if is_original or find_cda_or_hl7v2_attachment(reviewed.resource):
+                    if await in_thread(_is_convertible, reviewed):
                         originals.append(format_id("record", record))
             except VaultUnreachableError:
                 raise
@@ -182,6 +182,14 @@ class ClassificationReviewRoutes:
         if not reviewed.wrong and await self._services.fact_store.withdrawals(corrections):
             return []  # It withdraws its record, so nothing is left to do.
         return [_show_misfiled(record, reviewed, is_anothers=is_anothers)]
+
+
+def _is_convertible(reviewed: RecordClassificationReview) -> bool:
+    resource = reviewed.resource
+    if resource["resourceType"] == "AllergyIntolerance":
+        is_derived = DERIVED_SYSTEM in values_at(resource, "meta.tag.system")
+        return may_be_sensitive_allergy(reviewed.entry) and not is_derived
+    return is_original_file(resource) or bool(find_cda_or_hl7v2_attachment(resource))
 
 
 def _show_misfiled(record: bytes, reviewed: RecordClassificationReview, *, is_anothers: bool) -> MisfiledRecord:

@@ -40,6 +40,7 @@ from node.hospital.ehr.progress import (
 from node.hospital.ehr.sync_triggers import types_in_categories
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.threads import in_thread
+from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import COMMIT_S, IngestExecutor
 from node.hospital.records.ingest.medicines import read_record_json
@@ -148,6 +149,10 @@ class EhrIngester:
             await in_thread(self._follow_new_ids, target, ready)
         for batch in _batches(ready):
             await self._deliver(target, batch, resources, sync_result)
+        for place, problem in enumerate(sync_result.problems):
+            if problem.kind == "DocumentReference" and problem.entry in resources:
+                may_be_ccda = await in_thread(_may_be_ccda, resources[problem.entry])
+                sync_result.problems[place] = structs.replace(problem, may_be_ccda=may_be_ccda)
         # Deduplication may have found the records of further ones.
         entries = target.copies.entries
         found = {entries[name].record for name in sync_result.outcomes}
@@ -409,7 +414,16 @@ class EhrIngester:
                 if refusal[0] == NOT_PERMITTED:
                     target.copies.denied[resource.name] = resource_digest(resources[resource.name])
             else:
+                await self._redact_allergy(resource, filed)
                 self._record_result(target, resource, filed, resource_digest(resources[resource.name]), sync_result)
+
+    async def _redact_allergy(self, resource: _Resource, result: IngestResult) -> None:
+        """Wait for a sensitive allergy's redacted copy, so that the gap ``copying`` does not end before it is there."""
+        if resource.type == "AllergyIntolerance" and resource.classification.guessed_labels and result.deposited:
+            try:
+                await RecordConverter(self._components).convert(result.deposited.record)
+            except UploadError as error:
+                raise IngestError(IngestErrorKind.BUSY, error.code, str(error)) from None
 
     def _record_result(
         self, target: ChartSyncTarget, resource: _Resource, result: IngestResult, digest: str, sync_result: SyncResult
@@ -464,7 +478,25 @@ def _count_spare_formats(resource: dict[str, Any]) -> int:
     attachments = [*values_at(resource, "content.attachment"), *values_at(resource, "presentedForm")]
     formats = [(str(each.get("contentType", "")), each.get("data")) for each in attachments if isinstance(each, dict)]
     missing = [name for name, data in formats if not data]
-    return len(missing) if all(missing) and {name for name, _ in formats} - {*missing} else 0
+    has_arrived = {name for name, _ in formats} - {*missing}
+    # A PDF does not make up for a C-CDA, because it yields no facts.
+    return len(missing) if has_arrived and not any(map(_may_be_ccda_type, missing)) else 0
+
+
+def _may_be_ccda(document: bytes) -> bool:
+    """Tell whether a DocumentReference may have a C-CDA, unlike a scan or a text."""
+    try:
+        attachments = [
+            each for each in values_at(parse_resource(document), "content.attachment") if isinstance(each, dict)
+        ]
+    except (FhirError, ValueError, RecursionError):
+        return True
+    return any(_may_be_ccda_type(str(each.get("contentType", ""))) for each in attachments)
+
+
+def _may_be_ccda_type(content_type: str) -> bool:
+    subtype = content_type.partition(";")[0].rpartition("/")[2].strip().lower()
+    return subtype in ("", "xml", "octet-stream") or "cda" in subtype or "hl7" in subtype
 
 
 def _batches(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:

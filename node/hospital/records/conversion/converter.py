@@ -26,7 +26,7 @@ from node.hospital.records.conversion.fact_labels import has_context_topics
 from node.hospital.records.conversion.later_labels import LaterLabelFinder, has_gained_labels
 from node.hospital.records.conversion.plan import UNREADABLE, ConversionPlan, without_added_elements
 from node.hospital.records.conversion.planner import plan_conversion
-from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
+from node.hospital.records.conversion.planning.workspace import PlanningWorkspace, is_fhir_allergy
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import COMMIT_S, IngestExecutor
 from node.hospital.records.ingest.planner import (
@@ -51,7 +51,7 @@ from node.hospital.records.store.erasure import destroy_record, has_member_confi
 from node.hospital.records.store.search_index import erase_search_index
 from node.hospital.vault.store import deferred_fsync
 from node.hospital.vault.vault import Vault
-from node.ledger.contracts.entries import RECORDS, is_member_or_successor
+from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.record_state import load_versions, require_record
 
 log = logging.getLogger("caretrace.custody")
@@ -60,6 +60,13 @@ CONVERSIONS_AT_ONCE = 16
 """A conversion mostly waits for a block, so many can run at once."""
 LARGE_BYTES = 256 << 10
 """Larger originals are converted two at a time, and give way to the others."""
+
+
+def may_be_sensitive_allergy(entry: RecordEntry | None) -> bool:
+    """Tell by the ledger alone whether a record may need a redacted copy."""
+    if entry is None:
+        return False
+    return entry.category == "genetics" or (entry.category == "allergy" and bool(entry.tags))
 
 
 class RecordConverter:
@@ -332,7 +339,9 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
         for each in block.transactions:
             if each.body.payer == member:
                 for record in registered_records(each):
-                    if ConversionRoleFlags.ORIGINAL in self._table.role_of(RECORDS.get(state, record)):
+                    entry = RECORDS.get(state, record)
+                    role = self._table.role_of(entry)
+                    if ConversionRoleFlags.ORIGINAL in role or (not role and may_be_sensitive_allergy(entry)):
                         yield record
         for each in calls_of(block.transactions, AmendRecord, AmendRecordOfKinds, RequestErasure, DestroyedRecord):
             entry = RECORDS.get(state, each.arguments.record)
@@ -374,6 +383,8 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
 
     def _is_original(self, version: bytes) -> bool:
         state = self._context.state
+        if may_be_sensitive_allergy(RECORDS.get(state, version)) and is_fhir_allergy(self._components, version):
+            return True
         has_role = ConversionRoleFlags.ORIGINAL in self._table.role_of(RECORDS.get(state, version))
         return (
             has_role or read_row_unless_damaged(self._table.find_original, load_versions(state, version)[0]) is not None

@@ -10,6 +10,7 @@ from node.hospital.records.conversion.plan import ConversionPlan
 from node.hospital.records.conversion.planning.addenda import enter_addenda
 from node.hospital.records.conversion.planning.consequences import mark_originals, reconcile
 from node.hospital.records.conversion.planning.excerpts import convert_quoting_originals_again, retire_outdated_excerpts
+from node.hospital.records.conversion.planning.fhir_allergies import convert_fhir_allergy
 from node.hospital.records.conversion.planning.lists import enter_lists
 from node.hospital.records.conversion.planning.naming import name_facts
 from node.hospital.records.conversion.planning.orders import convert_ward_orders_again, enter_orders
@@ -30,10 +31,10 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
     """
     row = workspace.plan.converted
     content, system = workspace.read_original(workspace.newest)
-    if not (content or row.version):
+    conversions = _convert(workspace, content, system) if content else []
+    is_original = bool(conversions if workspace.is_fhir_allergy else content)
+    if not (is_original or row.version):
         return None
-    if content:
-        find_stated_topics(workspace, content)
     if row.version != workspace.newest:
         row.independent = set()
         row.beside_genetics = set()
@@ -47,7 +48,6 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
     with workspace.components.fact_store.data_keys.store.cached_reads():
         for name in sorted(row.facts):
             workspace.open_history(name, "")
-    conversions = _convert(workspace, content, system) if content else []
     enter_replacements(workspace, conversions)
     if row.is_replaced:
         conversions = []
@@ -76,7 +76,7 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
         else:
             mark_originals(workspace, history.name, resolution)
         reconcile(workspace, history, resolution)
-    if content and not workspace.cache.are_facts_classified:
+    if content and not (workspace.cache.are_facts_classified or workspace.is_fhir_allergy):
         classify_undelivered(workspace, last_done)
         workspace.cache.are_facts_classified = True
     row.facts |= workspace.histories.keys()
@@ -88,6 +88,9 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
 
 
 def _convert(workspace: PlanningWorkspace, content: bytes, system: str) -> list[Conversion]:
+    if workspace.is_fhir_allergy:
+        return convert_fhir_allergy(workspace, content)
+    find_stated_topics(workspace, content)
     conversions = workspace.cache.convert(content)
     if system == EHR_SYSTEM:
         for conversion in conversions:

@@ -24,6 +24,7 @@ from node.formats.analysis.identity_keys import (
 )
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.originals import ParsedOriginal, categories_of_facts
+from node.formats.fhir.elements import values_at
 from node.formats.fhir.extensions import DERIVED_SYSTEM
 from node.hospital.records.ingest.chart_view import PLANNED, IngestRecordLookup
 from node.hospital.records.ingest.classification import (
@@ -371,7 +372,7 @@ class IngestPlanner:
             self._suppose(step, facts)
         elif decision.verdict in REPEATING:
             step.topics = self._stated_topics(step)
-        if decision.verdict in ADDING or decision.why == _WAS_LOST:
+        if (decision.verdict in ADDING or decision.why == _WAS_LOST) and not _is_redacted_allergy(delivery):
             similar = [
                 each.record for each in find_similar_records(known, facts) if not each.record.startswith(PLANNED)
             ]
@@ -610,6 +611,13 @@ class IngestPlanner:
         entry = RECORDS.get(self._fact_store.ledger.state, IdKind.RECORD.parse(record))
         assert entry is not None, "a moved or erased record is registered"
         return IngestRecordLookup(self._fact_store, entry.patient).topics(record).all
+
+
+def _is_redacted_allergy(delivery: IngestItem) -> bool:
+    """Such a copy resembles its allergy, whose labels it must not inherit."""
+    if delivery.facts.address.system != DERIVED_SYSTEM:
+        return False
+    return "fhir" in values_at(delivery.resource or {}, "meta.tag.code")
 
 
 def _names_of(delivery: IngestItem) -> Iterator[str]:

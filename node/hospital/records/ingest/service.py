@@ -16,7 +16,7 @@ from msgspec.structs import replace as changed
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import TAGS_MAX
-from node.formats.analysis.classification import NOT_COMPARED, UNREAD, has_no_embedded_content
+from node.formats.analysis.classification import NOT_COMPARED, UNREAD, has_no_embedded_content, security_labels
 from node.formats.analysis.contents import embedded_documents_in
 from node.formats.analysis.identity_keys import (
     NO_IDENTITY_KEYS,
@@ -328,14 +328,14 @@ class IngestService:
         stated = IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=metadata, how=how)
         read = await in_thread(_parsed, IngestEntry(stated, address.system))
         facts = changed(read.facts, address=changed(address, name=read.facts.address.name))
-        return (await self._storing.execute(await self._plan([changed(read, facts=facts)], DEFAULT_INGEST_OPTIONS)))[0]
+        plan = await self._plan([changed(read, facts=facts, about=metadata)], DEFAULT_INGEST_OPTIONS)
+        return (await self._storing.execute(plan))[0]
 
     def _role_after_move(self, version: bytes, entry: RecordEntry) -> ConversionRoleFlags:
         """A converted original is converted again in its new chart, as strictly as before. This blocks."""
         table = self._components.held.derivations
-        if (
-            converted := table.find_original(IdKind.RECORD.parse(self._components.fact_store.first_of(version)))
-        ) is None:
+        converted = table.find_original(IdKind.RECORD.parse(self._components.fact_store.first_of(version)))
+        if converted is None or converted.is_fhir_allergy:
             return table.role_of(entry)
         return (
             ConversionRoleFlags.ORIGINAL
@@ -611,14 +611,20 @@ def _parsed(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) -> I
     metadata = delivery.about
     if entry.converts and is_convertible(delivery.content, resource):
         metadata = _as_original(metadata)
+    elif resource and facts.type == "AllergyIntolerance" and _stated_labels(metadata) - {*security_labels(resource)}:
+        metadata = replace(metadata, role=ConversionRoleFlags.LABELLED)  # Its content would not show that later.
     return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=metadata, original=original)
 
 
 def _as_original(metadata: RecordMetadata) -> RecordMetadata:
     role = ConversionRoleFlags.ORIGINAL
-    if {*metadata.sensitivities} - {*metadata.guessed} - NOT_STRICT:
+    if _stated_labels(metadata):
         role |= ConversionRoleFlags.LABELLED
     return replace(metadata, role=role)
+
+
+def _stated_labels(metadata: RecordMetadata) -> set[str]:
+    return {*metadata.sensitivities} - {*metadata.guessed} - NOT_STRICT
 
 
 def _with_source(facts: DeduplicationKeys, delivery: IngestItem) -> DeduplicationKeys:

@@ -40,7 +40,7 @@ class DerivedRecordRestrictions(NamedTuple):
         refusal_code: the code of the reason why nobody gets it.
         is_for_patient_only: the patient has erased all its originals, which a law retains; or one of its facts.
         through_originals: a derived record's facts, widened by those of each original. One of them must be permitted.
-        is_text: it is a letter, a narrative or an excerpt of an original, which no study gets.
+        is_text: it is a letter, a narrative, an excerpt or the redacted copy of an original, which no study gets.
         withdrawn_from: the original of an excerpt that no original states any more.
     """
 
@@ -84,7 +84,7 @@ class DerivedRestrictionReader:
         versions = load_versions(self._state, record) if role or facts.together else ()
         converted = self._converted(versions[0]) if versions else None
         is_pending = not (converted and converted.is_done and converted.version == versions[-1])
-        if role and is_pending and self._has_hidden_fact(entry.patient):
+        if ConversionRoleFlags.ORIGINAL in role and is_pending and self._has_hidden_fact(entry.patient):
             return DerivedRecordRestrictions(IN_DOUBT)  # Only its conversion shows whether it repeats that fact.
         if converted is None:
             return NO_LIMITS
@@ -147,8 +147,9 @@ class DerivedRestrictionReader:
             # The sender or a person has labelled all of that original.
             if known := self._known(load_versions(self._state, each)[-1]):
                 linked = _add_labels(linked, known)
+        is_redacted = kind == "AllergyIntolerance" and bool(self._table.allergy_behind(self._state, record))
         if kind == "AllergyIntolerance" and any(map(self._frees_allergies, kept)):
-            return self._of_allergy(name, linked, kept)
+            return self._of_allergy(name, linked, kept)._replace(is_text=is_redacted)
         through = list[RecordFacts]()
         of_text = NO_LIMITS
         for original in kept or own:
@@ -171,7 +172,7 @@ class DerivedRestrictionReader:
             of_text.refusal_code if through else DAMAGED,
             is_for_patient_only,
             tuple(dict.fromkeys(through)),
-            is_text=is_text,
+            is_text=is_text or is_redacted,
             withdrawn_from=kept[0] if kept and is_withdrawn_excerpt else b"",
         )
 

@@ -42,7 +42,7 @@ class RawMessageDetector:
         if details & ConversionRoleFlags.DERIVED.value or not (has_role or facts.together):
             return None
         row = self._held.derivations.find_original(load_versions(state, record)[0])
-        if row is None and not has_role:
+        if not has_role and (row is None or row.is_fhir_allergy):
             return None
         code = RAW_MESSAGE if row and row.is_fully_derived else NOT_CONVERTED
         if row and row.version == record and row.is_message is not None:

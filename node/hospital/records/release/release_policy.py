@@ -247,9 +247,12 @@ def _awaits_a_hospital(policy: RecordReleasePolicy, request: ReleaseRequest) -> 
     is_waiting = bool(related.unanswered)
     if isinstance(request, ClinicalRead | ClinicalSearch):
         is_waiting = is_waiting or related.is_still_asking(request.state, request.member)
-    if is_waiting and not request.has_broken_glass:
-        return IN_DOUBT
-    return RELEASED
+        # A clinician breaks the glass in the own hospital's chart, and reads its matches by the treatment.
+        if is_waiting and any(
+            map(request.has_emergency_in, (policy.entry.patient, *related.linked, *related.possible))
+        ):
+            return RELEASED
+    return IN_DOUBT if is_waiting else RELEASED
 
 
 _PATIENTS_CHOICES = (_not_permitted, _opted_out, _protected, _excluded_in_another_chart, _awaits_a_hospital)

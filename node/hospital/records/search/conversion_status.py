@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable, Container, Hashable, Sequence
+from functools import partial
 from itertools import filterfalse
 from typing import Annotated
 
@@ -124,12 +125,21 @@ class ConversionStatusReader:
 
     def has_facts_of(self, record: bytes, fields: SearchFields, kind: str) -> bool:
         """Tell whether a record is of a type, or may hold facts of it that a search does not get as derived records."""
+        if fields.kind == "AllergyIntolerance" and self.is_needless_copy(record):
+            return False
         if kind in (fields.kind, DOCUMENT):
             return True
         row = self._find(record) if fields.kind in TYPES_OF_ORIGINALS else None
         if row is None or not (row.is_done and row.version == record):
             return kind in fields.unsearched and not self._repeats_named_gap(record)
         return kind in self._unconverted_types(row, (kind,))
+
+    def is_needless_copy(self, record: bytes) -> bool:
+        """Tell whether a record is the redacted copy of an allergy that the reader gets whole."""
+        if ConversionRoleFlags.DERIVED not in self._table.role_of(RECORDS.get(self._state, record)):
+            return False
+        allergy = read_row_unless_damaged(partial(self._table.allergy_behind, self._state), record)
+        return allergy is not None and not self._refusal(self._newest(allergy))
 
     def _repeats_named_gap(self, record: bytes) -> bool:
         """Tell whether a record is only the notice of a gap, and the reader gets the original that has the facts."""
@@ -149,7 +159,7 @@ class ConversionStatusReader:
     def status_of(self, original: bytes) -> ConversionStatus:
         """Return the status of one of this member's records; an empty one if it is no original."""
         row = self._find(original) if is_registered_at(self._state, original, self.height) else None
-        if row is None or row.version != original:
+        if row is None or row.version != original or row.is_fhir_allergy:
             return ConversionStatus()
         code = self._refusal(original)
         if code not in ("", RAW_MESSAGE):

@@ -60,7 +60,7 @@ from node.hospital.records.search.listing_log import wait_until_listing_logged
 from node.hospital.records.search.newest_records import WHOLE_CATEGORY, NewestRecordFinder
 from node.hospital.records.search.snapshot import NEWEST_HEIGHT, is_registered_at, version_at
 from node.hospital.records.search.unlisted import ListingFilter, UnlistedRecords
-from node.hospital.records.store.held_records import HeldRecords
+from node.hospital.records.store.held_records import HeldRecords, all_provisions_of
 from node.hospital.records.store.search_index import SearchIndex, SearchIndexEntry
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.hospital.vault.lru_cache import BoundedCache
@@ -499,7 +499,10 @@ class RecordSearchService:
         """Return the status of this member's originals, for the patient's own chart."""
         reader = ConversionStatusReader(self._context, self._held.derivations, lambda _: "")
         policies = self._release_policies.for_request()
-        return await in_thread(self._conversion_status, patient, reader, policies, reads_only=True)
+        # Her delegates get this status too, and she may keep a topic from them.
+        keeps_copies = any(rule.tags for rule in all_provisions_of(self._context.state, patient))
+        find = partial(self._conversion_status, patient, reader, policies, keeps_copies=keeps_copies)
+        return await in_thread(find, reads_only=True)
 
     @CONVERSION_SERVICE.handler
     async def on_conversion_request(self, peer: str, request: ConversionStatusRequest) -> ConversionStatus | None:
@@ -530,11 +533,15 @@ class RecordSearchService:
             return self._conversion_status(request.patient, reader, policies).withholding(chart.of_current_records())
 
     def _conversion_status(
-        self, patient: bytes, reader: ConversionStatusReader, policies: RequestPolicies
+        self, patient: bytes, reader: ConversionStatusReader, policies: RequestPolicies, *, keeps_copies: bool = False
     ) -> ConversionStatus:
         groups = self.index.groups_of(patient)
         with self._held.data_keys.store.cached_reads():
-            return self._originals.status_of(groups, reader, by_groups=policies.decides_by_groups(patient))
+            status = self._originals.status_of(groups, reader, by_groups=policies.decides_by_groups(patient))
+            if keeps_copies:
+                return status
+            allergies = (each for key in groups if key.category == "allergy" and key.is_current for each in groups[key])
+            return status.withholding([*filter(reader.is_needless_copy, allergies)])
 
     def _conversions(self, request: _ReadersRequest, policies: RequestPolicies) -> ConversionStatusReader:
         refusals = cache(partial(self._refusals, request, policies))

@@ -45,7 +45,7 @@ Row = TypeVar("Row")
 class ConversionRoleFlags(IntFlag):
     """What a version has to do with conversion. These are bits of ``Location.details`` that earlier releases ignore.
 
-    ``LABELLED``: the sender or a person has given the original a sensitive label.
+    ``LABELLED``: the sender or a person has given an original, or an allergy in FHIR, a sensitive label.
     """
 
     NONE = 0
@@ -82,6 +82,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
         quoted: the facts that each narrative or disputed result repeats.
         labels_of_facts: the labels that it has only because one of its records got them later.
         retractions: what messages that were not stored have taken back of its facts.
+        is_fhir_allergy: it is an ordinary record, whose only derived one is its redacted copy.
     """
 
     version: bytes = b""
@@ -100,6 +101,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     quoted: dict[str, list[str]] = {}
     labels_of_facts: set[str] = set()
     retractions: set[Retraction] = set()
+    is_fhir_allergy: bool = False
 
     @property
     def is_fully_derived(self) -> bool:
@@ -224,6 +226,15 @@ class DerivationTable:
         # After an erasure, a repeat of the erased message may give the same quotation.
         quoting = [each for each in found if each.is_current] or found
         return FactSources(history.name, [*originals], sorted({one for each in quoting for one in each.quoted}))
+
+    def allergy_behind(self, state: StateReader, version: bytes) -> bytes | None:
+        """Return the allergy in FHIR of which a derived version is the redacted copy; None for any other record."""
+        _, originals = self.originals_of(version)
+        if not originals or RECORDS.get(state, originals[0]) is None:
+            return None
+        first = load_versions(state, originals[0])[0]
+        row = self.find_original(first)
+        return first if row and row.is_fhir_allergy else None
 
     def name_of(self, version: bytes) -> str:
         """Return a derived version's ``Type/id``; empty for any other record."""

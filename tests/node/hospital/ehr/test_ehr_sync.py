@@ -15,6 +15,7 @@ from node.hospital.people.name_requests import PatientQuery
 from node.hospital.people.search_quotas import PatientSearchError
 from node.hospital.people.unclaimed import RegistrationOptOut
 from tests.support.api_server import until
+from tests.support.clinical_files import ccd, encoded
 from tests.support.ehr_network import FOR_SOUTH, ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
 from tests.support.fixtures.ehr_sync_fixtures import ALLERGY, MAX, MEDICINE, PENICILLIN, copy, searched
@@ -208,9 +209,33 @@ async def test_resources_that_share_an_identifier_stay_apart_also_after_the_ehr_
     assert await town.texts(ALLERGY) == ["Anaphylaxis", "Hives"]
 
 
+@pytest.mark.parametrize(
+    ("attachments", "gaps"),
+    [
+        ([{"contentType": "application/XML; charset=utf-8", "url": "Binary/lost"}], ["source.refused"]),
+        (
+            [{"contentType": "text/xml", "url": "Binary/lost"}, {"contentType": "text/plain", "data": "SGk="}],
+            ["source.refused"],
+        ),
+        ([{"contentType": "text/xml", "data": encoded(ccd().replace(b"4711", b"9999"))}], ["source.refused"]),
+        ([{"contentType": "application/pdf", "url": "Binary/lost"}], []),
+    ],
+    ids=["missing", "only as text", "another patient's", "a scan"],
+)
+async def test_a_document_that_is_not_copied_is_a_gap_in_the_allergies_if_it_may_be_a_ccda(town, attachments, gaps):
+    await copy(
+        town, entry("DocumentReference", "d1", "Summary", content=[{"attachment": each} for each in attachments])
+    )
+
+    assert await town.problems()
+    assert (await town.search(ALLERGY))[1] == gaps
+
+
 async def test_a_prescription_gets_its_medicine_and_a_letter_its_document_also_later(town):
     def letter(own_id, url):
-        return entry("DocumentReference", own_id, "Letter", content=[{"attachment": {"url": url}}])
+        return entry(
+            "DocumentReference", own_id, "Letter", content=[{"attachment": {"url": url, "contentType": "text/plain"}}]
+        )
 
     data = base64.b64encode(b"Dear colleague").decode()
     await copy(

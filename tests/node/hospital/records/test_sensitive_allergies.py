@@ -1,5 +1,6 @@
-"""A private topic in a converted allergy reaches no excluded reader, who still learns of the allergy."""
+"""A private topic in an allergy reaches no excluded reader, who still learns of the allergy."""
 
+import json
 from base64 import b64decode
 from unittest.mock import patch
 
@@ -17,6 +18,8 @@ from node.hospital.records.ingest.uploads import RecordMetadata
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
+from tests.support.mock_ehr import entry
+from tests.support.two_ehrs import HIV
 
 ALLERGY = "AllergyIntolerance"
 REACTION = f'<entryRelationship typeCode="MFST"><observation>{cda_code("HIV rash", "value")}</observation>'
@@ -148,6 +151,63 @@ async def test_an_allergy_that_the_patient_has_closed_itself_leaves_no_stand_in(
     await town.ingest(allergy("Abacavir"))
 
     await close(town, "Abacavir", how)
+
+    assert await town.search(ALLERGY) == []
+
+
+def fhir_allergy(substance="Penicillin", **more):
+    return json.dumps(entry(ALLERGY, "allergy-of-pia", substance, recordedDate="2020-01-02") | more).encode()
+
+
+IN_A_NOTE = {"note": [{"text": "Began with her HIV therapy"}]}
+NARRATIVE = {"text": {"status": "generated", "div": "<div>Abacavir, for HIV</div>"}}
+
+
+@pytest.mark.parametrize(
+    ("more", "expected"),
+    [
+        ({"reaction": [{"manifestation": [{"text": "Hives"}], "description": "HIV rash"}]}, "Penicillin"),
+        (NARRATIVE, "Penicillin"),
+        (NARRATIVE | {"code": {"coding": [{"code": "190521"}]}}, UNNAMED_SUBSTANCE),
+    ],
+)
+async def test_the_redacted_copy_of_a_fhir_allergy_has_the_topic_nowhere(town, more, expected):
+    await town.ingest(fhir_allergy(**more))
+    await exclude_hiv(town)
+
+    assert (await town.search(ALLERGY), await words_read(town, "HIV", "Abacavir", "190521")) == ([expected], [])
+
+
+async def test_a_fhir_allergy_outlasts_the_label_that_was_guessed_for_its_visit(town):
+    visit = {"resourceType": "Encounter", "id": "visit-of-pia", "status": "finished", "type": [{"text": "HIV clinic"}]}
+    allergy = fhir_allergy(encounter={"reference": "Encounter/visit-of-pia"})
+    _, whole = await town.ingest_together([json.dumps(visit).encode(), allergy])
+    await exclude_hiv(town)
+
+    assert (await town.search(ALLERGY), await town.can_read(whole.deposited.record)) == (["Penicillin"], False)
+
+
+async def test_a_redacted_copy_follows_each_version_of_its_allergy(town):
+    await exclude_hiv(town)
+    withdrawn = {"verificationStatus": {"coding": [{"code": "entered-in-error"}]}}
+    versions = [{"criticality": "low"}, IN_A_NOTE | {"criticality": "high"}, {"criticality": "unable-to-assess"}]
+
+    for day, version in enumerate(versions, 1):
+        await town.ingest(fhir_allergy(meta={"lastUpdated": f"2026-01-0{day}T12:00:00Z"}, **version))
+        found, _ = await town.resources(ALLERGY)
+        assert [each["criticality"] for each in found] == [version["criticality"]]
+
+    await town.ingest(fhir_allergy(meta={"lastUpdated": "2026-01-09T12:00:00Z"}, **withdrawn))
+    assert await town.search(ALLERGY) == []
+
+
+@pytest.mark.parametrize("how", ["erased", "hidden", "labelled by the sender", "labelled by staff"])
+async def test_a_fhir_allergy_that_is_closed_by_more_than_a_guess_leaves_no_copy(town, how):
+    allergy = fhir_allergy(**IN_A_NOTE, meta=HIV if how == "labelled by the sender" else {})
+    await town.ingest(allergy, *["HIV"] * (how == "labelled by staff"))
+    if how in ("erased", "hidden"):
+        await close(town, "Penicillin", how)
+    await exclude_hiv(town)
 
     assert await town.search(ALLERGY) == []
 

@@ -46,6 +46,16 @@ def add_statement(history: ClinicalFactHistory, statement: SourceFactStatement) 
         statements.insert(max(places, default=len(statements)) + 1, statement)
 
 
+def is_fhir_allergy(components: IngestComponents, version: bytes) -> bool:
+    """Tell whether a record is an allergy that was not converted from another. This blocks."""
+    state = components.ledger.state
+    first = RECORDS.get(state, load_versions(state, version)[0])
+    if ConversionRoleFlags.DERIVED in components.held.derivations.role_of(first):
+        return False
+    known = components.fact_store.find(version)
+    return bool(known and known.facts and known.facts.type == "AllergyIntolerance")
+
+
 class PlanningWorkspace:
     """Serves the newest version of one original. The caller must hold the patient's lock for conversions."""
 
@@ -63,6 +73,7 @@ class PlanningWorkspace:
         self.plan = ConversionPlan(
             converted=read_row_unless_damaged(self.table.find_original, first) or SourceConversionState()
         )
+        self.is_fhir_allergy = is_fhir_allergy(components, self.newest)
         self.cache = cache
         self.rows = {first: self.plan.converted}
         outline = components.held.knowledge().outline(self.newest)
@@ -103,6 +114,7 @@ class PlanningWorkspace:
         # An attachment without the role may have come from a client without scope.
         if (
             ConversionRoleFlags.ORIGINAL not in role
+            and not self.is_fhir_allergy
             and system != EHR_SYSTEM
             and known.facts.type not in ("", "Composition")
         ):
@@ -111,7 +123,8 @@ class PlanningWorkspace:
             content = shorten_studies(held.content(version, entry))
         else:
             content = b"".join(held.content(version, entry))
-        return content if role or is_convertible(content, read_file_as_resource(content)) else b"", system
+        is_original = role or self.is_fhir_allergy or is_convertible(content, read_file_as_resource(content))
+        return content if is_original else b"", system
 
     def open_history(self, name: str, sender: str) -> ClinicalFactHistory:
         """Load a fact's history, and retire what this original has said before."""

@@ -1,0 +1,49 @@
+"""Derives the redacted copy of an allergy that has arrived as FHIR, for readers from whom a topic in it is kept."""
+
+from node.formats.conversion.datatypes import drop_empty
+from node.formats.conversion.facts import ClinicalFact, Conversion, Json
+from node.formats.conversion.sensitive_allergies import build_stand_in, is_current_allergy, without_sensitive_text
+from node.formats.fhir.elements import values_at
+
+_DATES = ("onsetDateTime", "onsetPeriod", "lastOccurrence", "recordedDate")
+_CODED = ("clinicalStatus", "verificationStatus", "type", "category", "criticality", "code")
+
+
+def redact_fhir_allergy(allergy: Json, record: str) -> Conversion:
+    """Return the allergy without its sensitive words, or its stand-in. ``record`` keeps that one fact's id stable.
+
+    Only known elements are copied: a narrative, an extension, a recorder or a visit may all reveal the topic.
+    """
+    reactions = _objects_at(allergy, "reaction")
+    comments = (*values_at(allergy, "note.text"), *values_at(allergy, "reaction.note.text"))
+    copy = _select(allergy, "resourceType", *_CODED)
+    copy["reaction"] = [*map(_copy_reaction, reactions)]
+    copy["note"] = [{"text": str(text)} for text in (*values_at(allergy, "reaction.description"), *comments)]
+
+    substances = [*_objects_at(allergy, "code"), *_objects_at(allergy, "reaction.substance")]
+    has_modifier = any("modifierExtension" in each for each in (allergy, *reactions))
+    is_understood = substances and all(map(_has_name, substances)) and not has_modifier
+    redacted = without_sensitive_text(copy) if is_understood else None
+    if redacted is None and not is_current_allergy(allergy):
+        return Conversion(format="fhir")
+    # With the same dates, it is in the same periods of the patient's consents.
+    resource = (redacted or build_stand_in()) | _select(allergy, *_DATES)
+    return Conversion(format="fhir", facts=[ClinicalFact(drop_empty(resource), (record,))])
+
+
+def _copy_reaction(reaction: Json) -> Json:
+    signs = [*filter(_has_name, _objects_at(reaction, "manifestation"))]
+    return _select(reaction, "substance", "severity", "onset") | {"manifestation": signs}
+
+
+def _has_name(concept: Json) -> bool:
+    """The topic of a code without a name cannot be judged."""
+    return any(values_at(concept, "text")) or any(values_at(concept, "coding.display"))
+
+
+def _objects_at(element: Json, path: str) -> list[Json]:
+    return [each for each in values_at(element, path) if isinstance(each, dict)]
+
+
+def _select(element: Json, *names: str) -> Json:
+    return {name: element[name] for name in names if name in element}
