@@ -141,6 +141,7 @@ class LotInStock(Struct, kw_only=True):
     recalled: bool
     packs: int
     recalled_packs: int = 0
+    product: Omittable[Product] = UNSET
 
 
 class ContainerInStock(Struct, kw_only=True):
@@ -159,7 +160,11 @@ class StockList(Struct, kw_only=True):
 
 
 class Shipment(Struct, kw_only=True):
-    """A shipment and its terms. Its ``status`` is ``on-its-way``, ``received``, ``refused`` or ``returned``."""
+    """A shipment and its terms.
+
+    Its ``status`` is ``on-its-way``, ``received``, ``partly-received``, ``refused``, ``cancelled`` by its sender, or
+    ``returned`` because nobody answered in time.
+    """
 
     shipment: Id
     status: str
@@ -225,7 +230,8 @@ class LotStatus(Struct, kw_only=True):
     """A lot. If it is recalled, ``level`` is the class of the recall.
 
     If it is not on the ledger, ``maker`` and ``expiry`` are empty. This member has dispensed ``unverified_packs`` of
-    it, and has entered the ``local_recalls``: each id with its notice's reference.
+    it, and has entered the ``local_recalls``: each id with its notice's reference. ``sold_to`` says how many packs
+    each member has accepted from this one.
     """
 
     gtin: str
@@ -242,6 +248,9 @@ class LotStatus(Struct, kw_only=True):
     given_unusable: Omittable[list[UnusablePack]] = UNSET
     unverified_packs: Omittable[int] = UNSET
     local_recalls: Omittable[dict[str, str]] = UNSET
+    sold_to: Omittable[dict[str, int]] = UNSET
+    sales_incomplete: Omittable[bool] = UNSET
+    """This node lacks blocks in which it may have sold more."""
 
 
 class QuarantinedPacks(Struct, kw_only=True):
@@ -393,6 +402,25 @@ class RecallNotice(Struct, kw_only=True):
     reasons: Omittable[list[str]] = UNSET
     entered_as: Omittable[str] = UNSET
     """The ``EnteredRecall`` of which this is just one lot."""
+
+
+class PacksOfLot(Struct, kw_only=True):
+    """A number of packs of one lot."""
+
+    gtin: str
+    lot: str
+    packs: int
+
+
+class RecallPreview(Struct, kw_only=True):
+    """How many ``packs`` a recall names. It always reaches the lots that are ``derived`` from a whole lot.
+
+    If the packs are cases, their ``contents`` stay in use unless the recall is ``with_contents``.
+    """
+
+    packs: int
+    contents: list[PacksOfLot]
+    derived: list[PacksOfLot]
 
 
 class LotMatch(Struct, kw_only=True):

@@ -149,9 +149,9 @@ class Uncommission(Single, frozen=True, kw_only=True):
 
 
 class CorrectLot(Single, frozen=True, kw_only=True):
-    """One of the packs that were commissioned with a wrong lot number, and the right one."""
+    """One of the packs that were commissioned with a wrong lot number or expiry, and the right ones."""
 
-    new_lot: _Text
+    new_lot: _Text | None = None
     new_expiry_s: Annotated[int, msgspec.Meta(ge=0, lt=1 << 40)] | None = None
 
 
@@ -192,7 +192,7 @@ class Resolve(Form, frozen=True, kw_only=True):
 
 
 class Recall(Form, frozen=True, kw_only=True):
-    """A lot to recall, or some packs of it."""
+    """A lot to recall, or some packs of it. ``with_contents`` also recalls what is packed in them."""
 
     gtin: _Text
     lot: _Text
@@ -200,6 +200,7 @@ class Recall(Form, frozen=True, kw_only=True):
     serials: Annotated[list[_Text], msgspec.Meta(max_length=PACKS_MAX)] = []
 
     reason: RecallReason | None = None
+    with_contents: bool = False
 
 
 FORMS: dict[str, type[Form]] = {

@@ -5,7 +5,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from caretrace.answers import product as answers
-from caretrace.operations.goods import PACKS_MAX
+from caretrace.operations.goods import PACKS_MAX, Recall
 from caretrace.operations.operation import Endpoint, NoQuestion, Operation
 from caretrace.protocol.product import Level, RecallReason
 
@@ -112,6 +112,7 @@ class OneRecall(Struct, forbid_unknown_fields=True, frozen=True):
 
 ENTER_RECALL = Operation("POST /v1/counter/recalls", PublishedRecall, answers.RecallMatches)
 UNDO_RECALL = Operation("POST /v1/counter/recalls/undo", OneRecall, answers.RecallMatches)
+PREVIEW_RECALL = Operation("POST /v1/products/recall-preview", Recall, answers.RecallPreview)
 TRACE = Operation("GET /v1/products/trace", OnePack, answers.PackHistory)
 STOCK = Operation("GET /v1/products/stock", NoQuestion, answers.StockList)
 SHIPMENTS = Operation("GET /v1/products/shipments", ShipmentsQuestion, answers.Shipments)

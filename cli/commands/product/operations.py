@@ -315,15 +315,19 @@ def undo_commission(session: Session, pack: PackIdentifier) -> CommandResult:
     example="caretrace product correct-lot --gtin 00614141123452 --serial 0042 --new-lot A-71 --node maker",
 )
 @single_device_options
-@click.option("--new-lot", metavar="LOT", required=True, help="The lot number that is printed on the packs.")
-@click.option("--new-expiry", "new_expiry_s", type=EXPIRY, help="The expiry date of that lot, if it differs.")
+@click.option("--new-lot", metavar="LOT", help="The lot number that is printed on the packs.")
+@click.option(
+    "--new-expiry", "new_expiry_s", type=EXPIRY, help="The printed expiry date. Alone, it corrects the whole lot."
+)
 @with_transaction_session
-def correct_lot(session: Session, pack: PackIdentifier, new_lot: str, new_expiry_s: int | None) -> CommandResult:
-    """Correct the lot number of a commission, as its manufacturer. Name one of its packs, and all are corrected.
+def correct_lot(session: Session, pack: PackIdentifier, new_lot: str | None, new_expiry_s: int | None) -> CommandResult:
+    """Correct the lot or expiry of a commission, as its manufacturer. Name one of its packs, and all are corrected.
 
     This works wherever the packs are. Recalled packs stay recalled. For goods without serial numbers, name the lot:
     that means its newest commission.
     """
+    if new_lot is None and new_expiry_s is None:
+        raise usage_error("there is nothing to correct", "--new-lot LOT, or --new-expiry DATE")
     return run_operation(session, "correct-lot", pack._asdict() | {"new_lot": new_lot, "new_expiry_s": new_expiry_s})
 
 

@@ -184,8 +184,11 @@ def serials_or_quantity_options(function: Function) -> Function:
     return with_options(update_wrapper(with_quantity, listing), _QUANTITY)
 
 
-def serial_list_options(function: Function) -> Function:
-    """Add the options for packs of one product, which the command gets as ``numbers``."""
+def serial_list_options(function: Function, *, has_own_preview: bool = False) -> Function:
+    """Add the options for packs of one product, which the command gets as ``numbers``.
+
+    A command that ``has_own_preview`` also runs with ``--dry-run``, and then gets the fields of ``list_preview``.
+    """
 
     def with_numbers(
         *positional: Any,
@@ -196,9 +199,11 @@ def serial_list_options(function: Function) -> Function:
         **values: Any,
     ) -> Any:
         listed = PackList([], []) if file is None else read_pack_list(file, values, hidden_rows)
-        # The node shows what a local recall would do.
-        if dry_run and not values.get("local"):
-            return preview_packs([*serials, *listed.serials], listed.warnings, values)
+        if dry_run:
+            preview = preview_packs([*serials, *listed.serials], listed.warnings, values)
+            if not has_own_preview:
+                return preview
+            values["list_preview"] = preview.fields
         for warning in listed.warnings:
             click.echo(printable(warning), err=True)
         return function(*positional, numbers=[*serials, *listed.serials], **values)
@@ -377,8 +382,15 @@ def preview_packs(serials: Sequence[str], warnings: Sequence[str], named: Mappin
         "containers": list(named.get("containers", ())),
         "doubts": list(warnings),
     }
-    shown = format_fields((name, value) for name, value in fields.items() if value not in (None, []))
-    return CommandResult({"dry_run": True} | fields, f"{shown}\n\nnothing was changed: this was a dry run")
+    return dry_run_result(fields)
+
+
+def dry_run_result(fields: Mapping[str, Any]) -> CommandResult:
+    """Show the fields of a preview."""
+    shown = format_fields(
+        (name, value) for name, value in fields.items() if name != "dry_run" and value not in (None, [])
+    )
+    return CommandResult({"dry_run": True, **fields}, f"{shown}\n\nnothing was changed: this was a dry run")
 
 
 def _table(file: Path, lines: Sequence[str]) -> list[PackListRow] | None:

@@ -27,7 +27,7 @@ from cli.commands.product.packs import (
     single_device_options,
     single_pack_options,
 )
-from cli.layout import format_action_or_status, format_field_name, format_fields, format_table, is_brief, short_id
+from cli.layout import format_action_or_status, format_field_name, format_fields, format_table, short_id
 from cli.options import FILE, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
 
@@ -81,7 +81,7 @@ def verify_pack_authenticity(
 @single_pack_options
 @with_read_only_session
 def show_pack_history(session: Session, pack: PackIdentifier) -> CommandResult:
-    """Show the history of a pack that this member holds or has dispensed."""
+    """Show the history of a pack up to now, or up to when it left this member."""
     found, fields = call_operation(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))
     steps = [
         [each.time, each.action, each.from_, each.to, each.member, each.sscc, each.documents, each.height]
@@ -98,7 +98,7 @@ def show_pack_history(session: Session, pack: PackIdentifier) -> CommandResult:
 @click.command("stock", cls=CliCommand, example="caretrace product stock --node pharmacy")
 @with_read_only_session
 def list_stock(session: Session) -> CommandResult:
-    """List the packs that this member holds, by lot, and its closed containers."""
+    """List the packs that this member holds, by lot and the first to expire first, and its closed containers."""
     found, fields = call_operation(session, operations.STOCK, NoQuestion())
     # Nodes of earlier releases only say whether the whole lot is recalled.
     is_counted = all("recalled_packs" in each for each in fields["lots"])
@@ -114,8 +114,15 @@ def list_stock(session: Session) -> CommandResult:
     held = f"{format_count(sum(each.packs for each in found.lots), 'pack')} of {format_count(len(found.lots), 'lot')}"
     sentence = f"The stock has {held}." if lots or boxes else "The stock is empty."
     sentence += f" Recalled: {recalled:,}." * bool(recalled)
+    if any(each.product for each in found.lots):
+        named = [[_product_name(each), *row] for each, row in zip(found.lots, lots, strict=True)]
+        packs = format_table(["PRODUCT", "GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"], named, "", minor=("GTIN",))
     body = "\n\n".join(filter(None, (packs, closed)))
     return CommandResult(fields, text).with_sentence(sentence, body=body, mark=StatusMark.BAD if recalled else None)
+
+
+def _product_name(lot: answers.LotInStock) -> str:
+    return " ".join(filter(None, (lot.product.name, lot.product.strength))) if lot.product else lot.gtin
 
 
 @click.command("shipments", cls=CliCommand, example="caretrace product shipments --node wholesaler")
@@ -129,7 +136,7 @@ def list_shipments(session: Session, in_transit: bool) -> CommandResult:
         fields = {**fields, "shipments": [each for each in fields["shipments"] if each["until"]]}
     rows = [
         [
-            *(each.shipment, _format_shipment_status(each.status), each.from_, each.to, each.time),
+            *(each.shipment, format_action_or_status(each.status), each.from_, each.to, each.time),
             *(each.until, each.documents, each.price, each.recalled_packs),
         ]
         for each in found.shipments
@@ -138,11 +145,6 @@ def list_shipments(session: Session, in_transit: bool) -> CommandResult:
     return CommandResult(
         fields, format_table(columns, rows, "no shipments", minor=("PRICE", "TIME", "DOCUMENTS"))
     ).listing(rows, f"Found {format_count(len(rows), 'shipment')}.")
-
-
-def _format_shipment_status(status: str) -> str:
-    """The state shows that the sender has the goods again, but not who has ended the shipment."""
-    return "refused or cancelled" if status == "refused" and is_brief() else format_action_or_status(status)
 
 
 @click.command("lot", cls=CliCommand, example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
@@ -201,6 +203,8 @@ def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
     )
     parts = [
         _lot_here(session, lot.here, is_counted=bool(lot.maker)) if lot.here else "",
+        format_table(["SOLD TO", "PACKS"], (lot.sold_to or {}).items(), ""),
+        "Sales may be missing: this node lacks some blocks since the lot was made." if lot.sales_incomplete else "",
         format_table(
             ["MEMBER", "HOLDS", "DISPENSED"],
             ([each.member, each.held, each.dispensed] for each in lot.holders or ()),
@@ -497,10 +501,10 @@ _NOT_ON_LEDGER = {
 def write_dscsa_statement(
     session: Session, pack: PackIdentifier, addresses: tuple[str, ...], **product: str | None
 ) -> CommandResult:
-    """Write the DSCSA transaction information, history and statement of a pack that this member has.
+    """Write the DSCSA transaction information, history and statement of a pack that this member has or had.
 
-    Print them after you have shipped the pack and before the receiver accepts it: then they include this sale. Check
-    that the statement is true before you sign it.
+    Print them after you have shipped the pack: then they include this sale. Check that the statement is true before
+    you sign it.
     """
     pairs = [each.partition("=") for each in addresses]
     if bad := next((member for member, sign, _ in pairs if not sign), None):

@@ -1,25 +1,39 @@
 """``caretrace product recall`` and ``undo-recall``: on the ledger, or for this hospital alone."""
 
+import dataclasses
 import sys
+from functools import partial
 from pathlib import Path
 from typing import get_args
 
 import click
+from msgspec import to_builtins
 from msgspec.structs import replace
 
-from caretrace.answers.product import RecallMatches
+from caretrace.answers.product import PacksOfLot, RecallMatches, RecallPreview
 from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.http import Json
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
-from caretrace.operations.product import ENTER_RECALL, LOT_FILE_BYTES_MAX, UNDO_RECALL, OneRecall, PublishedRecall
+from caretrace.operations.goods import Recall
+from caretrace.operations.product import (
+    ENTER_RECALL,
+    LOT_FILE_BYTES_MAX,
+    PREVIEW_RECALL,
+    UNDO_RECALL,
+    OneRecall,
+    PublishedRecall,
+)
 from caretrace.protocol.product import Level, RecallReason
-from cli.command import CliCommand, CommandResult, read_file_bounded
+from cli.command import CliCommand, CommandResult, read_file_bounded, wants_json
 from cli.commands.product.operations import run_operation
-from cli.commands.product.packs import gtin, serial_list_options
-from cli.layout import format_table, printable
+from cli.commands.product.packs import dry_run_result, gtin, serial_list_options
+from cli.layout import format_table, is_terminal, printable
 from cli.options import with_read_only_session, with_transaction_session
-from cli.prompts import confirm
+from cli.prompts import confirm, has_terminal, print_status
 from cli.summary import format_count
+
+_PERMANENT = "A recall is permanent. To stop packs while you investigate: caretrace product quarantine"
 
 
 @click.command(
@@ -30,7 +44,8 @@ from cli.summary import format_count
 )
 @gtin
 @click.option("--lot", metavar="LOT", help="The lot number. With --local, also several with commas between them.")
-@serial_list_options
+@partial(serial_list_options, has_own_preview=True)
+@click.option("--with-contents", is_flag=True, help="For cases: also recall the packs in them.")
 @click.option(
     "--class", "level", type=click.IntRange(1, 3), default=2, show_default=True, help="1 is the most serious."
 )
@@ -51,7 +66,7 @@ from cli.summary import format_count
 )
 @click.option("--reference", metavar="TEXT", help="With --local: the number or title of the published notice.")
 @click.option("--name", metavar="TEXT", help="With --local: the product's name for patients, if it has none here.")
-@click.option("--yes", is_flag=True, help="With --local: do not ask for confirmation.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_transaction_session
 def recall_lot_or_packs(
     session: Session,
@@ -66,11 +81,14 @@ def recall_lot_or_packs(
     reference: str | None,
     name: str | None,
     yes: bool,
+    with_contents: bool,
+    list_preview: Json | None = None,
 ) -> CommandResult:
     """Recall a lot, or only the packs that you name, as its manufacturer or a regulator.
 
-    From then on nobody can dispense them. Members that have some report it: see product lot.
-    A recall of packs reaches their cases. A recall of a case does not reach its packs.
+    Nobody can ever dispense them again, so a terminal asks first. Members that have some report it: see product lot.
+    A recall of packs reaches their cases. A recall of cases reaches their packs only with --with-contents, and if
+    this node has captured the EPCIS events of their packing.
 
     If the manufacturer is no member, each hospital enters its recall with --local. That first shows how many packs and
     patients match. Then it tells the patients, and gives the pharmacy its tasks.
@@ -80,9 +98,12 @@ def recall_lot_or_packs(
             raise usage_error("--lots, --reference and --name are for a published recall", "add --local")
         if lot is None:
             raise usage_error("no lot was specified", "--lot LOT")
-        return run_operation(
-            session, "recall", {"gtin": gtin, "lot": lot, "serials": numbers, "level": level, "reason": reason}
-        )
+        recall = Recall(gtin=gtin, lot=lot, serials=numbers, level=level, reason=reason, with_contents=with_contents)
+        if list_preview:
+            return _dry_run(session, recall, list_preview)
+        return _recall_on_ledger(session, recall, asks=has_terminal() and is_terminal() and not (yes or wants_json()))
+    if with_contents:
+        raise usage_error("--with-contents is for a recall on the ledger", "enter a recall for each product number")
     if not (reference and (lot or lot_file)):
         raise usage_error(
             "--local needs the notice's reference and its lots", "--reference TEXT, and --lot LOT or --lots FILE"
@@ -101,9 +122,77 @@ def recall_lot_or_packs(
         level=level,
         reason=reason,
         reference=reference,
-        dry_run=click.get_current_context().params["dry_run"],
+        dry_run=list_preview is not None,
     )
     return _enter_recall(session, notice, is_confirmed=yes)
+
+
+def _dry_run(session: Session, recall: Recall, list_preview: Json) -> CommandResult:
+    preview = _fetch_preview(session, recall)
+    if preview is None:
+        uncounted = dry_run_result({**list_preview, "packs": len(recall.serials) or None})
+        return dataclasses.replace(uncounted, note=f"this node's release cannot count the packs. {_PERMANENT}")
+    result = dry_run_result({**list_preview, "packs": preview.packs})
+    note = "\n".join([*_describe_reach(recall, preview), _PERMANENT])
+    return dataclasses.replace(result, fields=result.fields | to_builtins(preview), note=note)
+
+
+def _fetch_preview(session: Session, recall: Recall) -> RecallPreview | None:
+    """Return None if the node's release has no preview."""
+    try:
+        return call_operation(session, PREVIEW_RECALL, recall)[0]
+    except CareTraceError as error:
+        if error.code != "http.no_such_path":
+            raise
+        return None
+
+
+def _recall_on_ledger(session: Session, recall: Recall, *, asks: bool) -> CommandResult:
+    if asks:
+        recall = _confirm_recall(recall, _fetch_preview(session, recall))
+    result = run_operation(session, "recall", to_builtins(recall))
+    # The preview comes second, so that it never delays or prevents a program's recall.
+    try:
+        preview = _fetch_preview(session, recall)
+    except CareTraceError as error:
+        return dataclasses.replace(result, note=f"the node did not say whether these are cases of other packs: {error}")
+    if preview is None or recall.with_contents or not preview.contents:
+        return result
+    fields = result.fields | {"contents": to_builtins(preview.contents)}
+    return dataclasses.replace(result, fields=fields, note="\n".join(_describe_reach(recall, preview)))
+
+
+def _confirm_recall(recall: Recall, preview: RecallPreview | None) -> Recall:
+    """Return the recall as the user has confirmed it: perhaps with the contents of its cases."""
+    packs = format_count(preview.packs, "pack") if preview else "packs"
+    print_status(f"This recalls {packs} of lot {recall.lot} of {recall.gtin}, class {recall.level}.")
+    if preview and preview.contents and not recall.with_contents:
+        question = f"They are cases, and contain {_format_lots(preview.contents)}. Recall these too?"
+        recall = replace(recall, with_contents=confirm(question))
+    for line in (*(_describe_reach(recall, preview) if preview else ()), _PERMANENT):
+        print_status(line)
+    if not confirm("Recall them permanently?"):
+        raise CareTraceError("recall.not_confirmed", "not confirmed; nothing was recalled")
+    return recall
+
+
+def _describe_reach(recall: Recall, preview: RecallPreview) -> list[str]:
+    lines = []
+    if (unknown := len({*recall.serials}) - preview.packs) > 0:
+        lines.append(f"Not in this lot, and left out: {format_count(unknown, 'serial number')}.")
+    if preview.derived:
+        lines.append(f"It includes what was made from this lot: {_format_lots(preview.derived)}.")
+    if preview.contents and recall.with_contents:
+        lines.append(f"It includes the contents: {_format_lots(preview.contents)}.")
+    elif preview.contents:
+        lines.append(
+            f"The contents stay in use: {_format_lots(preview.contents)}. To recall them, add --with-contents."
+        )
+    return lines
+
+
+def _format_lots(lots: list[PacksOfLot]) -> str:
+    return ", ".join(f"{format_count(each.packs, 'pack')} of lot {each.lot} of {each.gtin}" for each in lots)
 
 
 def _enter_recall(session: Session, notice: PublishedRecall, *, is_confirmed: bool) -> CommandResult:

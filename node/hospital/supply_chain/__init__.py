@@ -9,8 +9,10 @@
 | ``unverified``, ``unverified_store`` | dispenses and stores the packs of manufacturers that are no members |
 | ``recall_entry``, ``local_recalls`` | enters their published recalls, and finds the packs that a recall names |
 | ``unverified_recalls`` | adds the recipients of these packs to recalls and lots |
+| ``recall_plan`` | works out which packs a recall on the ledger names, also for its preview |
 | ``lot_stock`` | chooses packs for goods that have only a lot |
-| ``verification`` | verifies a pack, and traces its chain of custody |
+| ``verification`` | verifies a pack |
+| ``tracing``, ``sales`` | traces a pack's chain of custody, and finds to whom this member has sold packs |
 | ``inventory`` | lists stock, shipments, recalls and quarantines |
 | ``arrivals`` | lists what a pharmacy can receive and unpack |
 | ``recall_work`` | lists what a pharmacy must do about recalls, and records what is done |

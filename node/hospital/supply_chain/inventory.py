@@ -8,12 +8,13 @@ import msgspec
 
 from caretrace.answers import product as answers
 from caretrace.keys.did import encode_did
-from caretrace.protocol.product import Run, UnitsQuarantined, UnusableDispensed, lot_id
+from caretrace.protocol.product import Run, ShipmentAnswered, ShipmentSplit, UnitsQuarantined, UnusableDispensed, lot_id
 from caretrace.protocol.product_state import (
     HOLDINGS,
     LOTS,
     QUARANTINES,
     SERIES,
+    HoldingEntry,
     LotEntry,
     Runs,
     SeriesEntry,
@@ -24,6 +25,7 @@ from node.hospital.supply_chain.deliveries import REPORT
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.local_recalls import LocalRecallStore, count_recalled
 from node.hospital.supply_chain.recalls import RecallReportWorker
+from node.hospital.supply_chain.sales import stored_events
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.shipment_terms import ShipmentPrice, ShipmentTerms
 from node.hospital.supply_chain.stock import StockLocator
@@ -78,7 +80,7 @@ class InventoryQueries:
         self._local_recalls = local_recalls
 
     def held(self) -> answers.StockList:
-        """Return how many packs of each lot this member holds, and its closed containers."""
+        """Return how many packs of each lot this member holds, the first to expire first, and its closed containers."""
         state = self._ledger.state
         lots = Counter[bytes]()
         recalled = Counter[bytes]()
@@ -96,6 +98,7 @@ class InventoryQueries:
                 units = sum(unit_count(stock.runs) for stock in entry.stock)
                 containers.append(answers.ContainerInStock(sscc=sscc, packs=units, containers=len(entry.holdings)))
         listed = [self._lot(lot, count, recalled[lot]) for lot, count in lots.items()]
+        listed.sort(key=lambda each: (each.expiry, each.gtin, each.lot))
         return answers.StockList(lots=listed, containers=containers)
 
     def _lot(self, lot: bytes, packs: int, recalled_packs: int) -> answers.LotInStock:
@@ -108,6 +111,7 @@ class InventoryQueries:
             recalled=entry.level is not None,
             packs=packs,
             recalled_packs=recalled_packs,
+            product=self._stock_store.catalog.product(entry.gtin) or msgspec.UNSET,
         )
 
     def shipments(self, *, in_transit: bool = False) -> list[answers.Shipment]:
@@ -127,17 +131,7 @@ class InventoryQueries:
             return None
         parties = terms.parties
         transfer = entry.on_its_way(self._ledger.head.header.time_ms)
-        # Afterwards, a key of the receiver holds the shipment if it was accepted, else a key of the sender.
-        is_taken = self._stock_store.keys.is_own(entry.holder) == is_member_or_successor(
-            self._member, parties.receiver, self._ledger.state
-        )
-        answer = "received" if is_taken else "refused"
-        if transfer:
-            status = "on-its-way"
-        elif entry.transfer:
-            status = "returned"
-        else:
-            status = answer
+        status = "on-its-way" if transfer else self._final_status(shipment, entry, parties.receiver)
         until = None if transfer is None else format_time_ms(transfer.until_ms)
         inside = [self._stock_store.holdings.label_of(holding) for holding in entry.holdings]
         arriving = self._stock.inside([shipment]) if transfer else ()
@@ -154,6 +148,26 @@ class InventoryQueries:
             documents=list(parties.documents),
             price=terms.price.price or None,
         )
+
+    def _final_status(self, shipment: bytes, entry: HoldingEntry, receiver: str) -> str:
+        """Tell how a shipment has ended. The state has its last answer, and only the blocks have earlier ones."""
+        # A key of the receiver holds the shipment if its last goods were accepted, else a key of the sender.
+        is_receiver = is_member_or_successor(self._member, receiver, self._ledger.state)
+        is_taken = not entry.transfer and self._stock_store.keys.is_own(entry.holder) == is_receiver
+        parts_taken = set[bool]()
+        is_answered = False
+        for _, event in stored_events(self._ledger, shipment):
+            if is_answered := isinstance(event, ShipmentAnswered):
+                break
+            if isinstance(event, ShipmentSplit):
+                parts_taken.add(event.accepted)
+        if parts_taken - {is_taken}:
+            return "partly-received"
+        if is_taken:
+            return "received"
+        if entry.transfer:
+            return "returned"
+        return "cancelled" if parts_taken and not is_answered else "refused"
 
     def of_lot(self, lot: bytes) -> LotDistribution:
         """Return what each member has reported of a recalled lot, and who got packs of it here.

@@ -7,6 +7,7 @@ import logging
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
+from secrets import token_hex
 from typing import NamedTuple
 
 import trio
@@ -39,6 +40,7 @@ from caretrace.protocol.product import Pack as PackCall
 from caretrace.protocol.product_state import (
     ENDINGS,
     HOLDINGS,
+    LOT_SERIES,
     LOTS,
     REGULATORS,
     SERIES,
@@ -868,9 +870,18 @@ Lot = tuple[str, str]
 class LotAmendmentService:
     """Corrects and connects the lots of one member. Requires protocol version 3."""
 
-    def __init__(self, ledger: Ledger, stock: StockLocator, submitter: TransactionSubmitter) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        stock: StockLocator,
+        lots: LotStockLocator,
+        submitter: TransactionSubmitter,
+        commit_waiter: CommitWaiter,
+    ) -> None:
         self._ledger = ledger
         self._stock = stock
+        self._lots = lots
+        self._commit_waiter = commit_waiter
         self._submitter = submitter
 
     @property
@@ -889,6 +900,30 @@ class LotAmendmentService:
         _, old = self._stock.series_and_lot(name)
         call = CorrectLot(name, lot, old.expiry_s if expiry_s is None else expiry_s)
         return Submission(await self._submitter.submit_as_member("product.correct_lot", call))
+
+    async def correct_expiry(self, lot: LotEntry, expiry_s: int) -> list[Submission]:
+        """Correct a lot's expiry. The ledger fixes it while the lot has packs, so all move to another lot and back.
+
+        Raises:
+            SupplyChainError: the lot would outlast its packs, or a step has failed.
+        """
+        self._require_version("undo the commission instead, or recall the packs")
+        all_series = self._lots.series(lot.gtin, lot.lot)
+        if lot.level is not None or LOT_SERIES.get(self._ledger.state, lot_id(lot.gtin, lot.lot)) != len(all_series):
+            detail = f"lot {lot.lot} keeps its expiry: it is recalled, or this node cannot list all its commissions"
+            raise SupplyChainError("product.other_expiry", detail, "new_expiry_s")
+        interim = f"EXPIRY-{token_hex(4)}"
+        done = list[Submission]()
+        try:
+            for target in (interim, lot.lot):
+                for series in all_series:
+                    payload = CorrectLot(series, target, expiry_s)
+                    done.append(Submission(await self._submitter.submit_as_member("product.correct_lot", payload)))
+                    await self._commit_waiter.wait_for(done[-1].transaction)
+        except SupplyChainError as error:
+            error.hint = f"if packs are now in lot {interim}, move them back: product correct-lot --new-lot {lot.lot}"
+            raise
+        return done
 
     async def derive(self, lot: Lot, sources: Iterable[Lot]) -> list[Submission]:
         """State that a lot was made from others.

@@ -1,31 +1,20 @@
-"""Tells whether a pack is genuine and may be dispensed, and where it came from.
+"""Tells whether a pack is genuine and may be dispensed.
 
 ``PackVerifier`` collects the ``PackVerificationFacts`` about a pack, and proves what the ledger says.
-``decide_verdict`` turns these facts into a verdict. ``PackTracer`` follows a pack back to its maker.
+``decide_verdict`` turns these facts into a verdict.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Any, Literal, NamedTuple
+from typing import Literal
 
 import trio
 
-from caretrace.answers.product import CustodyStep, PackStep, PackVerdict
+from caretrace.answers.product import PackVerdict
 from caretrace.protocol import gs1
 from caretrace.protocol.codec import encode
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.product import (
-    Goods,
-    GoodsPacked,
-    GoodsShipped,
-    GoodsUnpacked,
-    ShipmentAnswered,
-    ShipmentSplit,
-    UnitDispensed,
-    UnitScanned,
-    UnitsCommissioned,
-    UnitsRestored,
-    UnitTakenBack,
     lot_id,
     unit_id,
 )
@@ -40,7 +29,6 @@ from caretrace.protocol.product_state import (
     holds,
 )
 from caretrace.protocol.receipt import STATE_RECEIPT_VERSION, StateReceipt
-from caretrace.protocol.transaction import decode_transaction
 from node.hospital.supply_chain.inventory import QuarantineQueries
 from node.hospital.supply_chain.local_recalls import LocalRecallStore
 from node.hospital.supply_chain.lot_stock import LotStockLocator
@@ -50,7 +38,6 @@ from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainErro
 from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.product import UNDO_DAYS
 from node.ledger.views.product import UnitVerdict, show_unit_verdict
-from node.ledger.views.rendering import format_id, format_time_ms
 from storage.ledger import Ledger
 
 # --- From facts to a verdict ------------------------------------------------------------------------------------------
@@ -407,175 +394,3 @@ class PackVerifier:
                 certificate=head.certificate,
             )
         )
-
-
-# --- Following a pack back to its maker -------------------------------------------------------------------------------
-
-
-TRACED_EVENTS_MAX = 10_000
-_END = (1 << 62, 0)
-_Position = tuple[int, int]
-_ShipmentAnswer = ShipmentAnswered | ShipmentSplit
-
-
-class _Step(NamedTuple):
-    """An event in the history of a pack, and its place on the ledger (height and index)."""
-
-    place: _Position
-    event: Any
-
-
-def chain_of_custody(history: Iterable[PackStep]) -> list[CustodyStep]:
-    """Return who had a pack with this history. Shipments that came back changed nothing."""
-    steps: list[CustodyStep] = []
-    for each in history:
-        if each.action == "commissioned":
-            steps.append(CustodyStep(member=each.member or None, action="made", time=each.time))
-        elif each.action == "shipped" and not each.came_back:
-            steps.append(CustodyStep(member=each.to or None, action="on-its-way", time=each.time))
-        elif each.action == "received" and steps[-1].action == "on-its-way":
-            steps[-1].action = "received"
-            steps[-1].time = each.time
-    return steps
-
-
-class PackTracer:
-    """Follows one pack back to its maker, using the ledger's trails and the names in this member's stock store.
-
-    A holding never gains goods after it was created. So the transaction that created it also put the pack into it, and
-    names the holding where the pack was before. Only closed containers and unanswered shipments move from place to
-    place.
-    """
-
-    def __init__(self, ledger: Ledger, stock_store: StockStore, stock: StockLocator) -> None:
-        """Read events from the ledger, and names from the stock store."""
-        self._ledger = ledger
-        self._stock_store = stock_store
-        self._stock = stock
-
-    def of(self, unit: LedgerUnitId) -> list[PackStep]:
-        """Return what happened to a pack that this member has or has dispensed, oldest first.
-
-        Raises:
-            SupplyChainError: another member has it, and only that member knows its history.
-            HistoryIncompleteError: this node is still fetching the blocks that are needed.
-        """
-        steps = {step.place: step for step in self._own(unit)}
-        for step in self._way(unit):
-            steps[step.place] = step
-        way = [steps[place] for place in sorted(steps)]
-        answers: dict[bytes, _ShipmentAnswer] = {
-            step.event.holding: step.event for step in way if isinstance(step.event, ShipmentAnswered)
-        }
-        splits = (step.event for step in way if isinstance(step.event, ShipmentSplit))
-        answers |= {event.sources[0]: event for event in splits}
-        return [self._shown(step, answers) for step in way]
-
-    def _own(self, unit: LedgerUnitId) -> Iterator[_Step]:
-        """Yield the events about this single unit."""
-        for place in self._ledger.trail(unit_id(*unit), limit=TRACED_EVENTS_MAX):
-            yield from self._steps(place)
-
-    def _way(self, unit: LedgerUnitId) -> Iterator[_Step]:
-        holding, end = self._last(unit)
-        while True:
-            made = next(self._trail(holding))
-            yield from self._moves(holding, made, end)
-            yield made
-            end = made.place
-            if isinstance(made.event, UnitsCommissioned):
-                return
-            if isinstance(made.event, UnitsRestored) and made.event.sources:
-                (holding,) = made.event.sources
-            elif isinstance(made.event, UnitTakenBack | UnitsRestored):
-                before = [
-                    step for step in self._own(unit) if isinstance(step.event, UnitDispensed) and step.place < end
-                ]
-                holding = before[-1].event.holding
-                end = before[-1].place
-            else:
-                goods = self._goods(made.place)
-                holding = next(
-                    part.holding for part in goods.parts if part.series == unit.series and holds(part.runs, unit.number)
-                )
-
-    def _last(self, unit: LedgerUnitId) -> tuple[bytes, _Position]:
-        held = self._stock.find(unit, arriving=True, leaving=True)
-        if held is not None:
-            return held.holding, _END
-        dispensed = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed
-        if dispensed is None or not self._stock_store.keys.is_own(dispensed.holder):
-            raise SupplyChainError(
-                "product.not_holder", "only the member that has the unit knows its history", "serial"
-            )
-        place = self._ledger.locate(dispensed.transaction)
-        assert place is not None, "a transaction that the state names is in a block"
-        return next(self._steps(place)).event.holding, place
-
-    def _moves(self, holding: bytes, made: _Step, end: _Position) -> Iterator[_Step]:
-        """Yield how a holding moved, alone or inside others, from its creation until ``end``."""
-        if not isinstance(made.event, GoodsPacked):
-            answers = (step for step in self._trail(holding) if isinstance(step.event, ShipmentAnswered))
-            after = next((step for step in answers if step.place > made.place), None)
-            if after is not None and after.place < end:
-                yield after
-            return
-        outer: _Step | None = None
-        for step in self._trail(holding):
-            if not made.place < step.place < end:
-                continue
-            if outer is not None:
-                yield from self._moves(outer.event.holding, outer, step.place)
-            yield step
-            outer = step if isinstance(step.event, GoodsPacked | GoodsShipped | ShipmentSplit) else None
-            if isinstance(step.event, GoodsUnpacked):
-                return
-        if outer is not None:
-            yield from self._moves(outer.event.holding, outer, end)
-
-    def _trail(self, holding: bytes) -> Iterator[_Step]:
-        for place in self._ledger.trail(holding, limit=TRACED_EVENTS_MAX):
-            yield from self._steps(place)
-
-    def _steps(self, place: _Position) -> Iterator[_Step]:
-        outcome = self._ledger.outcome(*place)
-        if outcome.code == "ok":
-            yield _Step(place, outcome.events[0])
-
-    def _goods(self, place: _Position) -> Goods:
-        height, index = place
-        goods = decode_transaction(self._ledger.block(height).envelopes[index]).arguments.goods
-        assert isinstance(goods, Goods), "only packing, shipping and splitting create holdings from others"
-        return goods
-
-    def _shown(self, step: _Step, answers: Mapping[bytes, _ShipmentAnswer]) -> PackStep:
-        height, index = step.place
-        shown = PackStep(
-            time=format_time_ms(self._ledger.header(height).time_ms),
-            action=str(step.event.__struct_config__.tag).partition(".")[2],
-            holding=format_id("holding", getattr(step.event, "holding", None)),
-            transaction=self._ledger.outcome(height, index).id.hex(),
-            height=height,
-        )
-        if isinstance(step.event, UnitsCommissioned | UnitScanned):
-            shown.member = step.event.member
-        if isinstance(step.event, ShipmentAnswered):
-            shown.action = "received" if step.event.accepted else "refused"
-        if isinstance(step.event, ShipmentSplit):
-            shown.action = "received" if step.event.accepted else "cancelled"
-        holding = getattr(step.event, "holding", None)
-        if holding is not None and (sscc := self._stock_store.holdings.label_of(holding)) is not None:
-            shown.sscc = sscc
-        if isinstance(step.event, GoodsShipped):
-            shown.came_back = self._came_back(step.event, answers.get(step.event.holding))
-            if (terms := self._stock_store.shipments.terms_of(step.event.holding)) is not None:
-                parties = terms.parties
-                shown.from_ = parties.sender
-                shown.to = parties.receiver
-                shown.documents = list(parties.documents)
-        return shown
-
-    def _came_back(self, shipped: GoodsShipped, answer: _ShipmentAnswer | None) -> bool:
-        if answer is None:
-            return shipped.until_ms < self._ledger.head.header.time_ms
-        return not answer.accepted

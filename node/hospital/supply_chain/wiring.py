@@ -27,16 +27,19 @@ from node.hospital.supply_chain.operations import (
 from node.hospital.supply_chain.packaging import PackagingHierarchy
 from node.hospital.supply_chain.packaging_recalls import PackagingRecallWorker
 from node.hospital.supply_chain.recall_entry import LocalRecallService
+from node.hospital.supply_chain.recall_plan import RecallPlanner
 from node.hospital.supply_chain.recall_work import RecallNews, RecallTaskList
 from node.hospital.supply_chain.recalls import RecallDispatcher, RecallReportWorker
+from node.hospital.supply_chain.sales import SalesHistory
 from node.hospital.supply_chain.sending import CommitWaiter, TransactionSubmitter
 from node.hospital.supply_chain.serials import SerialListStore, SerialListSyncWorker
 from node.hospital.supply_chain.stock import StockLocator
 from node.hospital.supply_chain.stock_store.store import StockStore
+from node.hospital.supply_chain.tracing import PackTracer
 from node.hospital.supply_chain.unverified import UnverifiedDispensingService
 from node.hospital.supply_chain.unverified_recalls import UnverifiedRecipients
 from node.hospital.supply_chain.unverified_store import UnverifiedPackStore
-from node.hospital.supply_chain.verification import PackTracer, PackVerifier
+from node.hospital.supply_chain.verification import PackVerifier
 from node.hospital.vault.data_keys import DataKeyStore
 
 
@@ -81,7 +84,7 @@ class SupplyChainComponents:
             context, self.stock_store, self.stock, self.shipping, submitter, self.commit_waiter
         )
         self.undo_service = PackOperationUndoService(ledger, self.stock_store, self.stock, submitter)
-        self.lots = LotAmendmentService(ledger, self.stock, submitter)
+        self.lots = LotAmendmentService(ledger, self.stock, self.lot_stock, submitter, self.commit_waiter)
         self.handovers = PharmacistActionRecorder(
             context, self.stock_store, self.stock, self.dispensing, self.undo_service, self.commit_waiter
         )
@@ -94,7 +97,8 @@ class SupplyChainComponents:
         self.services = collect_peer_handlers(
             self.lists, submitter, self.deliveries, self.partial_shipments, self.implants
         )
-        self.trace = PackTracer(ledger, self.stock_store, self.stock)
+        self.sales = SalesHistory(context, self.stock_store, self.lot_stock)
+        self.trace = PackTracer(ledger, self.stock_store, self.stock, self.sales)
         self.inventory = InventoryQueries(
             custodian.member,
             ledger,
@@ -122,6 +126,7 @@ class SupplyChainComponents:
             finder.local,
             self.packaging,
         )
+        self.recall_planner = RecallPlanner(context, self.serials, self.stock, self.lot_stock, self.packaging)
         self.packaging_recalls = PackagingRecallWorker(
             context, self.serials, self.stock, self.lot_stock, self.packaging, self.dispensing
         )

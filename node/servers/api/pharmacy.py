@@ -34,11 +34,11 @@ from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
 from node.hospital.supply_chain.stock_store.dispensings import PharmacistDispensingAction
+from node.hospital.supply_chain.tracing import chain_of_custody
 from node.hospital.supply_chain.unverified import PackLabel
 from node.hospital.supply_chain.verification import (
     PackVerificationFacts,
     Reading,
-    chain_of_custody,
     decide_verdict,
     may_dispense_offline,
 )
@@ -198,7 +198,7 @@ class DispensingRoutes:
         try:
             return chain_of_custody(self._trade.trace.of(self._trade.stock.unit(pack)))
         except SupplyChainError:
-            return []  # Another member has the pack.
+            return []  # This member has never had the pack.
 
     @route(
         "POST /v1/counter/give",

@@ -32,13 +32,14 @@ from caretrace.answers.product import (
     ProductRights,
     QuarantinedPacks,
     QuarantineList,
+    RecallPreview,
     Shipments,
     StockList,
     SubmittedAct,
     SubmittedActs,
 )
 from caretrace.operations import product as operations
-from caretrace.operations.goods import ACT, FORMS
+from caretrace.operations.goods import ACT, FORMS, Recall
 from caretrace.operations.product import ImplantSource, ProductTable
 from caretrace.protocol import gs1
 from caretrace.protocol.ids import IdKind
@@ -52,6 +53,7 @@ from node.ledger.views.product import show_lot, show_prefix_owners_and_regulator
 from node.ledger.views.rendering import format_id, format_time_ms
 from node.servers.api import authorization
 from node.servers.api.people import list_patient_links
+from node.servers.api.product_operations import preview_recall
 from node.servers.api.responses import (
     ProblemError,
     decode_json,
@@ -124,6 +126,12 @@ class ProductRoutes:
             for each in done
         ]
         return SubmittedActs(calls=calls)
+
+    @route(operations.PREVIEW_RECALL.name, reveals=DisclosureLevel.GOODS, body=JSON.of(Recall).up_to(ACT_BYTES_MAX))
+    async def recall_preview(self, request: Request) -> RecallPreview:
+        """How many packs the operation ``recall`` would stop, and what is packed in them. This changes nothing."""
+        body = decode_json(await request.body(), Recall)
+        return await translate_supply_chain_errors(trio.to_thread.run_sync(preview_recall, body, self._trade))
 
     @route(
         "GET /verify/gtin/{gtin}/lot/{lot:path}/ser/{serial:path}",
@@ -270,7 +278,7 @@ class ProductRoutes:
 
     @route(operations.TRACE.name, reveals=DisclosureLevel.GOODS)
     async def trace(self, gtin: InQuery, serial: InQuery) -> PackHistory:
-        """The history of a pack that this member holds or has dispensed, oldest first."""
+        """The history of a pack up to when it left this member, oldest first."""
 
         async def found() -> list[PackStep]:
             unit = self._trade.stock.unit(self._pack(gtin, serial, None))
@@ -341,6 +349,9 @@ class ProductRoutes:
             spread = await trio.to_thread.run_sync(self._trade.inventory.of_lot, name)
             shown.holders = spread.holders
             shown.here = spread.here
+            sales = await trio.to_thread.run_sync(self._trade.sales.of_lot, pack.gtin, pack.lot)
+            shown.sold_to = sales.packs_by_buyer or UNSET
+            shown.sales_incomplete = UNSET if sales.is_complete else True
             shown.given_unusable = await trio.to_thread.run_sync(self._trade.inventory.given_unusable, name) or UNSET
         shown = await trio.to_thread.run_sync(
             self._trade.unverified_recipients.complete_lot, pack.gtin, pack.lot, shown

@@ -5,6 +5,7 @@ from functools import singledispatch
 
 import trio
 
+from caretrace.answers.product import RecallPreview
 from caretrace.operations import goods
 from caretrace.protocol import gs1
 from caretrace.protocol.ids import IdKind
@@ -163,7 +164,11 @@ async def _uncommission(operation: goods.Uncommission, trade: SupplyChainCompone
 @submit_operation.register
 async def _correct_lot(operation: goods.CorrectLot, trade: SupplyChainComponents) -> list[Submission]:
     pack = _one_pack(operation, trade.lot_stock.commissioned_last)
-    return [await trade.lots.correct(pack, gs1.lot(operation.new_lot), operation.new_expiry_s)]
+    _, old = trade.stock.series_and_lot(trade.stock.unit(pack).series)
+    lot = old.lot if operation.new_lot is None else gs1.lot(operation.new_lot)
+    if lot == old.lot and operation.new_expiry_s is not None and operation.new_expiry_s != old.expiry_s:
+        return await trade.lots.correct_expiry(old, operation.new_expiry_s)
+    return [await trade.lots.correct(pack, lot, operation.new_expiry_s)]
 
 
 @submit_operation.register
@@ -204,15 +209,34 @@ async def _resolve(operation: goods.Resolve, trade: SupplyChainComponents) -> li
 
 @submit_operation.register
 async def _recall(operation: goods.Recall, trade: SupplyChainComponents) -> list[Submission]:
+    gtin, lot, named = _recalled_packs(operation)
+    terms = (operation.level, operation.reason)
+
+    async def recall(packs: list[Pack]) -> list[Submission]:
+        if not operation.with_contents:
+            return await trade.dispensing.recall(gtin, lot, packs, *terms)
+        plan = await trio.to_thread.run_sync(trade.recall_planner.plan, gtin, lot, packs)
+        is_repeated = await trio.to_thread.run_sync(trade.recall_planner.is_recalled, plan.named, operation.level)
+        submitted = []
+        for scope in plan.contents if is_repeated and plan.contents else [plan.named, *plan.contents]:
+            submitted += await trade.dispensing.recall(scope.lot.gtin, scope.lot.lot, scope.packs, *terms)
+        return submitted
+
+    return await _without_misprints(trade, named, recall, "recalled")
+
+
+def preview_recall(operation: goods.Recall, trade: SupplyChainComponents) -> RecallPreview:
+    """Count what a recall would stop. Like the recall, it leaves misprinted serial numbers out. This blocks."""
+    gtin, lot, packs = _recalled_packs(operation)
+    misprints = _misprints(trade, packs)
+    known = [pack for pack in packs if pack not in misprints]
+    return trade.recall_planner.preview(trade.recall_planner.plan(gtin, lot, known or packs))
+
+
+def _recalled_packs(operation: goods.Recall) -> tuple[str, str, list[Pack]]:
     gtin = gs1.gtin(operation.gtin)
     lot = gs1.lot(operation.lot)
-    packs = [Pack(gtin, gs1.serial(serial), lot) for serial in operation.serials]
-    return await _without_misprints(
-        trade,
-        packs,
-        lambda packs: trade.dispensing.recall(gtin, lot, packs, operation.level, operation.reason),
-        "recalled",
-    )
+    return gtin, lot, [Pack(gtin, gs1.serial(serial), lot) for serial in operation.serials]
 
 
 # --- The packs that an operation names --------------------------------------------------------------------------------

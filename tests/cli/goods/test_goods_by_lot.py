@@ -240,5 +240,5 @@ def test_a_cancelled_shipment_is_not_blamed_on_its_receiver(network: Operated) -
     product(network, "north", "cancel", shipment)
 
     assert shipment not in str(product(network, "north", "shipments", "--in-transit"))
-    assert "refused or cancelled" in on_screen(network, "product shipments --node north")
-    assert "cancelled" not in network.run("product", "shipments", "--node", "north").stdout
+    assert "cancelled" in on_screen(network, "product shipments --node north")
+    assert "refused" not in network.run("product", "shipments", "--node", "north").stdout

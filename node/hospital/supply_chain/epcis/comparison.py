@@ -78,7 +78,8 @@ OBSERVATION_MESSAGES: Mapping[ObservationReason, str] = {
     "goods": "the ledger does not have all goods that the event names",
     "packs": "the event names an amount of a lot: the ledger needs its serial numbers, or a number if it has none",
     "container": "the ledger does not have this case, only the packs in it",
-    "receiver": "no destination is a member: the ledger does not have this shipment",
+    "receiver": "no destination is a member: the ledger does not have this shipment. "
+    "A member needs the company prefix of its GLN: members propose prefix",
     "partner": "it happened at another member's place: the ledger has it once that member reports it",
     "lot": "the event has no lot number or no expiry: the ledger has packs only with both",
     "condition": "on the ledger some of these goods are still recalled, in quarantine or out of use",

@@ -618,7 +618,8 @@ class EventExecutor:
         self, event: ObjectEvent, found: PacksAndContainers, dispositions: Dispositions
     ) -> list[Submission]:
         if not (receivers := self._receivers(event)):
-            detail = "no destination is a member: one GLN must begin with a member's company prefix"
+            detail = "no destination is a member: one GLN must begin with a member's company prefix. "
+            detail += "To assign one: members propose prefix"
             raise SupplyChainError("epcis.incomplete", detail, "destinationList")
         documents = tuple(each.biz_transaction[:128] for each in event.biz_transaction_list)[:DOCUMENTS_MAX]
         agreed = ShippingAgreement(documents, "", self._ledger.head.header.time_ms // 1000 + ACCEPTANCE_S)

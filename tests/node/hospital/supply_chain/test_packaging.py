@@ -163,3 +163,14 @@ async def test_a_shipped_case_takes_its_packs_along(partners):
 
     stock = partners.houses["north"].stock
     assert [pack.serial for pack in EVERYTHING if stock.find(stock.unit(pack))] == ["0004"]
+
+
+async def test_a_recall_of_cases_names_their_contents_and_includes_them_on_request(partners):
+    recall = {"gtin": CASE_GTIN, "lot": LOT, "level": 1}
+    async with north_with_a_case(partners) as client:
+        await act(client, "recall", **recall)
+        preview = (await client.post("/v1/products/recall-preview", json=recall)).json()
+        await act(client, "recall", **recall, with_contents=True)
+
+    assert {each["gtin"]: each["packs"] for each in preview["contents"]} == {BUNDLE_GTIN: 2, GTIN: 4}
+    assert await on_the_ledger(partners, "recalled") == IN_THE_CASE

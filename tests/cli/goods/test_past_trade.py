@@ -1,0 +1,93 @@
+"""North makes packs and sells them to south. It previews recalls, corrects expiries, and asks about past trade."""
+
+import pytest
+import trio
+
+from caretrace.protocol.members import AssignPrefix
+from cli.commands.product import recalls
+from tests.support.governance_ledger import vote_for
+from tests.support.operated_nodes import operated
+from tests.support.product_ledger import GTIN, LOT, PREFIX
+from tests.support.trading_members import SSCC
+
+OF_LOT = f"--gtin {GTIN} --lot {LOT}"
+
+
+@pytest.fixture
+def network(tmp_path):
+    with operated(tmp_path) as running:
+        vote_for(running.chain, AssignPrefix("north", PREFIX, True), "south", "east", "west")
+        product(running, f"commission {OF_LOT} --expiry 2060-01-31 --serial 1 --serial 2 --serial 3")
+        yield running
+
+
+def product(network, words, exit_code=0, node="north"):
+    answer = network.ask("product", *words.split(), "--node", node, exit_code=exit_code)
+    return answer.get("error", answer)
+
+
+def ship(network, goods):
+    shipment = product(network, f"ship --to south {goods}")["shipment"]
+    deliveries = network.nodes["north"].supply_chain.deliveries
+    trio.run(deliveries.work, trio.run(deliveries.pending_jobs))
+    return shipment
+
+
+def history(network, serial):
+    return [step["action"] for step in product(network, f"trace {OF_LOT} --serial {serial}")["history"]]
+
+
+def test_a_dry_run_counts_the_packs_and_refuses_what_the_recall_would(network):
+    assert product(network, f"recall {OF_LOT} --dry-run")["packs"] == 3
+    assert product(network, f"recall {OF_LOT} --serial 1 --serial 99 --dry-run")["packs"] == 1
+    assert product(network, f"recall --gtin {GTIN} --lot Z --dry-run", 5)["code"] == "product.no_lot"
+    assert product(network, f"recall {OF_LOT} --dry-run", 4, "south")["code"] == "product.not_authority"
+    assert not product(network, f"lot {OF_LOT}")["recalled"]
+
+
+def test_a_terminal_asks_before_a_recall_and_offers_a_quarantine(network, monkeypatch):
+    monkeypatch.setattr(recalls, "has_terminal", lambda: True)
+    monkeypatch.setattr(recalls, "is_terminal", lambda: True)
+
+    for answer in ("n", "y"):
+        asked = network.run(*f"product recall {OF_LOT} --node north".split(), input=answer).stderr
+
+        assert all(part in asked for part in ("3 packs", "permanent", "product quarantine"))
+        assert product(network, f"lot {OF_LOT}")["recalled"] == (answer == "y")
+
+
+def test_one_command_corrects_the_expiry_of_all_commissions_of_a_lot(network):
+    product(network, f"commission {OF_LOT} --expiry 2060-01-31 --serial 4")
+
+    product(network, f"correct-lot {OF_LOT} --serial 1 --new-expiry 2061-01-31")
+
+    (lot,) = product(network, "stock")["lots"]
+    assert (lot["lot"], lot["expiry"][:10], lot["packs"]) == (LOT, "2061-01-31", 4)
+
+
+def test_both_partners_see_what_was_partly_received_or_cancelled(network):
+    first = ship(network, f"{OF_LOT} --serial 1 --serial 2 --serial 3")
+    product(network, f"receive {first} {OF_LOT} --serial 1 --serial 2", node="south")
+    product(network, f"cancel {first}")
+    second = ship(network, f"{OF_LOT} --serial 3")
+    product(network, f"cancel {second}")
+    product(network, f"decommission {OF_LOT} --serial 3 --how destroyed")
+
+    for node in ("north", "south"):
+        statuses = {each["shipment"]: each["status"] for each in product(network, "shipments", node=node)["shipments"]}
+        assert statuses == {first: "partly-received", second: "cancelled"}
+    assert product(network, f"lot {OF_LOT}")["sold_to"] == {"south": 2}
+    assert history(network, 1) == ["commissioned", "shipped", "received"]
+    assert history(network, 3)[-2:] == ["cancelled", "destroyed"]
+    assert product(network, f"trace {OF_LOT} --serial 3", 4, "south")["code"] == "product.not_holder"
+
+
+def test_a_sellers_history_ends_with_its_sale(network):
+    product(network, f"pack --sscc {SSCC} {OF_LOT} --serial 1 --serial 2")
+    product(network, f"receive {ship(network, f'--container {SSCC}')}", node="south")
+    product(network, f"unpack --sscc {SSCC}", node="south")
+    product(network, f"issue {OF_LOT} --serial 1 --ward ICU", node="south")
+
+    assert history(network, 1) == ["commissioned", "packed", "shipped", "received"]
+    assert product(network, f"statement {OF_LOT} --serial 1")["information"]["to"] == "south"
+    assert product(network, f"lot {OF_LOT}")["sold_to"] == {"south": 2}
