@@ -68,14 +68,19 @@ class LedgerBackup:
         self._config = config
         self._backups = BackupFolder(folder)
         self._recipients = recipients
+        self._archived = range(0)
 
     def prepare_set(self) -> None:
-        """Create the archive key before a set is written, so that the set has it."""
+        """Create the archive key, so that the next set has it. Read the archived heights before their set expires."""
         with suppress(*_ERRORS):  # ``archive`` meets the same error, and reports it.
             self._encryption()
+        with suppress(*_ERRORS):  # There may be no set yet.
+            self._archived = self._backups.archived_heights(self._backups.newest())
 
     def record_height(self, set_name: str) -> None:
-        """Store the ledger's height beside a new set, so that a restore can tell if the archive is behind it."""
+        """Store the archive's and the ledger's height beside a new set, so that missing blocks are noticed."""
+        with suppress(*_ERRORS), drop_root_to_write_backups(self._home.path, self._backups.folder):  # As above.
+            self._backups.save_archived_heights(set_name, self._archived)
         with (
             suppress(*_ERRORS),  # As above.
             open_block_source(self._home, self._config, _HEIGHT_TIMEOUT_S) as source,
@@ -151,7 +156,19 @@ class LedgerBackup:
             self._record(**coverage._asdict())
             if uploads:
                 self._upload(folder, source.epochs.chain_id, coverage)
+            # After the upload, so that no set in the bucket expects blocks that are still on their way.
+            self._save_archived_heights(coverage)
         return coverage, [segment.name for segment in writer.damaged]
+
+    def _save_archived_heights(self, coverage: ArchiveCoverage) -> None:
+        newest = self._backups.newest()
+        earlier = self._backups.archived_heights(newest)
+        first = 1 if coverage.restorable else coverage.first
+        if earlier:
+            first = min(first, earlier.start)
+        # A backup of the records that begins now removes the half-written file. The next run writes it.
+        with suppress(FileNotFoundError):
+            self._backups.save_archived_heights(newest, range(first, coverage.last + 1))
 
     def _upload(self, folder: Path, chain_id: bytes, coverage: ArchiveCoverage) -> None:
         with (

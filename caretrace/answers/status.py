@@ -11,6 +11,13 @@ LOSSES = ("records_missing", "files_damaged", "mrns_lost")
 """The kinds of operator alerts that say that data is lost."""
 STORAGE_FAULTS = ("disk_missing", "disk_unwritable", "vault_down")
 """The codes of the conditions that say that a folder or the vault cannot be used."""
+NO_QUORUM_HINT = "if care cannot wait, telephone the hospital that has the records; tell your node's operator"
+MAY_YET_OPEN = "the emergency may yet open; if you try again, no second one is opened"
+
+
+def fails_without_quorum(method: str) -> bool:
+    """Tell whether a transaction does not queue in an outage: a clinician waits, and has other ways to the records."""
+    return method.partition("/")[0] in ("access.request", "access.emergency", "access.vouch")
 
 
 class Peer(Struct, kw_only=True):
@@ -139,6 +146,7 @@ class Status(Struct, kw_only=True):
     ``conditions`` has all that is wrong; ``why_not``, ``warnings`` and ``duties`` are parts of it in older forms.
     Only the operator gets ``conditions``, ``warnings``, ``duties`` and ``older_programs``. ``history_from`` is the
     lowest stored block, if that is above 1. ``zone`` is the hospital's time zone, if its settings name one.
+    ``no_quorum`` names a loss of the quorum that is likely to last: a client then signs no read and no emergency.
     """
 
     name: str
@@ -177,6 +185,7 @@ class Status(Struct, kw_only=True):
     zone: Omittable[str] = UNSET
     conditions: Omittable[list[NodeCondition]] = UNSET
     lost_periods: Omittable[list[LostPeriod]] = UNSET
+    no_quorum: Omittable[str] = UNSET
 
     @property
     def protocol_version(self) -> int:

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -10,12 +10,15 @@ from caretrace.answers.emergency import Emergency, EmergencyPage, LinkedFiles
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import current_members, fetch_person
+from caretrace.client.outbox import Outbox, OutboxEntry
 from caretrace.client.provisions import parse_category
 from caretrace.client.receipts import Receipt
+from caretrace.client.resending import is_permanent_refusal
+from caretrace.client.sending import adding_transaction_id_to_errors, require_quorum, send
 from caretrace.client.session import Session
 from caretrace.client.times import datetime_from_ms, rfc3339_from_ms
 from caretrace.client.wallet import Key
-from caretrace.client.writing import PreparedTransaction
+from caretrace.client.writing import PreparedTransaction, await_receipt, keeping_undecided_emergency
 from caretrace.keys.did import encode_did
 from caretrace.operations.emergency import EMERGENCIES, LINKED_FILES
 from caretrace.protocol.codes import EMERGENCY_CATEGORIES
@@ -38,7 +41,38 @@ def find_open_emergency(
     """Find an open emergency of the signer that covers what they want to read, and whose review is not late.
 
     Attack, by mistake: each emergency needs a review, and after too many, everybody needs a second signature.
+
+    Raises:
+        CareTraceError: there is none, and the ledger has still not decided on an earlier try.
     """
+    found = _fetch_open_emergency(session, practitioner, patient, categories)
+    undecided = Outbox(session.wallet.outbox).undecided_emergencies
+    for entry in undecided.entries():
+        if time.time() <= entry.transaction.body.not_after_s:
+            if found or (entry.signer, entry.transaction.arguments.patient) != (encode_did(practitioner), patient):
+                continue
+            _await_decision(session, entry)
+            found = _fetch_open_emergency(session, practitioner, patient, categories)
+        with suppress(OSError):  # The next try then finds the same decision.
+            undecided.remove(entry)
+    return found
+
+
+def _await_decision(session: Session, entry: OutboxEntry) -> None:
+    """Wait until an earlier try is committed or refused. It is sent again, because the node may have lost it."""
+    with keeping_undecided_emergency(Outbox(session.wallet.outbox), entry), adding_transaction_id_to_errors(entry.id):
+        require_quorum(session)
+        try:
+            send(session, entry.transaction.body_bytes, entry.transaction.signatures)
+            await_receipt(session, entry.id, time.monotonic())
+        except CareTraceError as error:
+            if error.code != "tx.replayed" and not is_permanent_refusal(error):
+                raise
+
+
+def _fetch_open_emergency(
+    session: Session, practitioner: bytes, patient: bytes, categories: tuple[str, ...]
+) -> Emergency | None:
     query = {"practitioner": encode_did(practitioner), "open": "true"}
     # The ledger's time does not advance while nobody writes to it.
     wanted = set(categories or EMERGENCY_CATEGORIES)

@@ -22,6 +22,8 @@ from caretrace.protocol.consent import Exclude, Grant, Period
 from caretrace.protocol.people import Delegate, EndDelegation
 from caretrace.protocol.transaction import Transaction, decode_transaction, is_lasting
 
+DROPPED = "a reopening of the ledger has dropped it"
+"""The ``reason`` of a restriction that was committed, and is lost. Wallets store this text."""
 _FILE_BYTES_MAX = 64 << 10
 _SAME_MOMENT_S = 2
 # After this part of its time, the same "--until 90d" is a renewal and no second try.
@@ -72,6 +74,11 @@ class OutboxEntry(msgspec.Struct, frozen=True, dict=True, kw_only=True):
         """Whether the user was told that it is not yet in force."""
         return not self.awaited_until_s
 
+    @property
+    def is_dropped(self) -> bool:
+        """Whether it was in force, until a reopening dropped its block."""
+        return self.reason == DROPPED
+
 
 class Outbox:
     """Stores one private file for each transaction. Several commands may use it at once."""
@@ -81,6 +88,11 @@ class Outbox:
         self.folder = folder
         self.unreadable: list[Path] = []
         """The files that ``calls`` has skipped: they are damaged, or come from a later release."""
+
+    @property
+    def undecided_emergencies(self) -> "Outbox":
+        """The emergencies whose commands have given up. Only another try for the same patient sends one again."""
+        return Outbox(self.folder / "emergencies")
 
     def entries(self) -> list[OutboxEntry]:
         """Return all transactions, the oldest first."""
@@ -104,6 +116,22 @@ class Outbox:
                 if kept.state == "failed" and _is_same_signer(kept, new) and _is_same(kept, new):
                     self._path(kept).unlink(missing_ok=True)
             return new
+
+    def put(self, entry: OutboxEntry) -> None:
+        """Store a transaction durably, in place of one with its name.
+
+        Raises:
+            OSError: the wallet cannot be written.
+        """
+        with self._locked():
+            self._write(entry)
+
+    def remove_decided_before(self, time_s: float) -> None:
+        """Remove the oldest transactions, up to the first that was decided later. The others are not read."""
+        for kept in filter(None, map(self._read, sorted(self.folder.glob("*.call")))):
+            if kept.decided_s >= time_s:
+                return
+            self.remove(kept)
 
     def overtaken_by(self, end: OutboxEntry) -> list[OutboxEntry]:
         """Return the earlier delegations that ``end`` ends. It is urgent, so they may be committed after it."""

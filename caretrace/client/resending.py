@@ -12,6 +12,7 @@ from typing import Any, Literal
 from msgspec.structs import replace
 
 from caretrace.answers.consent import Consent
+from caretrace.client.dropped_restrictions import remember_restriction, return_dropped_restrictions
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.lookup import fetch_current_status
 from caretrace.client.outbox import Outbox, OutboxEntry
@@ -27,7 +28,7 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.consent import ChangeCareTeam, EndExclusion, Exclude, Grant, Provision, Revoke
 from caretrace.protocol.epochs import EpochError
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.people import Delegate, EndDelegation
+from caretrace.protocol.people import Delegate, EndDelegation, RevokePractitioner
 from caretrace.protocol.receipt import Proven, ReceiptError
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.study import SetResearchRule, SetSealedRule, StopStudy, WithdrawFromStudy
@@ -230,6 +231,7 @@ class OutboxSender:
                 return self._sign_again(entry)
         outcome = proven.outcome
         if outcome.code == "ok":
+            remember_restriction(self._session, entry)
             return self._end(entry, "done")
         # Imported late, because most transactions are accepted.
         from caretrace.protocol.refusals import NOTHING_TO_DO, explain, refusal_of
@@ -273,11 +275,13 @@ _REMEMBERED_S = 7 * 86_400
 def resend_leftover_transactions(session: Session) -> None:
     """Send the transactions that earlier commands have left, and tell the user what became of them."""
     outbox = Outbox(session.wallet.outbox)
+    _check_for_reopening(session)
     now_s = time.time()
     entries = outbox.entries()
     due = [entry for entry in entries if entry.state == "waiting" and entry.awaited_until_s < now_s]
     chosen = sorted(due, key=lambda entry: not is_lasting(entry.call))[:_CALLS_BEFORE_A_COMMAND]
     notes = [f"cannot read {path}: if it holds a transaction, that is not sent" for path in outbox.unreadable]
+    notes += [_status_sentence(session, entry) for entry in entries if entry.is_dropped]
     try:
         sent = send_outbox_entries(session, [entry for entry in due if entry in chosen], _WAIT_BEFORE_A_COMMAND_S)
         notes += [_status_sentence(session, entry) for entry in sent if entry.is_late or entry.state != "done"]
@@ -287,7 +291,8 @@ def resend_leftover_transactions(session: Session) -> None:
         for entry in [*entries, *sent]:
             # A transaction that is done stays only to recognise a repeated command.
             is_needless = entry.state == "done" and not entry.is_late and not isinstance(entry.call, Exclude)
-            if is_needless or (entry.state != "waiting" and entry.decided_s + _REMEMBERED_S < now_s):
+            is_old = entry.state != "waiting" and entry.decided_s + _REMEMBERED_S < now_s
+            if is_needless or (is_old and not entry.is_dropped):
                 outbox.remove(entry)
     except OSError as error:
         notes.append(f"cannot write {outbox.folder}: {error.strerror}")
@@ -297,6 +302,17 @@ def resend_leftover_transactions(session: Session) -> None:
         )
     for note in notes:
         session.feedback.note(note)
+
+
+def _check_for_reopening(session: Session) -> None:
+    """Look for dropped restrictions. No failure stops the command, and the next one looks again."""
+    try:
+        return_dropped_restrictions(session)
+    except CareTraceError as error:
+        # If the command needs the node, it reports the same error.
+        session.mark_if_unreachable(error)
+    except (KeyFileError, ReceiptError, EpochError, OSError) as error:
+        session.feedback.note(f"cannot check that your recent restrictions are still in force: {error}")
 
 
 def refresh_recent_outbox_entries(session: Session) -> None:
@@ -356,6 +372,9 @@ def _status_sentence(session: Session, entry: OutboxEntry) -> str:
     reason = f"; {entry.reason}" if entry.reason else ""
     if entry.state == "done":
         return f"now in force: {what}{reason}"
+    if entry.is_dropped:
+        repeat = format_outbox_command(session, f"send {entry.id[:16]}")
+        return f"NO LONGER IN FORCE: {what}{reason}.\nRepeat it: {repeat}\nOr forget it, with `outbox drop`."
     if entry.state == "failed":
         return f"FAILED, and not in force: {what}{reason}. If you still want it, give the command again"
     words = "send" if is_lasting(entry.call) else f"send {entry.id[:16]}"
@@ -401,14 +420,14 @@ def _what(wallet: Wallet, entry: OutboxEntry) -> str:
                 *(f"{name} leaves" for name in names(payload.leaving)),
             ]
             words = f"change of a care team ({', '.join(changes)})"
-        case SetResearchRule():
-            words = "research rule" if payload.rule else "end of the research rule"
-        case SetSealedRule():
-            words = "research rule"
+        case SetResearchRule() | SetSealedRule():
+            words = "end of the research rule" if payload == SetResearchRule(None) else "research rule"
         case Delegate():
             words = f"delegation to {names([payload.delegate])[0]}"
         case EndDelegation():
             words = f"end of the delegation to {names([payload.delegate])[0]}"
+        case RevokePractitioner():
+            words = f"revocation of {names([payload.practitioner])[0]}"
         case RequestErasure():
             words = f"erasure of {IdKind.RECORD.id(payload.record)}"
         case WithdrawFromStudy() | StopStudy():

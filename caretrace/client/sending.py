@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 
 from caretrace.answers.ledger import MemberSignature, Submission
-from caretrace.answers.status import ProtocolVersions, Status
+from caretrace.answers.status import NO_QUORUM_HINT, ProtocolVersions, Status, fails_without_quorum
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, from_hex
 from caretrace.client.lookup import current_members, fetch_current_status, fetch_person
@@ -90,14 +90,27 @@ def encode_transaction_body(
     """Encode a transaction for its signers; it can be committed for ``lifetime_s``, or as long as the user waits.
 
     Raises:
-        CareTraceError: the network's protocol version does not have this transaction.
+        CareTraceError: the network's protocol version does not have this transaction, or it cannot wait for a quorum.
     """
     if since := METHODS[method].since:
         require_protocol(session, since)
+    if fails_without_quorum(method):
+        require_quorum(session)
     lasts_s = max(lifetime_s, int(session.timeout_s) + 60)
     not_after_s = int(time.time()) + min(lasts_s, LIFETIME_S_MAX - 60)
     nonce = secrets.token_bytes(16)
     return encode_body(session.genesis.chain_id, nonce, not_after_s, payer, signers, method, arguments)
+
+
+def require_quorum(session: Session) -> None:
+    """Refuse a read or an emergency in a known outage. Once it is signed, it would count after its command has failed.
+
+    Raises:
+        CareTraceError: the node says so now. It is asked again each time, so the quorum's return counts at once.
+    """
+    if not session.status.had_quorum and (why := fetch_current_status(session).no_quorum):
+        detail = f"{why}; this request was not sent"
+        raise CareTraceError("tx.not_committed", detail, hint=NO_QUORUM_HINT, facts={"no_quorum": True})
 
 
 def _sponsor(session: Session, body: bytes, signatures: Sequence[bytes]) -> bytes:

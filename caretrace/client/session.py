@@ -49,6 +49,7 @@ class NodeStatus(msgspec.Struct, kw_only=True):
     protocol: ProtocolVersion = msgspec.field(default_factory=ProtocolVersion)
     zone: str = ""
     lost_periods: list[LostPeriod] = []
+    had_quorum: bool = True
 
 
 class _Sponsor(msgspec.Struct):
@@ -205,6 +206,7 @@ class Session:
             protocol=ProtocolVersion(found.protocol_version),
             zone=found.zone or "",
             lost_periods=found.lost_periods or [],
+            had_quorum=not found.no_quorum,
         )
 
     def _ask_sponsor(self, did: str) -> _Sponsor:

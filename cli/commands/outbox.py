@@ -5,6 +5,7 @@ from collections.abc import Sequence
 
 import click
 
+from caretrace.client.dropped_restrictions import return_dropped_restrictions
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.outbox import Outbox, OutboxEntry
 from caretrace.client.resending import (
@@ -65,8 +66,16 @@ def submit_pending_transactions(session: Session, call_id: str | None) -> Comman
     Expired revocations, exclusions and other restrictions are signed again, unless the ledger has them. Any other
     expired transaction, such as a grant, is signed again only if you name it. Exit code 7: a transaction is still
     pending; 4: one has failed.
+
+    It also repeats your restrictions of the last 30 days that a reopening of the ledger has dropped.
     """
-    waiting = [kept for kept in unfinished_outbox_entries(session.wallet) if kept.state == "waiting"]
+    try:
+        return_dropped_restrictions(session)
+    except CareTraceError as error:
+        session.mark_if_unreachable(error)
+        session.feedback.note(f"cannot check whether a reopening has dropped a restriction: {error.message}")
+    unfinished = unfinished_outbox_entries(session.wallet)
+    waiting = [kept for kept in unfinished if kept.state == "waiting" or kept.is_dropped]
     entries = [_find_transaction(session.wallet, call_id)] if call_id else waiting
     sent = send_outbox_entries(session, entries, session.timeout_s, may_prompt=True, insists=bool(call_id))
     states = {kept.state for kept in sent}

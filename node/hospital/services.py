@@ -136,8 +136,6 @@ class CommitNotifier:
 
 # --- All components ---------------------------------------------------------------------------------------------------
 
-NO_QUORUM_HINT = "if care cannot wait, telephone the hospital that has the records; tell your node's operator"
-
 VerifyLedger = Callable[[Callable[[int, int], None]], LedgerIntegrityReport]
 """Verifies the whole ledger, blocking; reports the current height and that of the head to a callable."""
 

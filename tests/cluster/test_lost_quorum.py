@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
 @pytest.mark.parametrize(("engine", "nodes"), [("pbft", 4), ("raft", 3)])
-def test_a_read_and_an_emergency_name_the_lost_quorum_and_are_committed_afterwards(engine, nodes):
+def test_only_what_was_sent_before_the_outage_was_known_is_committed_afterwards(engine, nodes):
     with running_network(nodes=nodes, engine=engine, relay=True, base_port=base_port()) as network:
         pia = network.patient("pia")
         ben = network.practitioner("ben")
@@ -26,6 +26,7 @@ def test_a_read_and_an_emergency_name_the_lost_quorum_and_are_committed_afterwar
                 ben.records.read(record.id, purpose="TREAT")
 
         assert len(network.hospitals) == nodes
-        for error in (emergency.value, read.value):
-            assert "telephone" in error.hint
-            assert ben.receipts.wait(error.transaction).status == "ok"
+        assert all("telephone" in failed.value.hint for failed in (emergency, read))
+        assert "may yet open" in emergency.value.message
+        assert ben.receipts.wait(emergency.value.transaction).status == "ok"
+        assert read.value.transaction is None

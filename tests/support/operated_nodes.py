@@ -35,6 +35,9 @@ from tests.support.small_ledger import of_member
 
 NAMES = ("north", "south")
 
+KNOWN_OUTAGE = "there is no quorum"
+"""With this in ``why_not_ready``, the nodes have established that the quorum is lost."""
+
 
 @dataclass
 class Operated:
@@ -116,6 +119,7 @@ def operated(
                     ),
                     genesis_file=genesis_file.read_bytes(),
                     why_not_ready=lambda: why_not_ready,
+                    why_no_quorum=lambda: KNOWN_OUTAGE if KNOWN_OUTAGE in why_not_ready else "",
                     verify_ledger=partial(verify_open_ledger, chain.kept, chain.genesis),
                 )
                 await stack.enter_async_context(served(create_app(services), folder / name / "run" / "node.sock"))

@@ -84,7 +84,11 @@ def download_backups(bucket: "S3Bucket", backups: BackupFolder, progress: Progre
     """
     there = _objects(bucket)
     if not any(map(is_set_manifest, there)):
-        raise BackupError("backup.not_found", "the bucket has no backup below this prefix")
+        advice = (
+            "If its objects were deleted and it keeps versions, as with object lock, remove their delete markers: "
+            "docs/operating/restore.md, If the bucket was emptied"
+        )
+        raise BackupError("backup.not_found", f"the bucket has no backup below this prefix. {advice}")
     make_folder(backups.folder)
     with backups.writing(), _transfer_journal(backups) as note:
         lengths = {

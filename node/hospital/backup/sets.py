@@ -10,6 +10,7 @@
 | ``sets/<time>.months`` | lists the files of ``log/`` that this set needs, if there are any |
 | ``sets/<time>.lacks`` | lists the files of the home that were damaged or missing at that time, if there are any |
 | ``sets/<time>.ledger`` | the height of the node's ledger just after this set, if the node could tell |
+| ``sets/<time>.archived`` | the lowest and the highest block that ``ledger/`` has had, unless it is switched off |
 | ``sets/<time>.seq<N>`` | empty; its sequence number, if that is not its time in seconds: the clock went back |
 | ``log/`` | encrypted chunks of the access log and other growing files, with checksums; sets share them |
 | ``ledger/`` | the archive of certified blocks (``node.hospital.backup.ledger``) |
@@ -215,6 +216,21 @@ class BackupFolder:
     def save_ledger_height(self, name: str, height: int) -> None:
         """Store that height. Earlier releases would refuse it in the set's description."""
         write_private(self._file(name).with_suffix(".ledger"), b"%d\n" % height, replace=True)
+
+    def archived_heights(self, name: str) -> range:
+        """Return the blocks that had been archived while a set was the newest; none if that is not known."""
+        try:
+            first, last = map(int, self._file(name).with_suffix(".archived").read_bytes().split())
+        except (FileNotFoundError, ValueError):
+            return range(0)
+        return range(first, last + 1)
+
+    def save_archived_heights(self, name: str, heights: range) -> None:
+        """Store these heights outside the archive, which cannot show that its first or last files are gone."""
+        if heights and heights != self.archived_heights(name):
+            write_private(
+                self._file(name).with_suffix(".archived"), b"%d %d\n" % (heights[0], heights[-1]), replace=True
+            )
 
     def last_with(self, entry: str, name: str) -> str | None:
         """Return the newest set up to ``name`` that does not lack a file."""

@@ -5,6 +5,7 @@ the key file is secret. It is encrypted in chunks, which sets share, and an eras
 """
 
 import os
+import re
 import sqlite3
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
@@ -66,6 +67,9 @@ from node.hospital.vault.store_files import (
 )
 from node.hospital.vault.store_repair import insert_recovered_row
 from storage.files import make_folder
+
+_OWN_FILE = re.compile(r"[0-9a-f]{64}|\.[0-9a-f]{64}\.[0-9a-f]+\.part")
+"""Matches rows and keys, complete or not. A file server may keep files of its own beside them."""
 
 PIECE_BYTES = 256 << 10
 SEGMENT_BYTES = 32 << 20
@@ -323,7 +327,8 @@ def damaged_store_files(backups: BackupFolder, sets: Iterable[str]) -> dict[str,
 def remove_unneeded_store_files(backups: BackupFolder, sets: Sequence[BackupSetOutline]) -> None:
     """Remove the rows and keys that none of ``sets`` needs, and the remains of interrupted copies."""
     for path in {*backups.rows_folder.glob("*"), *backups.keys_folder.glob("*")} - _needed_files(backups, sets):
-        path.unlink()
+        if _OWN_FILE.fullmatch(path.name):
+            path.unlink()
 
 
 # --- Restoring --------------------------------------------------------------------------------------------------------

@@ -57,6 +57,7 @@ from node.hospital.sso.users import (
     UserTransactionSender,
     UserWithKeys,
     describe_unready_node,
+    refusal_without_quorum,
     require_accepted,
 )
 from node.ledger.contracts.access_decisions import permit_refusal_code
@@ -272,6 +273,8 @@ class ReadPermitService:
     ) -> dict[str, _Disclosed]:
         """Have records of one patient and one custodian disclosed. This login can use their permits again."""
         keys = {each.record: each for each in wanted}
+        if refusal := refusal_without_quorum(self._services.runtime):
+            return dict.fromkeys(map(IdKind.RECORD.id, keys), refusal)
         answered = trio.Event()
         began_s = trio.current_time()
 

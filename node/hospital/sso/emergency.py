@@ -1,5 +1,6 @@
 """Starts break-glass access, and vouches for that of other hospitals, for users with a recent login."""
 
+from caretrace.answers.status import MAY_YET_OPEN
 from caretrace.keys.encryption import SealError, Words, seal_words
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.declaring import DECLARED
@@ -72,7 +73,7 @@ class BreakGlassService:
         self._require_fresh(user)
         did = parse_did_field(request.patient, "patient")
         # Each emergency must be reviewed, so a client that asks twice opens only one.
-        await self._sender.wait_if_pending(self._opening.get((user.did, did)))
+        await self._sender.wait_if_pending(self._opening.get((user.did, did)), MAY_YET_OPEN)
         for case, entry in self.active_emergencies(user.did, did):
             if self._services.wall_ms() < entry.review_by_ms:
                 return Emergency(case=IdKind.CASE.id(case), until_s=entry.until_ms // 1000)
@@ -81,7 +82,7 @@ class BreakGlassService:
             did, request.reason, (), self._encrypt_justification(user, did, request.words), login
         )
         self._opening[user.did, did] = sent = await self._sender.send(payload, [user.keys.signing])
-        outcome = await self._sender.wait(sent)
+        outcome = await self._sender.wait(sent, MAY_YET_OPEN)
         self._opening.pop((user.did, did), None)
         if outcome.code == "emergency.second_needed":
             raise self._second_needed(user, outcome)

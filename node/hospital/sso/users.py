@@ -20,6 +20,7 @@ import msgspec
 import trio
 from nacl.utils import random
 
+from caretrace.answers.status import NO_QUORUM_HINT, fails_without_quorum
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
 from caretrace.keys.keyfile import public_key
@@ -43,7 +44,7 @@ from node.hospital.access_log.login_journal import (
 from node.hospital.member.custodian import NONCE_BYTES, payer_for, wait_for_outcome
 from node.hospital.member.threads import in_thread
 from node.hospital.people.staff import StaffListError
-from node.hospital.services import NO_QUORUM_HINT, NodeServices, RuntimeServices
+from node.hospital.services import NodeServices, RuntimeServices
 from node.hospital.sso.confirmations import ReadConfirmationBatcher
 from node.hospital.sso.schemas import SOON_S, USUAL_HINT, FailureKind, SsoRequestError
 from node.hospital.sso.tokens import ScopeError, VerifiedUserLogin
@@ -225,6 +226,13 @@ def describe_unready_node(runtime: RuntimeServices) -> str:
     return "; ".join(runtime.why_not_ready())
 
 
+def refusal_without_quorum(runtime: RuntimeServices) -> SsoRequestError | None:
+    """Return the error for a read or an emergency that must not be signed now: it would count after it has failed."""
+    if not runtime.why_no_quorum():
+        return None
+    return SsoRequestError(FailureKind.UNAVAILABLE, "node.not_ready", describe_unready_node(runtime), retry_after_s=10)
+
+
 class UserTransactionSender:
     """Signs and submits transactions for users whose keys this node holds, and waits for their outcome."""
 
@@ -257,12 +265,15 @@ class UserTransactionSender:
         Raises:
             SsoRequestError: this node does not accept it.
         """
+        method = DECLARED[type(payload)].name
+        if fails_without_quorum(method) and (refusal := refusal_without_quorum(self._services.runtime)):
+            raise refusal
         custodian = self._services.custodian
         until_s = self._services.wall_ms() // 1000 + TRANSACTION_LIFETIME_S
         signers = list(map(public_key_of, seeds))
         payer = payer_for(custodian, signers, self._services.ledger.state)
         about = (custodian.chain_id, random(NONCE_BYTES), until_s, payer, signers)
-        body = encode_body(*about, DECLARED[type(payload)].name, payload)
+        body = encode_body(*about, method, payload)
         envelope = encode_envelope(body, [sign_body(body, seed) for seed in seeds])
         if announce:
             await announce(envelope)
@@ -277,19 +288,20 @@ class UserTransactionSender:
         Raises:
             SsoRequestError: no block will include it, or none has included it in time.
         """
-        outcome = await wait_for_outcome(self._services.ledger, self._services.commits, sent.tx_id, PATIENCE_S)
+        patience_s = 0 if self._services.runtime.why_no_quorum() else PATIENCE_S
+        outcome = await wait_for_outcome(self._services.ledger, self._services.commits, sent.tx_id, patience_s)
         if outcome is None:
             raise self._not_committed(sent.tx_id, hint)
         return outcome
 
-    async def wait_if_pending(self, sent: SentTransaction | None) -> None:
+    async def wait_if_pending(self, sent: SentTransaction | None, hint: str = "") -> None:
         """Wait for an earlier transaction, if it is still pending. Clients repeat a slow request.
 
         Raises:
             SsoRequestError: a block may still include it.
         """
         if sent is not None and self.is_pending(sent):
-            await self.wait(sent)
+            await self.wait(sent, hint)
 
     def is_pending(self, sent: SentTransaction) -> bool:
         """Tell whether a transaction is in no block yet, and a block may still include it."""

@@ -179,6 +179,7 @@ class NodeRoutes:
         """The node's status."""
         status = self._services.runtime.status()
         status.lost_periods = show_lost_periods(self._services.ledger)
+        status.no_quorum = self._services.runtime.why_no_quorum() or UNSET
         status.zone = hospital_time_zone_name(self._services.log_sources) or UNSET
         if caller_did(request) is not None:
             # These name files and internal addresses, and an address is all that a feed without TLS trusts.

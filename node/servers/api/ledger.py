@@ -14,6 +14,7 @@ from starlette.responses import Response
 
 from caretrace.answers import ledger as answers
 from caretrace.answers.events import BlockEvents, TransactionEvents
+from caretrace.answers.status import NO_QUORUM_HINT, fails_without_quorum
 from caretrace.operations import ledger as operations
 from caretrace.operations.access_log import VERIFY_LOG
 from caretrace.operations.record import VERIFY_VAULT
@@ -44,7 +45,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import NOT_CHECKED
 from node.hospital.records.release.release_policy import DERIVED, FROZEN, refusal_message
 from node.hospital.records.store.held_records import IntegrityReport
-from node.hospital.services import NO_QUORUM_HINT, NodeServices
+from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.log_checkpoints import LOG_CHECKPOINTS
@@ -116,8 +117,6 @@ BATCH_BYTES_MAX = 4 << 20
 WAIT_S_MAX = 60
 # Older clients ask again at once, so no wait ends sooner.
 QUORUM_EVERY_S = 2.0
-# A clinician waits for these, and has other ways to get the records.
-_AT_THE_BEDSIDE = ("access.request", "access.emergency", "access.vouch")
 
 _Batch = Annotated[list[bytes], msgspec.Meta(min_length=1, max_length=ENVELOPES_MAX)]
 _decode_batch = msgspec.msgpack.Decoder(_Batch).decode
@@ -279,7 +278,7 @@ class TransactionRoutes:
     def _why_waiting_is_useless(self, tx_id: bytes) -> str:
         """Name a lost quorum, if the transaction is a pending read or emergency."""
         pending = self._services.runtime.pending_transaction(tx_id)
-        if pending is None or pending.method.name.partition("/")[0] not in _AT_THE_BEDSIDE:
+        if pending is None or not fails_without_quorum(pending.method.name):
             return ""
         return self._services.runtime.why_no_quorum()
 

@@ -27,9 +27,9 @@ class ArchiveVerificationReport(NamedTuple):
 
 
 def verify_archive(
-    folder: Path, chain_id: bytes, identities: Sequence[x25519.Identity], progress: Progress
+    folder: Path, chain_id: bytes, identities: Sequence[x25519.Identity], progress: Progress, archived: range = range(0)
 ) -> ArchiveVerificationReport:
-    """Check all segments and their links. With ``identities``, decrypt and unpack them too."""
+    """Check all segments and that they have the ``archived`` heights. With ``identities``, decrypt them too."""
     faults: dict[Segment, str] = {}
     segments = list_segments(folder)
     # A backup may merge tails meanwhile.
@@ -39,7 +39,7 @@ def verify_archive(
             progress(len(faults), len(segments))
         segments = list_segments(folder)
     bad = {f"{ARCHIVE_FOLDER}/{segment.name}": faults[segment] for segment in segments if faults[segment]}
-    bad |= _find_gaps([segment for segment in segments if segment.network == network_tag(chain_id)])
+    bad |= _find_gaps([segment for segment in segments if segment.network == network_tag(chain_id)], archived)
     return ArchiveVerificationReport(restorable_height(segment for segment in segments if not faults[segment]), bad)
 
 
@@ -54,12 +54,12 @@ def _find_fault(folder: Path, segment: Segment, chain_id: bytes, identities: Seq
     return ""
 
 
-def _find_gaps(segments: Sequence[Segment]) -> dict[str, str]:
-    """Find missing blocks between segments. Those below the first are no damage: the node may never have had them."""
-    gaps = {}
-    reached = 0
+def _find_gaps(segments: Sequence[Segment], archived: range) -> dict[str, str]:
+    """Find missing blocks. Below and above all segments, only ``archived`` ones count: the node may not have others."""
+    gaps = []
+    expected = archived.start if archived else min((segment.first for segment in segments), default=1)
     for segment in segments:
-        if reached and segment.first > reached + 1:
-            gaps[f"blocks {reached + 1} to {segment.first - 1}"] = "the archive has no segment with them"
-        reached = max(reached, segment.last)
-    return gaps
+        gaps.append(range(expected, segment.first))
+        expected = max(expected, segment.last + 1)
+    gaps.append(range(expected, archived.stop))
+    return {f"blocks {gap[0]} to {gap[-1]}": "the archive has no segment with them" for gap in gaps if gap}

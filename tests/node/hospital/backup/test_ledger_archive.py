@@ -195,6 +195,51 @@ def test_a_foreign_segment_and_the_gap_in_its_place_are_named(north):
     assert named(north.rebuild(exit_code=6)) == [foreign, "blocks 3 to 4"]
 
 
+@pytest.mark.parametrize(("lost", "blocks"), [([0], "1 to 2"), ([2], "5 to 6"), ([0, 1, 2], "1 to 6")])
+def test_lost_files_at_either_end_of_the_archive_are_damage_until_they_are_written_again(north, lost, blocks):
+    north.archive_at(2, 4, 6)
+    for name in [north.segments[place].name for place in lost]:
+        (north.archive / name).unlink()
+
+    assert named(north.ask("backup verify backups", exit_code=6)) == [f"blocks {blocks}"]
+    north.archive_at(6)
+    assert north.ask("backup verify backups")["ledger_height"] == 6
+
+
+@pytest.mark.parametrize(("setting", "missing"), [("on", ["blocks 1 to 2"]), ("off", [])])
+def test_later_backups_remember_lost_blocks_unless_the_archive_is_switched_off(north, monkeypatch, setting, missing):
+    north.archive_at(2, 4)
+    north.prune_below(3)
+    (north.archive / north.segments[0].name).unlink()
+    set_setting(north, f'backup_ledger = "{setting}"')
+    later = datetime.now(UTC) + timedelta(minutes=5)
+    monkeypatch.setattr("cli.commands.backup.datetime", Mock(wraps=datetime, now=lambda _: later))
+    north.create()
+
+    assert named(north.ask("backup verify backups", exit_code=6 if missing else 0)) == missing
+
+
+def test_an_archive_that_is_not_written_yet_or_never_had_the_first_blocks_is_no_damage(north):
+    north.grow_to(4)
+    north.prune_below(3)
+    for half in ("records", "ledger"):
+        north.create(f"--only {half}")
+
+        assert "cannot rebuild" in north.ask("backup verify backups")["ledger_advice"]
+
+
+def test_the_files_of_a_file_server_stay_and_disturb_neither_backup_nor_restore(north):
+    folders = [north.backups.folder / name for name in ("", "sets", "log", "ledger", "datakeys", "vault", "vault/rows")]
+    for folder in folders:
+        (folder / "@eaDir").mkdir(parents=True)
+        (folder / ".DS_Store").touch()
+
+    north.archive_at(2)
+
+    assert north.ask("backup verify backups --key key")["ledger_height"] == north.rebuild()["height"] == 2
+    assert all((folder / ".DS_Store").exists() for folder in folders)
+
+
 def test_blocks_that_a_reopening_has_cut_off_stay_in_the_archive_and_are_not_rebuilt(north):
     north.grow_to(3)
     shutil.copytree(north.home.path / "data", north.folder / "at 3")
