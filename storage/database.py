@@ -425,7 +425,7 @@ def opened_copy(path: Path) -> Iterator[Database]:
             copy = Path(folder, file.name)
             if file.suffix == ".ldb":
                 copy.symlink_to(file.absolute())
-            elif file.name != "LOCK" and file.stem != "state":  # Not the tree (``storage.tree_files``).
+            elif file.is_file() and file.name != "LOCK" and file.stem != "state":  # Not ``storage.tree_files``.
                 shutil.copyfile(file, copy)
         database = Database.open(Path(folder))
         try:

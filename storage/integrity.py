@@ -163,10 +163,8 @@ def verify_ledger(
     """
     first = height = verified = 0
     try:
-        _check_logs(database.path)
-        _check_tables(database)
+        verify_checksums(database)
         reader = database.snapshot()
-        _read_everything(reader)
         check_ledger_format_and_network(reader, genesis)
         _check_mark(database.path, genesis)
         height = head_height(reader)
@@ -197,6 +195,17 @@ def verify_ledger(
     except LedgerError as error:
         return LedgerIntegrityReport(first, height, verified, IntegrityFinding(None, AREAS[META], str(error)))
     return LedgerIntegrityReport(0, height, verified, None)
+
+
+def verify_checksums(database: Database) -> None:
+    """Read every file of a database.
+
+    Raises:
+        DatabaseCorruptError: one is damaged.
+    """
+    _check_logs(database.path)
+    _check_tables(database)
+    _read_everything(database.snapshot())
 
 
 def _finding(error: DatabaseCorruptError) -> IntegrityFinding:

@@ -122,7 +122,7 @@ def _check_keys(home: Home, config: Config) -> DiagnosticFinding:
 
 def _check_key_folder(home: Home) -> DiagnosticFinding:
     if home.next_card_file.exists():
-        return report_finding("keys_pending", "new keys wait for a reopening", remedy="see docs/operating/reopen.md")
+        return report_finding("keys_pending", "new keys wait after a restore", remedy="see docs/operating/restore.md")
     if home.next_key_file.exists():
         text = "new keys are pending: caretrace members rekey was interrupted, or was run with --out"
         return report_finding("keys_pending", text)

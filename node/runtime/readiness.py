@@ -15,7 +15,7 @@ from caretrace.protocol.versions import how_to_support
 from node.conditions import remedy_for_member, report_condition
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.protocol import version_at
-from node.ledger.network.peers import REFUSED
+from node.ledger.network.peers import REFUSED, WRONG_IDENTITY
 from node.runtime.wiring import BEHIND_BLOCKS_MAX, NodeComponents, wall_ms
 from node.servers.api.server import KEYS_REPLACED
 from node.settings.home import Home
@@ -235,9 +235,10 @@ class NodeReadiness:
             reasons.append(f"connected, but non-voting: {', '.join(followers)}")
         if gone:
             reasons.append(f"not reached: {', '.join(gone)}")
-        silences = [peer.silent_s or 0 for peer in self._replica.network.statuses() if peer.name in gone]
-        connecting = sum(silent_s < RECONNECT_S_MAX for silent_s in silences)
-        if may_be_lost and len(voters) + connecting < validators.quorum:
+        absent = [peer for peer in self._replica.network.statuses() if peer.name in gone]
+        # A node that answers with another key, or refuses this one, runs. This node may only lack newer blocks.
+        running = sum((peer.silent_s or 0) < RECONNECT_S_MAX or peer.why in (REFUSED, WRONG_IDENTITY) for peer in absent)
+        if may_be_lost and len(voters) + running < validators.quorum:
             reasons[-1] += "; if too few can ever come back: members recover draft"
         return reasons
 

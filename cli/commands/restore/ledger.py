@@ -43,8 +43,30 @@ def require_stopped_home_of_set(backups: BackupFolder, name: str, home: Home) ->
         raise usage_error(f"a node runs in {home.path}", f"caretrace stop {format_home_option(home.path)}")
 
 
+def has_keys_of_backup(home: Home) -> bool:
+    """Tell whether a home was restored, and has had no new keys since."""
+    if not home.config_file.exists():
+        return False
+    data = home.resolve(load_config(home, os.environ).data)
+    return are_votes_lost(data, load_key_file(home.key_file).public["node"])
+
+
+def require_ledger_in(copy: Path) -> Path:
+    """Return the ledger's folder in a copy. A mistyped path must not begin a rebuild of hours.
+
+    Raises:
+        CareTraceError: it has no ledger.
+    """
+    # Imported late: it loads LevelDB.
+    from node.runtime.ledger_copy import find_ledger_folder
+
+    if folder := find_ledger_folder(copy):
+        return folder
+    raise usage_error(f"{copy} has no ledger that you can read", "name a copy of a home, of its data, or of data/ledger")
+
+
 def rebuild_home_ledger(
-    backups: BackupFolder, identities: Sequence[Identity], home: Home, passphrases: CliPassphraseSource
+    backups: BackupFolder, identities: Sequence[Identity], home: Home, passphrases: CliPassphraseSource, copy: Path | None
 ) -> tuple["RebuiltLedger", Path | None]:
     """Add the archive's blocks to a home. Also return the card of new keys, unless the node can vote with its own."""
     # Imported late: they load the contracts and LevelDB.
@@ -59,12 +81,12 @@ def rebuild_home_ledger(
         passphrases = find_stored_passphrase(home) or passphrases
     card = None
     # The keys come first: nobody waits for hours to type a passphrase.
-    if are_votes_lost(data, node_key):
+    if has_keys_of_backup(home):
         card = prepare_keys_for_reopening(home, config.name, passphrases)
     archive = backups.folder / ARCHIVE_FOLDER
     keys = [*identities, *load_archive_keys(home)]
     with Progress("rebuilt", "blocks") as progress:
-        rebuilt = rebuild_ledger(data, genesis, archive, keys, progress.tell, _signed_reopening(home, genesis))
+        rebuilt = rebuild_ledger(data, genesis, archive, keys, progress.tell, _signed_reopening(home, genesis), copy)
     if card is None:
         # A home that has lost only its ledger may have voted above the archive's last block.
         with open_ledger_and_vote_log(data, genesis, node_key) as opened:
@@ -89,9 +111,16 @@ def describe_next_steps(rebuilt: "RebuiltLedger", set_height: int, card: Path | 
         lines = [f"The ledger has blocks {rebuilt.lowest:,} to {height:,}. The last is of {time}."]
     else:
         lines = ["These backups have no usable block. The node needs another member that has the ledger."]
+    if rebuilt.copied_height:
+        lines.append(f"The copy had them up to block {rebuilt.copied_height:,}.")
     if set_height > height:
         lines.append(f"The records are newer: they were backed up at block {set_height:,}. Another member may have it.")
-    lines.append(f"Start the node: {start}")
     if card:
-        lines.append(f"Send {shlex.quote(str(card))} to the member that drafts the reopening: docs/operating/reopen.md")
+        lines += [
+            "If the other members still have a quorum, run this command with --organisation-key in place of --ledger.",
+            f"If it is lost for good, start the node: {start}",
+            f"Then send {shlex.quote(str(card))} to the member that drafts the reopening: docs/operating/reopen.md",
+        ]
+    else:
+        lines.append(f"Start the node: {start}")
     return "\n".join(lines)

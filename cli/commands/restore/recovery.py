@@ -27,6 +27,9 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.operations.node import STATUS
 from caretrace.operations.worklist import WORKLIST
+from caretrace.client.sessions import DecryptedKeyCache
+from cli.commands.members.key_rotation import prepare_keys_for_reopening
+from cli.commands.restore.diagnosis import RestoreCase, RestoreDiagnosis, describe_next_step, diagnose, has_blocks_of_peers
 from cli.commands.restore.ownership import chown_home, find_service_owner
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import (
@@ -46,6 +49,8 @@ _SETTLE_S = 3.0
 """After it has caught up, the node needs this long to compare its files and its goods with the ledger."""
 _DUPLICATE_S = 8.0
 """A running original dials its peers again within this time, and they then report both machines."""
+_DIAGNOSIS_S = 5.0
+"""A diagnosis counts once it has lasted this long: the first connections may fail for other reasons."""
 _COMMAND = (sys.executable, "-P", "-m", "cli.main")
 
 
@@ -131,7 +136,7 @@ def recover_restored_node(
         if address := find_running_node_with_same_key(config, bytes.fromhex(progress.node_key)):
             warn_or_refuse_on_risks([rekey_while_running_risk(config.name, f"it answers at {address}")], force=force)
         _say("The node fetches the ledger from the other members.")
-        with _running(home, node_passphrase, must_be_alone=not force):
+        with _running(home, node_passphrase, _CaseWatch(home, node_passphrase), must_be_alone=not force):
             _say("The organisation appoints new keys.")
             secrets = {"--node-passphrase-file": node_passphrase, "--organisation-passphrase-file": key_passphrase}
             _run(home, ("members", "rekey", "--key", str(key.resolve()), *["--force"] * force), secrets)
@@ -215,8 +220,41 @@ def _run(home: Home, arguments: Sequence[str], secrets: dict[str, bytes | None])
     return answer
 
 
+class _CaseWatch:
+    """Watches a node that has its backup's keys, and tells the operator what keeps it out."""
+
+    def __init__(self, home: Home, passphrase: bytes | None) -> None:
+        self._home = home
+        self._passphrase = passphrase
+        self._case: RestoreCase | None = None
+        self._due = math.inf
+
+    def observe(self, status: Status, *, is_last: bool) -> None:
+        """Take the node's newest status.
+
+        Raises:
+            CareTraceError: a case has lasted and is final, or the time is up.
+        """
+        found = diagnose(status)
+        case = found.case if found else None
+        if case != self._case:
+            self._case = case
+            self._due = time.monotonic() + _DIAGNOSIS_S
+        if found is None or not (is_last or time.monotonic() > self._due):
+            return
+        self._due = math.inf
+        step = describe_next_step(found.case, status.member, self._home)
+        if not (found.is_final or is_last):
+            _say(f"So far, {found.evidence}.\nIt keeps trying for {REACH_S:g} s. Meanwhile, {step}")
+            return
+        if found.case is RestoreCase.OWN_KEYS_REPLACED:
+            prepare_keys_for_reopening(self._home, status.member, _KnownPassphrase(self._passphrase))
+        facts = {"case": found.case.value}
+        raise CareTraceError("node.behind", found.evidence, hint=step, exit_code=Exit.UNREACHABLE, facts=facts)
+
+
 @contextmanager
-def _running(home: Home, passphrase: bytes | None, *, must_be_alone: bool = False) -> Iterator[NodeClient]:
+def _running(home: Home, passphrase: bytes | None, watch: _CaseWatch | None = None, *, must_be_alone: bool = False) -> Iterator[NodeClient]:
     """Run the node of a home, from the moment at which it has the other members' blocks.
 
     With ``must_be_alone``, it is stopped as soon as they report another machine with its key.
@@ -246,10 +284,15 @@ def _running(home: Home, passphrase: bytes | None, *, must_be_alone: bool = Fals
             if status and _is_caught_up(status) and time.monotonic() > alone_from:
                 yield node
                 return
-            if progress != (progress := (status and status.height, why)):
+            # Without a peer, the reasons change only as time passes.
+            is_connected = status and any(each.connected for each in status.peers)
+            if progress != (progress := (status and status.height, is_connected and why)):
                 deadline = time.monotonic() + REACH_S
-            if time.monotonic() > deadline:
-                hint = "see docs/operating/restore.md; then run this command again. If the quorum is lost: reopen.md"
+            is_late = time.monotonic() > deadline
+            if status and watch:
+                watch.observe(status, is_last=is_late)
+            if is_late:
+                hint = "see docs/operating/restore.md; then run this command again"
                 raise CareTraceError("node.behind", why, hint=hint, exit_code=Exit.UNREACHABLE)
             time.sleep(_POLL_INTERVAL_S)
         if ending := last_node_failure(home):
@@ -259,6 +302,4 @@ def _running(home: Home, passphrase: bytes | None, *, must_be_alone: bool = Fals
 
 def _is_caught_up(status: Status) -> bool:
     """Tell whether a node reaches a quorum, and has as many blocks as most of its peers."""
-    heights = sorted(peer.height for peer in status.peers if peer.connected and peer.height is not None)
-    has_quorum = status.quorum.have >= status.quorum.need
-    return bool(has_quorum and heights and status.height >= heights[(len(heights) - 1) // 2])
+    return status.quorum.have >= status.quorum.need and has_blocks_of_peers(status)

@@ -32,18 +32,27 @@ Enter these again before staff use the node:
   local recalls: until then, their lots can be dispensed
   implants and unverified packs: until then, recalls miss their patients
   patients' names and MRNs, and the desk's decisions about them
+  opt-outs and protections: until then, these charts may be shared
   withdrawals of records
   changes to settings: a sender or program that was removed has access again
 Also lost: who got which pack, goods that have arrived, access log entries and reviews, \
 patients' messages and changes of e-mail addresses, and new keys of labels and of staff."""
+_LOST_RESTRICTIONS = """\
+A reopening also drops the restrictions after its block. Repeat yours before staff use the node:
+  revocations of staff: until then, they can read again (practitioner revoke)
+  ends of guardianships and of treatments, and replacements of stolen keys and of officers
+  recalls, stops of studies, and verdicts on emergencies
+  withdrawals, exclusions and erasures that you have entered for patients
+Tell patients to repeat their own. Those without a key see no warning.
+`caretrace outbox send` repeats the restrictions that a surviving wallet has signed."""
 
 
 @click.command(
     "restore",
     cls=CliCommand,
-    example="caretrace restore /backup/north --key north-backup.key --home /var/lib/caretrace\n"
-    "caretrace restore /backup/north --key north-backup.key --organisation-key north-organisation.key\n"
-    "caretrace restore /backup/north --key north-backup.key --ledger    # the network has no quorum",
+    example="caretrace restore /backup/north --key north-backup.key --organisation-key north-organisation.key\n"
+    "caretrace restore /backup/north --key north-backup.key --ledger    # the network has no quorum\n"
+    "caretrace restore /backup/north --key north-backup.key --ledger --ledger-copy /mnt/snapshot",
 )
 @click.argument("folder", metavar="FOLDER", type=INPUT_FOLDER)
 @click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="The key that decrypts backups.")
@@ -60,6 +69,9 @@ patients' messages and changes of e-mail addresses, and new keys of labels and o
     help="Also fetch the ledger, appoint new keys with this key, and list what is lost.",
 )
 @click.option("--ledger", "with_ledger", is_flag=True, help="Also rebuild the ledger from the archive in the backups.")
+@click.option(
+    "--ledger-copy", metavar="DIR", type=INPUT_FOLDER, help="Begin with this copy of a ledger, such as a volume snapshot."
+)
 @click.option("--organisation-passphrase-file", "of_cold", metavar="FILE", type=FILE, help="File with its passphrase.")
 @click.option("--node-passphrase-file", "own", metavar="FILE", type=FILE, help="File with the node's passphrase.")
 @force_option
@@ -72,6 +84,7 @@ def restore_from_backup(
     file: str | None,
     cold: Path | None,
     with_ledger: bool,
+    ledger_copy: Path | None,
     of_cold: Path | None,
     own: Path | None,
     force: bool,
@@ -79,14 +92,15 @@ def restore_from_backup(
 ) -> CommandResult:
     """Restore a node's home from a backup.
 
-    When you start the node, it fetches the ledger from the other members, destroys records that were erased since, and
-    serves the others again. It votes once its organisation has appointed new keys. With --organisation-key, the command
-    does all that, fetches the records that other members have, and stops the node again. It refuses while the original
-    node runs. To test a backup, use `backup verify --key`.
+    With --organisation-key, the command fetches the ledger from the other members, appoints new keys, fetches the
+    records that others have, and stops the node again. If it cannot, it says why, and names the next step. It refuses
+    while the original node runs. Without that key, it only restores the files. To test a backup, use
+    `backup verify --key`.
 
-    If too few members are left for that, use --ledger, and then `members recover`. It verifies and executes every
-    archived block, and writes a card with new keys. In the existing home of a stopped node, it only adds the blocks
-    that the node lacks, also pruned ones.
+    If too few members are left, use --ledger, and then `members recover`. It verifies and executes every archived
+    block, and writes a card with new keys. With --ledger-copy, it executes only the blocks after that copy, which it
+    checks and leaves unchanged. In the existing home of a stopped node, it only adds the blocks that the node lacks,
+    also pruned ones.
 
     If the command is interrupted, run it again. If something is lost, it shows what, with exit code 6.
     """
@@ -94,9 +108,10 @@ def restore_from_backup(
     backups = BackupFolder(folder)
     if cold and file:
         raise usage_error("choose --file or --organisation-key")
+    with_ledger = with_ledger or ledger_copy is not None
     if with_ledger and (cold or file):
-        raise usage_error("--ledger takes neither --file nor --organisation-key")
-    if not cold and (of_cold or (own and not with_ledger)):
+        raise usage_error("--ledger and --ledger-copy take neither --file nor --organisation-key")
+    if (of_cold or own) and not (cold or with_ledger):
         raise usage_error("the passphrases of the organisation and the node require --organisation-key FILE")
     chosen = name or backups.newest()
     identities = load_backup_key(key_file, lambda: passphrases.of(key_file.name))
@@ -104,7 +119,7 @@ def restore_from_backup(
         return _restore_file(backups, chosen, identities, place, file)
     if with_ledger:
         return _restore_with_ledger(
-            backups, chosen, identities, place, CliPassphraseSource(own, "--node-passphrase-file")
+            backups, chosen, identities, place, CliPassphraseSource(own, "--node-passphrase-file"), ledger_copy
         )
     if cold:
         sources = (
@@ -133,7 +148,7 @@ def _describe_restored_home(folder: Path, chosen: str, restored: RestoredHome, p
         "This copy must not run beside the original node.\n"
         f"Start it: {next_steps['start']}\nIt is non-voting until its organisation appoints new keys: "
         f"{rekey}\nThen restart it.\n"
-        "If the network has lost its quorum for good, run this command again with --ledger instead."
+        "Or run this command again with --organisation-key, which does all that, or says why it cannot."
     )
     missing = restored.missing
     if missing:
@@ -165,11 +180,12 @@ def _restore_home(backups: BackupFolder, name: str, identities: Sequence[Identit
 
 
 def _restore_with_ledger(
-    backups: BackupFolder, name: str, identities: Sequence[Identity], home: Home, node_passphrases: CliPassphraseSource
+    backups: BackupFolder, name: str, identities: Sequence[Identity], home: Home, node_passphrases: CliPassphraseSource, copy: Path | None
 ) -> CommandResult:
     # Imported late: they load the commands that run a node and rotate keys.
     from cli.commands.restore import ledger, recovery
 
+    copy = copy and ledger.require_ledger_in(copy)
     if home.config_file.exists():
         ledger.require_stopped_home_of_set(backups, name, home)
         begun = recovery.load_restore_progress(home)
@@ -179,7 +195,7 @@ def _restore_with_ledger(
         begun = recovery.create_restore_progress(home, name, restored.blobs, restored.missing | restored.missing_files)
         sentence = "The home is restored."
     with kept_for_service(home):
-        rebuilt, card = ledger.rebuild_home_ledger(backups, identities, home, node_passphrases)
+        rebuilt, card = ledger.rebuild_home_ledger(backups, identities, home, node_passphrases, copy)
     missing: dict[str, str] = {}
     if begun:
         missing = begun.missing
@@ -190,12 +206,15 @@ def _restore_with_ledger(
         "member": backups.load(name).member,
         "home": str(home.path),
         "height": rebuilt.head.height,
+        "copied_height": rebuilt.copied_height or None,
         "card": str(card) if card else None,
         "next": {"start": start},
     }
     steps = ledger.describe_next_steps(rebuilt, backups.ledger_height(name), card, start)
+    if card:
+        steps = f"{_LOST_RESTRICTIONS}\n\n{steps}"
     if begun:
-        steps = f"{_describe_unlisted_losses(begun.backup)}\n{steps}"
+        steps = f"{_describe_unlisted_losses(begun.backup)}\n\n{steps}"
     return build_damage_report(sentence, fields, missing | rebuilt.bad, steps)
 
 
@@ -211,10 +230,14 @@ def _recover(
     force: bool,
 ) -> CommandResult:
     # Imported late: it loads the commands that run a node.
-    from cli.commands.restore import recovery
+    from cli.commands.restore import ledger, recovery
 
     cold_passphrase = recovery.ask_key_passphrase([cold], cold.name, of_cold)
-    if (begun := recovery.load_restore_progress(home)) is None:
+    begun = recovery.load_restore_progress(home)
+    if begun is None and ledger.has_keys_of_backup(home):
+        ledger.require_stopped_home_of_set(backups, name, home)
+        begun = recovery.create_restore_progress(home, name, backups.load(name).ciphertexts, {})
+    if begun is None:
         restored = _restore_home(backups, name, identities, home)
         begun = recovery.create_restore_progress(home, name, restored.blobs, restored.missing | restored.missing_files)
     member = load_config(home, os.environ).name

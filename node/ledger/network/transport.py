@@ -43,7 +43,7 @@ from libp2p.utils import encode_delim
 from multiaddr import Multiaddr
 from typing_extensions import override
 
-from node.ledger.network.peers import REFUSED, PeerFaultError
+from node.ledger.network.peers import WRONG_IDENTITY, REFUSED, PeerFaultError
 from node.ledger.network.tcp import ConnectError, TcpStream
 from node.ledger.network.yamux import YAMUX_PROTOCOL, Muxer, MuxerStream
 
@@ -163,7 +163,7 @@ class Libp2pTransport:
         except trio.TooSlowError as error:
             raise ConnectError("no answer to the handshake") from error
         except Exception as error:  # Anything: the library parses what strangers send.
-            raise ConnectError("wrong identity" if _is_wrong_identity(error) else words) from error
+            raise ConnectError(WRONG_IDENTITY if _is_wrong_identity(error) else words) from error
         finally:
             if muxer is None:
                 await tcp.close()
