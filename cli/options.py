@@ -248,7 +248,7 @@ def _naming_period(result: CommandResult, bounds: Mapping[str, str]) -> CommandR
 
 def _flush_outbox(session: Session) -> None:
     try:
-        has_calls = any(session.wallet.outbox.glob("*.call"))
+        has_calls = any(session.wallet.outbox.rglob("*.call"))
     except (CareTraceError, OSError, RuntimeError):
         return  # There is no usable wallet. A command that needs one says so itself.
     if has_calls:

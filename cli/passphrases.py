@@ -3,7 +3,7 @@
 import codecs
 import os
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import click
@@ -22,12 +22,14 @@ class CliPassphraseSource(PassphraseSource):
 
     file: Path | None = None
     option: str = "--passphrase-file"
+    known: bytes | None = field(default=None, repr=False)
+    """The passphrase, if the command has asked for it before."""
 
     @property
     @override
     def is_given(self) -> bool:
         """Whether a file or the environment has a passphrase, so that nobody is asked."""
-        return bool(self.file or os.environb.get(b"CARETRACE_PASSPHRASE"))
+        return bool(self.known or self.file or os.environb.get(b"CARETRACE_PASSPHRASE"))
 
     @override
     def of(self, name: str) -> bytes:
@@ -74,7 +76,7 @@ class CliPassphraseSource(PassphraseSource):
                 note = "begins with a byte order mark, which counts as part of the passphrase"
                 click.echo(f"note: {self.file} {note}. To leave it out, save the file as UTF-8 without BOM", err=True)
             return text
-        return os.environb.get(b"CARETRACE_PASSPHRASE") or None
+        return self.known or os.environb.get(b"CARETRACE_PASSPHRASE") or None
 
 
 def _ask_passphrase(prompt: str, option: str) -> bytes:

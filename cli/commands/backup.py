@@ -386,9 +386,8 @@ def verify_backup_folder(
     fields["ledger_height"], bad_segments, advice = _verify_ledger_archive(backups, identities)
     bad = bad | bad_segments
     words = "\n".join(filter(None, (words, advice)))
-    return build_damage_report(
-        f"Checked the backups in {folder}." + " No damage was found." * (not bad), fields, bad, words
-    )
+    sentence = f"Checked the backups in {folder}." + " No damage was found." * (not bad)
+    return build_damage_report(sentence, fields, bad, words).with_fields(ledger_advice=advice)
 
 
 def _verify_ledger_archive(backups: BackupFolder, identities: Sequence[Identity]) -> tuple[int, dict[str, str], str]:
@@ -398,12 +397,17 @@ def _verify_ledger_archive(backups: BackupFolder, identities: Sequence[Identity]
         chain_id = bytes.fromhex(backups.load(newest).chain_id)
     except BackupError:
         return 0, {}, "The archive of the ledger was not checked, because the backup that names its network is damaged."
+    archive = backups.folder / ARCHIVE_FOLDER
+    archived = backups.archived_heights(newest)
     with Progress("verified", "segments") as progress:
-        restorable, bad = verify_archive(backups.folder / ARCHIVE_FOLDER, chain_id, identities, progress.tell)
+        restorable, bad = verify_archive(archive, chain_id, identities, progress.tell, archived)
     set_height = backups.ledger_height(newest)
     advice = ""
     if bad:
-        advice = "Move such segments out of the folder. The next backup archives missing blocks, if the node has them."
+        advice = (
+            f"Move any damaged segment out of {archive}, and never delete its files by age.\n"
+            "Copy missing ones again. The next backup also archives their blocks, if the node still has them."
+        )
     elif not restorable:
         advice = "These backups cannot rebuild the ledger: they lack its first block."
     elif restorable < set_height:

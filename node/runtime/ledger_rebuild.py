@@ -134,9 +134,10 @@ class _ArchiveReader:
         Raises:
             UnusableCopyError: it does not.
         """
-        has_other_epochs = any(a.header != b.header for a, b in zip(epochs.links, copy.epochs.links, strict=False))
-        if has_other_epochs or epochs.is_dropped(copy.head.header):
+        if epochs.is_dropped(copy.head.header):
             raise UnusableCopyError(f"a reopening has dropped its block {copy.head.height}")
+        if any(known.header != copied.header for known, copied in zip(epochs.links, copy.epochs.links, strict=False)):
+            raise UnusableCopyError("it has other epochs than the archive, so a reopening has dropped one of the two")
         lowest = min(copy.history_from, copy.head.height)
         for segment in self.newest_first:
             height = min(segment.last, copy.head.height)

@@ -237,7 +237,9 @@ class NodeReadiness:
             reasons.append(f"not reached: {', '.join(gone)}")
         absent = [peer for peer in self._replica.network.statuses() if peer.name in gone]
         # A node that answers with another key, or refuses this one, runs. This node may only lack newer blocks.
-        running = sum((peer.silent_s or 0) < RECONNECT_S_MAX or peer.why in (REFUSED, WRONG_IDENTITY) for peer in absent)
+        running = sum(
+            (peer.silent_s or 0) < RECONNECT_S_MAX or peer.why in (REFUSED, WRONG_IDENTITY) for peer in absent
+        )
         if may_be_lost and len(voters) + running < validators.quorum:
             reasons[-1] += "; if too few can ever come back: members recover draft"
         return reasons

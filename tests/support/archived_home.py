@@ -1,5 +1,6 @@
 """A stopped node's home whose ledger a test extends, and the commands that archive and rebuild it."""
 
+import shutil
 from pathlib import Path
 
 from node.hospital.backup.ledger.segments import Segment, list_segments
@@ -9,6 +10,7 @@ from tests.support.backup_home import Hospital
 from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import founded
 from tests.support.program import answer_of, caretrace
+from tests.support.recoveries import recovery
 from tests.support.small_ledger import Actor
 
 
@@ -39,6 +41,22 @@ class ArchivedHome(Hospital):
         while ledger.history_from < height:
             past = verify_backfill_block(ledger.encoded_whole_block(ledger.history_from), None, ledger.epochs)
             prune_lowest_block(ledger, past.transactions, trail_index_entries(past.transactions, past.outcomes))
+
+    def copy_data_at(self, height: int, name: str) -> Path:
+        """Copy the open ledger's folder, as a volume snapshot does."""
+        self.grow_to(height)
+        return shutil.copytree(self.home.path / "data", self.folder / name)
+
+    def continue_from(self, copy: Path, *, reopens: bool = True) -> None:
+        time_ms = self.chain.time_ms
+        self.chain.close()
+        shutil.rmtree(self.home.path / "data")
+        shutil.copytree(copy, self.home.path / "data")
+        self.chain = LiveChain(self.home.path / "data")
+        self.chain.time_ms = time_ms
+        if reopens:
+            self.chain.kept.reopen(recovery(self.chain.kept))
+            self.chain.ledger.append([], time_ms)
 
     def ask(self, line: str, exit_code: int = 0) -> dict:
         return answer_of(caretrace(*line.split(), "--json", folder=self.folder), exit_code)

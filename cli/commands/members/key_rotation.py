@@ -214,7 +214,7 @@ def _retire_encryption_key(home: Home, keys: KeyFile, secret: bytes, passphrase:
         create_key_file(retired, "retired", {"encryption": secret}, passphrase)
 
 
-def prepare_keys_for_reopening(home: Home, name: str, passphrases: CliPassphraseSource) -> Path:
+def prepare_keys_after_restore(home: Home, name: str, passphrases: CliPassphraseSource) -> Path:
     """Create new keys beside a restored home's old ones, unless an earlier call has. Return their card."""
     if home.next_key_file.exists() and not home.next_card_file.exists():
         # These came with the backup. The lost machine may have voted with them since.

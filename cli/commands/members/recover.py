@@ -517,7 +517,10 @@ def apply_quorum_recovery(files: tuple[Path, ...], home: Path | None, genesis_fi
     must_restart = now is not None and now.service_key != load_key_file(place.key_file).public["service"].hex()
     if must_restart:
         after = f"restart the node with its new keys: {format_restart_command(place)}"
-    answer = _recovery_output(file, place.reopening_file, after).with_fields(restart=must_restart)
+    fields = file.fields() | {"file": str(place.reopening_file), "restart": must_restart}
+    answer = CommandResult(
+        fields, f"The recovery is applied. Statement {file.statement}\n\nThe file is {place.reopening_file}; {after}"
+    )
     return answer.with_fields(home=str(place.path), epoch=now.epoch if now else None).with_sentence(
         f"The recovery is applied in {place.path}.",
         f"validators: {', '.join(each.name for each in file.reopening.validators.validators)}",

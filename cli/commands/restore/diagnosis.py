@@ -44,13 +44,15 @@ def diagnose(status: Status) -> RestoreDiagnosis | None:
     if not has_blocks_of_peers(status) or status.quorum.have >= status.quorum.need:
         return None
     restored = [peer for peer in status.peers if peer.connected and peer.votes_lost]
-    voters = [peer for peer in status.peers if peer.connected and peer.name in status.validators and not peer.votes_lost]
+    voters = [
+        peer for peer in status.peers if peer.connected and peer.name in status.validators and not peer.votes_lost
+    ]
     # A member that does not answer may work, and may have become a validator in blocks that this node lacks.
     if len(voters) + len(absent) < status.quorum.need:
         names = ", ".join([status.name, *(peer.name for peer in restored)])
         evidence = f"the quorum is lost: {status.quorum.need} validators must vote, and these no longer can: {names}"
         return RestoreDiagnosis(RestoreCase.QUORUM_LOST, evidence)
-    return (_diagnose_keys(absent) or _unreachable(absent)) if absent else None
+    return _unreachable(absent) if absent else None
 
 
 def _diagnose_keys(absent: list[Peer]) -> RestoreDiagnosis | None:

@@ -13,7 +13,7 @@ from caretrace.client.times import rfc3339_from_ms
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.epochs import EpochError, Epochs, load_epochs
 from caretrace.protocol.genesis import Genesis
-from cli.commands.members.key_rotation import prepare_keys_for_reopening
+from cli.commands.members.key_rotation import prepare_keys_after_restore
 from cli.home import format_home_option, running_pid
 from cli.passphrases import CliPassphraseSource
 from cli.progress import Progress
@@ -62,11 +62,17 @@ def require_ledger_in(copy: Path) -> Path:
 
     if folder := find_ledger_folder(copy):
         return folder
-    raise usage_error(f"{copy} has no ledger that you can read", "name a copy of a home, of its data, or of data/ledger")
+    raise usage_error(
+        f"{copy} has no ledger that you can read", "name a copy of a home, of its data, or of data/ledger"
+    )
 
 
 def rebuild_home_ledger(
-    backups: BackupFolder, identities: Sequence[Identity], home: Home, passphrases: CliPassphraseSource, copy: Path | None
+    backups: BackupFolder,
+    identities: Sequence[Identity],
+    home: Home,
+    passphrases: CliPassphraseSource,
+    copy: Path | None,
 ) -> tuple["RebuiltLedger", Path | None]:
     """Add the archive's blocks to a home. Also return the card of new keys, unless the node can vote with its own."""
     # Imported late: they load the contracts and LevelDB.
@@ -82,7 +88,7 @@ def rebuild_home_ledger(
     card = None
     # The keys come first: nobody waits for hours to type a passphrase.
     if has_keys_of_backup(home):
-        card = prepare_keys_for_reopening(home, config.name, passphrases)
+        card = prepare_keys_after_restore(home, config.name, passphrases)
     archive = backups.folder / ARCHIVE_FOLDER
     keys = [*identities, *load_archive_keys(home)]
     with Progress("rebuilt", "blocks") as progress:
@@ -91,7 +97,7 @@ def rebuild_home_ledger(
         # A home that has lost only its ledger may have voted above the archive's last block.
         with open_ledger_and_vote_log(data, genesis, node_key) as opened:
             if opened.vote_log is None:
-                card = prepare_keys_for_reopening(home, config.name, passphrases)
+                card = prepare_keys_after_restore(home, config.name, passphrases)
     return rebuilt, card
 
 

@@ -27,9 +27,13 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.operations.node import STATUS
 from caretrace.operations.worklist import WORKLIST
-from caretrace.client.sessions import DecryptedKeyCache
-from cli.commands.members.key_rotation import prepare_keys_for_reopening
-from cli.commands.restore.diagnosis import RestoreCase, RestoreDiagnosis, describe_next_step, diagnose, has_blocks_of_peers
+from cli.commands.members.key_rotation import prepare_keys_after_restore
+from cli.commands.restore.diagnosis import (
+    RestoreCase,
+    describe_next_step,
+    diagnose,
+    has_blocks_of_peers,
+)
 from cli.commands.restore.ownership import chown_home, find_service_owner
 from cli.passphrases import CliPassphraseSource
 from cli.preflight import (
@@ -248,13 +252,15 @@ class _CaseWatch:
             _say(f"So far, {found.evidence}.\nIt keeps trying for {REACH_S:g} s. Meanwhile, {step}")
             return
         if found.case is RestoreCase.OWN_KEYS_REPLACED:
-            prepare_keys_for_reopening(self._home, status.member, _KnownPassphrase(self._passphrase))
+            prepare_keys_after_restore(self._home, status.member, CliPassphraseSource(known=self._passphrase))
         facts = {"case": found.case.value}
         raise CareTraceError("node.behind", found.evidence, hint=step, exit_code=Exit.UNREACHABLE, facts=facts)
 
 
 @contextmanager
-def _running(home: Home, passphrase: bytes | None, watch: _CaseWatch | None = None, *, must_be_alone: bool = False) -> Iterator[NodeClient]:
+def _running(
+    home: Home, passphrase: bytes | None, watch: _CaseWatch | None = None, *, must_be_alone: bool = False
+) -> Iterator[NodeClient]:
     """Run the node of a home, from the moment at which it has the other members' blocks.
 
     With ``must_be_alone``, it is stopped as soon as they report another machine with its key.

@@ -70,7 +70,10 @@ Tell patients to repeat their own. Those without a key see no warning.
 )
 @click.option("--ledger", "with_ledger", is_flag=True, help="Also rebuild the ledger from the archive in the backups.")
 @click.option(
-    "--ledger-copy", metavar="DIR", type=INPUT_FOLDER, help="Begin with this copy of a ledger, such as a volume snapshot."
+    "--ledger-copy",
+    metavar="DIR",
+    type=INPUT_FOLDER,
+    help="Begin with this copy of a ledger, such as a volume snapshot.",
 )
 @click.option("--organisation-passphrase-file", "of_cold", metavar="FILE", type=FILE, help="File with its passphrase.")
 @click.option("--node-passphrase-file", "own", metavar="FILE", type=FILE, help="File with the node's passphrase.")
@@ -180,7 +183,12 @@ def _restore_home(backups: BackupFolder, name: str, identities: Sequence[Identit
 
 
 def _restore_with_ledger(
-    backups: BackupFolder, name: str, identities: Sequence[Identity], home: Home, node_passphrases: CliPassphraseSource, copy: Path | None
+    backups: BackupFolder,
+    name: str,
+    identities: Sequence[Identity],
+    home: Home,
+    node_passphrases: CliPassphraseSource,
+    copy: Path | None,
 ) -> CommandResult:
     # Imported late: they load the commands that run a node and rotate keys.
     from cli.commands.restore import ledger, recovery

@@ -20,6 +20,7 @@ from tests.support.source_tree import ROOT
 pytestmark = pytest.mark.cluster
 
 RESTORE, DRAFT, SIGN, APPLY, CHECK = commands_of(ROOT / "docs/operating/reopen.md").values()
+USUAL_RESTORE = RESTORE[0].replace("--ledger", "--organisation-key north-organisation.key")
 
 
 class Operators:
@@ -59,8 +60,8 @@ class Operators:
         for name in names:
             shutil.rmtree(self.network.place(name).home)
 
-    def restore(self, *names):
-        self.type_together(names, RESTORE)
+    def restore(self, *names, options=""):
+        self.type_together(names, [f"{RESTORE[0]} {options}", *RESTORE[1:]])
         for name in names:
             shutil.copy(self.network.place(name).home / "new-card.json", self.folder / f"{name}.json")
 
@@ -145,21 +146,25 @@ def test_the_pilot_comes_back_from_backups_of_different_ages_with_one_current_ar
         story.assert_that_all_holds()
 
 
-def test_one_raft_node_comes_back_and_its_export_verifies_across_the_reopening(tmp_path):
+def test_one_raft_node_comes_back_from_a_killed_nodes_copy_and_its_export_verifies_across_the_reopening(tmp_path):
     with running_network(tmp_path / "net", "--nodes", "1", "--engine", "raft", "--allow-fewer-than-four") as network:
         operators = Operators(network)
         story = Story(network, "north")
+        network.kill("north")
+        shutil.copytree(network.place("north").home / "data", tmp_path / "snapshot")
+        operators.type_in("north", RESTORE[1:])
         story.revoke_and_erase()
         operators.back_up("north")
         operators.lose("north")
 
-        # The usual restore waits for other members. The operator gives it up, and its node ends with it.
+        # If the operator gives the usual restore up, its node ends with it.
         usual = "restore backup-north --key north-backup.key --organisation-key north-organisation.key --home net/north"
         with network.begin(*usual.split()) as waiting:
             until(lambda: network.place("north").pid)
             waiting.send_signal(signal.SIGTERM)
         assert network.place("north").pid is None
-        operators.restore("north")
+        assert json.loads(operators.run("north", USUAL_RESTORE).stdout)["error"]["case"] == "quorum_lost"
+        operators.restore("north", options="--ledger-copy snapshot")
         operators.reopen(["north"], ["north"])
 
         story.assert_that_all_holds()
@@ -178,9 +183,39 @@ def test_two_lost_nodes_get_the_newer_blocks_from_the_survivors_and_need_new_key
         network.settle()
         operators.lose("north", "west")
 
-        operators.restore("north", "west")
+        operators.restore("north")
+        assert json.loads(operators.run("west", USUAL_RESTORE).stdout)["error"]["case"] == "quorum_lost"
+        operators.restore("west")
         until(lambda: sum("votes_lost" in peer for peer in network.status("east")["peers"]) == 2)
         assert "recovery.no_quorum" in operators.draft("east", lost=[]).stdout
         operators.reopen(["north", "west"], ["east", "south", "north"])
 
+        story.assert_that_all_holds()
+
+
+@pytest.mark.long
+def test_a_backup_that_is_older_than_all_keys_comes_back_by_the_steps_that_restore_prints(tmp_path):
+    with running_network(tmp_path / "net") as network:
+        operators = Operators(network)
+        story = Story(network, "west")
+        story.revoke_and_erase()
+        operators.back_up(*network.names)
+        network.kill(*network.names)
+        shutil.copytree(network.place("south").home / "data", tmp_path / "snapshot")
+        for name in network.names:
+            shutil.rmtree(network.place(name).home)
+        operators.restore(*network.names, options="--ledger-copy snapshot")
+        operators.reopen(network.names, ["north", "east", "south"])
+        operators.lose("west")
+
+        for case in ("other_keys_replaced", "own_keys_replaced"):
+            error = json.loads(operators.run("west", USUAL_RESTORE).stdout)["error"]
+            assert error["case"] == case
+            for card in network.place("west").home.glob("new-card.json"):
+                shutil.copy(card, tmp_path)
+            for who, line in re.findall(r"(they|you): +(.*)", error["hint"]):
+                operators.type_in("south" if who == "they" else "west", [line])
+        operators.type_in("west", [USUAL_RESTORE, *RESTORE[1:]])
+
+        until(lambda: network.is_ready("west"))
         story.assert_that_all_holds()

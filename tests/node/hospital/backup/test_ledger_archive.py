@@ -37,7 +37,6 @@ from tests.support.backup_home import ignored
 from tests.support.crash_points import killed_at_step
 from tests.support.live_node import LiveChain
 from tests.support.program import caretrace
-from tests.support.recoveries import recovery
 from tests.support.service_user_homes import SERVICE, home_of_service, not_of_service, only_for_root
 
 HOUR_MS = 3_600_000
@@ -241,17 +240,9 @@ def test_the_files_of_a_file_server_stay_and_disturb_neither_backup_nor_restore(
 
 
 def test_blocks_that_a_reopening_has_cut_off_stay_in_the_archive_and_are_not_rebuilt(north):
-    north.grow_to(3)
-    shutil.copytree(north.home.path / "data", north.folder / "at 3")
+    earlier = north.copy_data_at(3, "earlier")
     north.archive_at(8)
-    time_ms = north.chain.time_ms
-    north.chain.close()
-    shutil.rmtree(north.home.path / "data")
-    (north.folder / "at 3").rename(north.home.path / "data")
-    north.chain = LiveChain(north.home.path / "data")
-    north.chain.time_ms = time_ms
-    north.chain.kept.reopen(recovery(north.chain.kept))
-    north.chain.ledger.append([], time_ms)
+    north.continue_from(earlier)
     north.grow_to(5, "after ")
     north.prune_below(4)  # So only the old segment has the first blocks.
     north.archive_at(5)
