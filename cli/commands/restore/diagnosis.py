@@ -12,7 +12,7 @@ from node.settings.home import Home
 
 
 class RestoreCase(StrEnum):
-    """What keeps a restored node out. The value is the ``case`` in the JSON of the error."""
+    """What keeps a restored node out. The value is the ``diagnosis`` in the JSON output."""
 
     OWN_KEYS_REPLACED = auto()
     OTHER_KEYS_REPLACED = auto()

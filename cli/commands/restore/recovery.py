@@ -253,7 +253,7 @@ class _CaseWatch:
             return
         if found.case is RestoreCase.OWN_KEYS_REPLACED:
             prepare_keys_after_restore(self._home, status.member, CliPassphraseSource(known=self._passphrase))
-        facts = {"case": found.case.value}
+        facts = {"diagnosis": found.case.value}
         raise CareTraceError("node.behind", found.evidence, hint=step, exit_code=Exit.UNREACHABLE, facts=facts)
 
 

@@ -163,7 +163,7 @@ def test_one_raft_node_comes_back_from_a_killed_nodes_copy_and_its_export_verifi
             until(lambda: network.place("north").pid)
             waiting.send_signal(signal.SIGTERM)
         assert network.place("north").pid is None
-        assert json.loads(operators.run("north", USUAL_RESTORE).stdout)["error"]["case"] == "quorum_lost"
+        assert json.loads(operators.run("north", USUAL_RESTORE).stdout)["diagnosis"] == "quorum_lost"
         operators.restore("north", options="--ledger-copy snapshot")
         operators.reopen(["north"], ["north"])
 
@@ -184,7 +184,7 @@ def test_two_lost_nodes_get_the_newer_blocks_from_the_survivors_and_need_new_key
         operators.lose("north", "west")
 
         operators.restore("north")
-        assert json.loads(operators.run("west", USUAL_RESTORE).stdout)["error"]["case"] == "quorum_lost"
+        assert json.loads(operators.run("west", USUAL_RESTORE).stdout)["diagnosis"] == "quorum_lost"
         operators.restore("west")
         until(lambda: sum("votes_lost" in peer for peer in network.status("east")["peers"]) == 2)
         assert "recovery.no_quorum" in operators.draft("east", lost=[]).stdout
@@ -209,11 +209,11 @@ def test_a_backup_that_is_older_than_all_keys_comes_back_by_the_steps_that_resto
         operators.lose("west")
 
         for case in ("other_keys_replaced", "own_keys_replaced"):
-            error = json.loads(operators.run("west", USUAL_RESTORE).stdout)["error"]
-            assert error["case"] == case
+            stopped = json.loads(operators.run("west", USUAL_RESTORE).stdout)
+            assert stopped["diagnosis"] == case
             for card in network.place("west").home.glob("new-card.json"):
                 shutil.copy(card, tmp_path)
-            for who, line in re.findall(r"(they|you): +(.*)", error["hint"]):
+            for who, line in re.findall(r"(they|you): +(.*)", stopped["error"]["hint"]):
                 operators.type_in("south" if who == "they" else "west", [line])
         operators.type_in("west", [USUAL_RESTORE, *RESTORE[1:]])
 
