@@ -143,7 +143,8 @@ _NETWORK = {
         "warning",
         "ledger",
         "the ledger was reopened in the last three days, and may have lost blocks",
-        "type caretrace vault verify, send that period's records again, and count the stock: docs/spec/lost-blocks.md",
+        "before staff use the node, repeat that period's revocations of staff, opt-outs, protections, withdrawals and "
+        "recalls; then send its records again, and count the stock. The whole list: docs/operating/reopen.md",
         no_alarm_because="the operators have reopened it themselves",
     ),
     "ledger_damaged": ConditionKind(

@@ -165,6 +165,8 @@ export function isSignedAgain(entry) {
 
 /** What two calls have in common if somebody has pressed the same buttons. A grant ends some days after that. */
 function gist(method, args, signedS) {
+  // Its words are encrypted anew each time. An expired emergency must not take the place of a new one.
+  if (method === 'access.emergency') return `${hex(args.patient)} ${nowS() < signedS + LIFETIME_S}`;
   if (method !== 'consent.grant') return hex(pack(inOrder(method, args)));
   const { start, end } = args.provision.period;
   const endless = { ...args, provision: { ...args.provision, period: { start, end: null } } };
@@ -176,7 +178,7 @@ export async function commit(me, network, method, args) {
   const signedS = nowS();
   const earlier = left(me);
   // After "ben leaves" and "ben joins", another "ben leaves" is a new call.
-  const candidates = ['consent.revoke', 'consent.grant'].includes(method) ? earlier : earlier.slice(-1);
+  const candidates = ['consent.revoke', 'consent.grant', 'access.emergency'].includes(method) ? earlier : earlier.slice(-1);
   const repeated = candidates.find((entry) => callOf(entry).method === method
     && gist(method, callOf(entry).args, entry.signedS) === gist(method, args, signedS));
   if (repeated) return finish(me, network, repeated, args);

@@ -98,7 +98,7 @@ export async function readRecords(me, network, records, purpose, emergency, each
     await readByLogin(me, records, each);
     return;
   }
-  const { protocol } = await get(me, '/v1/status');
+  const { protocol } = await statusWithQuorum(me);
   for (const some of groupsOf(records, CHECKED_MAX)) {
     // Many refusals would block permitted reads, so the ledger is asked only for what it permits.
     const refused = await refusalsOf(me, some, purpose, emergency);
@@ -106,6 +106,13 @@ export async function readRecords(me, network, records, purpose, emergency, each
     const permitted = some.filter(({ record }) => !refused.has(record));
     await readPermitted(me, network, protocol.version, permitted, purpose, emergency ? rawId(LETTERS.case, emergency) : null, each);
   }
+}
+
+/** The node's status. In a known outage nothing is signed, because it would count after it has failed. */
+async function statusWithQuorum(me) {
+  const status = await get(me, '/v1/status');
+  if (status.no_quorum) throw new Trouble('tx.no_quorum', status.no_quorum);
+  return status;
 }
 
 const groupsOf = (items, most) =>
@@ -235,7 +242,7 @@ export async function breakGlass(me, network, patient, reason, said) {
   if (me.isByLogin) return commitByLogin(me, network, '/emergencies', { patient, reason, words: said });
   const [known, members, own] = await Promise.all([
     get(me, `/v1/people/${patient}`, { keys: true }), getAll(me, '/v1/members', {}, 'members', 'after'),
-    get(me, `/v1/people/${me.did}`),
+    get(me, `/v1/people/${me.did}`), statusWithQuorum(me),
   ]);
   if (known.kind !== 'patient') throw new Trouble('identity.not_patient', 'this is no patient');
   const told = new Set([own.present_member, known.present_member, ...(known.custodians ?? [])]);

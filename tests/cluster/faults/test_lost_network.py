@@ -38,7 +38,8 @@ class Operators:
         if " draft " not in line:
             line = line.replace("north", name)
         line = line.replace("/backup/", "backup-").replace("--home /var/lib/caretrace", "")
-        return self.network.run(*shlex.split(line)[1:], "--home", str(self.network.place(name).home), "--json")
+        home = [] if "members sign" in line else ["--home", str(self.network.place(name).home)]
+        return self.network.run(*shlex.split(line)[1:], *home, "--json")
 
     def type_in(self, name, lines):
         for line in lines:
@@ -186,7 +187,7 @@ def test_two_lost_nodes_get_the_newer_blocks_from_the_survivors_and_need_new_key
         operators.restore("north")
         assert json.loads(operators.run("west", USUAL_RESTORE).stdout)["diagnosis"] == "quorum_lost"
         operators.restore("west")
-        until(lambda: sum("votes_lost" in peer for peer in network.status("east")["peers"]) == 2)
+        until(lambda: sum(peer["connected"] and "votes_lost" in peer for peer in network.status("east")["peers"]) == 2)
         assert "recovery.no_quorum" in operators.draft("east", lost=[]).stdout
         operators.reopen(["north", "west"], ["east", "south", "north"])
 

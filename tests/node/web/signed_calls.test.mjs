@@ -270,3 +270,20 @@ test('calls keep their order beside a damaged one, also if the storage is full',
   forget('a');
   assert.deepEqual([keysLeft(), isStored()], [['c', 'b'], true]);
 });
+
+test('another try at an emergency reuses the pending one, unless that has expired', async () => {
+  for (const [hours, count] of [[0, 1], [1, 2]]) {
+    await waiting(EMERGENCY, hours);
+    answering({ '/receipt': [504, { no_quorum: true }], '/transactions': ACCEPTED });
+    await assert.rejects(commit(me, network, 'access.emergency', { ...EMERGENCY[1], reason: 'OVRPJ' }), { code: 'tx.no_quorum' });
+    assert.equal(left(me).length, count);
+  }
+});
+
+test('in a known outage, neither a read nor an emergency is signed', async () => {
+  const { breakGlass, readRecords } = await load('records');
+  const sent = answering({ '/status': [200, { no_quorum: 'there is no quorum' }], '/v1/': [200, { members: [], next: null }] });
+  await assert.rejects(readRecords(me, network, [{ record: 'r-1' }], 'TREAT', null, () => {}), { code: 'tx.no_quorum' });
+  await assert.rejects(breakGlass(me, network, me.did, 'OVRER', 'unconscious'), { code: 'tx.no_quorum' });
+  assert.deepEqual(sent(), []);
+});

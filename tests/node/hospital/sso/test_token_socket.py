@@ -529,23 +529,6 @@ async def test_before_the_ledger_knows_kept_keys_nobody_is_enrolled_and_programs
     assert program.status_code == 200
 
 
-async def test_a_known_outage_signs_no_read_and_a_change_of_primary_refuses_none(hospital: Hospital) -> None:
-    (record,) = await hospital.records()
-    hospital.grant()
-    ito = hospital.as_("ito")
-    outage: list[str] = []
-    services = {"why_not_ready": lambda: ["it has left its view"], "why_no_quorum": lambda: "".join(outage)}
-    async with hospital.client(services=services) as client:
-        await client.post(ENROLMENT, headers=ito)
-        height = hospital.chain.kept.head.height
-        outage.append("there is no quorum")
-        refused = await client.post(PERMITS, json={"records": [record]}, headers=ito)
-
-        assert (told(refused), hospital.chain.kept.head.height) == ((503, "node.not_ready"), height)
-        outage.clear()
-        assert len((await permits_for(client, ito, record)).permits) == 1
-
-
 async def test_a_ledger_or_custodian_that_is_slow_or_gone_is_an_error_that_says_when_to_retry(
     hospital: Hospital, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,0 +1,38 @@
+"""In a known outage, a FHIR read fails without a transaction, so the trail never shows it as read."""
+
+from functools import partial
+
+import pytest
+
+from caretrace.protocol.versions import RELEASED
+from tests.support.api_server import services_of
+from tests.support.fhir_gateways import PIA, code_of
+from tests.support.fixtures.read_and_ingest_cost_fixtures import OF_SOUTH, SEARCH, blocks_after, file, login
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def outage(monkeypatch):
+    """The nodes change their primary. They know that the quorum is lost while this list has a reason."""
+    reasons = []
+    standing = {"why_not_ready": lambda: ["it has left its view"], "why_no_quorum": lambda: "".join(reasons)}
+    monkeypatch.setattr("tests.support.fhir_gateways.services_of", partial(services_of, **standing))
+    return reasons
+
+
+@pytest.mark.parametrize("protocol_version", [2, RELEASED], ids=["permits", "disclosures"])
+async def test_a_known_outage_signs_no_read_and_a_change_of_primary_refuses_none(outage, north, south, chain):
+    (record,) = await file(north, await north.create_patient("N-1"), range(1))
+    chain.grant(PIA, OF_SOUTH)
+    get = await login(south)
+    height = chain.kept.head.height
+    outage.append("there is no quorum")
+
+    for path in (record, SEARCH):
+        refused = await get(path)
+        assert (refused.status_code, code_of(refused.json())) == (503, "node.not_ready")
+
+    assert blocks_after(chain, height) == []
+    outage.clear()
+    assert (await get(record)).status_code == 200
