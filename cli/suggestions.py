@@ -108,16 +108,17 @@ def advise(error: click.UsageError, arguments: Sequence[str]) -> str:
     # ``doctor add bob`` begins with a command that was not meant.
     is_homonym = len(known) == 1 and not any(isinstance(each, click.Argument) for each in command.params)
     is_unknown = isinstance(error, click.exceptions.NoSuchCommand) or is_homonym
+    formatter = ctx.make_formatter()
+    if isinstance(command, CliCommand):
+        formatter.write(f"Example:\n  {command.example.splitlines()[0]}\n")
     if is_unknown and len(typed) > len(known):
         commands = command_paths(ctx.find_root().command)
         if similar := _similar_paths(typed[:_WORDS_MAX], [path for path in commands if list(path) != known]):
-            formatter = ctx.make_formatter()
             with formatter.section("Similar commands"):
                 formatter.write_dl(
                     [(" ".join(("caretrace", *path)), commands[path].get_short_help_str(200)) for path in similar]
                 )
-            return formatter.getvalue().strip()
-    return f"Example:\n  {command.example.splitlines()[0]}" if isinstance(command, CliCommand) else ""
+    return formatter.getvalue().strip()
 
 
 def options_meant(error: click.NoSuchOption) -> list[str]:

@@ -1,5 +1,6 @@
 """Receipts, trails and blocks say who did what."""
 
+import json
 from pathlib import Path
 
 from tests.support.operated_nodes import Operated
@@ -47,6 +48,17 @@ def test_records_that_are_added_in_one_go_are_one_row_but_only_in_a_terminal(sha
     assert "add 4 records in 4 transactions" in screen
     assert f"add record note {later[:12]}" in screen
     assert shared.run("audit", "patient", "pia").stdout.count("add-record") == 5
+
+
+def test_an_import_is_one_row(shared: Operated) -> None:
+    entries = [{"resource": {"resourceType": kind, "id": "1"}} for kind in ("Condition", "Procedure")]
+    (file := shared.folder / "bundle.json").write_text(
+        json.dumps({"resourceType": "Bundle", "type": "collection", "entry": entries})
+    )
+    shared.ask("patient", "register", "ida")
+    shared.ask("record", "import", str(file), "--patient", "ida")
+
+    assert "add 2 records: 1 condition" in words_on_screen(shared, "audit patient ida")
 
 
 def test_blocks_are_listed_down_to_the_first_and_name_their_transactions(shared: Operated) -> None:
