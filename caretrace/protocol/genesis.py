@@ -264,12 +264,11 @@ def _named_member(member: Member) -> dict[str, Any]:
 
 
 def as_rendered(data: bytes) -> bytes:
-    """Return a genesis file without what mail and editors have done to its encoding and layout.
-
-    Raises:
-        GenesisError: as for ``parse_file``.
-    """
-    return render_file(*parse_file(data))
+    """Undo what mail and editors do to the encoding and layout of a genesis file. Other data stays as it is."""
+    try:
+        return render_file(*parse_file(data))
+    except GenesisError:
+        return data  # ``load_file`` says what is wrong with it.
 
 
 def load_file(data: bytes) -> Genesis:

@@ -51,7 +51,11 @@ def test_records_that_are_added_in_one_go_are_one_row_but_only_in_a_terminal(sha
 
 
 def test_an_import_is_one_row(shared: Operated) -> None:
-    entries = [{"resource": {"resourceType": kind, "id": "1"}} for kind in ("Condition", "Procedure")]
+    entries = [
+        {"resource": {"resourceType": kind, "id": "1", "subject": {"reference": "Patient/1"}}}
+        for kind in ("Condition", "Procedure")
+    ]
+    entries.append({"resource": {"resourceType": "Patient", "id": "1"}})
     (file := shared.folder / "bundle.json").write_text(
         json.dumps({"resourceType": "Bundle", "type": "collection", "entry": entries})
     )

@@ -216,6 +216,13 @@ def test_keeping_backups_until_a_future_day_removes_none(place: Path) -> None:
     assert refused(place, *create) == (2, "usage")
 
 
+def test_a_backup_whose_keep_may_mean_months_succeeds_and_says_why_it_removes_none(place: Path) -> None:
+    done = caretrace("backup", "create", "b", "--to", new_key(place), "--home", "north", "--keep", "1m", folder=place)
+
+    assert done.returncode == 0
+    assert "no backup is removed for its age, because 1m is unclear" in done.stderr
+
+
 def test_restoring_names_records_that_were_lost_before_the_backup(place: Path) -> None:
     recipient = new_key(place)
     (place / "north" / "datakeys" / ("0" * 64)).write_bytes(b"sealed")
