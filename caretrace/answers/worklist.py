@@ -18,7 +18,7 @@ class WorklistPerson(Struct, kw_only=True):
 
 
 class UnassignedRecord(Struct, kw_only=True):
-    """A record that has arrived at ``time``, while two people's charts were merged."""
+    """A record that has arrived at ``time``, during a wrong merge or a visit that has moved."""
 
     record: Id
     category: str
@@ -39,6 +39,7 @@ class WorklistTask(Struct, kw_only=True):
     The kind ``letter`` asks to post the ``code`` to ``first``. The owner of the account ``second`` has asked for it.
     One chart's list has that request as ``hand_over``, with the ``code`` once the desk has checked her identity.
     The kind ``assign`` asks which of the ``unassigned`` records in the first chart are the second person's.
+    Those of a ``moved_visit`` all are with ``done``, unless it names some. With ``staying``, none is.
     The kind ``refusal`` asks to read the ``source`` in the EHR, by which ``first`` refuses some sharing.
     A ``stale_opt_out`` holds until the decision ``end``, although its ``source`` is missing or now has limits.
     So does an ``unclear_opt_out``, which a permission may have followed; ``done`` keeps it.

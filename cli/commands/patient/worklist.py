@@ -30,6 +30,8 @@ _QUESTIONS = {
     "hand_over": "The patient wants this chart in her account. If she is at your desk, check her ID, and give her the "
     "code. It appears here after: caretrace patient checks MRN --seen photo-id --checked-by NAME",
     "assign": "These records came during a wrong merge, and are withheld. Name the second person's with --of-second.",
+    "moved_visit": "The EHR has moved a visit from the first patient to the second, so these messages are withheld. "
+    "--done withdraws them for good, or only those in --of-second. --staying releases them as the first patient's.",
     "refusal": "The EHR has a refusal that CareTrace does not apply. Read it there, and ask the patient. "
     "To stop all sharing: caretrace patient object",
     "stale_opt_out": "This opt-out still stops all sharing, but the EHR no longer shows it, or has limited it. "
@@ -40,7 +42,8 @@ _QUESTIONS = {
     "not_moved": "A merge could not move the listed records. Have them sent again.",
     "link": "The EHR has linked two patients who differ, such as a mother and her baby.",
     "unmerge": "The EHR has undone a merge. Check the first chart, and have the listed records sent again.",
-    "account": "The EHR has moved a visit between two patients. Check the first chart.",
+    "account": "The EHR has moved a visit between two patients. Check the first chart, and have that patient's "
+    "allergies and the listed records sent again.",
     "silent_stay": "The EHR has sent nothing about this stay for weeks. Unless you confirm it, the ward loses access.",
     "lost_mrn": "A restore may have lost this patient's MRN. If they have one, enter it: caretrace patient name",
     "matched": "Clinicians read both charts as one.",
@@ -59,7 +62,9 @@ _TRAITS = ("hospital", "MRN", "name", "born", "sex", "address")
 @click.option("--same", metavar="TASK", help="Decide that both entries are the same person.")
 @click.option("--different", metavar="TASK", help="Decide that they are different people.")
 @click.option("--done", metavar="TASK", help="Close a task that asks only for a check.")
-@click.option("--staying", metavar="TASK", help="Confirm that the patient is still in the hospital.")
+@click.option(
+    "--staying", metavar="TASK", help="Confirm that the patient is still here; or keep a moved visit's messages."
+)
 @click.option("--left", metavar="TASK", help="End the stay of a patient who has left.")
 @click.option(
     "--end", metavar="TASK", help="End an opt-out; with --patient, a wrong death or a merged MRN's restriction."

@@ -71,6 +71,7 @@ class Hl7Event:
         sender: the application in MSH-3.
         patient_class: PV1-2, such as I for an inpatient.
         visit, former_visit: the numbers in PV1-19 and MRG-5; empty if there is none.
+        moved_visits: MRG-5 of each MRG segment. One A45 may move several visits.
         admitted, discharged, expected: PV1-44, PV1-45 and PV2-8. They have no zone if MSH-7 has none either.
         is_correction: it may report that the text of a document or a report has changed.
     """
@@ -85,6 +86,7 @@ class Hl7Event:
     patient_class: str
     visit: str
     former_visit: str
+    moved_visits: tuple[str, ...] = ()
     admitted: datetime | None = None
     discharged: datetime | None = None
     expected: datetime | None = None
@@ -125,6 +127,7 @@ def parse_hl7_event(message: bytes, forms: ConsentForms = NO_FORMS) -> Hl7Event:
             patient_class=whole.first("PV1", 2).upper(),
             visit=whole.first("PV1", 19).strip('"'),
             former_visit=whole.first("MRG", 5).strip('"'),
+            moved_visits=tuple(parts[0] for parts in whole.all("MRG", 5) if parts[0].strip('"')),
             admitted=_instant(whole.first("PV1", 44), header[6]),
             discharged=_instant(whole.first("PV1", 45), header[6], time_of_day="235959"),
             expected=_instant(whole.first("PV2", 8), header[6]),
@@ -222,7 +225,7 @@ def _subject_of(message: Hl7Message, forms: ConsentForms) -> Hl7Patient:
     # Up to version 2.3, the events about a person have their identifiers in PID-2 and MRG-4.
     return Hl7Patient(
         identifiers=identifiers("PID", 3) or identifiers("PID", 2),
-        merged=identifiers("MRG", 1) or identifiers("MRG", 4),
+        merged=(*dict.fromkeys(identifiers("MRG", 1) or identifiers("MRG", 4)),),
         resource=_patient_resource(message),
         protections=_protections(message) | opt_out_flags(choices),
         choices=choices,

@@ -30,6 +30,7 @@ from node.hospital.ehr.hl7.inbox import Hl7Inbox
 from node.hospital.ehr.hl7.message_store import Hl7MessageStore
 from node.hospital.ehr.hl7.mismatches import MessageMismatchReview
 from node.hospital.ehr.hl7.mllp import MllpListener
+from node.hospital.ehr.hl7.moved_visits import MovedVisits
 from node.hospital.ehr.hl7.parked import ParkedMessageWorker
 from node.hospital.ehr.hl7.receiver import Hl7Receiver
 from node.hospital.ehr.hl7.unprocessed import UnprocessedMessageEffects
@@ -132,6 +133,7 @@ class EhrConnector:
         self.moves = MrnMoveService(mover, index, search.on_move)
         self.merges = merges = PatientMergeReconciler(index, intake, targets, progress, restrictions)
         self.unassigned = UnassignedRecords(index, mover, merges)
+        self.moved_visits = MovedVisits(ingest, index, intake)
         self.pulls = pulls = ChartSynchroniser(context, settings, ehr, entries, intake, targets, merges, progress)
         self.files = FullSyncWorker(context, data_keys, pulls)
         self.first = PrioritySyncWorker(context, pulls, self.files)
@@ -182,6 +184,7 @@ class EhrConnector:
         index.store.mrn_index.check_document = index.store.check_document
         index.separate_records = self.merges.separate
         index.withhold_since = self.unassigned.withhold
+        index.withhold_visits = self.moved_visits.withhold
         directory = (
             EhrPatientDirectory(context, self.client, index, self.pulls.opt_outs) if self.settings.fhir else None
         )
@@ -198,6 +201,7 @@ class EhrConnector:
             mismatches,
             self.activations,
             self.unassigned,
+            self.moved_visits,
         )
         self.matches = MatchedChartFinder(context, index, self.pulls.triggers, self.named_matches)
         gaps.awaited = self.matches.awaited_hospitals

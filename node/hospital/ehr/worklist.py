@@ -20,6 +20,7 @@ from node.formats.fhir.privacy_choices import form_of_source
 from node.hospital.ehr.fhir.merges import UNMERGED, PatientMergeReconciler
 from node.hospital.ehr.fhir.unassigned import UnassignedRecords
 from node.hospital.ehr.hl7.mismatches import MessageMismatchReview, MismatchedMessages
+from node.hospital.ehr.hl7.moved_visits import MovedVisits
 from node.hospital.ehr.identity.activation import ChartActivationService, DeskRequest, StoredLetter
 from node.hospital.ehr.identity.discovery import present_and_former_sponsors, sponsor_of_chart
 from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest
@@ -49,6 +50,7 @@ _URGENCY = (
     "overlay",
     "message",
     "assign",
+    "moved_visit",
     "refusal",
     "match",
     "duplicate",
@@ -127,6 +129,7 @@ class IdentityReviewWorklist:
         messages: MessageMismatchReview,
         activations: ChartActivationService,
         unassigned: UnassignedRecords,
+        moved_visits: MovedVisits,
     ) -> None:
         self._context = context
         self._index = index
@@ -139,6 +142,7 @@ class IdentityReviewWorklist:
         self._messages = messages
         self._activations = activations
         self._unassigned = unassigned
+        self._moved_visits = moved_visits
 
     async def show_tasks(self, chart: bytes | None = None) -> Worklist:
         """Return the open tasks; or all links of a ``chart``, whose decided ones can be undone.
@@ -205,7 +209,11 @@ class IdentityReviewWorklist:
         letters = await self._activations.letters_to_post()
 
         def find() -> dict[str, _Task]:
-            tasks = [*self._mrn_tasks(by), *self._link_tasks(by), *(self._unmerge_task(*each) for each in unmerged)]
+            tasks = [
+                *self._mrn_tasks(by, theirs),
+                *self._link_tasks(by),
+                *(self._unmerge_task(*each) for each in unmerged),
+            ]
             tasks += map(self._lost_mrn_task, self._store.registrar.lost_mrns.patients())
             tasks += map(self._silent_stay_task, self._index.treatments.silent_stays.copy())
             tasks += (self._message_task(each) for each in mismatches if not self._store.is_held(each.chart))
@@ -232,7 +240,7 @@ class IdentityReviewWorklist:
         sides = [(each.mrn, each.chart, each.person.version) for each in (task.first, task.second) if each]
         return self._store.digest(repr((task.kind + task.source, sides, *task.records, *task.unassigned)))[:10]
 
-    def _mrn_tasks(self, by: str) -> Iterator[_Task]:
+    def _mrn_tasks(self, by: str, theirs: Sequence[str]) -> Iterator[_Task]:
         index = self._index
         for entry in self._store.entries_with_tasks():
             if hold := entry.state.hold:
@@ -242,6 +250,13 @@ class IdentityReviewWorklist:
                 yield _Task(kind="overlay", first=entry, second=reported, actions={"same": same, "different": repaired})
             for review in entry.state.reviews:
                 other = self._store.load(review.other)
+                if review.withheld:
+                    yield self._moved_visit_task(entry, other, review.withheld, theirs)
+                    continue
+                if review.kind == "account" and any(
+                    its.withheld and its.other == entry.mrn for its in other.state.reviews
+                ):
+                    continue  # That task comes first.
                 close = partial(index.apply, mpi.MrnReviewChanged(entry.mrn, review, is_open=False))
                 merge = partial(self._merge_linked, entry, other, review, by)
                 yield _Task(
@@ -251,6 +266,18 @@ class IdentityReviewWorklist:
                     records=review.records,
                     actions={"same": merge, "different": close} if review.kind == "link" else {"done": close},
                 )
+
+    def _moved_visit_task(
+        self, wrong: mpi.MpiEntry, right: mpi.MpiEntry, withheld: Sequence[str], theirs: Sequence[str]
+    ) -> _Task:
+        assign = partial(self._moved_visits.assign, wrong.mrn, right.mrn)
+        return _Task(
+            kind="moved_visit",
+            first=wrong,
+            second=right,
+            unassigned=(*map(IdKind.RECORD.parse, withheld),),
+            actions={"done": partial(assign, theirs or withheld), "staying": partial(assign, ())},
+        )
 
     async def _end_overlay(self, mrn: str) -> None:
         await self._messages.discard_stays(mrn)
@@ -303,6 +330,8 @@ class IdentityReviewWorklist:
         for chart in relations.unsettled_charts():
             unassigned = relations.relations(chart).unassigned
             for other in dict(unassigned):
+                if other == chart and self._has_moved_visit(chart):
+                    continue
                 yield _Task(
                     kind="assign",
                     first=self._entry_of(chart),
@@ -310,6 +339,10 @@ class IdentityReviewWorklist:
                     unassigned=tuple(record for merged, record in unassigned if merged == other),
                     actions={"done": partial(self._unassigned.assign, chart, other, theirs)},
                 )
+
+    def _has_moved_visit(self, chart: bytes) -> bool:
+        entries = map(self._store.load, self._store.mrns_of(chart))
+        return any(review.withheld for entry in entries for review in entry.state.reviews)
 
     def _show_record(self, record: bytes) -> UnassignedRecord:
         entry = require_record(self._context.state, record)

@@ -109,6 +109,7 @@ class StoredChartRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defau
         extended_to: only release 0.8.0 used it, for its treatments on matched charts.
         follows_restore: it was registered while ``lost_mrns`` listed patients.
         unassigned: records that came during a wrong merge, each after the chart whose patient it may be about.
+            Those of a moved visit are after the chart itself.
         lost_links: the ``namesakes`` that came back from tombstones, until their hospitals have stated the grade.
         named_matches: the matches that its own hospital has named. They restrict each other. The chart itself stands
             for those that its hospital may yet find.

@@ -52,6 +52,8 @@ class MrnReview(Struct, frozen=True):
     records: tuple[str, ...] = ()
     follows_move: bool = False
     """The desk's merge could not move the records. It is no ``kind``, because release 0.8.0 reads no other."""
+    withheld: tuple[str, ...] = ()
+    """The records of visits that have moved to the other MRN. Nobody reads them until the desk has decided."""
 
 
 class MrnState(Struct, frozen=True, kw_only=True, omit_defaults=True):

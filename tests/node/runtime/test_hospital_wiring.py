@@ -19,6 +19,7 @@ GUARDS = [
     "MasterPatientIndex.resync",
     "MasterPatientIndex.separate_records",
     "MasterPatientIndex.withhold_since",
+    "MasterPatientIndex.withhold_visits",
     "MrnIndex.check_document",
     "PatientDetails.identified_as",
     "PatientErasureService.on_objection",

@@ -22,6 +22,7 @@ from node.hospital.people import mpi
 from node.hospital.people.mpi_store import find_chart_by_mrns
 
 _UNLINK = "A37"
+_ACCOUNT_MOVE = "A44"
 _NEWS_EVERY_S = 3600
 """Results are frequent, so only one in this interval is stored as a sign that a stay goes on."""
 
@@ -250,15 +251,16 @@ class VisitTracker:
         await self._find_protections(subject, target.chart)
         await self._register(subject, history, is_admission=True)
         if chart := await self._index.chart_of(former):
-            for one, other in ((former, subject.mrns[0]), (subject.mrns[0], former)):
-                await self._index.apply(mpi.MrnReviewChanged(one, mpi.MrnReview("account", other), is_open=True))
+            visits = notice.moved_visits or (notice.visit,)
+            account = subject.stated.account if notice.event == _ACCOUNT_MOVE or not any(visits) else ""
+            await self._index.withhold_visits(former, subject.mrns[0], visits, account)
             await self._index.resync(chart)
 
     def _store_move(
         self, notice: Hl7Event, subject: MessageSubject, source: list[str], target: list[str]
     ) -> VisitHistory:
         histories = self._histories
-        numbers = [*filter(None, (notice.visit, notice.former_visit))]
+        numbers = [*filter(None, (notice.visit, *notice.moved_visits))]
         keys = {*map(histories.key, numbers)}
         account = histories.key(subject.stated.account)
         with histories.transaction():

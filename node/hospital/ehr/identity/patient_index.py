@@ -54,12 +54,14 @@ class MasterPatientIndex:
         on_change: is called with the MRN of each event.
         separate_records: removes MRNs from a chart, with the records that came under them. It tells whether the
             desk has a task for that.
+        withhold_visits: withholds the messages of the visits or the account that have moved between two MRNs.
         withhold_since: withholds what a chart has got since its merge with another. It tells whether there is any.
     """
 
     resync = RequiredHook[Callable[[bytes], Awaitable[None]]]()
     on_change = RequiredHook[Callable[[str], Awaitable[None]]]()
     separate_records = RequiredHook[Callable[[bytes, Sequence[str]], Awaitable[bool]]]()
+    withhold_visits = RequiredHook[Callable[[str, str, Sequence[str], str], Awaitable[None]]]()
     withhold_since = RequiredHook[Callable[[bytes, bytes, int], Awaitable[bool]]]()
 
     def __init__(

@@ -101,17 +101,20 @@ function taskCard(here, task, tasks, decide) {
 }
 
 /**
- * For each record, the choice between both people. None is chosen for the clerk.
+ * For each record, the choice between both people. Only for a moved visit has the EHR chosen already.
  * @param {Task} task
  * @param {Decide} decide
  */
-function assignmentForm({ task, first, second, unassigned = [] }, decide) {
-  const assign = doing((/** @type {HTMLFormElement} */ form) =>
-    decide(task, 'done', { of_second: [...new FormData(form)].filter(([, whose]) => whose === 'second').map(([record]) => record) }));
+function assignmentForm({ task, kind, first, second, unassigned = [] }, decide) {
+  const hasMoved = kind === 'moved_visit';
+  const assign = doing((/** @type {HTMLFormElement} */ form) => {
+    const theirs = [...new FormData(form)].filter(([, whose]) => whose === 'second').map(([record]) => record);
+    return decide(task, hasMoved && !theirs.length ? 'staying' : 'done', { of_second: theirs });
+  });
   const people = Object.entries({ first, second: second ?? first });
   return html`<form class="stack" @submit=${assign}>${unassigned.map(({ record, category, time: arrived }) => html`
     <fieldset><legend>${hasWords(`kind.${category}`) ? words(`kind.${category}`) : category} · ${time(arrived)} · ${record.slice(0, 10)}</legend>
-      ${people.map(([whose, entry]) => choice(record, whose, `${nameOf(entry)} (${factsOf({ ...entry, address: null })})`))}</fieldset>`)}
+      ${people.map(([whose, entry]) => choice(record, whose, `${nameOf(entry)} (${factsOf({ ...entry, address: null })})`, null, hasMoved && whose === 'second'))}</fieldset>`)}
     <div class="row"><button class="main">${words('worklist.assign')}</button></div></form>`;
 }
 
