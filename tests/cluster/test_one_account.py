@@ -100,9 +100,8 @@ def share_and_take_back(town, phone):
     phone.press("#grant > button")
     phone.see("main[data-page=allowed] #said")
     assert consents_at_south(town) == ["active", "active"]
-    assert phone.run("return document.querySelectorAll('[data-consent], #uncovered').length") == 2
-    phone.press(".take-back")
-    phone.press("[data-recipient] .sure")
+    assert "Only for your records" not in phone.see("[data-consent]", "North Hospital and South Hospital")
+    phone.press(".stop-now")
     phone.see("#said", "Sharing stopped")
     assert consents_at_south(town) == ["revoked", "active"]
 
@@ -124,9 +123,9 @@ def test_after_the_letter_she_has_one_list_one_consent_one_export_and_one_erasur
         phone.see("#taken", "2")
 
         phone.run("location.hash = '#home'")
-        assert "allergy" not in phone.see("#week"), "her own reads are no news"
+        assert "Person …" not in phone.see("#week"), "her own reads are no news"
         phone.see("#checked.passed")
-        phone.see("#new", "2 allergies")
+        phone.see("#new", "Allergies")
 
         out = tmp_path / "export"
         exported = town.ask("patient", "export", "--out", str(out), *AS_PIA)
@@ -141,7 +140,7 @@ def test_after_the_letter_she_has_one_list_one_consent_one_export_and_one_erasur
         phone.press("#close-file summary")
         phone.press("#close")
         phone.press("#close-sure")
-        phone.see("main", "Only for your records at")
+        phone.see("#cannot-read", "Only for your records at")
     records = town.ask("record", "list", "--patient", "pia", *NORTH)["records"]
     assert [bool(each["erasure"]) for each in records] == [True, True]
 

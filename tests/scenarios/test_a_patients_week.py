@@ -25,7 +25,7 @@ from caretrace.keys.keyfile import load_key_file
 from node.settings.home import Home
 from tests.support.browser import Browser, browsing
 from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
-from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.fixtures.pages_in_a_browser_fixtures import check, open_row
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.jumping_clock import build_clock, give_clock, let_pass, needs_compiler
 from tests.support.log_tampering import forge
@@ -187,18 +187,18 @@ def texts(browser: Browser, selector: str) -> list[str]:
 
 def see_the_page(phone: Browser, days: list[str]) -> None:
     phone.see("#week h2", "people looked this week")
-    phone.press("#all-activity")
+    phone.press("nav a", "Activity")
     phone.see("[data-page=seen] #checked.passed")
     phone.press("#covered.passed summary")
     assert SEALED.search(phone.see("#covered", "name no entry that is missing"))
-    phone.see("main", "looked you up for the hospital's administration")
+    phone.see("main", "Looked you up, without opening")
     assert [name for name in texts(phone, "[data-came] strong") if name in PEOPLE] == PEOPLE
     assert [day for each in texts(phone, "main h2") for day in days if each.endswith(day)] == days
-    assert "has found that it was an emergency" in phone.see(".emergency", SAID)
-    assert "treatment that the hospital has declared" in phone.see("[data-came=read]", WIM)
-    phone.see("[data-came=ehr]", f"{NURSE} accessed your record 2 times")
-    assert "You have excluded" in phone.see("[data-came=refused]", BEN)
-    assert "In an emergency" in phone.see("[data-came=read]", DORA)
+    assert SAID in open_row(phone, ".emergency", "has found that it was an emergency")
+    assert "treatment that the hospital has declared" in open_row(phone, "[data-came=read]", WIM)
+    assert "accessed your record 2 times" in open_row(phone, "[data-came=ehr]", NURSE)
+    assert "You have blocked" in open_row(phone, "[data-came=refused]", BEN)
+    assert "In an emergency" in open_row(phone, "[data-came=read]", DORA)
     assert texts(phone, "#forged") == []
     check(phone)
 

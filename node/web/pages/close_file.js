@@ -127,7 +127,7 @@ export async function closing(here, consents, activated) {
     say([words('close.done', { number }), ...warnings].join(' '), warnings.length > 0);
   });
   const told = isClosed ? ['isClosed'] : ['what', 'danger', 'stays', ...isOwn ? [] : ['guardian']];
-  return h('div', { class: 'part', id: 'close-file' }, summary(words('close.title'), h('div', { class: 'stack' },
+  return h('div', { id: 'close-file' }, summary(words('close.title'), h('div', { class: 'stack' },
     told.map((key) => h('p', {}, words(`close.${key}`))),
     activated.length ? h('p', {}, h('strong', {}, words('close.also', { hospitals: here.names.hospitals(activated.map(({ member }) => member)) }))) : null,
     kept ? h('p', { class: 'card alarm', id: 'not-erased' }, kept) : null,

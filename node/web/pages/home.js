@@ -2,14 +2,16 @@
 import { Account } from '../js/account.js';
 import { updatePerson } from '../js/keyring.js';
 import { get, getAll, HISTORY_MISSING, nowS } from '../js/node.js';
-import { day, hasWords, listed, loadMoreWords, locale, number, time as timeInWords, words, wordsWith } from '../words/words.js';
-import { badge, personOf } from './activity/cards.js';
+import { day, listed, loadMoreWords, shortDay, words, wordsWith } from '../words/words.js';
+import { badge, briefKinds, personOf } from './activity/cards.js';
 import { newsOf } from './activity/news.js';
-import { emergencyCard, isRecent, noticesOf, RECENT_MS } from './activity/notices.js';
-import { dayOf, groupsOf, newestFirst, summarized } from './activity/visits.js';
+import { emergencyRows, isRecent, noticesOf, RECENT_MS } from './activity/notices.js';
+import { dayOf, newestFirst } from './activity/visits.js';
 import { loadWeek } from './activity/week.js';
 import { WEEK_MS } from './checked.js';
-import { actorsOf, isStanding, isToRead, kindsAmong } from './names.js';
+import { iconBadge, linkRow, rowList } from './rows.js';
+import { AccessList, loadResearch } from './sharing/access_list.js';
+import { nameOf } from './sharing/recipients.js';
 import { html, omitted, render } from './template.js';
 import { doing, h, icon, troubleWords } from './view.js';
 
@@ -35,26 +37,25 @@ export async function show(here) {
   const accountOrChart = account.catch(() => new Account(here));
   const [person, loading] = [get(me, `/v1/people/${patient}`), loadWeek(here, status, accountOrChart)];
   // The emergencies and the people of the week must be shown also if one of the other parts fails.
-  const failed = () => html`<p class="soft not-loaded">${words('home.notLoaded')}</p>`;
+  const failed = () => words('home.notLoaded');
   const [week, about, requests, forOthers, records, readers, news] = await Promise.all([
     loading.then((loaded) => weekSection(here, loaded)), person,
     offers('allowed') && status.protocol.version >= 2 ? requestLines(here, account).catch(() => [task('requests', '#allowed', words('home.noRequests'))]) : [],
     patient === me.did ? familyTasks(here).catch(() => [task('family-requests', '#acting', words('home.noFamily'))]) : [],
-    newRecords(here, account).catch(failed), offers('allowed') ? readerList(here, account, person, loading).catch(failed) : null, newsOf(here, status),
+    newRecords(here, account).catch(failed), offers('allowed') ? readerNames(here, account).catch(failed) : null, newsOf(here, status),
     names.hasPatient(patient) || names.lookPatients([patient]).catch(() => null), // Without a name, the page has its title.
   ]);
   const tasks = [...patient === me.did ? ownTasks(about) : [], ...requests, ...forOthers];
   return html`
-    <h1>${names.patientName(patient) || (patient === me.did && me.name) || words('home.title')}</h1>
+    <div class="page-head"><h1>${names.patientName(patient) || (patient === me.did && me.name) || words('home.title')}</h1></div>
     <div class="home">
       ${news}${me.mayHaveLostPhone && patient === me.did ? lostPhone(here) : omitted}
       ${tasks.length ? html`<section id="tasks" class="tasks"><h2 class="heard">${words('home.tasks')}</h2><ul>${tasks}</ul></section>` : omitted}
       ${week}
       <div class="stack">
         ${patient === me.did ? (about.successions ?? []).map((/** @type {any} */ each) => successionCard(names, each)) : omitted}
-        ${part('new', words('home.new'), records, '#records/summary', words('home.toRecords'))}
-        ${readers ? part('readers', words('home.readers'), [readers, shareButton()], '#allowed', words('home.toSharing')) : omitted}
-        ${part('to-messages', words('page.messages'), html`<p>${words('home.messages')}</p>`, '#messages', words('home.toMessages'))}
+        ${pageRows(records, readers)}
+        ${offers('let-in') ? html`<a class="button main wide" id="share" href="#let-in">${words('page.let-in')}</a>` : omitted}
       </div>
     </div>`;
 }
@@ -68,9 +69,10 @@ async function weekSection(here, { week, proveRest }) {
   const section = h('section', { id: 'week' });
   /** @type {(shown: Week, cards: unknown, checks: unknown) => unknown} */
   const draw = (shown, cards, checks) => render(html`
+    <div class="stack notices">${cards}</div>
     <h2 class="answer">${headline(shown)}</h2>
-    <div class="checks">${checks}</div>
-    <div class="stack">${cards}</div>`, section);
+    ${peopleRows(here, shown.people.filter(hasOpened))}
+    <div class="checks">${checks}</div>`, section);
   const cards = await weekCards(here, week);
   if (!proveRest) {
     draw(week, cards, week.checked);
@@ -91,13 +93,8 @@ async function weekSection(here, { week, proveRest }) {
  */
 async function weekCards(here, week) {
   const recent = week.lines.filter(({ time }) => Date.parse(time) > nowS() * 1000 - RECENT_MS);
-  const [emergencies, notices] = await Promise.all([Promise.all(week.emergencies.filter(isRecent).map((each) => emergencyCard(here, each))), noticesOf(here, recent)]);
-  const hasCard = (/** @type {Line} */ line) => week.emergencies.some((each) => each.patient === line.patient && each.practitioner === line.actor);
-  const people = week.people.filter(hasOpened).filter(({ came, newest }) => came !== 'opened' || !hasCard(newest));
-  return [emergencies, notices, peopleCard(here, people)];
+  return Promise.all([emergencyRows(here, week.emergencies.filter(isRecent)), noticesOf(here, recent)]);
 }
-
-const shareButton = () => html`<p class="row"><a class="button" id="share" href="#let-in">${words('page.let-in')}</a></p>`;
 
 /** @param {any} here */
 function lostPhone(here) {
@@ -119,33 +116,31 @@ function headline({ people, isWhole }) {
   return words(isWhole ? 'home.looked' : 'home.lookedAtLeast', { count });
 }
 
-/** @type {(id: string, title: string, content: unknown, href: string, label: string) => unknown} */
-const part = (id, title, content, href, label) => html`
-  <section class="card tight" id=${id}><h2>${title}</h2>${content}<a class="onward" href=${href}>${label}</a></section>`;
+/**
+ * @param {string} records what is new
+ * @param {string | null} readers who has access, unless a delegate may not see that
+ */
+const pageRows = (records, readers) => rowList([
+  linkRow({ id: 'new', href: '#records/summary' }, { badge: iconBadge('folder'), title: words('home.new'), note: records }),
+  readers && linkRow({ id: 'readers', href: '#allowed' }, { badge: iconBadge('hand'), title: words('page.allowed'), note: readers }),
+  linkRow({ id: 'to-messages', href: '#messages' }, { badge: iconBadge('mail'), title: words('home.messages') }),
+]);
 
 /**
  * The newest people of the week, and the names of the others.
- * An emergency in which nothing was read has its own card instead.
  * @param {any} here
  * @param {Week['people']} people
  */
-function peopleCard({ names }, people) {
-  const when = new Intl.DateTimeFormat(locale(), { day: 'numeric', month: 'short', hour: 'numeric', minute: '2-digit' });
-  /** @param {typeof people[0]} looker */
-  function row({ came, newest, count, records }) {
-    const { name, about } = personOf(names, newest);
-    return html`
-      <li class="visit" data-came=${came}>${badge(names, newest)}
-        <div>
-          <p>${wordsWith(`seen.${came}`, { who: html`<strong>${name}</strong>`, what: kindsAmong(Object.keys(records)), count })}</p>
-          <p class="soft">${about && `${about} · `}<span class="when">${when.format(new Date(newest.time))}</span></p>
-        </div>
-      </li>`;
-  }
-  const link = html`<a class="onward" id="all-activity" href="#seen">${words('home.toActivity')}</a>`;
+function peopleRows({ names }, people) {
+  const rows = people.slice(0, PEOPLE_SHOWN).map(({ came, newest }) => linkRow({ href: '#seen', 'data-came': came }, {
+    badge: badge(names, newest),
+    title: personOf(names, newest).name,
+    aside: dayOf(newest.time) === dayOf(nowS() * 1000) ? words('activity.today') : shortDay(newest.time),
+  }));
   const others = people.slice(PEOPLE_SHOWN).map(({ newest }) => personOf(names, newest).name);
-  return !people.length ? link : html`<div class="card"><ul class="lookers">${people.slice(0, PEOPLE_SHOWN).map(row)}</ul>
-    ${others.length ? html`<p class="also">${words('home.others', { names: listed(firstOf(others, OTHERS_NAMED)) })}</p>` : omitted}${link}</div>`;
+  const rest = others.length > 0
+    && linkRow({ href: '#seen', class: 'also' }, { title: words('home.more', { count: others.length }), note: listed(firstOf(others, OTHERS_NAMED)) });
+  return rowList([...rows, rest], { id: 'lookers' });
 }
 
 /**
@@ -154,9 +149,6 @@ function peopleCard({ names }, people) {
  * @param {number} count
  */
 const firstOf = (names, count) => [...names.slice(0, count), ...names.length > count ? [words('home.more', { count: names.length - count })] : []];
-
-/** @type {(kind: string, count: number) => string} */
-const countInWords = (kind, count) => words(hasWords(`count.${kind}`) ? `count.${kind}` : 'count.record', { count });
 
 /** @type {(id: string, href: string, text: unknown, isAlarm?: boolean) => unknown} */
 const task = (id, href, text, isAlarm = false) => html`
@@ -206,7 +198,7 @@ function successionCard(names, { member, successor, status, time, excluded }) {
 }
 
 /**
- * What hospitals have added to the account's charts this week, by day. The ledger says that, so no record is opened.
+ * What hospitals have added to the account's charts this week. The ledger says that, so no record is opened.
  * @param {any} here
  * @param {Promise<Account>} account
  */
@@ -214,58 +206,25 @@ async function newRecords({ me }, account) {
   const { charts } = await account;
   /** @type {{ records: Line[], next?: string }[]} */
   const lists = await Promise.all(charts.map((chart) => get(me, '/v1/records', { patient: chart, limit: RECORDS_ASKED })));
-  const cutOnMs = Math.max(...lists.filter(({ next }) => next).map(({ records }) => dayOf(records.at(-1)?.time ?? 0)));
   const added = lists.flatMap(({ records }) => records).sort(newestFirst)
     .filter(({ time, erasure, entered_in_error: isWrong }) => Date.parse(time) > nowS() * 1000 - WEEK_MS && !erasure && !isWrong);
-  /** @param {Line[]} ofDay */
-  function sentence(ofDay) {
-    const [{ time, category }] = ofDay;
-    if (dayOf(time) <= cutOnMs) return words('home.addedMany', { time: timeInWords(time), what: countInWords(category, 1), count: number(ofDay.length) });
-    const [{ records }] = summarized(ofDay.map((each) => ({ record: each.record, category: each.category })));
-    return words('home.added', { day: day(time), what: listed(Object.entries(records).map(([kind, count]) => countInWords(kind, count))) });
-  }
-  const sentences = groupsOf(added, ({ time }) => dayOf(time)).map(sentence);
-  return (sentences.length ? sentences : [words('home.nothingNew')]).map((each) => html`<p>${each}</p>`);
+  if (!added.length) return words('home.nothingNew');
+  const kinds = briefKinds(added, 2);
+  return kinds[0].toUpperCase() + kinds.slice(1);
 }
 
 /**
- * The provisions of a consent that let somebody read.
- * @param {any} provision
- * @returns {any[]}
- */
-const permitsIn = (provision) => (!isToRead(provision) ? [] : provision.effect === 'deny' ? provision.provisions.flatMap(permitsIn) : [provision]);
-
-/**
- * Everybody whom an emergency, a consent, a treatment, a delegation or a research rule lets read.
+ * Everybody whom Sharing lists as able to read.
  * @param {any} here
- * @param {Promise<Account>} loadingAccount
- * @param {Promise<any>} person what the node says about the patient
- * @param {ReturnType<typeof loadWeek>} week
+ * @param {Promise<Account>} account
  */
-async function readerList({ me, names, patient }, loadingAccount, person, week) {
-  const account = await loadingAccount;
-  const [{ delegates = [] }, { week: { emergencies } }, consents, { treatments }, research] = await Promise.all([
-    person, week, account.rules(), account.treatments(), get(me, `/v1/research/${patient}`),
-  ]);
-  const permits = consents.filter((each) => each.kind === 'consent' && isStanding(each)).flatMap(({ provision }) => permitsIn(provision));
-  const helpers = delegates.filter((/** @type {any} */ { scopes }) => scopes.includes('read')).map((/** @type {any} */ { delegate }) => delegate);
-  /** @type {string[]} */
-  const people = [...permits.flatMap(({ practitioners }) => practitioners), ...helpers];
-  const opened = emergencies.filter(({ until, status }) => Date.parse(until) > nowS() * 1000 && status !== 'unjustified').map(({ practitioner }) => practitioner);
-  await names.look([...people, ...opened]);
-  const members = [...permits.flatMap(({ members: whole, roles }) => [...whole, ...roles.map((/** @type {string} */ role) => role.split('/')[0])]),
-    ...treatments.filter((/** @type {any} */ { status }) => status !== 'excluded').map((/** @type {any} */ { member }) => member)];
-  const readers = [...new Set([
-    ...opened.filter((did) => !names.excluding(did, consents).some((/** @type {any} */ { emergency }) => emergency))
-      .map((did) => words('home.inEmergency', { who: names.person(did).name })),
-    permits.some((each) => !actorsOf(each).length) && words('home.everybody'),
-    ...people.filter((did) => !names.excluding(did, consents).length).map((did) => names.person(did).name),
-    permits.some(({ care_teams: teams }) => teams.length) && words('home.careTeam'),
-    ...members.map((member) => words('home.staffOf', { hospital: names.hospital(member) })),
-    (research.rule?.status === 'set' || research.studies.length > 0 || permits.some(({ studies }) => studies.length)) && words('home.research'),
-  ].filter(Boolean))];
-  if (!readers.length) return html`<p>${words('home.noReaders')}</p>`;
-  return html`
-    <ul class="chips">${firstOf(readers, READERS_SHOWN).map((name) => html`<li>${name}</li>`)}</ul>
-    <p class="soft">${words('home.limits')}</p>`;
+async function readerNames(here, account) {
+  const [list, research] = await Promise.all([AccessList.load(here, account), loadResearch(here)]);
+  if (!list.isComplete) return words('home.notLoaded');
+  const readers = [
+    ...new Set(list.unblockedEmergencies.map(({ practitioner }) => words('home.inEmergency', { who: nameOf(here, practitioner) }))),
+    ...list.readers.map((party) => nameOf(here, party)),
+  ];
+  if (research) readers.push(research.count ? words('who.studies', research) : words('home.research'));
+  return readers.length ? listed(firstOf(readers, READERS_SHOWN)) : words('home.noReaders');
 }

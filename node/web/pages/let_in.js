@@ -11,11 +11,10 @@ import { USUAL, consentNotice } from './scope.js';
 import { consentDone, otherChartsNote } from './own_charts.js';
 import { AccessList } from './sharing/access_list.js';
 import { share } from './sharing/actions.js';
-import { CHANGE } from './sharing/card.js';
+import { CHANGE } from './sharing/consents.js';
 import { endQuestion, kindsQuestion } from './sharing/choices.js';
 import { draftOf, previewOf, replacedFor } from './sharing/draft.js';
-import { kindOf, withoutCovered } from './sharing/recipients.js';
-import { nameOf } from './sharing/sentences.js';
+import { kindOf, nameOf, withoutCovered } from './sharing/recipients.js';
 import { choice, doing, h, lead, present, say, several, summary } from './view.js';
 
 /** The practitioner whose code somebody gave. */
@@ -54,7 +53,8 @@ export async function show(here) {
   for (const line of readings) people.set(line.actor, people.get(line.actor) || hasRead(line));
   const teams = here.offers('care-team') ? await names.teams(patient) : [];
   for (const did of [argument, ...list.recipients]) if (kindOf(did) === 'person' && !people.has(did)) people.set(did, null);
-  await names.look(people.keys());
+  await names.lookAgain(people.keys());
+  for (const did of people.keys()) if (names.hasLeft(did)) people.delete(did);
   const wanted = new Set(readings.filter((line) => line.actor === argument && line.category).map((line) => line.category));
 
   const who = h('div', {},
@@ -68,7 +68,7 @@ export async function show(here) {
   const what = kindsQuestion(initialKinds(current, isChange ? [] : [...wanted]));
   const howLong = endQuestion(current.length === 1 ? current[0].period : undefined);
   const inStays = list.isTreatmentGround
-    && h('p', { class: 'soft', id: 'in-stays' }, words('stays.besideConsent'), ' ', h('a', { href: '#allowed' }, words('stays.change')));
+    && h('p', { class: 'soft', id: 'in-stays' }, words('stays.besideConsent'), ' ', h('a', { href: '#hide' }, words('stays.change')));
 
   const chosen = { who: argument, without: new Set() };
   const box = (did, isChosen) => several('without', did, [names.person(did).name, h('small', {}, names.person(did).about)], isChosen);
@@ -83,6 +83,7 @@ export async function show(here) {
   function answers() {
     const [categories, end] = [what.chosen(), howLong.chosen()];
     if (!chosen.who) return { missing: words('letIn.noWho') };
+    if (names.hasLeft(chosen.who)) return { missing: `${names.person(chosen.who).name}: ${words('dormant.revoked', { hospital: names.hospital(names.memberOf(chosen.who)) })}` };
     if (!categories || !end) return { missing: words(categories ? 'letIn.noDate' : 'letIn.noKind') };
     return { draft: draftOf(list, { recipient: chosen.who, categories, endS: end.endS, without: [...chosen.without] }) };
   }
@@ -99,7 +100,7 @@ export async function show(here) {
   };
   async function personOf(field) {
     const did = await findPractitioner(me, field.value.trim());
-    await names.look([did]);
+    await names.lookAgain([did]);
     field.value = '';
     return did;
   }
@@ -132,7 +133,7 @@ export async function show(here) {
     if (!draft) return say(missing, true);
     say(words('app.signing'));
     const warning = await share(here, draft.consent.provision, draft.replaced);
-    await here.go('allowed');
+    await here.go('allowed', draft.recipient);
     return say(warning || consentDone(here, 'letIn.done'), Boolean(warning));
   });
   describe();

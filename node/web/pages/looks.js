@@ -82,6 +82,10 @@ export class Looks {
   }
 }
 
+/** The hospitals whose own systems a list does not cover. */
+export const unlistedSystems = (logs) => [...new Set(logs.map(({ member }) => member))]
+  .filter((member) => !logs.some((log) => log.member === member && log.state === 'listed'));
+
 /**
  * One line that says which hospitals' own systems a list covers, and unfolds. `state` is that of the check of their seals,
  * `more` returns further sentences about a log, and `end` follows them.
@@ -91,10 +95,10 @@ export function coverageOf(names, { logs, withheld }, { isOpen = false, state = 
   const membersIn = (wanted) => [...new Set(logs.filter((each) => each.state === wanted).map(({ member }) => member))];
   const [covered, silent] = [membersIn('listed'), membersIn('no-answer')];
   const shown = logs.filter((each) => each.state !== 'no-number' || each.logs.length || !covered.includes(each.member));
-  const lacking = [...new Set(logs.map(({ member }) => member))].filter((member) => !covered.includes(member));
-  const title = silent.length ? words('logs.silent', { hospitals: names.hospitals(silent) })
-    : [covered.length && words(`logs.title.${state || 'listed'}`, { hospitals: names.hospitals(covered) }),
-      lacking.length && words('logs.title.none', { hospitals: names.hospitals(lacking) })].filter(Boolean).join('. ');
+  const lacking = unlistedSystems(logs);
+  const naming = (key, members) => members.length > 0 && words(key, { hospitals: names.hospitals(members), count: members.length });
+  const title = naming('logs.silent', silent)
+    || [(state || !lacking.length) && naming(`logs.title.${state || 'listed'}`, covered), naming('logs.title.none', lacking)].filter(Boolean).join('. ');
   function sentences(about) {
     const places = { hospital: names.hospital(about.member), since: day(about.since), until: time(about.until) };
     const lacksNames = about.state === 'listed' && about.names !== 'name';

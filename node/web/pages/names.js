@@ -1,9 +1,9 @@
 // Who somebody is, in words: by the name that their hospital gives them, else by role and hospital.
-import { get, post } from '../js/node.js';
+import { get, getAll, post } from '../js/node.js';
 import { birthday, hasWords, listed, words } from '../words/words.js';
 
 const capitals = (member) => member.replace(/(^|-)[a-z]/g, (letter) => letter.replace('-', ' ').toUpperCase());
-export const initials = (name) => name.replace(/^(Dr|Prof)\.? /, '').split(/\s+/).map((word) => word[0]).slice(0, 2).join('');
+export const initials = (name) => name.replace(/^(Dr|Prof)\.? /, '').split(/\s+/).map((word) => word[0]).filter((letter) => letter !== '(').slice(0, 2).join('');
 
 const PATIENTS_AT_ONCE = 100;
 
@@ -19,6 +19,7 @@ export class Names {
   #enrolments = new Map();
   #teams = new Map();
   #patients = new Map();
+  #studies = new Map();
   /** The hospital of each chart that the signed-in patient has activated. */
   activated = new Map();
 
@@ -50,6 +51,20 @@ export class Names {
   /** Somebody's `member` and `role` now; after a merger, `presentMember` is the successor. A line has those of its own time. */
   enrolmentOf(did) {
     return this.#enrolments.get(did) ?? this.#people.get(did) ?? {};
+  }
+
+  /** Whether a practitioner's enrolment has ended, as `lookAgain` has found. */
+  hasLeft(did) {
+    return ['revoked', 'expired', 'removed'].includes(this.enrolmentOf(did).status);
+  }
+
+  /** Asking for single studies would tell the node what a sealed rule hides from it. */
+  async lookStudies(ids) {
+    if (ids.every((id) => this.#studies.has(id))) return;
+    for (const about of await getAll(this.me, '/v1/studies', {}, 'studies', 'before')) this.#studies.set(about.study, about);
+  }
+  study(id) {
+    return this.#studies.get(id);
   }
 
   /** Remember who acted in lines of a trail. */
@@ -91,7 +106,7 @@ export class Names {
     await Promise.all(others.map(async (did) => {
       try {
         const found = await get(this.me, `/v1/people/${did}`, { choosing: true });
-        const enrolment = { role: found.role ?? null, member: found.member, presentMember: found.present_member };
+        const enrolment = { role: found.role ?? null, member: found.member, presentMember: found.present_member, status: found.status };
         this.#enrolments.set(did, enrolment);
         this.#people.set(did, { name: found.name ?? this.#people.get(did)?.name ?? null, ...enrolment });
       } catch (error) {

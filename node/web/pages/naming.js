@@ -8,8 +8,8 @@ export function naming(here, did) {
     await here.show();
     say(words('naming.done'));
   });
-  return summary(words('naming.title'), h('form', { class: 'stack naming', onsubmit: keep },
-    h('label', { class: 'field' }, words('naming.name'), h('span', { class: 'soft' }, words('naming.hint')),
+  return summary(words(here.names.given.has(did) ? 'naming.change' : 'naming.title'), h('form', { class: 'stack naming', onsubmit: keep },
+    h('label', { class: 'field' }, words('naming.name'), h('span', { class: 'soft' }, words(here.me.kind === 'patient' ? 'naming.kept' : 'naming.hint')),
       h('input', { name: 'called', maxlength: 80, autocomplete: 'off', value: here.names.given.get(did) })),
     h('div', { class: 'row' }, h('button', {}, words('naming.save')))));
 }

@@ -1,4 +1,4 @@
-// Keep private: a switch for each topic. A switch that is on is an exclusion of everybody.
+// Hide a topic: a switch for each, or for the one that the address names. A switch that is on is an exclusion of everybody.
 import { ownCharts } from '../js/account.js';
 import { LETTERS, parseDid, rawId } from '../js/bytes.js';
 import { keeperOf, labelsByTag, placeholder, withTags } from '../js/labels.js';
@@ -9,6 +9,7 @@ import { gapWarning } from './gaps.js';
 import { counted, isStanding } from './names.js';
 import { whose } from './provisions.js';
 import { recordTitles } from './record_titles.js';
+import { backToSharing } from './sharing/consequence.js';
 import { html, omitted, stateful } from './template.js';
 import { recordsOf, stateOf, TOPICS } from './topics.js';
 import { doing, say, troubleWords } from './view.js';
@@ -33,7 +34,7 @@ export async function show(here) {
   const unnamed = consents.filter((each) => each.provision.tags.length > 0 && !each.provision.labels.length);
   const hospital = names.hospital(keeper);
   const limits = (/** @type {string[]} */ keys) => html`<ul class="dots tight">${keys.map((key) => html`<li>${words(`private.limit.${key}`, { hospital })}</li>`)}</ul>`;
-  return html`<h1>${words('page.private')}</h1>
+  return html`${backToSharing()}<h1>${words('page.private')}</h1>
     <p class="lead">${words('private.lead')}</p>
     <div class="stack">
       ${patient === me.did ? omitted : html`<p>${whose(here, patient)}</p>`}
@@ -47,8 +48,7 @@ export async function show(here) {
       <h2>${words('private.limits')}</h2>
       ${limits(['guessed', 'documents', 'ownSystem', 'helpers', ...protocol.version < OWN_KEYS_SINCE ? ['oldVersion'] : []])}
       <details><summary>${words('private.moreLimits')}</summary>${limits(['others', 'visible', 'earlier'])}</details>
-    </section>
-    <p class="part"><a href="#allowed">${words('private.back')}</a></p>`;
+    </section>`;
 }
 
 /** @param {any} here */
@@ -85,6 +85,8 @@ const previewOf = ({ me, patient }) => get(me, '/v1/sensitive-records', { patien
 function topicList(here, first) {
   /** @type {Node[] | undefined} */
   let warning;
+  const opened = TOPICS.filter(({ name }) => name === here.argument);
+  const topics = opened.length ? opened : TOPICS;
   return stateful(first, (state, update) => {
     const { preview } = state;
     const again = () => previewOf(here).then((current) => update({ preview: current }), (error) => say(troubleWords(error), true));
@@ -93,7 +95,7 @@ function topicList(here, first) {
     const records = preview?.records.length ? preview.records : null;
     const note = records ? 'private.noDiagnosis' : preview && !preview.incomplete && 'private.nothingFound';
     return html`<div class="stack">${warning}
-      <ul class="card topics">${TOPICS.map((topic) => row({ here, records, state, update }, topic))}</ul>
+      <ul class="card topics">${topics.map((topic) => row({ here, records, state, update }, topic))}</ul>
       ${note ? html`<p class="soft">${words(note)}</p>` : omitted}</div>`;
   });
 }

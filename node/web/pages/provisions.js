@@ -105,11 +105,11 @@ function exception(here, outer, inner) {
   if (inner.effect === outer.effect) return null;
   // Another part can give back what this one takes.
   if (outer.provisions.some((other) => other.effect === outer.effect)) return null;
-  if (isOnlyAboutPeople(inner)) return words('terms.without', { who: listed(named(here, inner, true)) });
+  if (isOnlyAboutPeople(inner)) return listed(named(here, inner, true));
   const { categories, labels = [], tags } = inner;
   const isSimple = !actorsOf(inner).length && isUnlimited({ ...inner, categories: [], tags: [] });
   if (!isSimple || Boolean(categories.length) === Boolean(tags.length)) return null;
-  return tags.length ? words('terms.withoutLabels', { labels: labelWords(labels) }) : words('terms.without', { who: namedKinds(categories) });
+  return tags.length ? labelWords(labels) : namedKinds(categories);
 }
 
 export function labelWords(labels) {
@@ -118,7 +118,7 @@ export function labelWords(labels) {
 }
 
 /** What a consent says beside its sentence and its period: who is left out, and each further condition. */
-export function terms(here, consent) {
+export function termsOf(here, consent) {
   const provision = effective(consent);
   const { roles, provisions, categories, tags, days, labels = [], purposes = [], actions = [] } = provision;
   const isGrant = consent.kind === 'consent';
@@ -137,15 +137,29 @@ export function terms(here, consent) {
     consent.withheld && words('terms.withheld'), consent.delegate_excluded && words('terms.delegateExcluded'),
     exceptions.includes(null) && words('allowed.exact'),
   ];
+  return { exceptions: exceptions.filter(Boolean), conditions: soft.filter(Boolean) };
+}
+
+/** The same as paragraphs. */
+export function terms(here, consent) {
+  const { exceptions, conditions } = termsOf(here, consent);
   return [
-    ...exceptions.filter(Boolean).map((said) => h('p', { class: 'except' }, said)),
-    ...soft.filter(Boolean).map((said) => h('p', { class: 'soft' }, said)),
+    ...exceptions.map((who) => h('p', { class: 'except' }, words('terms.without', { who }))),
+    ...conditions.map((said) => h('p', { class: 'soft' }, said)),
   ];
 }
 
+/** The kinds of a consent that opens whole kinds, where none means all. Null if it needs its sentence. */
+export function plainKinds(consent) {
+  const provision = effective(consent);
+  return consent.provision.effect !== 'deny' && ['all', 'some'].includes(sentenceKey(consent, provision)) ? provision.categories : null;
+}
+
+export const periodOf = (consent) => effective(consent).period;
+
 /** From when and until when a consent is in force. */
 export function span(consent) {
-  const { start, end } = effective(consent).period;
+  const { start, end } = periodOf(consent);
   return [consent.status === 'pending' && h('p', { class: 'soft' }, words('allowed.from', { day: day(start) })),
     h('p', { class: 'soft' }, end ? words('allowed.until', { day: time(end) }) : words('allowed.always'))];
 }

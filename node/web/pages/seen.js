@@ -1,16 +1,17 @@
-// Activity: emergencies first, then a card for each person and day. Programs, bookkeeping and one's own readings are folded.
+// Activity: emergencies first, then a row for each person and day. Programs, bookkeeping and one's own readings are folded.
 import { Account } from '../js/account.js';
 import { foldOf } from '../js/looks.js';
 import { get, HISTORY_MISSING, nowS } from '../js/node.js';
 import { loadMoreWords, locale, number, time, words } from '../words/words.js';
-import { personCard, personOf, teamCard, timeRows } from './activity/cards.js';
+import { lookUpStudies, personOf, personRow, teamRow, timeRows } from './activity/cards.js';
 import { unfolding } from './activity/folds.js';
 import { AccessHistory } from './activity/history.js';
-import { emergencyCard, isRecent, noticesOf } from './activity/notices.js';
-import { dayOf, hasTyped, isBookkeeping, newestFirst, visitsOf, withTeams } from './activity/visits.js';
+import { emergencyRows, isRecent, noticesOf } from './activity/notices.js';
+import { dayOf, groupsOf, hasTyped, isBookkeeping, newestFirst, visitsOf, withTeams } from './activity/visits.js';
 import { shortName } from './names.js';
+import { rowList } from './rows.js';
 import { html, omitted, render } from './template.js';
-import { doing, say, troubleWords } from './view.js';
+import { doing, icon, say, troubleWords } from './view.js';
 
 /**
  * @typedef {import('./activity/visits.js').Line} Line
@@ -41,7 +42,7 @@ export async function show(given) {
   if (offers('care-team') && consents.some(({ provision }) => provision.care_teams.length)) await names.teams(patient);
   const page = new ActivityPage(Object.assign(Object.create(given), { looks: history.looks, account: await account, consents, delegates }), history, cases);
   await page.begin();
-  return html`<h1>${words('page.seen')}</h1>${page.place}
+  return html`${page.place}
     ${offers('mail') ? html`<p class="soft no-print part" id="no-proof"><a href="#mail">${words('page.mail')}</a></p>` : omitted}`;
 }
 
@@ -53,6 +54,7 @@ class ActivityPage {
   /** @type {Filter} */
   #filter = NO_FILTER;
   #isPrinted = false;
+  #isFinding = false;
   /** @type {any} why the first weeks could not all be loaded */
   #failure = null;
   /** @type {Line[]} */
@@ -88,13 +90,15 @@ class ActivityPage {
     /** @type {Line[]} */
     const emergencies = trail.cases(this.#cases).sort(newestFirst);
     const accesses = this.#history.accessesBeside(emergencies);
-    const [recent, earlier] = await Promise.all([true, false].map((isWanted) =>
-      Promise.all(emergencies.filter((each) => isRecent(each) === isWanted).map((each) => emergencyCard(here, each)))));
+    const older = emergencies.filter((emergency) => !isRecent(emergency));
+    const [recent, earlier] = await Promise.all([
+      emergencyRows(here, emergencies.filter(isRecent), this.#isPrinted), emergencyRows(here, older, this.#isPrinted), lookUpStudies(here, accesses),
+    ]);
     this.#accesses = accesses;
     this.#parts = {
-      notices: [...recent, ...await noticesOf(here, lines)], others: await trail.others(this.#isPrinted, looks.patients),
+      notices: [recent, ...await noticesOf(here, lines)], others: await trail.others(this.#isPrinted, looks.patients),
       hasEmergencies: emergencies.length > 0,
-      earlier: earlier.length > 0 ? this.#fold('emergencies', words('activity.earlier', { count: earlier.length }), () => earlier) : omitted,
+      earlier: earlier ? this.#fold('emergencies', words('activity.earlier', { count: older.length }), () => earlier) : omitted,
     };
     this.#applyFilter({});
   }
@@ -135,6 +139,8 @@ class ActivityPage {
     const [isPrinted, failure] = [this.#isPrinted, this.#failure];
     const isPruned = failure?.code === HISTORY_MISSING;
     render(html`
+      <div class="page-head"><h1>${words('page.seen')}</h1>${this.#findButton()}</div>
+      ${this.#filterFields()}
       ${isPrinted ? html`<p>${words('seen.printed', { patient: shortName(this.#here.patient), time: time(nowS() * 1000) })}</p>` : omitted}
       <div class="checks">
         ${warning}
@@ -142,20 +148,31 @@ class ActivityPage {
         ${trail.note(isPrinted, this.#history.hasUnprovedCharts)}${looks.note(this.#checkLogs, isPrinted)}
       </div>
       <div class="stack notices">${notices}</div>
-      ${this.#filterFields()}${people}
+      ${people}
       ${isPruned ? html`<p class="soft part">${words('seen.newer')}</p>` : omitted}
-      <p class="part row">
-        <button id="older" ?hidden=${!hasOlder} @click=${this.#showOlder}>${words('seen.older')}</button>
-        <button id="print" @click=${this.#print}>${words('seen.print')}</button>
+      <p class="row spread">
+        <button class="link" id="older" ?hidden=${!hasOlder} @click=${this.#showOlder}>${words('seen.older')}</button>
+        <button class="link" id="print" @click=${this.#print}>${words('seen.print')}</button>
       </p>
       <div class="folds">${earlier}${this.#parts.folded}${others}</div>`, this.place);
   }
 
+  get #ofOthers() { return this.#accesses.filter((line) => !this.#history.isOwn(line)); }
+
+  #findButton() {
+    if (this.#isFinding || this.#isPrinted || new Set(this.#ofOthers.map(({ actor }) => actor)).size < FILTER_FROM) return omitted;
+    const find = () => {
+      this.#isFinding = true;
+      this.#draw();
+      this.place.querySelector('input')?.focus();
+    };
+    return html`<button id="find-entry" @click=${find}>${icon('search')}${words('activity.find')}</button>`;
+  }
+
   #filterFields() {
+    if (!this.#isFinding || this.#isPrinted) return omitted;
     const { names } = this.#here;
-    const lines = this.#accesses.filter((line) => !this.#history.isOwn(line));
-    if (this.#isPrinted || new Set(lines.map(({ actor }) => actor)).size < FILTER_FROM) return omitted;
-    const members = [...new Set(lines.map(({ member }) => member))].sort();
+    const members = [...new Set(this.#ofOthers.map(({ member }) => member))].sort();
     const { member: chosen } = this.#filter;
     return html`
       <search class="filter no-print">
@@ -193,8 +210,10 @@ class ActivityPage {
       return visits.length ? this.#fold(fold, words(title, { count }), () => this.#byDays(visits)) : omitted;
     };
     const own = this.#accesses.filter((line) => history.isOwn(line) && line.action === 'read');
+    const isProxy = here.patient !== here.me.did && own.some(({ actor }) => actor !== here.me.did);
+    const ownTitle = words(isProxy ? 'activity.ownAndPatients' : 'seen.own', { count: own.length });
     this.#parts.folded = [folded('bookkeeping', 'activity.bookkeeping'), folded('lists', 'seen.lists'), folded('programs', 'seen.programs'), !own.length ? omitted
-      : this.#fold('own', words('seen.own', { count: own.length }), () => html`<p class="soft">${words('seen.ownHint')}</p>${timeRows(here, own)}`)];
+      : this.#fold('own', ownTitle, () => html`<p class="soft">${words('seen.ownHint')}</p>${timeRows(here, own)}`)];
     const visits = visitsIn(null);
     if (!visits.length && visitsIn('bookkeeping').length) return html`<p class="none" role="status">${words('activity.onlyBookkeeping')}</p>`;
     if (visits.length) return html`<div class="days">${this.#byDays(typed.trim() ? visits : withTeams(visits))}</div>`;
@@ -202,19 +221,16 @@ class ActivityPage {
     return this.#parts.hasEmergencies ? omitted : html`<p class="none">${words(history.hasOlder ? 'seen.noneLately' : 'seen.none')}</p>`;
   }
 
-  /** @param {(Visit | Team)[]} cards */
-  #byDays(cards) {
-    const titles = cards.map((each) => daysInWords(each.dayMs, 'people' in each ? each.lastDayMs : each.dayMs));
-    return cards.map((each, i) => html`${titles[i] === titles[i - 1] ? omitted : html`<h2>${titles[i]}</h2>`}${
-      'people' in each ? teamCard(this.#here, each, this.#isPrinted) : personCard(this.#here, each, this.#isPrinted)}`);
+  /** @param {(Visit | Team)[]} visits */
+  #byDays(visits) {
+    /** @param {Visit | Team} visit */
+    const row = (visit) => ('people' in visit ? teamRow(this.#here, visit, this.#isPrinted) : personRow(this.#here, visit, this.#isPrinted));
+    return groupsOf(visits, daysInWords).map((ofDay) => rowList(ofDay.map(row), { heading: daysInWords(ofDay[0]) }));
   }
 }
 
-/**
- * @param {number} firstMs
- * @param {number} lastMs
- */
-function daysInWords(firstMs, lastMs) {
-  const days = new Intl.DateTimeFormat(locale(), { dateStyle: 'long' }).formatRange(firstMs, lastMs);
-  return firstMs === dayOf(nowS() * 1000) ? words('activity.today', { day: days }) : days;
+/** @param {Visit | Team} visit */
+function daysInWords(visit) {
+  if (visit.dayMs === dayOf(nowS() * 1000)) return words('activity.today');
+  return new Intl.DateTimeFormat(locale(), { dateStyle: 'long' }).formatRange(visit.dayMs, 'people' in visit ? visit.lastDayMs : visit.dayMs);
 }

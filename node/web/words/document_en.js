@@ -31,6 +31,6 @@ export default {
   'document.delegate': 'Acts for the patient until {day}: {who}.',
   'document.treatment': '{hospital} has declared a treatment, so its staff may read.',
   'document.research': 'Studies may get results without the name.',
-  'document.emergencies': 'In an emergency, clinicians can also read without a consent, unless an exclusion above says otherwise.',
+  'document.emergencies': 'In an emergency, clinicians can also read without a consent, unless a rule above says otherwise.',
   'document.nobody': 'Nobody is listed.',
 };

@@ -117,7 +117,7 @@ export default {
   'help.looked.answer': 'Each access is listed with its time. If one seems wrong, press "This seems wrong" on its card.',
   'help.stop': 'How do I let somebody read, or stop them?',
   'help.stop.answer': 'You give a consent, and can stop sharing at any time. In an emergency, a clinician can read without one, and a hospital reviews that.',
-  'help.private': 'Can I keep a topic private?',
+  'help.private': 'Can I hide a topic?',
   'help.private.answer': 'Yes, with one switch for each topic, such as mental health.',
   'help.wrong': 'How do I have something corrected or erased?',
   'help.wrong.answer': 'Open the entry in your records, and ask there. The hospital has a month to answer.',

@@ -96,6 +96,11 @@ const dated = (moment, options) => {
   return Number.isNaN(date.getTime()) ? String(moment) : formatOf(Intl.DateTimeFormat, locale(), options).format(date);
 };
 export const day = (moment) => dated(moment, { dateStyle: 'long' });
+/** "2 Feb", with the year unless it is this one. */
+export function shortDay(moment) {
+  const isThisYear = new Date(moment).getFullYear() === new Date().getFullYear();
+  return dated(moment, { day: 'numeric', month: 'short', year: isThisYear ? undefined : 'numeric' });
+}
 export const time = (moment) => dated(moment, { dateStyle: 'medium', timeStyle: 'short' });
 /** A birth date is the same day in every time zone. */
 export const birthday = (date) => (date.length === 10 ? day(`${date}T12:00`) : stated(date));

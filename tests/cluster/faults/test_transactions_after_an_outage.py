@@ -46,9 +46,10 @@ def test_a_delegates_take_back_counts_a_day_later_and_their_grant_is_asked_about
         sign_in(phone, page, network, "kim")
         phone.open(page + "#acting")
         phone.press(".act-for")
-        phone.press(".take-back")
+        phone.press("[data-party=south]")
+        phone.see(".stop-now")
         phone.connect(is_connected=False)
-        phone.press(".sure")
+        phone.press(".stop-now")
         phone.see("#waiting", "Not yet in force")
         phone.leave()
         phone.connect(is_connected=True)
@@ -70,7 +71,7 @@ def test_a_delegates_take_back_counts_a_day_later_and_their_grant_is_asked_about
         phone.see("#waiting", "Do you still want it?")
         assert len(standing(network)) == 1
         phone.press(".sign-again")
-        phone.see("[data-consent]", "West Hospital")
+        phone.see("#can-read", "West Hospital")
 
     assert standing(network) == [("consent", ["south"], "revoked"), ("consent", ["west"], "active")]
 

@@ -38,10 +38,8 @@ def test_a_care_team_reads_what_the_patient_allows_until_somebody_is_taken_out(n
         phone.see("#said", "Your team is there")
         check(phone)
         phone.press("#grant > button")
-        phone.see(
-            "[data-consent]",
-            "Your care team (A physician at South Hospital) may read your records with all letters and notes",
-        )
+        phone.see("h1", "Your care team (A physician at South Hospital)")
+        phone.see("[data-consent]", "Your records, with letters")
         check(phone)
         assert decision() == "permit"
 
@@ -76,11 +74,11 @@ def test_what_was_chosen_stays_when_somebody_is_named_by_their_code(network: Run
         assert "A physician at South Hospital" in phone.see("#grant .choice", f"Code …{ben[-6:]}")
         check(phone)
         phone.press("#grant > button")
-        phone.see("[data-consent]", "A physician at South Hospital may read your laboratory results")
+        phone.see("[data-consent]", "Your laboratory results")
         phone.press("summary", "Give them a name")
         phone.write(".naming input", "Dr Ben")
         phone.press(".naming button")
-        phone.see("[data-consent]", "Dr Ben may read your laboratory results")
+        phone.see("h1", "Dr Ben")
 
     (consent,) = network.ask("consent", "list", "--patient", "ella", "--node", "north")["consents"]
     assert consent["provision"]["categories"] == ["laboratory"]

@@ -50,7 +50,7 @@ def test_a_physician_asks_and_reads_what_the_patient_allows(network: RunningNetw
         assert "Dr Ben Osei asks to read your records with all letters and notes" in asked
         check(phone)
         phone.press(".request .yes")
-        phone.see("[data-consent]", "Dr Ben Osei may read your records with all letters and notes")
+        phone.see("#can-read", "Dr Ben Osei")
         check(phone)
 
         find_the_patient(ward, r"/v1/records\?patient=.* 403")
@@ -79,7 +79,7 @@ def test_who_decides_for_a_patient_answers_a_request(network: RunningNetwork, pa
         his.press(".act-for")
         his.see(".request", SAID)
         his.press(".request .yes")
-        his.see("[data-consent]", "A physician at South Hospital may read all your records")
+        his.see("#can-read", "A physician at South Hospital")
         his.press("#let-in")
         his.see("#grant", "Everything except genetic")
         check(his, NOT_CLOSE)

@@ -4,7 +4,7 @@ import pytest
 
 from tests.support.browser import Browser, browsing
 from tests.support.fixtures.delegates_in_a_browser_fixtures import NOT_CLOSE, register, sign_in
-from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.fixtures.pages_in_a_browser_fixtures import check, open_row
 from tests.support.running_network import RunningNetwork, until
 
 pytestmark = pytest.mark.cluster
@@ -31,6 +31,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         hers.see(".none", "Nobody can act for you")
         hers.press("summary", "Let somebody act for me")
         hers.write("#delegate [name=code]", tim)
+        hers.write("#delegate [name=called]", "Tim (son)")
         hers.press("#delegate .choice", "decide who may read them")
         check(hers)
         hers.press("#delegate .main")
@@ -51,7 +52,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         hers.write("[name=party1]", uma)
         check(hers, NOT_CLOSE)
         hers.press("#choose-parties .main")
-        hers.see("#parties", f"{tim[-6:]} and Person …{uma[-6:]}")
+        hers.see("#parties", f"Tim (son) and Person …{uma[-6:]}")
 
         network.settle()
         name_a_new_key(his, olga, new_key)
@@ -90,7 +91,7 @@ def test_a_physician_opens_the_pages_of_a_patient_for_whom_they_act(network: Run
         his.press("a", "Linked profiles")
         his.press(f"[data-patient='{vera}'] .act-for")
         his.see("main[data-page=home]")
-        his.see(".emergency", SAID)
+        assert SAID in open_row(his, ".emergency")
         check(his, NOT_CLOSE)
         his.press("nav a", "Records")
         his.press("#chart[aria-busy=false] [data-section=results] h2")
@@ -99,9 +100,8 @@ def test_a_physician_opens_the_pages_of_a_patient_for_whom_they_act(network: Run
         his.press("#let-in")
         his.press(".choice", "West Hospital")
         his.press("#grant > button")
-        his.see("[data-consent]", "Everybody who treats you at West Hospital may read")
-        his.press(".take-back")
-        his.press(".sure")
+        his.see("[data-consent]", "Everybody who treats you at West Hospital")
+        his.press(".stop-now")
         his.see("#said", "Sharing stopped")
         check(his, NOT_CLOSE)
         his.press("#acts button")
@@ -146,12 +146,12 @@ def test_what_a_parent_presses_lands_on_the_child_once_after_reloads_and_outages
         phone.press(".sign-again")
         until(lambda: not phone.outbox())
         phone.other_window()
-        phone.see("[data-consent]", "Everybody who treats you at South Hospital may read")
+        phone.see("#can-read", "South Hospital")
         assert [may_read(name) for name in ("ben", "clem", "noa")] == [True, False, False]
 
         # The other window carries out the take-back of the closed one.
-        phone.press(".take-back")
-        press_offline_and_close(phone, ".sure", AS_THE_OLD_RELEASE)
+        phone.press("[data-party=south]")
+        press_offline_and_close(phone, ".stop-now", AS_THE_OLD_RELEASE)
         until(lambda: statuses("mia") == ["revoked"])
 
         phone.open(f"{page}#let-in")

@@ -11,7 +11,7 @@ from caretrace.client.http import Json
 from tests.support.browser import Browser, browsing
 from tests.support.ehr_events import audit_event
 from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
-from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, check
+from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, check, open_row
 from tests.support.fixtures.staff_logins_in_a_browser_fixtures import LOADED_BYTES, import_records
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.second_chart import add_second_chart
@@ -109,25 +109,27 @@ def see_the_first_page(phone: Browser, north: str) -> int:
     loaded = int(phone.run(f"{LOADED_BYTES} - {OLDER_PROOF_BYTES}"))
     assert loaded <= 100_000
     assert phone.see("h1") == "Pia Weiss"
-    assert "Dr Ben Osei" in phone.see(".emergency", SAID)
+    phone.see(".emergency", "Dr Ben Osei")
     assert "Dr Ben Osei asks" in phone.see("#requests")
     assert phone.run(IS_ON_FIRST_SCREEN, "#week strong")
-    phone.see("#checked.passed", "Access history verified")
-    phone.see("#readers", "Dr Ben Osei, in an emergency")
-    phone.see(".lookers [data-came=read]", "Dr Ben Osei read your")
+    phone.see("#checked.passed", "CareTrace log verified")
+    phone.see("#readers", "Dr Ben Osei (emergency)")
+    phone.see("#lookers [data-came=read]", "Dr Ben Osei")
     assert [name for name in (*TEAM, "Nora Berg") if name not in phone.see("#week")] == []
     check(phone)
     return loaded
 
 
 def see_the_activity(phone: Browser) -> None:
-    phone.press("#all-activity")
-    phone.see(".team", "9 people at North")
+    phone.press("nav a", "Activity")
+    assert SAID in open_row(phone, ".emergency")
+    open_row(phone, ".team", "9 people at North")
     phone.see("#checked.passed")
-    names = phone.run("return [...document.querySelectorAll('.days strong')].map((each) => each.textContent)")
+    names = phone.run("return [...document.querySelectorAll('[data-came] strong')].map((each) => each.textContent)")
     assert (names[-len(TEAM) - 1], sorted(names[-len(TEAM) :])) == ("Nora Berg", TEAM)
     check(phone)
 
+    phone.press("#find-entry")
     phone.write("#by-name", "berg nora")
     until(lambda: "Brink" not in phone.see(".days", "Nora Berg"))
     phone.write("#by-name", "osei")

@@ -91,7 +91,7 @@ def test_a_name_that_is_left_in_the_search_does_not_stop_a_consent_by_code(netwo
         phone.write("[name=code]", network.ask("key", "show", "ben")["did"] + "\n")
         phone.see("#preview", "may read")
         phone.press("#grant button.main")
-        phone.see("[data-consent]", "may read")
+        phone.see("[data-consent]", "Can read")
 
 
 def let_in_by_name(phone: Browser) -> None:
@@ -104,20 +104,25 @@ def let_in_by_name(phone: Browser) -> None:
     phone.press(".choice", "All my records")
     check(phone)
     phone.press("#grant button.main")
-    phone.see("[data-consent]", "Dr Ben Osei may read")
+    phone.see("[data-consent]", "All your records")
+    phone.press("#all-sharing")
 
 
 def keep_private(phone: Browser) -> None:
+    phone.press("#to-hide")
     phone.press("#to-private")
     phone.see("#other-charts", "at East Hospital, one switch hides all sensitive topics")
     assert phone.run("return document.querySelectorAll('main .alarm').length") == 1
     phone.press(f"{MENTAL} summary", "2 diagnoses")
     assert "East Hospital" in phone.see(f"{MENTAL} .titles li", "Schizophrenia")
     phone.press("#topic-mental")
-    phone.see("#said", "This topic is private now")
+    phone.see("#said", "This topic is hidden now")
     check(phone)
     phone.press("nav a", "Sharing")
-    phone.see("#private-now", "Private now: Mental health")
+    phone.press("#hidden a", "Mental health")
+    phone.see("#topic-mental[aria-checked=true]")
+    phone.press("#all-sharing")
+    phone.press("#to-hide")
     phone.press("#to-private")
     phone.see("#topic-mental[aria-checked=true]")
 
@@ -127,10 +132,11 @@ def turn_it_off_at_another_hospital(phone: Browser, network: RunningNetwork, pag
     network.settle()
     sign_in(phone, page, network, "pia")
     phone.press("nav a", "Sharing")
+    phone.press("#to-hide")
     phone.press("#to-private")
     phone.see("#no-preview", "open this page at North Hospital")
     phone.see("#emergency-mental[aria-checked=true]")
     phone.press("#topic-mental")
     phone.press("#topic-mental-sure")
-    phone.see("#said", "no longer private")
+    phone.see("#said", "no longer hidden")
     check(phone, UNKNOWN_MATCH)

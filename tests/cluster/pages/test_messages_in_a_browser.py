@@ -11,7 +11,7 @@ from caretrace.protocol.versions import RELEASED
 from tests.support.browser import Browser, browsing
 from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
 from tests.support.fixtures.messages_in_a_browser_fixtures import act_for, add_kim_and_her_guardian, pages_of
-from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, check
+from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, check, open_row
 from tests.support.fixtures.staff_logins_in_a_browser_fixtures import import_records
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import RunningNetwork, running_network
@@ -179,6 +179,7 @@ def print_the_file(phone: Browser) -> None:
 
 
 def complain(phone: Browser) -> None:
+    open_row(phone, ".emergency")
     phone.press(".emergency .wrong")
     phone.see("dialog .subject", "Dr Ben Osei")
     phone.write("dialog textarea", COMPLAINT)

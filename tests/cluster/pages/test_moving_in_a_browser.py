@@ -30,7 +30,7 @@ def test_a_patient_follows_her_physician_and_moves_with_the_new_hospitals_desk(t
         phone.see("#moved-away", "changed hospital")
         phone.press("#moved-away a")
         phone.see("[data-moved]", "now works at West Hospital")
-        phone.see("[data-consent] .paused")
+        phone.see("#cannot-read", "Paused until you agree")
         check(phone)
         phone.press("[data-moved] .yes")
         phone.see("#said", "may continue at West Hospital")

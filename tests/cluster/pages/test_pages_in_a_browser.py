@@ -22,6 +22,7 @@ from tests.support.fixtures.pages_in_a_browser_fixtures import (
     break_the_glass,
     check,
     find_the_patient,
+    open_row,
     own_code,
     read,
     sign_in,
@@ -131,10 +132,10 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
         check(phone)
 
         phone.press("nav a", "Freigaben")
+        phone.press("#cannot-read a", "Gesperrt")
         phone.see("[data-consent]", "South Hospital darf Ihre Akte nicht über CareTrace lesen")
-        phone.press(".take-back")
-        phone.press(".sure")
-        phone.see("#said", "Ihre Freigaben gelten wieder")
+        phone.press(".unblock-now")
+        phone.see("#said", "Die Sperre ist aufgehoben")
         check(phone)
 
         phone.press("nav a", "Konto")
@@ -272,9 +273,8 @@ def test_a_patient_with_firefox_lets_a_hospital_in_reads_and_takes_it_back(
         phone.press("#let-in")
         phone.press(".choice", "West Hospital")
         phone.press("#grant > button")
-        phone.see("[data-consent]", "Everybody who treats you at West Hospital may read")
-        phone.press(".take-back")
-        phone.press(".sure")
+        phone.see("[data-consent]", "Everybody who treats you at West Hospital")
+        phone.press(".stop-now")
         phone.see("#said", "Sharing stopped")
         phone.run(axe())
         assert phone.run_until_done(CHECK, ALL_WCAG) == []
@@ -301,10 +301,11 @@ def see_that_nothing_has_happened(phone: Browser, ward: Browser, pages: dict[str
 
 def see_the_emergency(phone: Browser) -> None:
     phone.press("nav a", "Activity")
-    told = phone.see(".emergency", SAID)
-    assert "Dr Ben Osei opened your records without asking you." in told
+    told = open_row(phone, ".emergency")
+    assert SAID in told
+    assert "Dr Ben Osei opened your records without asking you on" in told
     assert "North Hospital will decide by" in told
-    assert "Dr Ben Osei read" in phone.see("[data-came=read]", "laboratory results")
+    assert "laboratory results" in open_row(phone, "[data-came=read]", "Dr Ben Osei")
     check(phone)
     phone.press(".emergency .wrong")
     phone.see("dialog", "Privacy office, privacy@south.example")
@@ -325,16 +326,17 @@ def let_the_physician_in(phone: Browser) -> None:
     check(phone)
     phone.press("#grant > button")
     phone.see("#said", "Done")
-    phone.see("[data-consent]", "Dr Ben Osei may read your records with all letters and notes")
+    phone.see("[data-consent]", "Your records, with letters, scans and their reports")
     check(phone)
 
 
 def take_it_back(phone: Browser) -> None:
     phone.press("nav a", "Activity")
+    open_row(phone, "[data-came=read]")
     phone.press(".stop")
-    phone.see("h1", "Dr Ben Osei: stop sharing?")
+    phone.see(".consequence", "If you stop")
     phone.connect(is_connected=False)
-    phone.press(".sure")
+    phone.press(".stop-now")
     phone.see("#said", "What you did is kept")
     phone.connect(is_connected=True)
     phone.see("#said", "Your consent has ended, but other access remains")
@@ -343,7 +345,7 @@ def take_it_back(phone: Browser) -> None:
     phone.see(".open-emergency", "Dr Ben Osei")
     check(phone, "ERR_INTERNET_DISCONNECTED")
     phone.press("a", "Activity")
-    phone.see("[data-came=read]", "You no longer allow this")
+    assert "You no longer allow this" in open_row(phone, "[data-came=read]")
     assert phone.run("return document.querySelector('.stop')") is None
 
 

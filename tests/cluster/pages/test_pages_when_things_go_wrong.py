@@ -105,9 +105,8 @@ def test_what_was_signed_counts_once_though_the_node_restarts_and_the_page_is_cl
         phone.see("[data-consent]", "East Hospital")
         assert len(consents(own_network)) == 1
 
-        phone.press(".take-back")
         phone.connect(is_connected=False)
-        phone.press(".sure")
+        phone.press(".stop-now")
         see_kept(phone)
         phone.leave()
         phone.connect(is_connected=True)

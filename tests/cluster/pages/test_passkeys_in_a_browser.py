@@ -10,7 +10,7 @@ from node.hospital.people.key_backups import WrappedKeyBackupStore
 from node.settings.home import Home
 from tests.support.browser import Browser, browsing
 from tests.support.desk_page import register_phone
-from tests.support.fixtures.pages_in_a_browser_fixtures import PHONE, SAID, check
+from tests.support.fixtures.pages_in_a_browser_fixtures import PHONE, SAID, check, open_row
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import RunningNetwork, until
 from tests.support.second_chart import add_second_chart
@@ -108,7 +108,7 @@ def test_a_patient_registers_with_a_passkey_and_locks_a_thief_out_at_the_second_
         tablet.press("#touch")
         tablet.see("main[data-page=allowed]")
         tablet.press("nav a", "Activity")
-        tablet.see(".emergency", SAID)
+        assert SAID in open_row(tablet, ".emergency")
         read_the_mail_and_turn_it_off(tablet, network)
         share_the_device(tablet, of_tablet)
 

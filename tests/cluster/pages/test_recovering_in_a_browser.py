@@ -9,7 +9,7 @@ import pytest
 from tests.support.browser import Browser, browsing
 from tests.support.desk_page import add_person, scan_phone
 from tests.support.fixtures.delegates_in_a_browser_fixtures import NOT_CLOSE, register, sign_in
-from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, PHONE, check, own_code
+from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, PHONE, check, open_row, own_code
 from tests.support.fixtures.recovering_in_a_browser_fixtures import EIGHT_DAYS_S
 from tests.support.fixtures.registering_in_a_browser_fixtures import NOT_KNOWN_YET, PASSPHRASE
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
@@ -68,7 +68,7 @@ def test_who_has_lost_their_phone_sees_their_old_data_again(network: RunningNetw
             desk.press("#confirm")
             desk.see("#visitor h3", "The new sign-in is in place")
         phone.see("#said", "Everything is as before")
-        phone.see(".emergency", SAID)
+        assert SAID in open_row(phone, ".emergency")
         phone.press("nav a", "Records")
         phone.press("[data-view=records]")
         phone.press("[data-kind=laboratory] .show")

@@ -5,7 +5,7 @@ import pytest
 from tests.support.browser import browsing
 from tests.support.fixtures.delegates_in_a_browser_fixtures import register, sign_in
 from tests.support.fixtures.messages_in_a_browser_fixtures import act_for, add_kim_and_her_guardian, pages_of
-from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.fixtures.pages_in_a_browser_fixtures import check, open_row
 from tests.support.research_ledger import rule
 from tests.support.research_participants import crowd
 from tests.support.running_network import running_network
@@ -63,7 +63,7 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
         assert network.ask(*exporting)["records"] == 1
         network.settle()
         phone.press("nav a", "Activity")
-        phone.see("main", "got your records for a study")
+        assert "got your records for a study" in open_row(phone, "[data-came=exported]", "Without your name")
         open_page(phone)
         phone.see(f"[data-study={study}] .received", "It has received your records")
         phone.press("label", "Yes, those too")

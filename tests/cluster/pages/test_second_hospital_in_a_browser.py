@@ -46,21 +46,24 @@ def test_the_patient_sees_what_a_stay_opens_and_changes_it(tmp_path: Path) -> No
         browser.run("location.hash = 'let-in'")
         browser.see("#in-stays", "may read all that you have not hidden")
         browser.press("#in-stays a")
-        browser.see("[data-treatment]", "South Hospital says that it treats you")
+        browser.press("#all-sharing")
+        browser.press("[data-party=south]", "Says it treats you")
+        browser.press("[data-treatment] a", "Your exceptions")
         browser.see("[data-exception]", "HIV")
         check(browser)
 
         browser.press("#lift-0")
         browser.press("#lift-0-sure")
         browser.see("#said", "The exception is lifted")
-        assert not browser.run("return document.querySelector('[data-exception], [data-consent]')")
-        browser.press("#close-images")
-        browser.press("#close-images-sure")
-        browser.see("[data-treatment]", "You have hidden your scans")
-        browser.press("[data-treatment] .object")
+        assert not browser.run("return document.querySelector('[data-exception]')")
+        for control in ("#all-sharing", "#to-hide", "#hide-scans summary", "#hide-scans button"):
+            browser.press(control)
+        assert "HIV" not in browser.see("#hidden", "Scans and their reports")
+        browser.press("[data-party=south]")
+        browser.see("[data-treatment]", "Scans and their reports")
         check(browser)
-        browser.press("[data-treatment] .sure")
-        browser.see("[data-treatment]", "You have excluded it")
+        browser.press(".block-now")
+        browser.see("main", "You have blocked it")
 
 
 def declare_a_stay_after_a_consent_except_hiv(network: RunningNetwork) -> None:

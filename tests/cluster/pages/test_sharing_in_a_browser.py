@@ -48,10 +48,10 @@ def in_both_charts(kinds):
 
 def promised_by(text):
     """The records that the sentences of one consent promise, as a patient reads them."""
-    sentence = text.splitlines()[0]
-    if "may read all your records" in sentence:
+    sentence = text.rpartition("Can read\n")[2].splitlines()[0]
+    if "all your records" in sentence.lower():
         kinds = set(KINDS)
-    elif "everything except genetic" in sentence:
+    elif "everything except genetic" in sentence or "Except\nGenetic results" in text:
         kinds = set(KINDS) - {"genetics"}
     else:
         kinds = {kind for kind, name in KINDS.items() if name in sentence}
@@ -100,7 +100,7 @@ class Errands:
     def __init__(self, town, phone):
         self.town = town
         self.phone = phone
-        self.card = f"[data-recipient='{town.ben}']"
+        self.row = f"[data-party='{town.ben}']"
 
     def open(self, page):
         self.town.network.settle()
@@ -111,21 +111,33 @@ class Errands:
     def texts(self, selector):
         return self.phone.run(SHOWN_TEXTS, selector)
 
-    def promised(self, card):
-        return set().union(*map(promised_by, self.texts(f"{card} [data-consent]")))
+    def open_row(self, party=None):
+        self.open(f"#allowed/{party or self.town.ben}")
+
+    def promised(self):
+        """What the opened row promises."""
+        if self.texts("[data-treatment]"):
+            return in_both_charts(KINDS)
+        return self.consented()
+
+    def consented(self):
+        return set().union(*map(promised_by, self.texts("[data-recipient] [data-consent]")))
 
     def check_promises(self):
-        """Ben's own page names all his grounds. His card in the list says the same, and names the others."""
+        """Ben's opened row, with the rows that it leads to, promises what he gets. The list agrees."""
         read = self.town.read_by_ben()
-        self.open(f"#allowed/{self.town.ben}")
-        promised = in_both_charts(KINDS) if self.texts("[data-treatment]") else self.promised("[data-recipient]")
+        self.open_row()
+        promised = self.promised()
+        assert bool("no longer has access" in self.phone.see("h1") or self.texts(".unblock-now")) == (not read)
+        if self.texts("#through"):
+            self.phone.press("#through [data-party=south]")
+            self.phone.see("h1", "South Hospital")
+            self.phone.see("[data-treatment], [data-recipient=south]")
+            promised |= self.promised()
         assert promised == read, self.phone.see("main")
-        assert ("no longer has access" in self.phone.see("h1")) == (not read)
         self.open("#allowed")
-        assert len(self.texts(self.card)) <= 1
-        assert self.promised(self.card) <= read
-        if self.texts(self.card) and not self.texts(f"{self.card} .other-grounds"):
-            assert self.promised(self.card) == read
+        assert len(self.texts(self.row)) <= 1
+        assert not self.texts(f"{'#cannot-read' if read else '#can-read'} {self.row}")
 
     def choose(self, what):
         if isinstance(what, str):
@@ -144,50 +156,53 @@ class Errands:
 
     def share(self, what, recipient=None):
         recipient = recipient or self.town.ben
-        card = f"[data-recipient='{recipient}']"
-        if self.texts(f"{card} .change"):
-            self.phone.press(f"{card} .change")
+        self.open_row(recipient)
+        if self.texts(".change"):
+            self.phone.press(".change")
         else:
             self.open(f"#let-in/{recipient}")
         chosen = in_both_charts(self.choose(what))
         assert promised_by(self.phone.see("#preview .draft")) == chosen
         self.allow()
-        assert self.texts(f"{card} .blocked") or self.promised(card) == chosen
+        assert self.texts(".unblock-now") or self.consented() == chosen
 
     def approve(self, hospital, kinds):
-        before = self.promised(self.card)
+        self.open_row()
+        before = self.consented()
         self.town.request(hospital, kinds)
         self.open("#allowed")
         self.phone.press(".request .yes")
         self.phone.see("#said", "Allowed")
-        assert self.texts(".blocked") or self.promised(self.card) >= before | {(hospital, kind) for kind in kinds}
+        self.open_row()
+        assert self.texts(".unblock-now") or self.consented() >= before | {(hospital, kind) for kind in kinds}
 
     def stop(self, recipient=None):
-        card = f"[data-recipient='{recipient or self.town.ben}']"
-        if not self.texts(card):
-            return
-        self.phone.press(f"{card} .take-back")
-        self.phone.press(f"{card} .sure")
-        self.phone.see("#all-sharing")
-        assert not self.texts(card)
+        self.open_row(recipient)
+        if self.texts(".stop-now"):
+            self.press_stop()
+
+    def press_stop(self):
+        self.phone.press(".stop-now")
+        self.phone.see("main:not([aria-busy], :has([data-recipient])) #said")
         if "Sharing stopped" in self.phone.see("#said"):
             assert self.town.read_by_ben() == set()
 
     def toggle_block(self):
-        if self.texts(".exclusion"):
-            self.phone.press(".exclusion .take-back")
-            self.phone.press(".exclusion .sure")
-            self.phone.see("#said", "Exclusion removed")
+        self.open_row()
+        if self.texts(".unblock-now"):
+            self.phone.press(".unblock-now")
+            self.phone.see("#said", "Unblocked")
             return
-        self.open(f"#allowed/{self.town.ben}")
-        if self.texts("#only-them"):
-            self.phone.press("#only-them")
-            self.phone.press("#only-them-sure")
-            self.phone.see("#said", "Excluded")
+        if self.texts(".instead"):
+            self.phone.press(".instead summary")
+        if self.texts(".block-now"):
+            self.phone.press(".block-now")
+            self.phone.see("#said", "Blocked")
         else:
             self.town.pia.consents.exclude(to="ben")
 
     def toggle_stay(self):
+        self.open_row("south")
         command = ("end",) if self.texts("[data-treatment]") else ("declare", "--reason", "inpatient", "--until", "7d")
         for chart in self.town.charts.values():
             self.town.network.ask("treatment", *command, "--patient", chart, *SOUTH)
@@ -203,20 +218,21 @@ class Errands:
                     raise
                 return None
 
-        before = self.promised(self.card)
+        self.open_row()
+        before = self.consented()
         lapsed(grant)
-        self.open("#allowed")
-        assert self.promised(self.card) == before, "also before the next block"
+        self.open_row()
+        assert self.consented() == before, "also before the next block"
 
     def end_everything(self):
         self.open("#allowed")
-        if self.texts("[data-treatment]"):
+        listed = self.phone.see("main")
+        if "Says it treats you" in listed:
             self.toggle_stay()
-        if self.texts(".exclusion"):
+        if "Blocked" in listed:
             self.toggle_block()
         for recipient in (self.town.ben, "south"):
             self.stop(recipient)
-            self.open("#allowed")
 
 
 @pytest.fixture(scope="module")
@@ -238,11 +254,15 @@ def test_one_stop_ends_what_she_has_shared_and_approved_in_both_charts(pia):
     pia.share("Everything except genetic")  # The same provision again must keep its copy.
     pia.approve("East", ["genetics"])
     pia.check_promises()
-    pia.phone.see(pia.card, "Last read")
+    check(pia.phone)
+    pia.open("#home")
+    pia.phone.press("#readers")
+    pia.phone.press(pia.row)
+    pia.phone.see(".last-read", ":")
     check(pia.phone)
     pia.town.pia.consents.grant(to="ben", purposes="TREAT")  # On another device.
 
-    pia.stop()
+    pia.press_stop()  # The third tap from Home.
 
     pia.phone.see("#said", "Sharing stopped")
     pia.phone.see("#stopped", "You ended it")
@@ -280,12 +300,11 @@ def test_stop_also_ends_a_grant_that_still_waits_in_the_outbox(pia):
     pia.phone.run(DELAY_GRANTS)
     pia.phone.press("#grant > button")
     pia.phone.see("#waiting", "Not yet in force")
-    pia.open("#allowed")
+    pia.open_row()
 
-    pia.phone.press(".take-back")
-    pia.phone.press(".sure")
+    pia.phone.press(".stop-now")
 
-    until(lambda: not pia.phone.outbox() and not pia.texts(pia.card))
+    until(lambda: not pia.phone.outbox() and not pia.texts("[data-recipient]"))
     assert pia.town.read_by_ben() == set()
 
 
@@ -301,6 +320,7 @@ def test_a_delegates_change_warns_of_other_charts_and_her_card_shows_the_loss(pi
         kim = Errands(pia.town, phone)
         kim.open("#acting")
         phone.press(".act-for")
+        phone.press(kim.row)
         phone.press(".change")
         kim.choose(["laboratory"])
         phone.see("#preview", "they lose access there")
@@ -319,8 +339,7 @@ def test_she_changes_and_stops_while_the_hospital_of_her_second_chart_is_down(pi
     pia.share("All my records")
     pia.town.network.kill("east")
     pia.share(["medication"])
-    pia.phone.press(".take-back")
-    pia.phone.press(".sure")
+    pia.phone.press(".stop-now")
     pia.phone.see("#said", "Sharing stopped")
     pia.town.network.start("east")
 
@@ -340,6 +359,7 @@ def test_a_change_keeps_an_excepted_topic_and_a_request_says_that_it_opens_it(pi
     town.network.settle()
     assert town.reader.records.read(private, purpose="TREAT").content == b"reactive"
 
+    phone.press(pia.row)
     phone.press(".change")
     pia.choose(["laboratory"])
     phone.press(".choice", "Until a date")

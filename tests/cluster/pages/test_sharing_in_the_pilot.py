@@ -7,7 +7,7 @@ import pytest
 
 from caretrace import Client, Wallet
 from tests.support.browser import browsing
-from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.fixtures.pages_in_a_browser_fixtures import check, open_row
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
 from tests.support.running_network import running_network
 from tests.support.settled_charts import await_charts
@@ -107,8 +107,9 @@ def test_the_specialist_has_one_line_for_her_and_she_sees_which_letter_was_read(
     assert "letter" in read_by_specialist(pilot)
     phone.press("nav a", "Home")
     phone.see("#checked.passed")
-    phone.press("#all-activity")
+    phone.press("nav a", "Activity")
     phone.see("#checked.passed")
+    open_row(phone, "[data-came=read]")
     phone.press("[data-came=read] .letter-titles button")
     phone.see(".letter-titles li")
     check(phone)
@@ -129,10 +130,9 @@ def test_she_shares_for_a_day_and_stops_in_german(pilot):
         phone.press("#foot button", "Deutsch")
         phone.see("#share", "freigeben")
         share(phone, "Nur bestimmte Arten", "Laborwerte", "Medikamente", "Ein Tag")
-        phone.see("[data-recipient]", "Dr Ida Falkner darf Ihre Medikamente und Laborwerte lesen")
+        phone.see("[data-recipient]", "Ihre Medikamente und Laborwerte")
         check(phone)
-        phone.press("[data-recipient] .take-back")
-        phone.press("[data-recipient] .sure")
+        phone.press(".stop-now")
         phone.see("h1", "Dr Ida Falkner: Freigabe beendet")
         check(phone)
 

@@ -12,7 +12,7 @@ from caretrace.protocol.versions import RELEASED
 from tests.support.browser import Browser, browsing
 from tests.support.desk_page import add_person
 from tests.support.ehr_events import audit_event
-from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, PHONE, SAID, check, read, sign_in
+from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, PHONE, SAID, check, open_row, read, sign_in
 from tests.support.fixtures.staff_logins_in_a_browser_fixtures import LAPTOP, LOADED_BYTES, import_records, log_in
 from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, running_network
@@ -166,11 +166,11 @@ def test_desk_physician_nurse_and_officer_work_with_their_logins(
     ask_for_a_consent(pc, patient)
 
     sign_in(pc, nodes["north"]["pages"], "patient")
-    assert "Dr Kenji Ito" in pc.see(".emergency", SAID)
+    assert SAID in open_row(pc, ".emergency", "Dr Kenji Ito")
     pc.run("location.hash = 'allowed'")
     assert "Ana Costa" in pc.see(".request", "For your appointment on Monday")
     pc.press(".request .yes")
-    pc.see("[data-consent]", "Ana Costa may read")
+    pc.see("#can-read", "Ana Costa")
 
 
 def register_a_patient(pc: Browser) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from caretrace.protocol.versions import RELEASED
 from tests.support.browser import Browser, browsing
-from tests.support.fixtures.pages_in_a_browser_fixtures import check
+from tests.support.fixtures.pages_in_a_browser_fixtures import check, open_row
 from tests.support.patience import PATIENCE_S, until
 from tests.support.running_network import RunningNetwork, running_network
 from tests.support.tour_visitor import TourClient, link_of, open_tour, press_step
@@ -137,6 +137,7 @@ def test_each_door_shows_its_role_something_of_the_week(network: RunningNetwork)
         browser.see("[data-message=recall]", "Metformin tablets 500 mg")
         browser.see("[data-message=complaint]", "You are right to ask")
         browser.press("nav a", "Activity")
+        open_row(browser, "article[data-came=ehr]")
         browser.press("article[data-came=ehr] .wrong")
         browser.write("dialog textarea", "She does not treat me.")
         browser.press("#request button")

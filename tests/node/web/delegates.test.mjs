@@ -19,9 +19,9 @@ test('Sharing tells the consent of a former delegate from that of the patient', 
   const me = { kind: 'staff', did: 'did:key:son' };
   const names = new Names(me, [], new Map([['did:key:daughter', 'Grace']]));
 
-  const page = drawn(await show({ me, names, patient: 'did:key:father', offers: () => false }));
+  const opened = async (argument) => drawn(await show({ me, names, argument, patient: 'did:key:father', offers: () => false }));
 
-  const [hers, his] = page.all('[data-recipient]');
+  const [hers, his] = [await opened('west'), await opened('east')];
   assert.match(hers.textContent, /Grace decided this for you on/);
   assert.doesNotMatch(his.textContent, /decided/);
 });

@@ -30,6 +30,12 @@ Object.assign(window.Element.prototype, {
 /** An element's text on one line, without the indentation of its template. */
 Object.defineProperty(window.Element.prototype, 'wording', { get() { return this.textContent.replace(/\s*\n\s*/g, ' ').trim(); } });
 
+/** Open each row of Home or Activity. */
+export function withRowsOpen(page) {
+  for (const row of page.all('.rows article > details')) row.happens('toggle');
+  return page;
+}
+
 /** All that a page shows, as one element. */
 export function drawn(content) {
   const page = document.createElement('main');

@@ -13,7 +13,7 @@ globalThis.fetch = async (address) => {
   return new Response(JSON.stringify(found ?? { code: 'http.not_found' }), { status: found ? 200 : 404 });
 };
 
-for (const [language, expected] of [['en', /Eva Lang looked you up.*desk.*name and patient number/], ['de', /Eva Lang hat für.*Empfang.*Name und Patientennummer/]]) {
+for (const [language, expected] of [['en', /desk.*Eva Lang looked you up.*name and patient number/], ['de', /Empfang.*Eva Lang hat für.*Name und Patientennummer/]]) {
   await loadWords(language);
   await loadWordsOf('home');
   const me = { kind: 'staff', did: 'did:key:delegate' };

@@ -49,7 +49,7 @@ for (const where of ['/v1/looks/seals', '/v1/looks']) {
 // A line that only the list hides comes back from the proof.
 const hide = (answer, path) => (path !== '/v1/looks' ? answer
   : JSON.stringify({ ...JSON.parse(answer), looks: JSON.parse(answer).looks.filter((line) => line.actor_name !== 'Sam South') }));
-assert.match((await checkedPage(hide)).wording, /Sam South accessed your record/);
+assert.match((await checkedPage(hide)).wording, /Sam South.*Looked in the hospital/);
 
 const line = await verifyLine(unhex(answers['/v1/looks/proof']), network);
 assert.deepEqual([line.actor_name, line.member, line.number], ['Sam South', 'south', 'urn:south|5']);

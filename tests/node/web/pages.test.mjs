@@ -1,7 +1,7 @@
 // What the pages say of a patient's trail and consents, drawn from what a node answers.
 import assert from 'node:assert/strict';
 import test from 'node:test';
-import { drawn } from './document.mjs';
+import { drawn, withRowsOpen } from './document.mjs';
 
 globalThis.location = { origin: 'http://localhost' };
 const web = new URL('../../../node/web/', import.meta.url);
@@ -38,22 +38,25 @@ async function page(name, answers, more = {}) {
   globalThis.fetch = async (path) => {
     const [place, query] = path.split('?');
     if (decodeURIComponent(path).includes(PIA_AT_SOUTH)) return Response.json({ ...EMPTY_CHART, ...answers.atSouth });
-    const found = { '/v1/patient-names/show': { patients: [], unanswered: [] }, '/v1/members': { members: [] }, '/v1/cases': { cases: [] }, '/v1/treatments': { treatments: [] }, '/v1/patient-files/own': TWO_CHARTS, ...answers }[place];
+    const found = { '/v1/patient-names/show': { patients: [], unanswered: [] }, '/v1/members': { members: [] }, '/v1/cases': { cases: [] }, '/v1/treatments': { treatments: [] }, '/v1/patient-files/own': TWO_CHARTS, [`/v1/people/${BEN}`]: { role: 'physician', member: 'north' }, ...answers }[place];
     const answer = typeof found === 'function' ? found(new URLSearchParams(query)) : found;
     return answer instanceof Response ? answer : new Response(JSON.stringify(answer));
   };
   // Staff sign no requests, which are no matter here.
   const me = { kind: 'staff', did: PIA, member: 'north', signing };
   const { show } = await load(`pages/${name}.js`);
-  return drawn(await show({ me, names: new Names(me, [NORTH]), hospitals: { member: 'north', hospitals: [NORTH] }, patient: PIA, argument: '', offers: () => true, ...more }));
+  return withRowsOpen(drawn(await show({ me, names: new Names(me, [NORTH]), hospitals: { member: 'north', hospitals: [NORTH] }, patient: PIA, argument: '', offers: () => true, ...more })));
 }
 
 const status = { time_ms: Date.parse('2026-05-02'), protocol: { version: 1 } };
 const listing = (...lines) => ({ '/v1/looks': { looks: lines.map((line) => ({ origin: 'ledger', ...line })), next: null, patients: [PIA, PIA_AT_SOUTH], logs: [] } });
 const nobody = { '/v1/treatments': { treatments: [] }, [`/v1/people/${PIA}`]: { member: 'north', delegates: [] }, [`/v1/research/${PIA}`]: { rule: null, studies: [] } };
-const said = (provision, kind = 'exclusion', more = {}) => page('allowed', {
-  ...nobody, ...ONE_CHART, '/v1/status': status, '/v1/consents': { consents: [{ consent: 'x-1', kind, status: 'active', ...more, provision: { ...PROVISION, ...provision } }] },
-}).then((drawing) => drawing.all('article')[0].textContent);
+/** The sentences of a rule, as previews and opened rows have them. */
+async function said(provision, kind = 'exclusion', more = {}) {
+  const { ruleLines } = await load('pages/sharing/sentences.js');
+  const rule = { kind, status: 'active', charts: [PIA], ...more, provision: { ...PROVISION, ...provision } };
+  return drawn(ruleLines({ me: {}, names: new Names({}, [NORTH]), patient: PIA }, { account: { charts: [PIA] } }, rule)).textContent;
+}
 
 test('a patient is sent to the hospital that has her other chart, and not to the one that knows of it', async () => {
   const gapAt = (member) => [{ member, cause: 'linked', types: [] }];
@@ -86,9 +89,7 @@ test('an exclusion of some records is not shown as one of all', async () => {
   }
 });
 
-test('an exclusion says whether it holds in an emergency, and a consent that it is not for treatment', async () => {
-  assert.match(await said({}, 'exclusion', { emergency: false }), /In an emergency, clinicians still can/);
-  assert.match(await said({}, 'exclusion', { emergency: true }), /Not in an emergency either/);
+test('a consent says that it is not for treatment', async () => {
   assert.match(await said({ purposes: ['HPAYMT'] }, 'consent'), /Purpose: Payment/);
   assert.doesNotMatch(await said({ purposes: ['TREAT'] }, 'consent'), /More conditions|Purpose|emergency/);
 });
@@ -101,14 +102,14 @@ test('each condition of a consent or an exclusion is in its sentences', async ()
   for (const [provision, kind, expected, more] of [
     [{}, 'consent', /^Everybody who works at North Hospital may read all/],
     [{ provisions: [{ ...DENY, categories: ['genetics'] }] }, 'consent', /may read a part of your records.Except: genetic results/],
-    [{ provisions: [{ ...DENY, tags: ['ab'], labels: ['PSY'] }] }, 'consent', /a part of your records.Except records with these labels: PSY/],
+    [{ provisions: [{ ...DENY, tags: ['ab'], labels: ['PSY'] }] }, 'consent', /a part of your records.Except: PSY/],
     [{ provisions: [{ ...DENY, members: ['north'], categories: ['note'] }] }, 'consent', /a part of your records.*More conditions apply/],
     [{ categories: ['imaging'], days: { start: '2020-01-01' } }, 'consent', /some of your scans with their reports.Only records from 1 Jan 2020 on/],
     [{ actions: ['read', 'share'] }, 'consent', /also permits keeping copies.Each person at most 3 times/, { uses: 3 }],
     [{ ...DENY, provisions: [permit] }, 'consent', /^Everybody who works at West Hospital may read all/],
     [{ ...DENY, provisions: [permit, permit] }, 'consent', /rules that this page cannot describe/],
     [{ ...DENY, provisions: [permit] }, 'exclusion', /may not read your records.*Except: Everybody who works at West Hospital/],
-    [{ actions: ['share'] }, 'exclusion', /This does not stop reading.Until you end itRemove/],
+    [{ actions: ['share'] }, 'exclusion', /This does not stop reading.Until you end it/],
     [{ purposes: ['HRESCH'], categories: ['note'] }, 'exclusion', /not read for certain purposes.Purpose: ResearchOnly visits and notes/],
     [{ categories: ['laboratory'], tags: ['ab'], labels: ['HIV'] }, 'exclusion', /a part of your records.*Only laboratory results.*labels: HIV/],
   ]) assert.match(await said({ effect: kind === 'consent' ? 'permit' : 'deny', ...provision }, kind, more), expected);
@@ -134,13 +135,13 @@ test('a person who is left out or excluded is not said to be let in, unless anot
     ...nobody, ...ONE_CHART, '/v1/status': status, '/v1/consents': { consents }, ...listing(LINE),
     [`/v1/people/${BEN}`]: { name: 'Dr Ben Osei', role: 'physician', member: 'north' },
   }, { argument }).then((drawing) => drawing.textContent);
-  assert.match(await shown('allowed', [without]), /may read all your records.Except: Dr Ben OseiUntil you end it/);
-  assert.match(await shown('allowed', [without, other]), /Dr Ben Osei may still read, because of another consent/);
-  assert.match(await shown('allowed', [other], BEN), /Or stop only this person/);
-  assert.match(await shown('allowed', [other, exclusion]), /Your exclusions are stronger/);
+  assert.match(await shown('allowed', [without], 'north'), /All your recordsExceptDr Ben OseiUntilNo end date/);
+  assert.match(await shown('allowed', [without, other], 'north'), /Dr Ben Osei may still read, because of another consent/);
+  assert.match(await shown('allowed', [other], BEN), /Block now/);
+  assert.match(await shown('allowed', [other, exclusion], 'north'), /ExceptDr Ben Osei/);
   for (const consents of [[without], [other, exclusion]]) {
-    assert.match(await shown('allowed', consents, BEN), /Dr Ben Osei no longer has access/);
-    assert.doesNotMatch(await shown('seen', consents), /Stop sharing/);
+    assert.match(await shown('allowed', consents, BEN), /Dr Ben Osei (no longer has access|may not read your records)/);
+    assert.doesNotMatch(await shown('seen', consents), /stop sharing/);
   }
 });
 
@@ -151,22 +152,19 @@ test('who may only keep copies is not said to read', async () => {
 
 test('who may read without a consent is named where the page says who may read', async () => {
   const allowed = (more) => page('allowed', { ...nobody, '/v1/status': status, '/v1/consents': { consents: [] }, ...more })
-    .then((drawing) => drawing.textContent);
+    .then((drawing) => drawing.wording);
   assert.match(await allowed({}), /Nobody may read your records now/);
   const delegates = [{ delegate: 'did:key:tim-tim', scopes: ['consent'] }, { delegate: 'did:key:uma-uma', scopes: ['read'] }];
-  const helped = await allowed({ [`/v1/people/${PIA}`]: { delegates }, '/v1/people/did:key:uma-uma': { member: 'north' } });
-  assert.match(helped, /Person …ma-uma can act for you, and may read all your records/);
+  const helped = await allowed({ [`/v1/people/${PIA}`]: { member: 'north', delegates }, '/v1/people/did:key:uma-uma': { member: 'north' } });
+  assert.match(helped, /Person …ma-uma +Your North Hospital records, including hidden ones/);
   assert.doesNotMatch(helped, /Nobody may read|ma-tim/);
   const research = { rule: { status: 'set' }, studies: [{ study: 's-1' }] };
-  const study = { status: 'open', title: 'Glucose in winter', contact: 'Dr Ito', member: 'north', permission: 'HMB', modifiers: [], diseases: [], categories: ['laboratory'], end: '2027-01-01', plan: { names: false } };
-  assert.match(await allowed({ [`/v1/research/${PIA}`]: research, '/v1/studies/s-1': study }),
-    /Research may use your records .* 1 study does so now.*Glucose in winter.*medical research.*ask: Dr Ito/);
+  assert.match(await allowed({ [`/v1/research/${PIA}`]: research }), /Can read +Research 1 study/);
   const treatments = [{ member: 'north', status: 'active', reason: 'inpatient', start: '2026-05-01', end: '2026-05-09' }];
   const planned = { ...treatments[0], status: 'pending', start: '2026-07-01', end: '2026-07-09' };
   const treated = await allowed({ '/v1/treatments': { treatments }, atSouth: { treatments: [planned, { ...treatments[0], member: 'east' }] } });
-  assert.deepEqual(treated.match(/(North|East)(?= Hospital says that)/g), ['North', 'East']);
-  assert.match(treated, /North Hospital says that it treats you.*I object/);
-  assert.doesNotMatch(treated, /Nobody may read|July/);
+  assert.deepEqual(treated.match(/(North|East)(?= Hospital +Says it treats)/g), ['North', 'East']);
+  assert.doesNotMatch(treated, /Nobody may read|Jul/);
 });
 
 test('a patient can answer a request whose receipt the hospital no longer keeps', async () => {
@@ -201,10 +199,10 @@ test('a patient can stop those who may read now, and sees since when others may 
   assert.match((await seen(revoked, { ground: 'treatment' })).join(), /^1,0,(?!.*no longer).*In a treatment that the hospital has declared/);
   assert.deepEqual((await seen(revoked, refused)).slice(0, 2), [0, 1]);
   assert.deepEqual((await seen({ provision: { ...PROVISION, actions: ['share'] } })).slice(0, 2), [0, 0]);
-  assert.match((await seen({ kind: 'exclusion' }, refused)).join(), /^0,0,.*You have excluded this person/);
+  assert.match((await seen({ kind: 'exclusion' }, refused)).join(), /^0,0,.*You have blocked this person/);
   assert.match((await seen(null, { emergency: true }))[2], /In an emergency, without asking you/);
   const hiding = (members) => ({ kind: 'exclusion', provision: { ...DENY, members, tags: ['ab'] } });
-  assert.match((await seen(hiding([]), refused))[2], /Approving does not open what you keep private/);
+  assert.match((await seen(hiding([]), refused))[2], /Approving does not open what you hide/);
   assert.doesNotMatch((await seen(hiding(['west']), refused))[2], /does not open/);
   const later = { time: '2026-05-02T10:00:00Z' };
   assert.match((await seen(later, refused))[2], /You have given them access since/);
@@ -252,7 +250,7 @@ test('the first page leaves views of the list of records to Activity', async () 
     origin: 'ledger', member: 'north', patient: PIA, actor, action: 'list-records', state: 'done', time: '2026-05-01T10:00:00Z' } });
   const drawing = await home({ '/v1/looks/summary': { groups: [listing('north'), listing(BEN)], complete: true, patients: [PIA], logs: [] } });
   assert.match(drawing.wording, /No reader is listed for this week/);
-  assert.equal(drawing.all('.lookers li').length, 0);
+  assert.equal(drawing.all('[data-came]').length, 0);
 });
 
 test('a patient sees on the first page that somebody wants to replace their key', async () => {
@@ -269,9 +267,8 @@ test('the first page names who has access, and what was added this week', async 
   const atSouth = { consents: [made({ roles: ['south/nurse'] })] };
   const records = [0, 1, 9].map((days) => ({ record: `r-${days}`, category: 'laboratory', time: new Date(Date.now() - days * 86_400_000).toISOString() }));
   const drawing = await home({ atSouth, '/v1/consents': { consents }, '/v1/records': { records }, [`/v1/people/${BEN}`]: { name: 'Dr Ben Osei' } });
-  assert.deepEqual(drawing.all('.chips li').map(({ textContent }) => textContent), ['Dr Ben Osei', 'Staff of South Hospital']);
-  assert.equal(drawing.textContent.match(/\d{4}: 1 laboratory result\./g).length, 2);
-  assert.match((await home({})).wording, /No record was added.*You have let nobody read/);
+  assert.match(drawing.wording, /New this week +Laboratory results +Sharing +Dr Ben Osei and South Hospital +Messages/);
+  assert.match((await home({})).wording, /No record was added.*You share with nobody/);
 });
 
 test('the first page names every reader of a week, but not the desk', async () => {
@@ -279,8 +276,8 @@ test('the first page names every reader of a week, but not the desk', async () =
     origin: 'ehr', member: 'north', patient: PIA, actor: name, actor_name: name, action: 'read', outcome: 'ok', time: `2026-05-0${day}T10:00:00Z`, ...more } });
   const groups = [staff('operator', 9, { source: 'caretrace-offices', actor_role: 'desk' }), ...['Ada', 'Bo', 'Cy', 'Di', 'Ed'].map((name, i) => staff(name, 8 - i))];
   const drawing = await home({ '/v1/looks/summary': { groups, complete: true, patients: [PIA], logs: [] } });
-  assert.deepEqual(drawing.all('.lookers strong').map(({ textContent }) => textContent), ['Ada', 'Bo', 'Cy', 'Di']);
-  assert.equal(drawing.all('.also')[0].wording, 'Also this week: Ed.');
+  assert.deepEqual(drawing.all('[data-came] strong').map(({ textContent }) => textContent), ['Ada', 'Bo', 'Cy', 'Di']);
+  assert.match(drawing.all('.also')[0].wording, /^1 more +Ed$/);
 });
 
 test('a parent sees on their own first page that a request about their child waits', async () => {
@@ -308,7 +305,7 @@ test('Sharing names who can read because of an emergency, as long as it lasts', 
     const cases = [{ ...LINE, practitioner: BEN, permits, until: new Date(Date.now() + hours * 3_600_000).toISOString() }];
     return (await page('allowed', { ...nobody, ...own, '/v1/status': status, atSouth: { cases } })).all('.open-emergency').map(({ wording }) => wording).join();
   };
-  assert.match(await shown(1), /^Dr Ben Osei.*in an emergency, and can read until/);
+  assert.match(await shown(1), /^Dr Ben Osei +Emergency access until/);
   assert.deepEqual([await shown(-1), await shown(1, false)], ['', '']);
 });
 
@@ -316,24 +313,24 @@ test('Sharing says that an exclusion for emergencies stops their reads, and no l
   const cases = [{ ...LINE, practitioner: BEN, permits: true, until: new Date(Date.now() + 3_600_000).toISOString() }];
   const shown = async (emergency, limits = {}) => {
     const consents = [{ consent: 'x-1', kind: 'exclusion', status: 'active', emergency, provision: { ...DENY, practitioners: [BEN], ...limits } }];
-    const drawing = await page('allowed', { ...nobody, ...ONE_CHART, '/v1/status': status, '/v1/cases': { cases }, '/v1/consents': { consents } });
+    const drawing = await page('allowed', { ...nobody, ...ONE_CHART, '/v1/status': status, '/v1/cases': { cases }, '/v1/consents': { consents }, [`/v1/people/${BEN}`]: {} }, { argument: BEN });
     return drawing.all('.open-emergency').map(({ wording }) => wording).join();
   };
   assert.equal(await shown(true), '');
   assert.match(await shown(true, { categories: ['imaging'] }), /can read until/);
-  assert.match(await shown(false), /The reviewing hospital can end this earlier.*in an emergency too is closed to them at once/);
+  assert.match(await shown(false), /The reviewing hospital can end this earlier.*in emergencies too is hidden at once/);
   context.after(() => loadWords('en'));
   await loadWords('de');
-  assert.match(await shown(false), /auch im Notfall privat halten, ist sofort gesperrt/);
+  assert.match(await shown(false), /auch im Notfall verbergen, ist sofort verborgen/);
 });
 
 test('Home does not count a clinician as a reader who is excluded in emergencies too', async () => {
   const until = new Date(Date.now() + 3_600_000).toISOString();
-  const cases = [{ ...LINE, practitioner: BEN, status: 'justified', reviewer: 'north', categories: [], until, review_by: until }];
+  const cases = [{ ...LINE, practitioner: BEN, permits: true, status: 'justified', reviewer: 'north', categories: [], until, review_by: until }];
   for (const emergency of [false, true]) {
     const consents = [{ consent: 'x-1', kind: 'exclusion', status: 'active', emergency, provision: { ...DENY, practitioners: [BEN] } }];
     const { wording } = await home({ '/v1/cases': { cases }, '/v1/consents': { consents } });
-    assert.equal(wording.includes('Dr Ben Osei, in an emergency'), !emergency, wording);
+    assert.equal(wording.includes('Dr Ben Osei (emergency)'), !emergency, wording);
   }
 });
 
@@ -375,9 +372,7 @@ test('what somebody did on one day is one card that unfolds, and a day is shown 
   };
   const drawing = await page('seen', { ...own, '/v1/status': status, '/v1/looks': looks });
   const [each] = drawing.all('article details');
-  assert.deepEqual([drawing.all('article').length, each.all('li').length], [1, 0]);
-  await each.happens('toggle');
-  assert.equal(each.all('li').length, 2);
+  assert.deepEqual([drawing.all('article').length, each.all('li').length], [1, 2]);
   await drawing.all('[id=older]')[0].happens('click');
   assert.deepEqual(drawing.all('h2').map(({ textContent }) => textContent), ['3 May 2026', '1 May 2026']);
 });
@@ -392,6 +387,7 @@ test('what was read by one call is one line with its block and its receipt, howe
 test('a patient finds people by their hospital and their name', async () => {
   const lines = ['Ann', 'Bob', 'Cem', 'Dia'].map((name, i) => ({ ...LINE, actor: `did:key:${name}`, actor_name: name, member: i % 2 ? 'south' : 'north' }));
   const drawing = await page('seen', { ...own, '/v1/status': status, ...listing(...lines) });
+  drawing.all('[id=find-entry]')[0].happens('click');
   function found(selector, happening, value) {
     Object.assign(drawing.all(selector)[0], { value }).happens(happening);
     return drawing.all('article strong').map(({ textContent }) => textContent);
@@ -537,13 +533,13 @@ test('a patient who wants to stop somebody sees what lets them read, and nothing
     [`/v1/people/${BEN}`]: { kind: 'practitioner', role: 'physician', member: 'north' }, '/v1/people/did:key:uma-uma': { member: 'south' },
   };
   const drawing = await page('allowed', answers, { argument: BEN });
-  assert.deepEqual(drawing.all('[data-consent]').map((card) => card.dataset.consent), ['c-team', 'c-hospital']);
+  assert.deepEqual(drawing.all('[data-party]').map((row) => row.dataset.party), [TEAM, 'north']);
   const without = (more) => page('allowed', { ...answers, '/v1/consents': { consents: [consents[1]] }, ...more }, { argument: BEN });
   assert.match((await without({})).textContent, /A physician at North Hospital no longer has access/);
   assert.match((await without({ atSouth: { consents: [consents[2]] } })).textContent, /can still read/);
-  const helped = await without({ [`/v1/people/${PIA}`]: { delegates: [{ delegate: BEN, scopes: ['read'] }] } });
-  assert.match(helped.textContent, /can act for you, and may read all your records/);
-  assert.doesNotMatch(helped.textContent, /no longer|Nothing that you allow/);
+  const helped = await without({ [`/v1/people/${PIA}`]: { member: 'north', delegates: [{ delegate: BEN, scopes: ['read'] }] } });
+  assert.match(helped.textContent, /including hidden ones.*Cannot readYour South Hospital recordsAllergies and warnings may be missing/);
+  assert.doesNotMatch(helped.textContent, /no longer has|Nothing that you allow/);
 });
 
 test('a record that a hospital added again after its erasure is shown as a warning', async () => {
@@ -558,7 +554,7 @@ test('a patient sees who has looked at the list of their records, also before pr
   const looked = { ...LINE, action: 'list-records', state: 'done', record: null, category: null };
   const drawing = await page('seen', { ...own, '/v1/status': status, ...listing(looked) });
   await drawing.all('#bookkeeping details')[0].happens('toggle');
-  assert.match(drawing.wording, /cannot prove that nothing is missing.*Dr Ben Osei looked at the list of your records/);
+  assert.match(drawing.wording, /cannot prove that nothing is missing.*Dr Ben Osei.*Saw the list of your records/);
 });
 
 test('a patient sees who keeps copies, and can take back those that are not taken back yet', async () => {
@@ -622,5 +618,5 @@ test('an excluded delegate learns that something is left out, and the patient th
   const seen = async (looks) => (await page('seen', { ...own, '/v1/status': status, [`/v1/people/${BEN}`]: { member: 'north' }, '/v1/looks': looks })).textContent;
   assert.match(await seen({ ...listing()['/v1/looks'], withheld: true }), /Some records may be hidden from you/);
   const ended = listing({ ...LINE, action: 'end-exclusion', state: 'done', record: null })['/v1/looks'];
-  assert.match(await seen(ended), /Dr Ben Osei acted for you and ended an exclusion/);
+  assert.match(await seen(ended), /Dr Ben Osei acted for you and unblocked or unhid/);
 });

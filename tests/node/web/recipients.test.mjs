@@ -41,7 +41,9 @@ async function page(name, argument, rules, { lines = [], ben = {}, byPath = {}, 
   const { show } = await load(`pages/${name}.js`);
   const names = new Names(me, []);
   names.learn(lines);
-  return drawn(await show({ me, names, hospitals: { hospitals: [] }, patient: PIA, argument, offers }));
+  const drawing = drawn(await show({ me, names, hospitals: { hospitals: [] }, patient: PIA, argument, offers }));
+  drawing.querySelector('.back')?.remove();
+  return drawing;
 }
 
 test('a recipient has one card, without the consents that add nothing', async () => {
@@ -56,14 +58,14 @@ test('a recipient has one card, without the consents that add nothing', async ()
     [[toBen(), toBen({ purposes: ['HPAYMT'] })], ['c-0', 'c-1']],
     [[toBen({ period: { end: inDays(-1) } }), toBen(results)], ['c-1']],
   ]) {
-    const cards = (await page('allowed', '', rules)).all('[data-recipient]');
+    const cards = (await page('allowed', BEN, rules)).all('[data-recipient]');
     assert.deepEqual(cards.map((card) => card.all('[data-consent]').map(({ dataset }) => dataset.consent)), [shown]);
   }
 });
 
 test('a consent that the form cannot express offers only Stop, and the form says that it stays', async () => {
   for (const rule of [toBen({ records: ['r-1'] }), toBen({ members: ['west'] }), toBen({ actions: [] }), { ...toBen(), uses: 2 }, { ...toBen(), withheld: true }]) {
-    assert.deepEqual((await page('allowed', '', [rule])).all('.change'), []);
+    assert.deepEqual((await page('allowed', BEN, [rule])).all('.change'), []);
     assert.match((await page('let_in', BEN, [rule])).all('[id=preview]')[0].wording, /^(?!.*replaces).*This stays in force too/);
   }
 });
@@ -76,17 +78,17 @@ test('the confirmation names each ground that is left, with what ends it', async
   const emergency = { practitioner: BEN, actor: BEN, actor_name: 'Dr Ben', member: 'south', permits: true, until: inDays(1) };
   const leftOut = denial({ practitioners: [BEN] });
   for (const [rules, more, said] of [
-    [[toSouth()], {}, /^Dr Ben can still read.*Everybody who treats you at South.*Stop sharing.*Exclude this person/],
-    [[consent({ care_teams: [TEAM] })], {}, /^Dr Ben can still read.*Your care team.*Stop sharing/],
-    [[consent({})], {}, /^Dr Ben can still read.*a member of this network.*Stop sharing/],
-    [[], { treatments: [STAY] }, /^Dr Ben can still read.*I object/],
-    [[exclusion({ practitioners: [BEN] })], { cases: [emergency] }, /^Dr Ben can still read.*in an emergency/],
-    [[exclusion({ members: ['south'] })], { delegates: [{ delegate: BEN, scopes: ['read'] }] }, /^Dr Ben can still read.*Proxy access/],
+    [[toSouth()], {}, /^Dr Ben can still read.*Access through +South Hospital.*Block now/],
+    [[consent({ care_teams: [TEAM] })], {}, /^Dr Ben can still read.*Your care team/],
+    [[consent({})], {}, /^Dr Ben can still read.*a member of this network/],
+    [[], { treatments: [STAY] }, /^Dr Ben can still read.*Says it treats you/],
+    [[exclusion({ practitioners: [BEN] })], { cases: [emergency] }, /in an emergency, and can read until.*Unblock/],
+    [[exclusion({ members: ['south'] })], { delegates: [{ delegate: BEN, scopes: ['read'] }] }, /Can readYour North Hospital records.*Stop sharing/],
     [[consent({ roles: ['south/nurse'] }), toSouth({ provisions: [leftOut] })], { treatments: [{ ...STAY, member: 'west' }] }, /^Dr Ben no longer/],
     [[], { treatments: [STAY], exceptions: [{ provision: leftOut }] }, /^Dr Ben no longer/],
     [[], { charts: [{ member: 'west', status: 'claimed' }] }, /access to this health record.*another account at West/],
   ]) assert.match((await page('allowed', BEN, rules, more)).wording, said);
-  assert.match((await page('allowed', 'south', [toBen()])).wording, /^South Hospital: somebody can still read.*Dr Ben may read/);
+  assert.match((await page('allowed', 'south', [toBen()])).wording, /^South Hospital: somebody can still read.*Access through.*Dr Ben/);
 });
 
 test('the confirmation does not say that access is over while a grant in the outbox can still commit', async () => {
@@ -127,8 +129,8 @@ test('the guardian of only an added chart is named with its hospital, and she he
     activated: [{ member: 'east', patient: 'did:key:added', to_copy: [], uncopyable: [], to_revoke: [] }],
     byPath: { '/v1/people/did:key:added': { delegates: [PIA, BEN].map((delegate) => ({ delegate, scopes: ['read'] })) } },
   };
-  assert.match((await page('allowed', BEN, [], more)).wording, /^Dr Ben can still read.*guardian, and may read your records at East/);
-  assert.equal((await page('allowed', '', [], more)).wording.match(/is a parent or guardian/g).length, 1);
+  assert.match((await page('allowed', BEN, [], more)).wording, /Your East Hospital records, as a parent or guardian.*ask that hospital/);
+  assert.equal((await page('allowed', '', [], more)).wording.match(/as a parent or guardian/g).length, 1);
 });
 
 test('a delegate who may not see emergencies is told that one may be open', async () => {
@@ -140,7 +142,7 @@ test('a physician reads by the hospital where he works now, whatever her trail s
   const lines = [{ actor: BEN, actor_name: 'Dr Ben', actor_role: 'physician', member: 'west' }];
   assert.match((await page('allowed', BEN, [toSouth()], { lines })).wording, /^Dr Ben can still read/);
   assert.match((await page('allowed', BEN, [], { lines, treatments: [STAY] })).wording, /^Dr Ben can still read/);
-  assert.deepEqual((await page('allowed', '', [toBen(), exclusion({ members: ['west'] })], { lines })).all('.blocked'), []);
+  assert.deepEqual((await page('allowed', '', [toBen(), exclusion({ members: ['west'] })], { lines })).all(`#cannot-read [data-party='${BEN}']`), []);
 });
 
 test('after a merger, a stay at the successor lets the staff of the old hospital read', async () => {
@@ -154,9 +156,58 @@ test('a care team counts also where only an exception names it', async () => {
   assert.match((await page('allowed', BEN, [consent({ effect: 'deny', ...exceptTeam })])).wording, /^Dr Ben can still read/);
 });
 
-test('access ended with the consent that ended last, not with the newest', async () => {
-  const rules = ['2026-05-01T12:00:00Z', '2026-06-15T12:00:00Z'].map((ended) => ({ ...toBen(), status: 'revoked', ended }));
-  assert.match((await page('allowed', BEN, rules)).all('[id=stopped]')[0].wording, /Jun 2026/);
+test('after Stop, each consent that has ended is named, the last to end first', async () => {
+  const rules = [{ ...toBen(), ended: '2026-05-01T12:00:00Z' }, { ...toBen({ categories: ['allergy'] }), ended: '2026-06-15T12:00:00Z' }];
+  const { wording } = await page('allowed', BEN, rules.map((rule) => ({ ...rule, status: 'revoked' })));
+  assert.match(wording, /could read your allergies.*Jun 2026.*could read all your records/);
+});
+
+test('a physician who has left cannot read, not even by a stay, and is not offered', async () => {
+  const rules = [{ ...toBen(), dormant_for: [{ recipient: BEN, reason: 'revoked' }] }];
+  const more = { ben: { status: 'revoked' }, treatments: [STAY] };
+  assert.match((await page('allowed', '', rules, more)).wording, /Cannot read +Dr Ben +No longer listed at South Hospital/);
+  const form = await page('let_in', BEN, rules, more);
+  assert.deepEqual(form.all(`[value='${BEN}'], .draft`), []);
+});
+
+test('a consent from before scans were usual says that it lacks them and their reports', async () => {
+  const categories = (await load('pages/scope.js')).USUAL.filter((kind) => kind !== 'imaging');
+  assert.match((await page('allowed', BEN, [toBen({ categories })])).wording, /with lettersExceptScans and their reportsGenetic results/);
+});
+
+const HIV = { tags: ['ab'], labels: ['HIV'] };
+
+test('"Except" names a topic only if all of it is hidden from this reader', async () => {
+  const excepted = async (limits) => (await page('allowed', BEN, [toBen(), exclusion({ ...HIV, ...limits })])).wording.includes('HIV');
+  assert.ok(await excepted({}));
+  for (const limits of [{ members: ['west'] }, { purposes: ['HRESCH'] }, { categories: ['note'] }, { days: { end: '2020-01-01' } }, { actions: ['share'] }]) {
+    assert.ok(!await excepted(limits), JSON.stringify(limits));
+  }
+});
+
+test('each exclusion has a row, which says whether it holds in an emergency', async () => {
+  for (const [rule, said] of [
+    [exclusion({ practitioners: [BEN] }), /Dr Ben +Blocked, except in an emergency +More/],
+    [{ ...exclusion({}), emergency: true }, /All staff +Blocked, also in an emergency/],
+    [exclusion({ roles: ['south/nurse'] }), /Every nurse at South Hospital +Blocked/],
+    [exclusion({ purposes: ['HRESCH'] }), /Research +Blocked under some conditions/],
+    [exclusion(HIV), /Hidden from staff, except in an emergency +HIV/],
+    [{ ...exclusion(HIV), emergency: true }, /HIV.*also in an emergency/],
+    [exclusion({ ...HIV, practitioners: [BEN] }), /HIV.*Dr Ben has no access now/],
+  ]) assert.match((await page('allowed', '', [rule])).wording, said);
+});
+
+test('Sharing has at most 120 words for four readers, two who cannot read, and two hidden things', async () => {
+  const [ana, lena, eva] = ['ana', 'lena', 'eva'].map((name) => `did:key:${name}`);
+  const rules = [
+    toBen({ period: { end: inDays(30) } }), { ...toBen(), status: 'revoked' }, exclusion({ practitioners: [ana] }), exclusion(HIV), exclusion({ records: ['r-1'] }),
+    { ...consent({ practitioners: [lena] }), dormant_for: [{ recipient: lena, reason: 'revoked' }] },
+  ];
+  const drawing = await page('allowed', '', rules, { treatments: [STAY], delegates: [{ delegate: eva, scopes: ['read'] }], studies: [{}] });
+  for (const folded of drawing.all('details > :not(summary)')) folded.remove();
+  for (const element of drawing.all('*')) element.after(' ');
+  assert.deepEqual(['#can-read', '#cannot-read', '#hidden'].map((list) => drawing.all(`${list} li`).length), [4, 2, 2]);
+  assert.ok(drawing.wording.split(/\s+/).length <= 120, drawing.wording);
 });
 
 test('Change begins with what is in force, and keeps who was left out', async () => {

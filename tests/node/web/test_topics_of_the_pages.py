@@ -1,4 +1,4 @@
-"""The switches of "Keep private" name the labels that the command line names, and the default consent fits."""
+"""The switches of "Hide a topic" name the labels that the command line names, and the default consent fits."""
 
 import json
 import subprocess

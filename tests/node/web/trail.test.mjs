@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
 import './older_nodejs.mjs';
-import { drawn } from './document.mjs';
+import { drawn, withRowsOpen } from './document.mjs';
 
 globalThis.location = { origin: 'http://localhost' };
 const { VECTORS, SAMPLES } = process.env;
@@ -73,15 +73,15 @@ async function seen(sample, { answers = {}, nodeAheadMs = 0, deviceAheadMs = nod
   const me = { kind: 'staff', did };
   const verify = () => readGenesis(sample.genesis).then((network) => ({ ...network, parameters: { ...network.parameters, ...parameters } }));
   const here = { me, names: new Names(me, []), hospitals: { member: 'north' }, patient, offers: () => true, verify };
-  return drawn(await (await load(`pages/${name}.js`)).show(here));
+  return withRowsOpen(drawn(await (await load(`pages/${name}.js`)).show(here)));
 }
 const byId = (page, id) => page.all(`[id=${id}]`)[0];
-const cards = (page) => page.all('article').map((card) => card.all('p').map((each) => each.wording).join(' '));
+const cards = (page) => page.all('article').map((row) => row.all('.emergency summary, p').map(({ wording }) => wording).join(' '));
 const heard = () => document.getElementById('heard').wording;
 
 function assertClaimsNothing(page, warning) {
-  assert.doesNotMatch(page.wording, /history verified|No entry is missing|None is missing/);
-  assert.match(page.all('.alarm')[0].wording, warning);
+  assert.doesNotMatch(page.wording, /log verified|No entry is missing|None is missing/);
+  assert.match(page.all('section.alarm')[0].wording, warning);
 }
 
 test('the page knows each event of a patient as the schema declares it, and has a sentence for it', () => {
@@ -107,16 +107,16 @@ test('a patient is told that another hospital takes over, and that their exclusi
   const told = { member: 'north', successor: 'east', time: '2027-02-01T12:00:00Z' };
   const said = async (succession) => (await seen(week, { name: 'home', answers: { [`/v1/people/${week.patient}`]: { delegates: [], successions: [succession] } } }))
     .all('.succession')[0].wording;
-  assert.match(await said({ ...told, status: 'proposed', excluded: true }), /vote until .* East Hospital takes over from North Hospital.*You have excluded East/);
+  assert.match(await said({ ...told, status: 'proposed', excluded: true }), /vote until .* East Hospital takes over from North Hospital.*You have blocked East/);
   assert.match(await said({ ...told, status: 'done', excluded: false }), /^East Hospital took over from North Hospital .* Nobody new may read them\.$/);
 });
 
 test('a patient sees everybody who read, looked or was refused, and that nothing is missing', async () => {
   const page = await seen(week);
-  assert.match(byId(page, 'checked').wording, /verified today.*No entry is missing, from the registration/);
+  assert.match(byId(page, 'checked').wording, /verified at.*No entry is missing, from the registration/);
   assert.equal(byId(page, 'misstated'), undefined);
   await byId(page, 'bookkeeping').all('details')[0].happens('toggle');
-  const said = cards(page).join('\n');
+  const said = cards(withRowsOpen(page)).join('\n');
   for (const sentence of [
     /Dr Ben Osei opened your records without asking you.*North Hospital has found that it was no emergency/,
     /Dr Ben Osei read your laboratory results\./, /Dr Ben Osei was allowed to read your laboratory results, and has not/,
@@ -129,11 +129,11 @@ test('a patient sees everybody who read, looked or was refused, and that nothing
 });
 
 test('a patient whose records nobody has read is told only that', async () => {
-  assert.match((await seen(samples.unread)).wording, /verified today.*No access by others through CareTrace/);
+  assert.match((await seen(samples.unread)).wording, /verified at.*No access by others through CareTrace/);
 });
 
 test('somebody who acts for a patient gets the same proof', async () => {
-  assert.match(byId(await seen(week, { did: 'did:key:tim' }), 'checked').wording, /verified today/);
+  assert.match(byId(await seen(week, { did: 'did:key:tim' }), 'checked').wording, /verified at/);
 });
 
 test('what a hospital hides or changes in its own list is shown all the same, and the page says so', async () => {
@@ -209,17 +209,18 @@ test('a head counts for ten minutes, by the clock of the hospital and by that of
 
 test('the first page has the people of the week, also those whom the hospital leaves out of its summary', async () => {
   const honest = await seen(week, { name: 'home' });
-  assert.match(byId(honest, 'week').wording, /1 person looked this week.*verified today.*Emergency.*Dr Ben Osei read your laboratory results/);
-  assert.deepEqual([byId(honest, 'misstated'), ...honest.all('.not-loaded')], [undefined]);
+  assert.match(byId(honest, 'week').wording, /Emergency.*1 person looked this week.*Dr Ben Osei.*verified at/);
+  assert.equal(byId(honest, 'misstated'), undefined);
+  assert.doesNotMatch(byId(honest, 'readers').wording, /could not be loaded/);
   const hiding = await seen({ ...week, cases: [], accesses: week.accesses.filter(({ actor }) => actor !== week.ben) }, { name: 'home' });
-  assert.match(byId(hiding, 'week').wording, /1 person looked.*North Hospital left out .* about: Dr Ben Osei.*Emergency.*Dr Ben Osei read your lab/);
+  assert.match(byId(hiding, 'week').wording, /Emergency.*1 person looked.*Dr Ben Osei.*North Hospital left out .* about: Dr Ben Osei/);
   assertClaimsNothing(await seen(forged(week, (page) => page[ROWS].pop()), { name: 'home' }), /does not match what the hospitals have signed/);
 });
 
 test('Home and Activity give the same verdict, also if the week is longer than a page of its proof', async () => {
   const newestOnly = (query) => (query.has('before') ? refusal(503, 'history.incomplete') : new Response(unhex(long.pages[''])));
   const pruned = { [`/v1/audit/patients/${long.patient}/proof`]: newestOnly };
-  for (const [sample, answers, verdict] of [[long, {}, /verified today/], [long, pruned, /verified in part/], [samples.upgraded, {}, /verified in part/]]) {
+  for (const [sample, answers, verdict] of [[long, {}, /verified at/], [long, pruned, /verified in part/], [samples.upgraded, {}, /verified in part/]]) {
     for (const name of ['home', 'seen']) {
       const page = await seen(sample, { name, answers });
       while (page.wording.includes('Verifying')) await new Promise(setImmediate);
@@ -232,13 +233,13 @@ test('the first page says what it could not load', async () => {
   const summary = { groups: [], complete: true, patients: [week.patient], logs: [{ member: 'south', state: 'no-answer', logs: [] }] };
   const answers = { '/v1/looks/summary': summary, '/v1/treatments': () => refusal(500, 'internal') };
   const page = await seen(samples.unread, { name: 'home', answers });
-  assert.match(page.wording, /list is not complete.*No answer from South Hospital.*Who has access\s*This could not be loaded/);
+  assert.match(page.wording, /list is not complete.*No answer from South Hospital.*Sharing\s*This could not be loaded/);
 });
 
 test('a long trail is fetched and checked by days, however many entries they have', async () => {
   const page = await seen(long);
   await byId(page, 'bookkeeping').all('details')[0].happens('toggle');
-  assert.match(page.wording, /verified today.*from the registration.*looked at the list/);
+  assert.match(page.wording, /verified at.*from the registration.*Saw the list/);
   assert.equal(byId(page, 'misstated'), undefined);
   assert.equal(byId(page, 'older').hidden, true);
 });
@@ -275,14 +276,14 @@ test('on an upgraded network the page says since when nothing is missing, and st
     const { wording } = await seen(samples[name]);
     assert.match(wording, sentence);
     assert.match(wording, /Dr Ben Osei read your laboratory results/);
-    assert.doesNotMatch(wording, /verified today|left out/);
+    assert.doesNotMatch(wording, /verified at|left out/);
   }
 });
 
 test('with a linked key the page does not say complete', async () => {
   const { wording } = await seen(week, { answers: { '/v1/links': { links: [{ link: 'l-1' }] } } });
   assert.match(wording, /verified in part.*Another account is linked to this one/);
-  assert.doesNotMatch(wording, /verified today/);
+  assert.doesNotMatch(wording, /verified at/);
 });
 
 test('an event that the page does not know is a line, also beside a known one', async () => {

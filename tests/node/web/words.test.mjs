@@ -47,7 +47,7 @@ test('every sentence that a page names is there, and every one that is there has
 test('patients read of seals, blocks and keys only in proofs', async () => {
   const ofStaff = ['desk_', 'network_', 'officer_', 'pharmacy_', 'staff_'];
   const ofProofs = /^(page\.block|logs\.(differs|match|waiting|closed|open|limits)|verify\.(line|sealed)|did\.log\.seal)$/;
-  for (const [code, jargon] of [['en', /(?<![.\w]|backup )(seal|block|key)(s|ed)?\b/i], ['de', /siegel|\bbl[oö]cke?\b|schlüssel(?!t)/i]]) {
+  for (const [code, jargon] of [['en', /(?<![.\w]|backup )((seal|key)(s|ed)?|blocks|(a|the|in) block)\b/i], ['de', /siegel|\bbl[oö]cke?\b|schlüssel(?!t)/i]]) {
     const said = (await partsOf(code)).filter((_, at) => !ofStaff.includes(kinds[at])).flatMap(Object.entries);
     assert.deepEqual(said.filter(([key, found]) => !ofProofs.test(key) && jargon.test(sentences(found).join(' '))), []);
   }

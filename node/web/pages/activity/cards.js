@@ -1,13 +1,15 @@
-// The cards of the page Activity: one for a person and day, and one for the team of a stay.
+// The rows of the page Activity: one for a person and day, and one for the team of a stay.
+import { LETTERS, typedId } from '../../js/bytes.js';
 import { hasWords, locale, number, time, words, wordsWith } from '../../words/words.js';
 import { deedOf, staffMember } from '../looks.js';
 import { endOf, initials, isStanding, kindsAmong, together } from '../names.js';
+import { iconBadge, personBadge } from '../rows.js';
 import { html, omitted } from '../template.js';
 import { doing, h, rows } from '../view.js';
-import { unfolding } from './folds.js';
+import { unfolding, unfoldingRow } from './folds.js';
 import { lettersButton } from './letters.js';
 import { blockLink, wrongButton } from './notices.js';
-import { isEmergencyRead } from './visits.js';
+import { cameOf, isEmergencyRead } from './visits.js';
 
 /**
  * @typedef {import('./visits.js').Line} Line
@@ -15,19 +17,54 @@ import { isEmergencyRead } from './visits.js';
  * @typedef {{ name: string, about: string, initials?: string }} Person
  */
 
+const REFUSALS = ['refused', 'turnedAway', 'noEmergency', 'often'];
+
 /**
  * @param {any} names
  * @param {Line} line
  * @returns {Person}
  */
-export const personOf = (names, line) => (line.origin === 'ehr' ? staffMember(names, /** @type {any} */ (line)) : names.person(line.actor));
+export function personOf(names, line) {
+  if (line.origin === 'ehr') return staffMember(names, /** @type {any} */ (line));
+  const person = names.person(line.actor);
+  const title = line.action === 'export-for-study' && names.study(studyOf(line))?.title;
+  return title ? { name: title, about: words('activity.withoutName') } : person;
+}
+
+/**
+ * The id of the study for which a line was made. A line from a proof has it as bytes.
+ * @param {Line} line
+ * @returns {string | undefined}
+ */
+const studyOf = ({ study, said }) => (said?.study ? typedId(LETTERS.study, said.study) : study);
+
+/**
+ * If this fails, the rows name the researchers instead.
+ * @param {any} here
+ * @param {Line[]} lines
+ */
+export const lookUpStudies = ({ names }, lines) => names.lookStudies(lines.map(studyOf).filter(Boolean)).catch(() => null);
 
 /**
  * @param {any} names
  * @param {Line} line
  */
-export const badge = (names, line) => html`<span class="badge" aria-hidden="true">${
-  personOf(names, line).initials ?? initials(line.actor_name ?? names.hospital(line.member))}</span>`;
+export function badge(names, line) {
+  if (REFUSALS.includes(cameOf(line, '') ?? '')) return iconBadge('block', 'red');
+  if (line.action === 'export-for-study') return iconBadge('study');
+  return personBadge(personOf(names, line).initials ?? initials(line.actor_name ?? names.hospital(line.member)));
+}
+
+/**
+ * The first kinds among some records, and whether there are more.
+ * @param {Line[]} records
+ * @param {number} count
+ */
+export function briefKinds(records, count) {
+  const kinds = [...new Set(records.map(({ category }) => kindsAmong([category])))];
+  const what = kinds.slice(0, count).join(', ');
+  return kinds.length > count ? words('activity.andMore', { what }) : what;
+}
 
 /** @param {Line[]} lines */
 const kindsOf = (lines) => kindsAmong(lines.map(({ category }) => category));
@@ -61,7 +98,7 @@ function standingOf(here, visit) {
   const isExcluded = wasRefused && names.excluding(actor, consents).length > 0;
   const isHelper = delegates.some((/** @type {any} */ each) => each.delegate === actor);
   const ended = !isLetIn && !grounds.length && !isHelper && !wasRefused && !isEmergencyRead(visit) && allowing.map(endOf).sort().at(-1);
-  const stopAt = came === 'treats' ? '#allowed' : isLetIn || mayObject ? `#allowed/${encodeURIComponent(actor)}` : '#helpers';
+  const stopAt = `#allowed/${encodeURIComponent(actor)}`;
   const notes = [
     ...grounds.map((ground) => words(`ground.${ground}`)),
     ...new Set(lines.filter((line) => came === 'read' && !line.ground && !isEmergencyRead(visit)).map(({ purpose }) => `readFor.${purpose}`).filter(hasWords).map((key) => words(key))),
@@ -73,10 +110,11 @@ function standingOf(here, visit) {
   const action = wasRefused
     ? !isLetIn && !isExcluded && offers('let-in') && html`<a class="button allow" href="#let-in/${encodeURIComponent(actor)}">${words('seen.allow')}</a>`
     : (isLetIn || isHelper || mayObject) && html`<a class="button stop" href=${stopAt}>${words('seen.stop')}</a>`;
-  const copies = came === 'copied' && html`<a class="button" href="#copies">${words('page.copies')}</a>`;
+  const page = { copied: 'copies', exported: 'research', turnedAway: 'allowed' }[came];
+  const onward = offers(page) && page && html`<a class="button" href="#${page}">${words(`page.${page}`)}</a>`;
   return html`
     ${notes.filter(Boolean).map((note) => html`<p class="soft">${note}</p>`)}
-    <div class="row actions">${action || omitted}${copies || omitted}${wrongButton(here, first)}</div>`;
+    <div class="row actions">${action || omitted}${onward || omitted}${wrongButton(here, first)}</div>`;
 }
 
 /**
@@ -84,28 +122,32 @@ function standingOf(here, visit) {
  * @param {Person} person
  */
 export const sentenceOf = ({ came, first, lines }, { name }) => wordsWith(`seen.${came}`, {
-  who: html`<strong>${name}</strong>`, what: kindsOf(lines.filter(({ same }) => !same)), count: first.said?.count ?? lines.length,
+  who: html`<b>${name}</b>`, what: kindsOf(lines.filter(({ same }) => !same)), count: first.said?.count ?? lines.length,
 });
+
+/**
+ * @param {any} here
+ * @param {Visit} visit
+ */
+function openedVisit(here, visit) {
+  const { came, first, lines } = visit;
+  // The row has a study's title, and this its researcher.
+  const person = came === 'exported' ? here.names.person(first.actor) : personOf(here.names, first);
+  return html`<p>${sentenceOf(visit, person)}</p>${standingOf(here, visit)}${lettersButton(here, visit)}${timeRows(here, lines)}`;
+}
 
 /**
  * @param {any} here
  * @param {Visit} visit
  * @param {boolean} isUnfolded
  */
-export function personCard(here, visit, isUnfolded) {
-  const { came, first } = visit;
-  const person = personOf(here.names, first);
-  return html`
-    <article class="card visit" data-came=${came}>
-      ${badge(here.names, first)}
-      <div>
-        <p>${sentenceOf(visit, person)}</p>
-        <p class="soft">${person.about && `${person.about} · `}<span class="when">${clock(first.time)}</span></p>
-        ${standingOf(here, visit)}
-        ${lettersButton(here, visit)}
-        ${unfolding(words('seen.each'), () => timeRows(here, visit.lines), isUnfolded)}
-      </div>
-    </article>`;
+export function personRow(here, visit, isUnfolded) {
+  const { came, first, lines } = visit;
+  const { name, about } = personOf(here.names, first);
+  const places = { what: briefKinds(lines.filter(({ same }) => !same), 1), refused: html`<b>${words('activity.refused')}</b>` };
+  const deed = wordsWith(isEmergencyRead(visit) ? 'brief.inEmergency' : `brief.${came}`, places);
+  const row = { badge: badge(here.names, first), title: name, aside: clock(first.time), deed, note: about };
+  return html`<article data-came=${came}>${unfoldingRow(row, () => openedVisit(here, visit), isUnfolded)}</article>`;
 }
 
 /**
@@ -113,7 +155,7 @@ export function personCard(here, visit, isUnfolded) {
  * @param {import('./visits.js').Team} team
  * @param {boolean} isUnfolded
  */
-export function teamCard(here, { member, people }, isUnfolded) {
+export function teamRow(here, { member, people }, isUnfolded) {
   const { names } = here;
   /** @param {Visit} visit */
   function row(visit) {
@@ -121,16 +163,12 @@ export function teamCard(here, { member, people }, isUnfolded) {
     const role = person.about.replace(names.hospital(member), '').replace(/^, |, $/, '');
     const title = html`<span><strong>${person.name}</strong> <span class="soft">${role}</span></span>
       <span class="soft times">${words('activity.times', { count: visit.lines.length })}</span>`;
-    const content = () => html`<p>${sentenceOf(visit, person)}</p>${standingOf(here, visit)}${lettersButton(here, visit)}${timeRows(here, visit.lines)}`;
-    return html`<li data-came=${visit.came}>${unfolding(title, content, isUnfolded)}</li>`;
+    return html`<li data-came=${visit.came}>${unfolding(title, () => openedVisit(here, visit), isUnfolded)}</li>`;
   }
   const count = new Set(people.map(({ who }) => who)).size;
-  return html`
-    <article class="card team">
-      <h3>${words('activity.team', { count: number(count), hospital: names.hospital(member) })}</h3>
-      <p class="soft">${words('activity.teamHint')}</p>
-      <ul>${[...people].sort((a, b) => a.lines.length - b.lines.length).map(row)}</ul>
-    </article>`;
+  const team = { badge: iconBadge('hospital'), title: words('activity.team', { count: number(count), hospital: names.hospital(member) }), note: words('activity.teamHint') };
+  const content = () => html`<ul>${[...people].sort((a, b) => a.lines.length - b.lines.length).map(row)}</ul>`;
+  return html`<article class="team">${unfoldingRow(team, content, isUnfolded)}</article>`;
 }
 
 /**

@@ -1,4 +1,5 @@
 // Parts of the patient's pages that unfold.
+import { rowFace } from '../rows.js';
 import { html, render } from '../template.js';
 import { icon } from '../view.js';
 
@@ -20,6 +21,13 @@ export function unfolding(title, content, isOpen = false) {
   });
   return details;
 }
+
+/**
+ * A row that opens in place, because leaving the page would drop its checked proof.
+ * @param {import('../rows.js').Row} row
+ * @param {() => unknown} content
+ */
+export const unfoldingRow = (row, content, isOpen = false) => unfolding(rowFace(row), () => html`<div class="tight">${content()}</div>`, isOpen);
 
 /**
  * The result of a check that has not failed, as one line that unfolds.

@@ -5,7 +5,7 @@ import { Looks } from '../looks.js';
 import { hasRead } from '../names.js';
 import { check, unprovedLine } from '../checked.js';
 import { provedMatches } from './matched_trails.js';
-import { cameOf, dayOf, newestFirst } from './visits.js';
+import { cameOf, dayOf, isOwn, newestFirst } from './visits.js';
 
 /** @typedef {import('./visits.js').Line} Line */
 
@@ -73,10 +73,7 @@ export class AccessHistory {
   }
 
   /** @param {Line} line */
-  isOwn({ actor }) {
-    const { me, patient } = this.#here;
-    return actor === me.did || (me.did === patient && this.looks.patients.includes(actor));
-  }
+  isOwn(line) { return isOwn(this.#here, this.looks.patients, line); }
 
   /**
    * The lines that get a card. A patient's trail also has what they have read for somebody else.

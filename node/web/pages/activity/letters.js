@@ -30,6 +30,8 @@ export function lettersButton(here, { came, lines }) {
     ]));
     place.focus();
   }
-  const place = h('div', { class: 'letter-titles', tabindex: '-1' }, h('button', { class: 'plain', onclick: doing(showTitles) }, words('activity.letters')));
+  const place = h('div', { class: 'letter-titles', tabindex: '-1' },
+    h('button', { class: 'link', onclick: doing(showTitles) }, words('activity.letters')),
+    h('p', { class: 'soft' }, words('activity.ownRead')));
   return place;
 }

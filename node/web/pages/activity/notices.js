@@ -1,9 +1,11 @@
 // What a patient must not miss among the accesses.
 import { get, nowS } from '../../js/node.js';
-import { day, time, words, wordsWith } from '../../words/words.js';
+import { day, shortDay, time, words, wordsWith } from '../../words/words.js';
 import { counted, together } from '../names.js';
+import { factList, iconBadge, rowList, smallPrint } from '../rows.js';
 import { html, omitted } from '../template.js';
 import { doing, icon } from '../view.js';
+import { unfoldingRow } from './folds.js';
 
 /** @typedef {import('./visits.js').Line} Line */
 
@@ -41,29 +43,39 @@ async function reasonOf({ me, verify }, emergency) {
 
 /**
  * @param {any} here
- * @param {Line} emergency
+ * @param {Line[]} emergencies
  */
-export async function emergencyCard(here, emergency) {
+export const emergencyRows = async (here, emergencies, isUnfolded = false) =>
+  rowList(await Promise.all(emergencies.map((emergency) => emergencyRow(here, emergency, isUnfolded))), { isAlarm: true });
+
+/**
+ * @param {any} here
+ * @param {Line} emergency
+ * @param {boolean} isUnfolded
+ */
+async function emergencyRow(here, emergency, isUnfolded) {
   const { names } = here;
   const { practitioner, second, reviewer, reviewers, status, until } = emergency;
   const [{ said, failure }] = await Promise.all([reasonOf(here, emergency), names.look(second ? [practitioner, second] : [practitioner])]);
-  /** @type {(key: string, did: string) => unknown} */
-  const about = (key, did) => html`<p>${wordsWith(key, { who: html`<strong>${names.person(did).name}</strong>` })}</p>
-    <p class="soft">${names.person(did).about}</p>`;
   const judge = { hospital: names.hospitals(reviewer ? [reviewer] : reviewers), day: day(emergency.review_by) };
   const verdict = reviewer ? `seen.${status}` : reviewers.length ? 'seen.toJudge' : 'seen.notJudged';
-  const span = words(Date.parse(until) > nowS() * 1000 ? 'seen.until' : 'seen.over', { time: time(emergency.time), until: time(until) });
-  return html`
-    <article class="card alarm tight emergency">
-      <p class="kind">${icon('alert')}${words('seen.emergency')}</p>
-      <div>${about('seen.opened', practitioner)}</div>
-      ${second ? html`<div class="agreed">${about('seen.agreed', second)}</div>` : omitted}
-      ${said ? html`<p class="heard">${words('seen.wrote')}</p><blockquote>${said}</blockquote>` : omitted}
-      ${said ? omitted : html`<p class="soft">${words(failure ? 'seen.noReason' : 'seen.reasonElsewhere')}</p>`}
-      <p class="soft">${span} ${words(verdict, judge)}</p>
-      <div class="row spread">${wrongButton(here, emergency)}${here.offers('receipt') && emergency.transaction
-    ? html`<a class="to-receipt" href="#receipt/${emergency.transaction}">${words('seen.proof')}</a>` : omitted}</div>
-    </article>`;
+  const isOver = Date.parse(until) <= nowS() * 1000;
+  const { name, about } = names.person(practitioner);
+  const row = {
+    badge: iconBadge('alert'),
+    title: words(isOver || status === 'unjustified' ? 'seen.emergencyEnded' : 'seen.emergency'),
+    deed: [wordsWith('seen.openedOn', { who: html`<b>${name}</b>`, day: shortDay(emergency.time) }), ' ', words(reviewer ? verdict : 'seen.mustReview', judge)],
+  };
+  const facts = () => factList([
+    [words('about.who'), [name, smallPrint(about)]],
+    [words('about.agreed'), second && [words('seen.agreed', { who: names.person(second).name }), smallPrint(names.person(second).about)]],
+    [words('about.reason'), said ? html`<q>${said}</q>` : words(failure ? 'seen.noReason' : 'seen.reasonElsewhere')],
+    [words('about.when'), words(isOver ? 'seen.over' : 'seen.until', { time: time(emergency.time), until: time(until) })],
+    [words('about.review'), !reviewer && words(verdict, judge)],
+  ]);
+  const proof = here.offers('receipt') && emergency.transaction && html`<a class="link" href="#receipt/${emergency.transaction}">${words('seen.proof')}</a>`;
+  const content = () => html`${facts()}<div class="row spread">${wrongButton(here, emergency)}${proof || omitted}</div>`;
+  return html`<article class="emergency">${unfoldingRow(row, content, isUnfolded)}</article>`;
 }
 
 /**
@@ -94,5 +106,5 @@ export async function noticesOf(here, lines) {
  * @param {any} here
  * @param {Line} line
  */
-export const wrongButton = (here, line) => html`<button class="wrong" @click=${
+export const wrongButton = (here, line) => html`<button class="wrong link" @click=${
   doing(async () => (await import('../complaint.js')).seemsWrong(here, line))}>${words('seen.wrong')}</button>`;

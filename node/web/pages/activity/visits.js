@@ -40,6 +40,14 @@ export function dayOf(moment, later = 0) {
 }
 
 /**
+ * Whether the patient herself has acted, in any of her charts, or the delegate who looks at this page.
+ * @param {any} here
+ * @param {string[]} charts
+ * @param {Line} line
+ */
+export const isOwn = ({ me }, charts, { actor }) => actor === me.did || charts.includes(actor);
+
+/**
  * Which sentence a line gets on a person's card; null if it is shown in another place.
  * @param {Line} line
  * @param {string} patient

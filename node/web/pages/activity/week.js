@@ -6,11 +6,12 @@ import { time, words } from '../../words/words.js';
 import {
   clockWarning, lacksPartOfWeek, misstatedCard, newestTrail, provedCases, provesLink, sinceMs, unprovedLine, verdictOf, WEEK_MS,
 } from '../checked.js';
-import { coverageOf } from '../looks.js';
+import { coverageOf, unlistedSystems } from '../looks.js';
 import { html, omitted } from '../template.js';
+import { lookUpStudies } from './cards.js';
 import { checkLine } from './folds.js';
 import { matchedTrails } from './matched_trails.js';
-import { lookersOf, lookOf, newestFirst, withProved } from './visits.js';
+import { isOwn, lookersOf, lookOf, newestFirst, withProved } from './visits.js';
 
 /**
  * @typedef {import('./visits.js').Line} Line
@@ -63,23 +64,17 @@ async function weekOf(here, sources, proof) {
     // A delegate from whom something is hidden gets no proof. That is no fault of the hospital.
     checked: [!summary.withheld && proof.warning || omitted, unprovedLine(here, status)],
   };
-  const others = found.groups.filter((/** @type {any} */ { newest }) => !isOwn(here, summary, newest));
+  const others = found.groups.filter((/** @type {any} */ { newest }) => !isOwn(here, summary.patients, newest));
+  await lookUpStudies(here, others.map((/** @type {any} */ { newest }) => newest));
   const isSilent = summary.logs.some((/** @type {any} */ { state }) => state === 'no-answer');
   return {
     people: lookersOf(others, (did) => !names.isUnnamed(did) && names.person(did).name),
     emergencies: /** @type {Line[]} */ (proof.trail ? provedCases(proof.trail, found.lines, cases) : cases).sort(newestFirst),
     lines: found.lines,
-    checked: [found.checked, isSilent || summary.withheld ? coverageOf(names, summary) : omitted],
+    checked: [found.checked, isSilent || summary.withheld || unlistedSystems(summary.logs).length ? coverageOf(names, summary) : omitted],
     isWhole: summary.complete && !isSilent,
   };
 }
-
-/**
- * @param {any} here
- * @param {any} summary
- * @param {Line} line
- */
-const isOwn = ({ me, patient }, { patients }, { actor }) => actor === me.did || (me.did === patient && patients.includes(actor));
 
 /** @type {(trail: any) => Line[]} */
 const newestLines = (trail) => linesOf(trail).reverse();
@@ -99,7 +94,7 @@ async function compared(here, { status, summary, matches, fromMs }, trail) {
   let { groups } = summary;
   const hidden = [];
   for (const [chart, its] of trails) {
-    const ofWeek = newestLines(its).filter((line) => line.patient === chart && Date.parse(line.time) >= fromMs && !isOwn(here, summary, line));
+    const ofWeek = newestLines(its).filter((line) => line.patient === chart && Date.parse(line.time) >= fromMs && !isOwn(here, summary.patients, line));
     const found = withProved(groups, ofWeek, { patient: chart, fromMs: provedFromMs(its), untilMs: its.head.timeMs });
     groups = found.groups;
     await names.look(found.omitted.map(({ actor }) => actor).filter((actor) => actor.startsWith('did:')));

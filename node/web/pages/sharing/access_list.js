@@ -1,5 +1,5 @@
-// Who may read a patient's records now, and on which grounds. Every card, preview and confirmation of Sharing asks here.
-import { Account } from '../../js/account.js';
+// Who may read a patient's records now, and on which grounds. Home, and every row and preview of Sharing, ask here.
+import { Account, isActivation } from '../../js/account.js';
 import { get, nowS } from '../../js/node.js';
 import { actorsOf, endOf, isStanding, isToRead, isUnlimited } from '../names.js';
 import { peopleOf, treatingAt } from '../provisions.js';
@@ -17,7 +17,25 @@ import { EVERYBODY, exceptionsOf, kindOf, recipientsOf } from './recipients.js';
 const teamsOf = ({ care_teams: teams, provisions }) => [...teams, ...provisions.flatMap(teamsOf)];
 
 /** @type {(person: { delegates?: any[] }) => string[]} */
-const readersOf = ({ delegates }) => (delegates ?? []).filter(({ scopes }) => scopes.includes('read')).map(({ delegate }) => delegate);
+const readersOf = ({ delegates }) => (delegates ?? [])
+  .filter(({ scopes, until }) => scopes.includes('read') && !isActivation(until))
+  .map(({ delegate }) => delegate);
+
+/** @type {(consent: Rule, recipient: string) => string | undefined} */
+const dormancyOf = ({ dormant_for: dormant = [] }, recipient) => dormant.find((/** @type {any} */ entry) => entry.recipient === recipient)?.reason;
+
+/**
+ * The `count` of studies that follow her research rule; null without either. A sealed rule is counted only where it is `sealedAt`.
+ * @param {any} here
+ */
+export async function loadResearch({ me, patient }) {
+  const { rule, studies, sealed } = await get(me, `/v1/research/${patient}`).catch((error) => {
+    if (error.status === 403) return { studies: [] }; // For who only decides about consents.
+    throw error;
+  });
+  if (rule?.status !== 'set' && !studies.length) return null;
+  return { count: studies.length, sealedAt: sealed && !sealed.opened ? sealed.member : null };
+}
 
 export class AccessList {
   #names;
@@ -25,10 +43,10 @@ export class AccessList {
   #pending;
 
   /** @param {any} here */
-  static async load(here) {
+  static async load(here, loadingAccount = Account.load(here)) {
     const { me, names, offers } = here;
     // She must be able to end consents also while this fails.
-    const loaded = await Account.load(here).catch(() => null);
+    const loaded = await loadingAccount.catch(() => null);
     const account = loaded ?? new Account(here);
     // The outbox comes first, so that a grant that commits meanwhile is not missing from both lists.
     const pending = pendingGrants(me, account.charts);
@@ -44,6 +62,7 @@ export class AccessList {
     if (offers('care-team')) await Promise.all([...chartsWithTeams].map((chart) => names.teams(chart)));
     await names.lookAgain(list.#grantees());
     await names.look([...rules.flatMap((rule) => [...peopleOf(rule.provision), ...rule.paused_for ?? []]), ...list.readingDelegates]);
+    await names.lookStudies(list.recipients.filter((recipient) => kindOf(recipient) === 'study'));
     return list;
   }
 
@@ -65,16 +84,17 @@ export class AccessList {
     /** The rules of the account's first chart. Its exclusions bind all charts. */
     this.ownRules = rules.filter(({ charts }) => charts[0] === patient);
     this.consents = rules.filter((rule) => rule.kind === 'consent' && isStanding(rule));
+    this.exclusions = rules.filter((rule) => rule.kind === 'exclusion' && isStanding(rule));
     /** @type {string} */
     this.member = person.member;
     /** @type {any[]} */
     this.delegates = person.delegates ?? [];
     const readers = readersOf(person);
-    /** Those who read an added chart, but not the first. On the ledger, she is a guardian of her added charts herself. */
+    /** Those who read an added chart. On the ledger, she is a guardian of her added charts herself. */
     this.addedChartGuardians = account.activated.flatMap(({ member }, place) => readersOf(ofAddedCharts[place])
-      .filter((did) => did !== patient && !readers.includes(did))
+      .filter((did) => did !== patient)
       .map((did) => ({ did, member })));
-    this.readingDelegates = [...readers, ...this.addedChartGuardians.map(({ did }) => did)];
+    this.readingDelegates = [...new Set([...readers, ...this.addedChartGuardians.map(({ did }) => did)])];
     /** @type {any[]} */
     this.treatments = stays.treatments;
     /** @type {boolean} */
@@ -100,17 +120,91 @@ export class AccessList {
   }
 
   /**
-   * The consent with which a recipient's access ended.
+   * The consents by which a recipient reads, unless they are blocked.
    * @param {string} recipient
-   * @returns {Rule | undefined}
    */
-  lastEnded(recipient) {
+  readingConsentsTo(recipient) {
+    return this.consentsTo(recipient).filter((consent) => isToRead(consent.provision) && !dormancyOf(consent, recipient));
+  }
+
+  /**
+   * The node's reason why no consent to a recipient permits anything now.
+   * @param {string} recipient
+   */
+  whyDormant(recipient) {
+    const reasons = this.consentsTo(recipient).map((consent) => dormancyOf(consent, recipient));
+    return reasons.every(Boolean) ? reasons[0] : undefined;
+  }
+
+  /**
+   * Everybody who has a row: treating hospitals, recipients, delegates, and blocked people and hospitals.
+   * @returns {string[]}
+   */
+  get parties() {
+    const blocked = this.exclusions.flatMap(({ provision }) => [...provision.practitioners, ...provision.members]).filter((party) => this.blocksOf(party).length);
+    return [...new Set([...this.treatments.map(({ member }) => member), ...this.recipients, ...this.readingDelegates, ...blocked])];
+  }
+
+  /** The parties who can read outside an emergency. */
+  get readers() {
+    return this.parties.filter((party) => ['delegate', 'treats', 'consent', 'indirect'].includes(this.standingOf(party)));
+  }
+
+  /**
+   * The widest ground on which a party reads outside an emergency, or why they do not.
+   * @param {string} party
+   */
+  standingOf(party) {
+    const stay = this.treatmentAt(party);
+    if (this.#readsAsDelegate(party)) return 'delegate';
+    if (this.blocksOf(party).length) return 'blocked';
+    if (stay && stay.status !== 'excluded') return 'treats';
+    if (this.readingConsentsTo(party).length) return 'consent';
+    if (stay) return 'blocked';
+    if (kindOf(party) === 'person' && this.otherGrounds(party).some(({ kind }) => kind !== 'emergency')) return 'indirect';
+    return this.whyDormant(party) ? 'dormant' : 'none';
+  }
+
+  /** @param {string} hospital */
+  treatmentAt(hospital) {
+    return this.treatments.find(({ member }) => member === hospital);
+  }
+
+  /**
+   * A delegate's `entry` in the first chart, the `hospitals` of the charts that they read, and the `exclusions` that name them.
+   * @param {string} did
+   */
+  delegationOf(did) {
+    const entry = this.delegates.find(({ delegate, scopes }) => delegate === did && scopes.includes('read'));
+    const added = this.addedChartGuardians.filter((guardian) => guardian.did === did).map(({ member }) => member);
+    return {
+      entry,
+      hospitals: entry ? [this.member, ...added] : added,
+      isGuardian: !entry || entry.attested_by?.length > 0,
+      exclusions: this.exclusions.filter(({ provision }) => provision.practitioners.includes(did)),
+    };
+  }
+
+  /**
+   * Only an exclusion by name binds a delegate.
+   * @param {string} did
+   */
+  #readsAsDelegate(did) {
+    return this.readingDelegates.includes(did) && !this.blocksOf(did).some(({ provision }) => provision.practitioners.includes(did));
+  }
+
+  /**
+   * The consents by which a recipient could once read. The last to end is first.
+   * @param {string} recipient
+   * @returns {Rule[]}
+   */
+  endedConsentsTo(recipient) {
     const ended = this.rules.filter((rule) => rule.kind === 'consent' && !isStanding(rule));
     /** @type {any[]} */
     const theirs = kindOf(recipient) === 'person'
       ? this.#names.allowing(recipient, ended)
       : ended.filter(({ provision }) => recipientsOf(provision).includes(recipient));
-    return theirs.sort((a, b) => Date.parse(endOf(b)) - Date.parse(endOf(a)))[0];
+    return theirs.sort((a, b) => Date.parse(endOf(b)) - Date.parse(endOf(a)));
   }
 
   /** @param {string[]} charts */
@@ -124,7 +218,12 @@ export class AccessList {
    * @returns {Rule[]}
    */
   restrictionsOf(recipient) {
-    const exclusions = this.rules.filter(({ kind, status, provision }) => kind === 'exclusion' && isStanding({ status }) && isToRead(provision));
+    const exclusions = this.exclusions.filter(({ provision }) => isToRead(provision));
+    if (kindOf(recipient) === 'hospital') {
+      /** @param {string} actor */
+      const mayWorkThere = (actor) => actor.split('/')[0] === recipient || kindOf(actor) === 'team' || this.#roleAt(actor, recipient);
+      return exclusions.filter(({ provision }) => !actorsOf(provision).length || actorsOf(provision).some(mayWorkThere));
+    }
     if (kindOf(recipient) !== 'person') return exclusions;
     return exclusions.filter(({ provision }) => this.#names.isMeant(recipient, provision) && !this.#names.isLeftOut(recipient, provision));
   }
@@ -154,13 +253,13 @@ export class AccessList {
    */
   otherGrounds(recipient) {
     const people = this.#peopleOf(recipient);
-    const unblocked = people.filter((did) => !this.blocksOf(did).length);
+    const unblocked = people.filter((did) => !this.blocksOf(did).length && !this.#names.hasLeft(did));
     const isOpenHospital = kindOf(recipient) === 'hospital' && !this.blocksOf(recipient).length;
     const own = this.consentsTo(recipient);
     /** @type {Ground[]} */
     const grounds = [];
     for (const holder of this.recipients) {
-      const consents = this.consentsTo(holder).filter((consent) => !own.includes(consent) && isToRead(consent.provision));
+      const consents = this.readingConsentsTo(holder).filter((consent) => !own.includes(consent));
       if (!consents.length) continue;
       const staff = this.#peopleOf(holder, people);
       const reachesSomebody = unblocked.some((did) => staff.includes(did) && this.#names.allowing(did, consents).length);
@@ -174,11 +273,8 @@ export class AccessList {
     }
     for (const did of people) {
       const entry = this.unblockedEmergencies.find(({ practitioner }) => practitioner === did);
-      const blocks = this.blocksOf(did);
       if (entry) grounds.push({ kind: 'emergency', holder: did, entry });
-      // Only an exclusion by name binds a delegate.
-      const isBlockedByName = blocks.some(({ provision }) => provision.practitioners.includes(did));
-      if (this.readingDelegates.includes(did) && !isBlockedByName) grounds.push({ kind: 'delegation', holder: did });
+      if (this.#readsAsDelegate(did)) grounds.push({ kind: 'delegation', holder: did });
     }
     return grounds;
   }
@@ -188,7 +284,7 @@ export class AccessList {
    * @param {string} recipient
    */
   mayRead(recipient) {
-    const hasConsent = this.consentsTo(recipient).some(({ provision }) => isToRead(provision));
+    const hasConsent = this.readingConsentsTo(recipient).length > 0;
     return (hasConsent && !this.blocksOf(recipient).length) || this.otherGrounds(recipient).length > 0;
   }
 

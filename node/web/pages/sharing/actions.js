@@ -1,7 +1,7 @@
-// The two ways in which a patient changes what a recipient may read: share, and stop.
+// How a patient changes who may read: share, stop, and the exclusion behind Block and Hide.
 import { isSameProvision, toSign } from '../../js/account.js';
 import { LETTERS, parseDid, rawId } from '../../js/bytes.js';
-import { finish, grant, revoke } from '../../js/ledger.js';
+import { commit, finish, grant, provision as provisionOf, revoke } from '../../js/ledger.js';
 import { extendNewConsent } from '../own_charts.js';
 import { AccessList } from './access_list.js';
 import { pendingGrants } from './pending_grants.js';
@@ -18,6 +18,15 @@ const withCopies = ({ consent, copies }) => [consent, ...copies];
  * @param {string[]} ids
  */
 const revokeAll = ({ me, network }, ids) => Promise.all([...new Set(ids)].map((id) => revoke(me, network, rawId(LETTERS.consent, id))));
+
+/**
+ * Deny some readers or some records, except in an emergency.
+ * @param {any} here
+ * @param {object} denied the fields of the provision
+ */
+export const exclude = ({ me, network, patient }, denied) => commit(me, network, 'consent.exclude', {
+  provision: provisionOf({ effect: 'deny', ...denied }), emergency: false, patient: patient === me.did ? null : parseDid(patient), dated: null,
+});
 
 /**
  * End all consents to a recipient, in all charts. Return the list as the ledger has it afterwards.

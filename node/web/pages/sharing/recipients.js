@@ -1,6 +1,7 @@
 // Sorts a patient's consents by recipient, and compares them. Nothing here draws or asks the node.
 import { isCopyable, isSameProvision } from '../../js/account.js';
 import { LETTERS } from '../../js/bytes.js';
+import { words } from '../../words/words.js';
 import { actorsOf } from '../names.js';
 import { treatingAt } from '../provisions.js';
 
@@ -18,6 +19,20 @@ export function kindOf(recipient) {
   if (recipient.startsWith('did:')) return 'person';
   if (recipient.length !== ID_LENGTH) return 'hospital';
   return recipient.startsWith(`${LETTERS.team}-`) ? 'team' : 'study';
+}
+
+/**
+ * @param {any} here
+ * @param {string} recipient
+ * @returns {string}
+ */
+export function nameOf({ names }, recipient) {
+  switch (kindOf(recipient)) {
+    case 'team': return names.team(recipient);
+    case 'study': return names.study(recipient)?.title ?? words('who.study');
+    case 'everybody': return words('who.anybody');
+    default: return names.person(recipient).name;
+  }
 }
 
 /**

@@ -1,9 +1,10 @@
-// What the cards and the previews of Sharing say about a recipient's access.
-import { day, listed, words } from '../../words/words.js';
+// What the rows and the previews of Sharing say about a recipient's access.
+import { day, hasWords, listed, time, words } from '../../words/words.js';
 import { isUnlimited, namedKinds } from '../names.js';
-import { labelWords, named, sentence, span, terms } from '../provisions.js';
+import { labelWords, named, periodOf, sentence, span, terms } from '../provisions.js';
 import { h } from '../view.js';
-import { kindOf } from './recipients.js';
+import { exceptedFor } from './hidden.js';
+import { nameOf } from './recipients.js';
 
 /**
  * @typedef {import('../../js/account.js').Rule} Rule
@@ -14,26 +15,39 @@ import { kindOf } from './recipients.js';
 export const addressOf = (recipient) => `#allowed/${encodeURIComponent(recipient)}`;
 
 /**
- * @param {any} here
- * @param {string} recipient
- * @returns {string}
- */
-export function nameOf({ names }, recipient) {
-  switch (kindOf(recipient)) {
-    case 'team': return names.team(recipient);
-    case 'study': return words('who.others');
-    case 'everybody': return words('who.anybody');
-    default: return names.person(recipient).name;
-  }
-}
-
-/**
  * What a consent or an exclusion says, and until when.
  * @param {any} here
  * @param {AccessList} list
  * @param {Rule} rule
  */
-export function ruleLines(here, list, rule) {
+export const ruleLines = (here, list, rule) => [h('p', {}, sentence(here, rule)), terms(here, rule), span(rule), originOf(here, list, rule)];
+
+/** @param {Rule} rule */
+export function untilOf(rule) {
+  const { start, end } = periodOf(rule);
+  return [end ? time(end) : words('recipient.noEnd'), rule.status === 'pending' && words('allowed.from', { day: day(start) })];
+}
+
+/**
+ * Why no consent to a recipient is in force; empty if one is.
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {string} recipient
+ */
+export function dormantWords({ names }, list, recipient) {
+  const reason = list.whyDormant(recipient);
+  if (!reason) return '';
+  const hospital = names.hospital(names.enrolmentOf(recipient).member ?? recipient);
+  return words(hasWords(`dormant.${reason}`) ? `dormant.${reason}` : 'dormant.other', { hospital });
+}
+
+/**
+ * Says if a rule covers only some charts, was made by a delegate, or is paused for somebody.
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {Rule} rule
+ */
+export function originOf(here, list, rule) {
   const { me, names, patient } = here;
   const { kind, charts, delegate, paused_for: paused = [] } = rule;
   const isOwnChart = charts[0] === patient;
@@ -42,10 +56,7 @@ export function ruleLines(here, list, rule) {
   const isByDelegate = Boolean(delegate) && delegate !== patient;
   const signer = delegate === me.did ? 'allowed.byYou' : 'allowed.byDelegate';
   return [
-    h('p', {}, sentence(here, rule)),
     !isForAllCharts && h('p', { class: 'only-there' }, words('otherChart.only', { hospital: names.hospitals(list.hospitalsOf(charts)) })),
-    terms(here, rule),
-    span(rule),
     isByDelegate && h('p', { class: 'soft' }, words(signer, { who: names.person(delegate).name, day: day(rule.time) })),
     paused.map((/** @type {string} */ did) => h('p', { class: 'paused' }, h('strong', {}, words('moved.paused', { who: names.person(did).name })))),
   ];
@@ -61,7 +72,8 @@ export function exclusionNote(here, list, recipient) {
   if (list.blocksOf(recipient).length) {
     return h('p', { class: 'blocked' }, h('strong', {}, words('recipient.blocked', { who: nameOf(here, recipient) })));
   }
-  return list.restrictionsOf(recipient).length > 0 && h('p', { class: 'soft' }, words('allowed.exclusionsWin'));
+  const { names } = exceptedFor(here, list, recipient);
+  return names.length > 0 && h('p', { class: 'soft' }, words('terms.without', { who: names.join(', ') }));
 }
 
 /**
@@ -73,7 +85,7 @@ export function exclusionNote(here, list, recipient) {
  */
 export function groundsNote(here, list, recipient, key = 'recipient.alsoReads') {
   const grounds = list.otherGrounds(recipient).map(({ kind, holder }) => words(`through.${kind}`, { who: nameOf(here, holder) }));
-  return grounds.length > 0 && h('p', { class: 'other-grounds' }, words(key, { grounds: listed(grounds) }));
+  return grounds.length > 0 && h('strong', { class: 'other-grounds' }, words(key, { grounds: listed(grounds) }));
 }
 
 /**

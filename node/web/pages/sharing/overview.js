@@ -1,0 +1,161 @@
+// The lists of Sharing: who can read, who cannot, and what is hidden.
+import { nowS } from '../../js/node.js';
+import { listed, shortDay, time, words } from '../../words/words.js';
+import { actorsOf, isToRead } from '../names.js';
+import { named, periodOf, plainKinds } from '../provisions.js';
+import { iconBadge, linkRow, personBadge, rowList } from '../rows.js';
+import { omittedKinds } from '../scope.js';
+import { isSwitch, TOPICS } from '../topics.js';
+import { h, nothing } from '../view.js';
+import { isStopping } from './consents.js';
+import { delegateScope } from './delegates.js';
+import { exclusionTitle } from './exclusions.js';
+import { hiddenBy, isBlock } from './hidden.js';
+import { kindOf, nameOf } from './recipients.js';
+import { addressOf, dormantWords } from './sentences.js';
+
+/**
+ * @typedef {import('../../js/account.js').Rule} Rule
+ * @typedef {import('./access_list.js').AccessList} AccessList
+ */
+
+const ICONS = { hospital: 'hospital', everybody: 'hospital', team: 'person', study: 'study' };
+
+/**
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {unknown} researchRow
+ */
+export function accessLists(here, list, researchRow) {
+  const { readers } = list;
+  const others = list.parties.filter((party) => !readers.includes(party));
+  /** @param {Rule} exclusion */
+  const hasRow = (exclusion) => isBlock(exclusion) && actorsOf(exclusion.provision).length > 0
+    && actorsOf(exclusion.provision).every((actor) => others.includes(actor) && list.blocksOf(actor).includes(exclusion));
+  const hidden = list.exclusions.filter((exclusion) => hiddenBy(exclusion).length);
+  const blocks = list.exclusions.filter((exclusion) => !hidden.includes(exclusion) && !hasRow(exclusion));
+  /** @param {string} party */
+  const row = (party) => partyRow(here, list, party);
+  return [
+    rowList(list.unblockedEmergencies.map((emergency) => emergencyRow(here, emergency)), { isAlarm: true }),
+    rowList([...readers.map(row), researchRow], { id: 'can-read', heading: words('about.canRead') }) ?? h('div', { class: 'group' }, nothing(words('allowed.none'))),
+    rowList([...others.map(row), ...blocks.map((block) => blockRow(here, list, block))], { id: 'cannot-read', heading: words('about.cannotRead') }),
+    hiddenList(here, list, hidden),
+  ];
+}
+
+/**
+ * @param {any} here
+ * @param {any} emergency
+ */
+const emergencyRow = (here, { practitioner, until }) => linkRow({ href: addressOf(practitioner), class: 'open-emergency' }, {
+  badge: iconBadge('alert'), title: nameOf(here, practitioner), deed: words('sharing.emergency', { time: time(until) }),
+});
+
+/**
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {string} party
+ */
+export function partyRow(here, list, party) {
+  const kind = kindOf(party);
+  const standing = list.standingOf(party);
+  let badge = kind === 'person' ? personBadge(here.names.person(party).initials) : iconBadge(ICONS[kind]);
+  if (standing === 'blocked') badge = iconBadge('block', 'red');
+  if (standing === 'dormant') badge = iconBadge('gone', 'off');
+  return linkRow({ href: addressOf(party), 'data-party': party }, {
+    badge,
+    title: nameOf(here, party),
+    deed: isStopping(here, list, party) && h('b', { class: 'taken-back' }, words('allowed.notYet')),
+    note: partyNote(here, list, party),
+  });
+}
+
+/**
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {string} party
+ */
+function partyNote(here, list, party) {
+  const stay = list.treatmentAt(party);
+  switch (list.standingOf(party)) {
+    case 'delegate': return delegateScope(here, list, party);
+    case 'blocked': return blockWords(list.blocksOf(party));
+    case 'dormant': return dormantWords(here, list, party);
+    case 'treats': return `${words('sharing.treats')} · ${periodWords([stay, ...list.readingConsentsTo(party).map(periodOf)])}`;
+    case 'consent': return consentNote(here, list, party);
+    case 'indirect': return words('sharing.indirect');
+    default: return words('sharing.onlyWrites');
+  }
+}
+
+/**
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {string} party
+ */
+function consentNote({ names }, list, party) {
+  const consents = list.readingConsentsTo(party);
+  const { member } = names.enrolmentOf(party);
+  const isWide = consents.map(plainKinds).some((kinds) => kinds && omittedKinds(kinds));
+  return [member && names.hospital(member), !isWide && words('sharing.some'), periodWords(consents.map(periodOf))].filter(Boolean).join(' · ');
+}
+
+/** @param {{ start?: string, end?: string }[]} periods */
+function periodWords(periods) {
+  const startMs = Math.min(...periods.map(({ start }) => (start ? Date.parse(start) : 0)));
+  const endMs = Math.max(...periods.map(({ end }) => (end ? Date.parse(end) : Infinity)));
+  if (startMs > nowS() * 1000) return words('sharing.from', { day: shortDay(startMs) });
+  return endMs === Infinity ? words('sharing.noEnd') : words('sharing.until', { day: shortDay(endMs) });
+}
+
+/** @param {Rule[]} blocks */
+const blockWords = (blocks) => words(blocks.some(({ emergency }) => emergency) ? 'sharing.blockedAlways' : 'sharing.blocked');
+
+/**
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {Rule} block
+ */
+function blockRow(here, list, block) {
+  let note = words(isToRead(block.provision) ? 'sharing.blockedPartly' : 'sharing.blockedWrites');
+  if (isBlock(block)) note = blockWords([block]);
+  if (!list.ownRules.includes(block)) note += ` · ${words('otherChart.only', { hospital: here.names.hospitals(list.hospitalsOf(block.charts)) })}`;
+  return linkRow({ href: addressOf(block.consent), 'data-exclusion': block.consent }, { badge: iconBadge('block', 'red'), title: exclusionTitle(here, block), note });
+}
+
+/**
+ * The heading says from whom they are hidden, unless that differs between the rows.
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {Rule[]} hidden
+ */
+function hiddenList(here, list, hidden) {
+  const areAlike = hidden.every(({ provision, emergency }) => !emergency && !actorsOf(provision).length);
+  const rows = hidden.map((exclusion) => {
+    const { consent, provision, charts } = exclusion;
+    const isOwn = list.ownRules.includes(exclusion);
+    const topic = isOwn && TOPICS.find((candidate) => isSwitch(exclusion, candidate));
+    const notes = [
+      !areAlike && hiddenFrom(here, list, exclusion),
+      !isOwn && here.names.hospitals(list.hospitalsOf(charts)),
+      provision.records.length > 0 && words('hidden.since', { day: shortDay(exclusion.time) }),
+    ];
+    return linkRow({ href: topic ? `#private/${topic.name}` : addressOf(consent), 'data-exclusion': consent }, {
+      badge: iconBadge('hide', 'off'), title: exclusionTitle(here, exclusion), note: notes.filter(Boolean).join(' · '),
+    });
+  });
+  return rowList(rows, { id: 'hidden', heading: words(areAlike ? 'hidden.fromStaff' : 'hidden.title') });
+}
+
+/**
+ * @param {any} here
+ * @param {AccessList} list
+ * @param {Rule} exclusion
+ */
+function hiddenFrom(here, list, { provision, emergency }) {
+  const actors = actorsOf(provision);
+  if (!actors.length) return words(emergency ? 'hidden.always' : 'hidden.fromStaff');
+  const hasNoAccess = actors.length === 1 && kindOf(actors[0]) === 'person' && !list.mayRead(actors[0]);
+  return words(hasNoAccess ? 'hidden.fromFormer' : 'hidden.from', { who: listed(named(here, provision)) });
+}

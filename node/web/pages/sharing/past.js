@@ -1,0 +1,60 @@
+// The consents and exclusions that have ended.
+import { get, HISTORY_MISSING } from '../../js/node.js';
+import { time, words } from '../../words/words.js';
+import { endOf } from '../names.js';
+import { sentence, terms } from '../provisions.js';
+import { doing, h, summary } from '../view.js';
+
+/** @typedef {import('../../js/account.js').Rule} Rule */
+
+/**
+ * @param {any} here
+ * @param {Rule[]} past
+ */
+export function pastRow(here, past) {
+  const place = h('div', { class: 'stack' });
+  const fold = summary(words('allowed.past'), place);
+  fold.addEventListener('toggle', doing(async () => {
+    if (!place.childElementCount) place.append(...await pastCards(here, past));
+  }));
+  return h('div', { id: 'past' }, fold);
+}
+
+/**
+ * Who could read, until when, and who ended it.
+ * @param {any} here
+ * @param {Rule[]} past
+ */
+export const pastCards = (here, past) => Promise.all(past.map(async (rule) =>
+  h('article', { class: 'card tight', 'data-past': rule.consent },
+    h('p', {}, sentence(here, rule)),
+    h('p', { class: 'soft' }, await howItEnded(here, rule)),
+    terms(here, rule))));
+
+/**
+ * @param {any} here
+ * @param {Rule} rule
+ */
+async function howItEnded(here, rule) {
+  const places = { time: time(endOf(/** @type {any} */ (rule))) };
+  if (!rule.ended) return words('past.expired', places);
+  const ender = await enderOf(here, rule);
+  if (!ender) return words('past.until', places);
+  return words(ender === here.me.did ? 'past.byYou' : 'past.by', { ...places, who: here.names.person(ender).name });
+}
+
+/**
+ * Who ended a rule, from the patient's trail; null for those who may not see it, and where it is no longer kept.
+ * @param {any} here
+ * @param {Rule} rule
+ */
+async function enderOf({ me, names, offers }, { consent, ended, charts: [patient] }) {
+  if (!offers('seen')) return null;
+  const { entries } = await get(me, `/v1/audit/patients/${patient}`, { from: ended, to: ended }).catch((error) => {
+    if (error.code === HISTORY_MISSING) return { entries: [] };
+    throw error;
+  });
+  const line = entries.find((/** @type {any} */ entry) => entry.consent === consent);
+  if (line) names.learn([line]);
+  return line?.actor ?? null;
+}
