@@ -207,7 +207,11 @@ class RecallReport(Struct, kw_only=True):
 
 
 class LotHere(Struct, kw_only=True):
-    """What this member has of a lot, and who got it. The implants of those in ``possibly`` may be recalled ones."""
+    """What this member has of a lot, and who got it. The implants of those in ``possibly`` may be recalled ones.
+
+    The patients in ``returned`` have brought their packs back. ``unnamed`` counts the packs that went to somebody whom
+    this member cannot name: the consent for an implant has ended, or the entry is lost.
+    """
 
     held: int
     recalled: list[str] = []
@@ -215,6 +219,8 @@ class LotHere(Struct, kw_only=True):
     patients: list[Did]
     possibly: list[Did] = []
     wards: list[str] = []
+    returned: Omittable[list[Did]] = UNSET
+    unnamed: Omittable[int] = UNSET
 
 
 class UnusablePack(Struct, kw_only=True):
@@ -374,7 +380,7 @@ class DispensedPack(Struct, kw_only=True):
 
 
 class RecallTask(Struct, kw_only=True):
-    """Something to do about a recall: clear the ``shelf``, or tell a ``patient`` or a ``ward``, which ``who`` names."""
+    """A recall's task: clear the ``shelf``, tell the ``patient`` or ``ward`` in ``who``, or trace the ``unnamed``."""
 
     task: Hex
     kind: str
@@ -399,6 +405,8 @@ class RecallNotice(Struct, kw_only=True):
     product: Product | None = None
     tasks: list[RecallTask] = []
 
+    returned: Omittable[list[Did]] = UNSET
+    unnamed: Omittable[int] = UNSET
     reasons: Omittable[list[str]] = UNSET
     entered_as: Omittable[str] = UNSET
     """The ``EnteredRecall`` of which this is just one lot."""
@@ -472,7 +480,7 @@ class UnreportedPack(Struct, kw_only=True):
 
 
 class CounterNotices(Struct, kw_only=True):
-    """What the pharmacy must attend to. If it is ``incomplete``, damage hides recalls of unverified packs."""
+    """What the pharmacy must attend to. If it is ``incomplete``, damage hides recalls or recipients."""
 
     connected: bool
     recalls: list[RecallNotice]

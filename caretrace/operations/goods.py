@@ -102,10 +102,15 @@ class Dispense(Single, frozen=True, kw_only=True):
     """A pack to dispense, and the patient's DID.
 
     With ``unverified``, a pack whose manufacturer is no member is recorded at the node, off the ledger.
+    ``past`` says that the patient already has it, so that no verdict refuses it. ``from_ward`` names the ward that
+    had a pack without a serial number. ``instead_of`` is the DID of a patient who was recorded for it by mistake.
     """
 
     patient: _Text
     unverified: bool = False
+    past: bool = False
+    from_ward: _Text | None = None
+    instead_of: _Text | None = None
 
 
 class Issue(Packs, frozen=True, kw_only=True):
@@ -119,13 +124,15 @@ class Issue(Packs, frozen=True, kw_only=True):
 class Implant(Single, frozen=True, kw_only=True):
     """An implanted device, and the patient's DID. With ``serial_unknown``, only its lot is stored, off the ledger.
 
-    ``past`` says that the patient already has an ``unverified`` device, so that no recall or expiry refuses it.
+    The other fields are as for ``Dispense``.
     """
 
     patient: _Text
     serial_unknown: bool = False
     unverified: bool = False
     past: bool = False
+    from_ward: _Text | None = None
+    instead_of: _Text | None = None
 
 
 class TakeBack(Single, frozen=True, kw_only=True):

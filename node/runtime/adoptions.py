@@ -362,6 +362,7 @@ class _Adoption:
             raise VaultError(self._successor.trade_problem)
         if (book := folder / "book.db").exists():
             self._component(SupplyChainComponents).stock_store.adopt(book)
+            self._component(SupplyChainComponents).recipients.migrate()
         if (events := folder / "events.db").exists():
             self._component(CaptureService).store.adopt(events)
 

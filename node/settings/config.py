@@ -308,7 +308,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     patient_number_system: Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{0,255}\Z")] = ""
     patient_identifier_systems: tuple[Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{1,255}\Z")], ...] = ()
     register_without_key: bool = False
-    implants_without_key: bool = False
+    implants_without_key: bool = True
     national_identifier_system: Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{0,128}\Z")] = ""
     discovery_partners: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     expect_sharing: bool = True

@@ -57,7 +57,7 @@ def recalled_count(trade: Trade, member: str) -> float:
 
 
 def knows(trade: Trade, member: str, did: str) -> bool:
-    """Whether a member's book names a patient."""
+    """Whether a member's book names a patient in plain bytes."""
     books = (trade.network.place(member).home / "trade").glob("book.db*")
     return any(parse_did(did) in book.read_bytes() for book in books)
 
@@ -90,7 +90,7 @@ def test_a_recall_finds_the_hospitals_whose_patients_have_the_device_and_only_th
     for member in ("north", "east"):
         until(lambda member=member: trade.do(member, "lot", *PACEMAKERS)["recalled"])
         assert implants(trade, member) == []
-    assert [member for member in trade.network.names if knows(trade, member, dids["pia"])] == ["south"]
+    assert [member for member in trade.network.names if knows(trade, member, dids["pia"])] == []
 
     # Pia moves to the third hospital, which hears of the recall as soon as she lets it.
     assert trade.refused("east", "follow", "--patient", "pia", "--from", "south") == "product.no_consent"

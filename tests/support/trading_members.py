@@ -5,7 +5,10 @@ from pathlib import Path
 from typing import TypeVar
 
 import trio
+from msgspec.structs import replace
 
+from caretrace.keys.did import encode_did
+from caretrace.operations import goods
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.members import AssignPrefix, Change, Propose, SetRegulator, VoteOn
 from caretrace.protocol.transaction import decode_transaction, derived_id
@@ -13,6 +16,8 @@ from caretrace.protocol.versions import RELEASED
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.stock import Pack
+from node.hospital.supply_chain.wiring import SupplyChainComponents
+from node.servers.api.recipient_operations import record_or_submit
 from tests.support.api_server import until
 from tests.support.governance_ledger import organisation
 from tests.support.live_node import LiveChain, MemberNode
@@ -112,3 +117,21 @@ class Traders:
 
 def packs(serials: list[str]) -> list[Pack]:
     return [Pack(GTIN, serial) for serial in serials]
+
+
+async def implant(house: SupplyChainComponents, pack: Pack, patient: bytes) -> Submission:
+    """Implant a device from the stock."""
+    (submitted,) = await record_or_submit(goods.Implant(**pack._asdict(), patient=encode_did(patient)), house)
+    return submitted
+
+
+async def implant_by_lot(house: SupplyChainComponents, lot: str, patient: bytes) -> None:
+    """Implant a device whose serial number is unknown."""
+    await record_or_submit(goods.Implant(gtin=GTIN, lot=lot, patient=encode_did(patient), serial_unknown=True), house)
+
+
+def unconfirm(house: SupplyChainComponents, pack: Pack) -> None:
+    """Make an implant one of release 0.5.0, which did not record whether it was scanned."""
+    item = house.recipients.of_unit(house.stock.unit(pack))
+    assert item is not None
+    house.recipients.store.change(update=[replace(item, is_unconfirmed=True)])

@@ -8,7 +8,7 @@ from typing import Any, get_args
 import click
 
 from caretrace.answers import product as answers
-from caretrace.client.errors import usage_error
+from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.goods import submit_goods_operation
 from caretrace.client.http import Json
 from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
@@ -40,6 +40,19 @@ _sscc = click.option("--sscc", type=parse_sscc, metavar="SSCC", required=True, h
 _unverified = click.option(
     "--unverified", is_flag=True, help="If the manufacturer is no member: record it at this node, for recalls."
 )
+_past = click.option("--past", is_flag=True, help="The patient has it already: record that, whatever its verdict.")
+_from_ward = click.option(
+    "--from-ward", metavar="NAME", help="Without a serial number: the ward that it was issued to."
+)
+_instead_of = click.option("--instead-of", metavar="PATIENT", help="The patient who was recorded for it by mistake.")
+_IF_PAST = "do not use it. If the patient has it already, record that with --past"
+_PATIENT_HINTS = {
+    "product.recalled": _IF_PAST,
+    "product.expired": _IF_PAST,
+    "product.quarantined": _IF_PAST,
+    "product.already_dispensed": "this pack may be a copy. If the wrong patient was recorded, add --instead-of "
+    "PATIENT; if none was, add --past",
+}
 
 
 @click.command(
@@ -195,16 +208,32 @@ def _if_any(goods: dict[str, Any]) -> dict[str, Any]:
     "--patient", "who", metavar="PATIENT", required=True, help="The patient's name or DID. It stays on this node."
 )
 @_unverified
+@_past
+@_from_ward
+@_instead_of
 @with_transaction_session
-def dispense_to_patient(session: Session, pack: PackIdentifier, who: str, unverified: bool) -> CommandResult:
-    """Dispense a pack to a patient.
+def dispense_to_patient(session: Session, pack: PackIdentifier, who: str, **options: Any) -> CommandResult:
+    """Dispense a pack to a patient, from the stock or from a ward.
 
     It is refused if the pack is recalled, expired, in quarantine, or was dispensed before. For goods without serial
     numbers, name the lot.
     """
-    return run_operation(
-        session, "dispense", pack._asdict() | {"patient": find_did(session, who), "unverified": unverified or None}
-    )
+    return _give_to_patient(session, "dispense", pack, find_did(session, who), options)
+
+
+def _give_to_patient(session: Session, name: str, pack: PackIdentifier, patient: str, options: Json) -> CommandResult:
+    # Older nodes do not know all options.
+    request = pack._asdict() | {"patient": patient} | {option: value for option, value in options.items() if value}
+    if wrong := options["instead_of"]:
+        request["instead_of"] = find_did(session, wrong)
+    try:
+        result = run_operation(session, name, request)
+    except CareTraceError as error:
+        error.hint = _PATIENT_HINTS.get(error.code, error.hint)
+        if error.code == "product.not_holder" and not pack.serial:
+            error.hint = "receive and unpack the goods. If a ward has them, add --from-ward NAME"
+        raise
+    return replace(result, note=f"if {wrong} got a recall notice for it, a correction follows") if wrong else result
 
 
 @click.command(
@@ -456,33 +485,34 @@ def resolve_quarantine(session: Session, quarantine_id: str, finding: str) -> Co
 )
 @click.option("--serial-unknown", is_flag=True, help="The device has a serial number, but nobody knows it.")
 @_unverified
-@click.option("--past", is_flag=True, help="With --unverified: the patient has the device already.")
+@_past
+@_from_ward
+@_instead_of
 @with_transaction_session
-def record_implant(
-    session: Session, pack: PackIdentifier, who: str, serial_unknown: bool, unverified: bool, past: bool
-) -> CommandResult:
+def record_implant(session: Session, pack: PackIdentifier, who: str, **options: Any) -> CommandResult:
     """Record which patient has a device, so that a recall finds the patient.
 
-    The patient has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY.
+    A patient with a key has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY.
     If the devices of a lot have no serial numbers, the lot is enough. With --serial-unknown, this node records only the
     lot, and each recall in it lists the patient. When the device is taken out, use product return.
 
-    An --unverified device that is recalled or expired is recorded only with --past. If it has no lot, its serial number
-    counts as its lot. For patients without a key, see the setting implants_without_key.
+    If an --unverified device has no lot, its serial number counts as its lot. If it has no GTIN, give its HIBC code or
+    its ISBT 128 device identifier as --gtin.
     """
-    if serial_unknown and pack.serial is not None:
+    if options["serial_unknown"] and pack.serial is not None:
         raise usage_error("--serial-unknown conflicts with the given serial number", "leave --serial-unknown out")
-    if past and not unverified:
-        raise usage_error("--past is for devices whose manufacturer is no member", "add --unverified")
     patient = find_did(session, who)
-    options = {"serial_unknown": serial_unknown or None, "unverified": unverified or None, "past": past or None}
-    recorded = run_operation(session, "implant", pack._asdict() | {"patient": patient} | options)
-    if not unverified:
+    recorded = _give_to_patient(session, "implant", pack, patient, options)
+    if not (options["unverified"] or options["past"] or options["instead_of"]):
         return recorded
     found, _ = call_operation(session, operations.IMPLANTS, operations.ImplantsQuestion(patient=patient, recalled=True))
     lots = ", ".join(sorted({each.lot for each in found.implants}))
     note = f"this patient has a recalled implant, of lot {lots}: caretrace product implants --recalled" if lots else ""
-    return replace(recorded, fields=recorded.fields | {"has_recalled_implant": bool(lots)}, note=note)
+    return replace(
+        recorded,
+        fields=recorded.fields | {"has_recalled_implant": bool(lots)},
+        note="\n".join(filter(None, (recorded.note, note))),
+    )
 
 
 @click.command("implants", cls=CliCommand, example="caretrace product implants --recalled --node hospital")
@@ -493,7 +523,7 @@ def list_implants(session: Session, who: str | None, recalled: bool) -> CommandR
     """List the implants that this member follows, and which of them are recalled.
 
     A device is possibly recalled if some of its lot are, and its serial number is unknown or not confirmed.
-    Patients who have withdrawn their consent are left out.
+    Patients who have withdrawn their consent are not named.
     """
     patient = None if who is None else find_did(session, who)
     question = operations.ImplantsQuestion(patient=patient, recalled=recalled)
@@ -573,9 +603,13 @@ def run_operation(
         message = "recorded at this member only, for recalls; nothing shows that it is genuine"
         return CommandResult({"noted": True, "unverified": True}, message)
     if not calls:
-        return CommandResult(
-            {"noted": True}, "recorded at this member only; the ledger and its count of packs are unchanged"
-        )
+        message = "recorded at this member only; the ledger and its count of packs are unchanged"
+        noted = CommandResult({"noted": True}, message)
+        if name in ("dispense", "implant"):
+            return noted.with_sentence(
+                _operation_sentence(session, name, given), "recorded at this member only", body=""
+            )
+        return noted
     *others, last = calls
     if session.waits:
         for call in others:

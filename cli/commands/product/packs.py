@@ -34,13 +34,15 @@ from node.formats.pack_tables import (
     clean_cell,
     column_meaning,
 )
+from node.hospital.supply_chain.labels import product_number
 
 # --- Options ----------------------------------------------------------------------------------------------------------
 
 
 def _plain_number(text: str) -> str:
     """Return a GTIN as it is printed, without blanks and hyphens; the node says what is wrong with anything else."""
-    return re.sub(r"[\s-]", "", text)
+    # Either may be the check character of a HIBC code.
+    return text if text.startswith(("+", "*+")) else re.sub(r"[\s-]", "", text)
 
 
 def parse_sscc(text: str) -> str:
@@ -366,7 +368,7 @@ def preview_packs(serials: Sequence[str], warnings: Sequence[str], named: Mappin
         CareTraceError: there is no such GTIN.
     """
     try:
-        gs1.gtin(named.get("gtin") or "0" * 14)
+        product_number(named.get("gtin") or "0" * 14)
     except gs1.Gs1Error as error:
         raise CareTraceError(
             error.code, str(error), field="gtin", hint="read the number again, digit by digit"

@@ -184,6 +184,8 @@ def _lot_here(session: Session, here: answers.LotHere, *, is_counted: bool) -> s
         "given to": list(map(session.wallet.shown, here.patients)),
         "possibly recalled in": list(map(session.wallet.shown, here.possibly)),
         "issued to": here.wards,
+        "returned by": list(map(session.wallet.shown, here.returned or ())),
+        "to unnamed patients": here.unnamed and format_count(here.unnamed, "pack"),
     }
     return format_fields(
         [

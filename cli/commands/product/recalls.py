@@ -25,12 +25,12 @@ from caretrace.operations.product import (
     PublishedRecall,
 )
 from caretrace.protocol.product import Level, RecallReason
-from cli.command import CliCommand, CommandResult, read_file_bounded, wants_json
+from cli.command import CliCommand, CommandResult, read_file_bounded
 from cli.commands.product.operations import run_operation
 from cli.commands.product.packs import dry_run_result, gtin, serial_list_options
-from cli.layout import format_table, is_terminal, printable
+from cli.layout import format_table, printable
 from cli.options import with_read_only_session, with_transaction_session
-from cli.prompts import confirm, has_terminal, print_status
+from cli.prompts import confirm, print_status, should_confirm
 from cli.summary import format_count
 
 _PERMANENT = "A recall is permanent. To stop packs while you investigate: caretrace product quarantine"
@@ -101,7 +101,7 @@ def recall_lot_or_packs(
         recall = Recall(gtin=gtin, lot=lot, serials=numbers, level=level, reason=reason, with_contents=with_contents)
         if list_preview:
             return _dry_run(session, recall, list_preview)
-        return _recall_on_ledger(session, recall, asks=has_terminal() and is_terminal() and not (yes or wants_json()))
+        return _recall_on_ledger(session, recall, asks=should_confirm(yes=yes))
     if with_contents:
         raise usage_error("--with-contents is for a recall on the ledger", "enter a recall for each product number")
     if not (reference and (lot or lot_file)):

@@ -5,10 +5,12 @@
 | ``wiring`` | creates and connects all components; start here |
 | ``operations`` | commissions, packs, ships and receives goods, and corrects mistakes |
 | ``dispensing`` | acts on single packs: dispenses them, takes them back, quarantines and recalls them |
-| ``implants`` | tracks implanted devices, so that recalls reach their patients |
-| ``unverified``, ``unverified_store`` | dispenses and stores the packs of manufacturers that are no members |
-| ``recall_entry``, ``local_recalls`` | enters their published recalls, and finds the packs that a recall names |
-| ``unverified_recalls`` | adds the recipients of these packs to recalls and lots |
+| ``recipients``, ``recipient_store`` | the one record of who got an item |
+| ``off_ledger`` | records recipients without a transaction: of unverified packs, of a ward's goods, and past ones |
+| ``labels`` | reads product numbers, and compares lots |
+| ``implants``, ``implant_sharing`` | lists implants and checks their consent, and tells them to other hospitals |
+| ``recall_entry``, ``local_recalls`` | enters and stores the published recalls of manufacturers that are no members |
+| ``recall_finder`` | tells which recalls name an item |
 | ``recall_plan`` | works out which packs a recall on the ledger names, also for its preview |
 | ``lot_stock`` | chooses packs for goods that have only a lot |
 | ``verification`` | verifies a pack |
@@ -21,7 +23,7 @@
 | ``recalls`` | writes those reports, and handles each recall once |
 | ``packaging``, ``packaging_recalls`` | finds what is in a case with its own GTIN, and extends recalls to it |
 | ``stock`` | finds the goods that this member holds |
-| ``stock_store`` | stores keys, labels, terms and recipients |
+| ``stock_store`` | stores keys, labels and terms |
 | ``shipment_terms`` | the terms of a shipment, and their commitment |
 | ``serials`` | stores and fetches the lists of serial numbers |
 | ``lost_goods`` | recovers commissioned packs that a restored backup lacks |

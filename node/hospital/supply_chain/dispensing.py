@@ -34,13 +34,17 @@ from caretrace.protocol.product_state import LOTS, REGULATORS, SERIES, UNITS, Ru
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import derived_id
 from node.hospital.member.context import MemberContext
+from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import Worker
 from node.hospital.supply_chain.local_recalls import LocalRecallStore
 from node.hospital.supply_chain.operations import PackOperationUndoService
-from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
+from node.hospital.supply_chain.recipient_store import ID_BYTES, GivenItem
+from node.hospital.supply_chain.recipients import RecipientRegister
+from node.hospital.supply_chain.sending import BeforeSubmit, CommitWaiter, Submission, TransactionSubmitter
 from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
 from node.hospital.supply_chain.shipment_terms import SALT_BYTES
 from node.hospital.supply_chain.stock import (
+    OwnHolding,
     Pack,
     StockLocator,
     SupplyChainError,
@@ -48,7 +52,7 @@ from node.hospital.supply_chain.stock import (
     split_runs_per_transaction,
     unit_ranges_by_series,
 )
-from node.hospital.supply_chain.stock_store.dispensings import PackRecipient, PharmacistDispensingAction
+from node.hospital.supply_chain.stock_store.dispensings import PharmacistDispensingAction
 from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.contracts.protocol import version_in_force
@@ -87,6 +91,7 @@ class DispensingService:
         stock: StockLocator,
         submitter: TransactionSubmitter,
         local_recalls: LocalRecallStore,
+        recipients: RecipientRegister,
     ) -> None:
         self._member = member
         self._ledger = ledger
@@ -94,15 +99,14 @@ class DispensingService:
         self._stock = stock
         self._submitter = submitter
         self._local_recalls = local_recalls
+        self._recipients = recipients
 
     async def dispense(
-        self, pack: Pack, patient: bytes, *, implanted_by: str | None = None, given_s: int | None = None
+        self, pack: Pack, recipient: bytes, *, is_implant: bool = False, by: bytes = b"", given_s: int | None = None
     ) -> Submission:
-        """Dispense a pack to a patient. The ledger gets a commitment to the DID, and the stock store its opening.
+        """Dispense a pack to a patient or a ward. The ledger gets a commitment, and the register its opening.
 
-        With ``implanted_by``, which is this member's name, the stock store also lists the pack as an implant.
-        ``given_s`` reports a pack that was dispensed while this node was offline. From protocol version 3 on, a recall
-        does not stop that.
+        ``given_s`` reports a pack that was dispensed earlier. From protocol version 3 on, a recall does not stop that.
 
         Raises:
             SupplyChainError: this member does not hold the pack, or has entered a recall of it.
@@ -110,27 +114,45 @@ class DispensingService:
         unit = self._stock.unit(pack)
         held = self._stock.holding_of(unit)
         if given_s is None:
-            self._check_local_recalls(pack, unit)
+            self._check_local_records(pack, unit)
         salt = random(SALT_BYTES)
-        commitment = patient_commitment(patient, salt)
+        commitment = patient_commitment(recipient, salt)
+        entry = replace(
+            self._stock_store.dispensings.entry_for(recipient).of_unit(unit),
+            id=commitment[:ID_BYTES],
+            commitment=commitment,
+            salt=salt,
+            is_implant=is_implant,
+            pharmacist=by,
+            time_ms=(given_s or 0) * 1000,
+        )
 
         async def note(_tx_id: bytes) -> None:
-            if self._stock_store.dispensings.recipient_of(commitment) is None:
-                given = PackRecipient(patient, salt, *unit)
-                self._stock_store.dispensings.record_recipient(commitment, given)
-                if implanted_by is not None:
-                    self._stock_store.implants.record_implants(implanted_by, [(commitment, given)])
-                    self._stock_store.implants.mark_scanned([] if is_placeholder_serial(pack.serial) else [commitment])
+            await in_thread(self._recipients.add, entry)
 
-        call = Dispense(held.holding, unit.series, unit.number, commitment)
+        return await self._submit_dispensing(held, entry, given_s, note)
+
+    async def report(self, item: GivenItem, commit_waiter: CommitWaiter) -> Submission:
+        """Take a pack out of the stock that is already recorded for a patient.
+
+        Raises:
+            SupplyChainError: the ledger keeps it in stock. The entry stays.
+        """
+        salt = random(SALT_BYTES)
+        committed = replace(item, commitment=patient_commitment(item.patient, salt), salt=salt)
+        submitted = await self._submit_dispensing(self._stock.holding_of(item.unit), committed, self._submitter.now_s)
+        await commit_waiter.wait_for(submitted.transaction)
+        await in_thread(self._recipients.bind, committed)
+        return submitted
+
+    async def _submit_dispensing(
+        self, held: OwnHolding, item: GivenItem, given_s: int | None, note: BeforeSubmit | None = None
+    ) -> Submission:
+        payload: Dispense | DispenseLate = Dispense(held.holding, *item.unit, item.commitment)
         if given_s is not None and version_in_force(self._ledger.state) >= 3:
-            late = DispenseLate(held.holding, unit.series, unit.number, commitment, given_s)
-            return Submission(
-                await self._submitter.submit_as_holder("product.dispense/2", late, [held.key], note), held.holding
-            )
-        return Submission(
-            await self._submitter.submit_as_holder("product.dispense", call, [held.key], note), held.holding
-        )
+            payload = DispenseLate(held.holding, *item.unit, item.commitment, given_s)
+        tx_id = await self._submitter.submit_as_holder(DECLARED[type(payload)].name, payload, [held.key], note)
+        return Submission(tx_id, held.holding)
 
     async def issue(self, packs: Sequence[Pack], ward: str) -> list[Submission]:
         """Dispense packs to a ward. All are checked first, so that one unusable pack stops the others too.
@@ -166,10 +188,10 @@ class DispensingService:
             SupplyChainError: this member does not hold the pack, or it may not be dispensed.
         """
         self.check_usable(pack)
-        self._stock_store.dispensings.record_partial_dispensing(*self._stock.unit(pack), patient)
+        self._recipients.add(GivenItem(patient=patient, is_part=True).of_unit(self._stock.unit(pack)))
 
     def check_usable(self, pack: Pack) -> None:
-        """Check a pack as the ledger does before it is dispensed, and against the local recalls.
+        """Check a pack as the ledger does before it is dispensed, and against what only this member knows.
 
         Raises:
             SupplyChainError: this member does not hold it, it is in a closed container, or it may not be dispensed.
@@ -181,9 +203,13 @@ class DispensingService:
         shown = show_unit_verdict(self._ledger.state, *unit, self._ledger.head.header.time_ms // 1000)
         if (code := _REFUSALS.get(shown.verdict)) is not None:
             raise SupplyChainError(code, f"{pack} of {pack.gtin}: {REFUSALS[code].words}", "serial")
-        self._check_local_recalls(pack, unit)
+        self._check_local_records(pack, unit)
 
-    def _check_local_recalls(self, pack: Pack, unit: LedgerUnitId) -> None:
+    def _check_local_records(self, pack: Pack, unit: LedgerUnitId) -> None:
+        if self._recipients.of_unit(unit):
+            raise SupplyChainError(
+                "product.already_dispensed", f"{pack} of {pack.gtin} is recorded for a patient", "serial"
+            )
         _, lot = self._stock.series_and_lot(unit.series)
         if self._local_recalls.names(pack.gtin, lot.lot, pack.serial):
             detail = f"{pack} of {pack.gtin}: a recall of lot {lot.lot} was entered at this hospital"
@@ -200,6 +226,7 @@ class DispensingService:
 
         async def note(tx_id: bytes) -> None:
             self._stock_store.holdings.record_holding(derived_id(tx_id), [unit.series])
+            await in_thread(self._recipients.end_units, [unit], "returned")
 
         tx_id = await self._submitter.submit_as_holder("product.take_back", TakeBack(*unit), [holder], note)
         return Submission(tx_id, derived_id(tx_id), derived_id(tx_id, 1))
@@ -373,6 +400,7 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
         dispensing: DispensingService,
         mistakes: PackOperationUndoService,
         commit_waiter: CommitWaiter,
+        recipients: RecipientRegister,
     ) -> None:
         super().__init__(context)
         self.is_connected = context.is_current
@@ -381,16 +409,19 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
         self._dispensing = dispensing
         self._mistakes = mistakes
         self._commit_waiter = commit_waiter
+        self._recipients = recipients
         self._reporting = trio.Lock()
 
-    async def give(self, pack: Pack, pharmacist: bytes, patient: bytes | None, now_s: int, *, later: bool) -> None:
+    async def give(
+        self, pack: Pack, pharmacist: bytes, patient: bytes | None, now_s: int, *, later: bool, ward: str = WARD
+    ) -> None:
         """Dispense a pack and wait for the ledger. With ``later``, only record it for ``work``.
 
         Raises:
             SupplyChainError: this member does not hold the pack, or the ledger refused it or did not answer in time.
         """
         unit = self._stock.unit(pack)
-        recipient = patient or self._stock_store.dispensings.ward(WARD)
+        recipient = patient or self._stock_store.dispensings.ward(ward)
         noted = PharmacistDispensingAction(
             gtin=pack.gtin,
             serial=pack.serial,
@@ -405,7 +436,7 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
             self._stock_store.dispensings.record_handover(noted)
             self.enqueue(unit)
             return
-        done = await self._dispensing.dispense(pack, recipient)
+        done = await self._dispensing.dispense(pack, recipient, by=pharmacist)
         self._stock_store.dispensings.record_handover(replace(noted, tx_id=done.transaction))
         await self._commit_waiter.wait_for(done.transaction)
 
@@ -472,24 +503,24 @@ class PharmacistActionRecorder(Worker[LedgerUnitId]):
 
     async def _report(self, handover: PharmacistDispensingAction, unit: LedgerUnitId) -> None:
         pack = Pack(handover.gtin, handover.serial)
+        # If the ledger refuses the report, or has another recipient by now, a recall must still find this one.
+        off_ledger = replace(self._stock_store.dispensings.entry_of(handover), is_part=True)
         try:
             # An earlier attempt may have been committed after its time limit.
             if self._own_dispensing(unit) is None:
-                done = await self._dispensing.dispense(pack, handover.recipient, given_s=handover.time_s)
+                done = await self._dispensing.dispense(
+                    pack, handover.recipient, by=handover.pharmacist, given_s=handover.time_s
+                )
                 await self._commit_waiter.wait_for(done.transaction)
         except SupplyChainError as error:
             log.warning(
                 "%s of %s was dispensed offline, and could not be reported to the ledger: %s", pack, pack.gtin, error
             )
             if error.code.startswith("product.") and self._own_dispensing(unit) is None:
+                await in_thread(self._recipients.add, off_ledger)
                 self._stock_store.dispensings.close_handover(unit, None, error.code)
-                self._stock_store.dispensings.record_partial_dispensing(
-                    *unit, handover.recipient
-                )  # A recall must still find the patient.
         if dispensing := self._own_dispensing(unit):
-            booked = UNITS.get(self._context.state, unit_id(*unit)).dispensed
-            given = booked and self._stock_store.dispensings.recipient_of(booked.patient)
-            if not given or given.patient != handover.recipient:
-                # Somebody else has booked the pack out meanwhile. A recall must still find who really got it.
-                self._stock_store.dispensings.record_partial_dispensing(*unit, handover.recipient)
+            booked = await in_thread(self._recipients.of_unit, unit)
+            if not booked or (booked.patient, booked.ward) != (off_ledger.patient, off_ledger.ward):
+                await in_thread(self._recipients.add, off_ledger)
             self._stock_store.dispensings.close_handover(unit, dispensing)

@@ -1,38 +1,39 @@
 """Lists for a member's operator: stock, shipments, reports about recalled lots, and open quarantines."""
 
-from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 import msgspec
 
 from caretrace.answers import product as answers
-from caretrace.keys.did import encode_did
-from caretrace.protocol.product import Run, ShipmentAnswered, ShipmentSplit, UnitsQuarantined, UnusableDispensed, lot_id
+from caretrace.protocol.product import ShipmentAnswered, ShipmentSplit, UnitsQuarantined, UnusableDispensed, lot_id
 from caretrace.protocol.product_state import (
     HOLDINGS,
     LOTS,
     QUARANTINES,
     SERIES,
     HoldingEntry,
-    LotEntry,
     Runs,
-    SeriesEntry,
     holds,
     unit_count,
+    without,
 )
 from node.hospital.supply_chain.deliveries import REPORT
 from node.hospital.supply_chain.implants import ImplantRegistry
-from node.hospital.supply_chain.local_recalls import LocalRecallStore, count_recalled
+from node.hospital.supply_chain.local_recalls import count_recalled
+from node.hospital.supply_chain.recall_finder import LotRecall, RecallFinder
 from node.hospital.supply_chain.recalls import RecallReportWorker
+from node.hospital.supply_chain.recipient_store import GivenItem
+from node.hospital.supply_chain.recipients import RecipientRegister, current
 from node.hospital.supply_chain.sales import stored_events
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.shipment_terms import ShipmentPrice, ShipmentTerms
-from node.hospital.supply_chain.stock import StockLocator
+from node.hospital.supply_chain.stock import StockLocator, unit_ranges_by_series
 from node.hospital.supply_chain.stock_store.store import StockStore
 from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.views.index import LedgerIndex
-from node.ledger.views.product import show_quarantine, show_recall_reasons
+from node.ledger.views.product import show_lot, show_quarantine
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s
 from storage.ledger import Ledger
 
@@ -44,16 +45,6 @@ class LotDistribution(msgspec.Struct):
 
     holders: list[answers.RecallReport]
     here: answers.LotHere
-
-
-class RecalledLot(msgspec.Struct, frozen=True):
-    """A lot that is recalled whole or in part, with this member's series, their held packs, and recalled implants."""
-
-    entry: LotEntry
-    reasons: list[str]
-    series: dict[bytes, SeriesEntry]
-    held: list[Runs]
-    implants: list[answers.ImplantedDevice]
 
 
 class InventoryQueries:
@@ -68,7 +59,8 @@ class InventoryQueries:
         stock: StockLocator,
         reports: RecallReportWorker,
         implants: ImplantRegistry,
-        local_recalls: LocalRecallStore,
+        recipients: RecipientRegister,
+        finder: RecallFinder,
     ) -> None:
         self._member = member
         self._ledger = ledger
@@ -77,7 +69,8 @@ class InventoryQueries:
         self._stock = stock
         self._reports = reports
         self._implants = implants
-        self._local_recalls = local_recalls
+        self._recipients = recipients
+        self._finder = finder
 
     def held(self) -> answers.StockList:
         """Return how many packs of each lot this member holds, the first to expire first, and its closed containers."""
@@ -92,7 +85,7 @@ class InventoryQueries:
                 series = SERIES.get(state, stock.series)
                 assert series is not None, "units in a holding were commissioned"
                 lots[series.lot] += unit_count(stock.runs)
-                recalled[series.lot] += count_recalled(self._stock, self._local_recalls, stock.series, stock.runs)
+                recalled[series.lot] += count_recalled(self._stock, self._finder.local, stock.series, stock.runs)
             if entry.is_closed:
                 sscc = self._stock_store.holdings.label_of(holding)
                 units = sum(unit_count(stock.runs) for stock in entry.stock)
@@ -170,11 +163,7 @@ class InventoryQueries:
         return "cancelled" if parts_taken and not is_answered else "refused"
 
     def of_lot(self, lot: bytes) -> LotDistribution:
-        """Return what each member has reported of a recalled lot, and who got packs of it here.
-
-        If only some packs of the lot are recalled, nobody is named who got other serial numbers. ``possibly`` has
-        the patients whose implant may be one of them; they are in ``patients`` too.
-        """
+        """Return what each member has reported of a lot on the ledger, and who got packs of it here."""
         holders = []
         for member, report in self._stock_store.recalls.reports(lot):
             shares = REPORT.decode(report).shares
@@ -182,49 +171,83 @@ class InventoryQueries:
             dispensed = sum(share.dispensed for share in shares)
             holders.append(answers.RecallReport(member=member, held=held, dispensed=dispensed))
         entry = LOTS.get(self._ledger.state, lot)
-        series = LedgerIndex(self._ledger).find_series_of_lot(entry.gtin, entry.lot) if entry else ()
-        here = self._find_here(self._series_by_lot(series)[lot], self._recalled_implants_by_lot()[lot])
+        here = self._here(entry.gtin, entry.lot) if entry else answers.LotHere(held=0, patients=[])
         return LotDistribution(holders=holders, here=here)
 
-    def _series_by_lot(self, among: Sequence[bytes] | None) -> defaultdict[bytes, dict[bytes, SeriesEntry]]:
-        found = defaultdict[bytes, dict[bytes, SeriesEntry]](dict)
-        for series in self._stock_store.series(among):
-            if entry := SERIES.get(self._ledger.state, series):
-                found[entry.lot][series] = entry
-        return found
+    def lot_status(self, gtin: str, lot: str) -> answers.LotStatus | None:
+        """Return what the ledger and this member know of a lot; None if that is nothing."""
+        name = lot_id(gtin, lot)
+        recall = self._finder.recall_of(gtin, lot)
+        local = recall.local if recall else []
+        stored = self._recipients.stored_of_lot(gtin, lot)
+        unverified = sum(not (each.is_verified or each.is_cancelled) for each in stored)
+        if shown := show_lot(self._ledger.state, name):
+            spread = self.of_lot(name)
+            shown.holders = spread.holders
+            shown.here = spread.here
+            shown.given_unusable = self.given_unusable(name) or msgspec.UNSET
+        elif unverified or local:
+            shown = answers.LotStatus(
+                gtin=gtin, lot=lot, maker="", expiry="", recalled=False, level=None, recaller=None, recalled_at=None
+            )
+            shown.here = self._here(gtin, lot)
+        else:
+            return None
+        if unverified or local:
+            shown.unverified_packs = unverified
+        if recall and local:
+            shown.local_recalls = {each.id: each.reference for each in local}
+            shown.reasons = recall.reasons or msgspec.UNSET
+            if whole := [each for each in local if not each.serials]:
+                shown.recalled = True
+                shown.level = recall.level
+                shown.recaller = shown.recaller or self._member
+                shown.recalled_at = shown.recalled_at or format_time_ms(min(each.time_ms for each in whole))
+        return shown
 
-    def _recalled_implants_by_lot(self) -> defaultdict[bytes, list[answers.ImplantedDevice]]:
-        found = defaultdict[bytes, list[answers.ImplantedDevice]](list)
-        for each in self._implants.list_verified(recalled=True):
-            found[lot_id(each.gtin, each.lot)].append(each)
-        return found
+    def _here(self, gtin: str, lot: str) -> answers.LotHere:
+        recall = self._finder.recall_of(gtin, lot)
+        held = self.held_of(self._recipients.series_of_lot(gtin, lot))
+        stored = self._finder.candidates(gtin, lot) if recall else self._recipients.stored_of_lot(gtin, lot)
+        return self.locate(held, self.concerned(held, stored, recall), recall)
 
-    def _find_here(self, of_lot: dict[bytes, SeriesEntry], implants: list[answers.ImplantedDevice]) -> answers.LotHere:
-        """Return where the packs of one lot are, given its series and its recalled implants."""
-        given = [(series, number, who) for series in of_lot for number, who in self._recipients(series)]
-        if any(entry.recalled and self._stock.has_serials(series) for series, entry in of_lot.items()):
-            given = [each for each in given if self._stock.recalled(each[0], (Run(each[1], 1),))]
-        recipients = {who for *_, who in given}
-        wards = {
-            each: name for each in recipients if (name := self._stock_store.dispensings.ward_name(each)) is not None
+    def held_of(self, all_series: Iterable[bytes]) -> dict[bytes, Runs]:
+        """Return the units of some series that the ledger has at this member."""
+        return {series: self._reports.held(series) for series in all_series}
+
+    def concerned(self, held: dict[bytes, Runs], stored: list[GivenItem], recall: LotRecall | None) -> list[GivenItem]:
+        """Resolve a lot's entries, with the packs that were dispensed offline. A recall keeps those that it names."""
+        dispensings = self._stock_store.dispensings
+        offline = (dispensings.entry_of(each) for each in dispensings.unreported() if each.series in held)
+        items = self._recipients.resolved((*stored, *offline))
+        return [each for each in items if recall is None or self._finder.involvement(recall, each)]
+
+    def locate(self, held: dict[bytes, Runs], items: list[GivenItem], recall: LotRecall | None) -> answers.LotHere:
+        """Say where the packs of a lot are. Each of the ``concerned`` items that somebody has is named or counted."""
+        given = current(items)
+        gone = unit_ranges_by_series(each.unit for each in given if each.series and not each.is_part)
+        shelf = {
+            series: self._stock.recalled(series, without(runs, gone.get(series, ()))) for series, runs in held.items()
         }
-        stock = {series: self._reports.held(series) for series in of_lot}
-        recalled = (
+        units = (
             LedgerUnitId(series, number)
-            for series, runs in stock.items()
-            for run in self._stock.recalled(series, runs)
+            for series, runs in shelf.items()
+            for run in runs
             for number in range(run.first, run.first + run.count)
         )
-        serials = map(self._serials.printed, islice(recalled, SERIALS_SHOWN_MAX))
-        unscanned = [(each.patient, each.possibly) for each in implants if not each.scanned and each.patient]
-        patients = {*map(encode_did, recipients - wards.keys()), *(patient for patient, _ in unscanned)}
+        names = [(self._implants.name_patient(each), each) for each in given if not each.ward]
+        patients = {name for name, _ in names if name}
+        certain = {name for name, item in names if not recall or self._finder.involvement(recall, item) == "recalled"}
+        returned = {name for each in items if each.is_returned and (name := self._implants.name_patient(each))}
         return answers.LotHere(
-            held=sum(map(unit_count, stock.values())),
-            recalled=[serial for serial in serials if serial is not None],
-            recalled_packs=sum(unit_count(self._stock.recalled(*each)) for each in stock.items()),
+            held=sum(map(unit_count, held.values())),
+            recalled=[*filter(None, map(self._serials.printed, islice(units, SERIALS_SHOWN_MAX)))],
+            recalled_packs=sum(map(unit_count, shelf.values())),
             patients=sorted(patients),
-            possibly=sorted({patient for patient, is_possible in unscanned if is_possible}),
-            wards=sorted(wards.values()),
+            possibly=sorted(patients - certain),
+            wards=sorted({each.ward for each in given if each.ward}),
+            returned=sorted(returned - patients) or msgspec.UNSET,
+            unnamed=sum(name is None for name, _ in names) or msgspec.UNSET,
         )
 
     def given_unusable(self, lot: bytes) -> list[answers.UnusablePack]:
@@ -243,49 +266,6 @@ class InventoryQueries:
             for event in self._ledger.outcome(height, index).events
             if isinstance(event, UnusableDispensed)
         ]
-
-    def recalled_lots(self) -> dict[bytes, RecalledLot]:
-        """Return the recalled lots that this member has had packs of, by their ids."""
-        state = self._ledger.state
-        found = {}
-        series = self._series_by_lot(LedgerIndex(self._ledger).find_recalled_series())
-        implants = self._recalled_implants_by_lot()
-        for name in dict.fromkeys((*series, *implants)):
-            lot = LOTS.get(state, name)
-            is_in_part = implants[name] or any(each.recalled for each in series[name].values())
-            if lot is None or (lot.level is None and not is_in_part):
-                continue
-            held = [*map(self._reports.held, series[name])]
-            found[name] = RecalledLot(lot, show_recall_reasons(state, name), series[name], held, implants[name])
-        return found
-
-    def recall_notice(self, lot: RecalledLot) -> answers.RecallNotice | None:
-        """Return where a lot's recalled packs are; None if this member neither has nor has dispensed any."""
-        here = self._find_here(lot.series, lot.implants)
-        if not (here.recalled or here.recalled_packs or here.patients or here.wards):
-            return None
-        return answers.RecallNotice(
-            gtin=lot.entry.gtin,
-            lot=lot.entry.lot,
-            level=lot.entry.level,
-            shelf=here.recalled,
-            recalled_packs=here.recalled_packs,
-            patients=here.patients,
-            possibly=here.possibly,
-            wards=here.wards,
-            reasons=lot.reasons or msgspec.UNSET,
-        )
-
-    def _recipients(self, series: bytes) -> Iterator[tuple[int, bytes]]:
-        """Yield who got packs of a series, or parts of them, here, after the pack's number.
-
-        Patients with an implant are included only if they permit it.
-        """
-        yield from self._stock_store.dispensings.parts_of(series)
-        implanted = {given.number for _, given, _ in self._stock_store.implants.of_series(series)}
-        for number, patient in self._reports.patients(self._ledger.state, series).items():
-            if number not in implanted or self._implants.may_name(patient):
-                yield number, patient
 
 
 class QuarantineQueries:

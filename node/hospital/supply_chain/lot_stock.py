@@ -9,13 +9,12 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final, Literal
 
-from caretrace.protocol.product import lot_id, unit_id
+from caretrace.protocol.product import lot_id
 from caretrace.protocol.product_state import (
     ENDINGS,
     HOLDINGS,
     LOTS,
     SERIES,
-    UNITS,
     HoldingEntry,
     LotEntry,
     Runs,
@@ -156,7 +155,7 @@ class LotStockLocator:
         for unit in units:
             self._chosen_ms.pop(unit, None)  # The order of this dictionary is that of the choices.
             self._chosen_ms[unit] = now_ms
-        return [self._pack(gtin, lot, unit) for unit in units]
+        return [self.pack_of(gtin, lot, unit) for unit in units]
 
     def _unchosen_first(self, units: Iterable[LedgerUnitId]) -> Iterator[LedgerUnitId]:
         """Yield the units that no transaction was chosen for, and then the others, the oldest choice first."""
@@ -202,7 +201,7 @@ class LotStockLocator:
                     ways.setdefault(
                         frozenset(self._stock_store.holdings.lineage_of(holding)), LedgerUnitId(series, runs[0].first)
                     )
-        return [self._pack(gtin, lot, unit) for unit in ways.values()]
+        return [self.pack_of(gtin, lot, unit) for unit in ways.values()]
 
     def place(self, gtin: str, lot: str) -> Literal["here", "packed", "arriving", "elsewhere"]:
         """Tell where this member has usable packs of a lot. ``packed`` means only in closed containers."""
@@ -223,24 +222,6 @@ class LotStockLocator:
 
     def _is_packed(self, entry: HoldingEntry) -> bool:
         return entry.is_closed or self._stock.closed_around(entry) is not None
-
-    def given_to(self, gtin: str, lot: str, recipient: bytes, quantity: int = 1) -> list[Pack]:
-        """Return the packs that a patient or a ward got here last, and still has.
-
-        Raises:
-            SupplyChainError: the packs of this lot have serial numbers, or the recipient has too few.
-        """
-        found: list[tuple[int, LedgerUnitId]] = []
-        for series in self._unnumbered(gtin, lot):
-            for commitment, given in self._stock_store.dispensings.recipients_of_series(series):
-                if given.patient == recipient:
-                    dispensed = UNITS.get(self._context.state, unit_id(series, given.number)).dispensed
-                    if dispensed is not None and dispensed.patient == commitment:
-                        found.append((dispensed.time_ms, LedgerUnitId(series, given.number)))
-        if len(found) < quantity:
-            detail = f"this patient or ward has {len(found)} packs of lot {lot} from here, not {quantity}"
-            raise SupplyChainError("product.not_dispensed", detail, "patient")
-        return [self._pack(gtin, lot, unit) for _, unit in sorted(found, reverse=True)[:quantity]]
 
     def ended_last(self, gtin: str, lot: str, quantity: int) -> list[Pack]:
         """Return the packs that this member decommissioned last, as far as it can still undo that.
@@ -264,7 +245,7 @@ class LotStockLocator:
             raise SupplyChainError(
                 "product.not_dispensed", f"{detail}; for dispensed packs, name the patient or the ward", "quantity"
             )
-        return [self._pack(gtin, lot, unit) for unit in units]
+        return [self.pack_of(gtin, lot, unit) for unit in units]
 
     def commissioned_last(self, gtin: str, lot: str) -> Pack:
         """Return a pack of the newest commission of a lot.
@@ -273,9 +254,10 @@ class LotStockLocator:
             SupplyChainError: the packs of this lot have serial numbers.
         """
         series = self._unnumbered(gtin, lot)
-        return self._pack(gtin, lot, LedgerUnitId(max(series, key=lambda each: series[each].height), 0))
+        return self.pack_of(gtin, lot, LedgerUnitId(max(series, key=lambda each: series[each].height), 0))
 
-    def _pack(self, gtin: str, lot: str, unit: LedgerUnitId) -> Pack:
+    def pack_of(self, gtin: str, lot: str, unit: LedgerUnitId) -> Pack:
+        """Return the pack that stands for a unit without a serial number."""
         placeholder = self._serials.serial_of(unit)
         if placeholder is None or not is_placeholder_serial(placeholder):
             # Only a maker's changed program can mix both in one list.

@@ -61,8 +61,10 @@ from caretrace.protocol.transaction import METHODS, derived_id
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
 from node.hospital.member.peer_service import RAW, PeerRpcMethod
+from node.hospital.member.threads import in_thread
 from node.hospital.supply_chain.deliveries import DELIVERY_SERVICE, KEY_SERVICE
 from node.hospital.supply_chain.lot_stock import LotStockLocator
+from node.hospital.supply_chain.recipients import RecipientRegister
 from node.hospital.supply_chain.sending import CommitWaiter, Submission, TransactionSubmitter
 from node.hospital.supply_chain.serials import (
     SERIALS,
@@ -958,9 +960,15 @@ class PackOperationUndoService:
     """Undoes dispensings, decommissionings and commissions of one member, while it still has the goods."""
 
     def __init__(
-        self, ledger: Ledger, stock_store: StockStore, stock: StockLocator, submitter: TransactionSubmitter
+        self,
+        ledger: Ledger,
+        stock_store: StockStore,
+        stock: StockLocator,
+        submitter: TransactionSubmitter,
+        recipients: RecipientRegister,
     ) -> None:
         self._ledger = ledger
+        self._recipients = recipients
         self._stock_store = stock_store
         self._stock = stock
         self._submitter = submitter
@@ -973,10 +981,14 @@ class PackOperationUndoService:
         """
         units = [self._stock.unit(pack) for pack in packs]
         calls: dict[tuple[bytes, bytes, bytes | None], list[int]] = defaultdict(list)
+        dispensed = []
         for unit in units:
             holder, ending = self._booked_out(unit)
+            if ending is None:
+                dispensed.append(unit)
             calls[unit.series, holder, ending].append(unit.number)
         self._require_version("return the packs instead: caretrace product return")
+        await in_thread(self._recipients.end_units, dispensed, "cancelled")
         done = []
         for (series, holder, ending), numbers in calls.items():
 

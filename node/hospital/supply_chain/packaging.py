@@ -12,6 +12,7 @@ from caretrace.protocol.product_state import LOTS, UNITS, LotEntry, holds
 from node.hospital.supply_chain.epcis.model import gs1_identifiers
 from node.hospital.supply_chain.epcis.parsing import goods_in_uris
 from node.hospital.supply_chain.epcis.store import EventStore
+from node.hospital.supply_chain.recipients import RecipientRegister
 from node.hospital.supply_chain.serials import LedgerUnitId
 from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainError
 from node.hospital.supply_chain.stock_store.store import StockStore
@@ -28,11 +29,19 @@ class CaseContents(NamedTuple):
 class PackagingHierarchy:
     """Tells what a case contains, and which cases contain a pack. All methods block on the disk."""
 
-    def __init__(self, ledger: Ledger, events: EventStore, stock_store: StockStore, stock: StockLocator) -> None:
+    def __init__(
+        self,
+        ledger: Ledger,
+        events: EventStore,
+        stock_store: StockStore,
+        stock: StockLocator,
+        recipients: RecipientRegister,
+    ) -> None:
         self._ledger = ledger
         self._events = events
         self._stock_store = stock_store
         self._stock = stock
+        self._recipients = recipients
 
     def contents(self, case: Pack) -> CaseContents:
         """Return what is in a case. A single pack contains nothing."""
@@ -87,15 +96,16 @@ class PackagingHierarchy:
     def _place_of(self, unit: LedgerUnitId) -> Hashable:
         """Return a value that is equal for units which are in the same place, as far as this member knows."""
         for offline in self._stock_store.dispensings.unreported(unit):
-            return offline.recipient
+            entry = self._stock_store.dispensings.entry_of(offline)
+            return entry.patient, entry.ward
         held = self._stock.find(unit, arriving=True, leaving=True)
         if held is not None:
             is_loose = not held.entry.is_closed and self._stock.key_of(self._ledger.state, held.entry) is not None
             return "in stock" if is_loose else held.holding
         dispensed = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed
         if dispensed is not None:
-            recipient = self._stock_store.dispensings.recipient_of(dispensed.patient)
-            return recipient.patient if recipient else "dispensed elsewhere"
+            given = self._recipients.of_unit(unit)
+            return (given.patient, given.ward) if given else "dispensed elsewhere"
         series, _ = self._stock.series_and_lot(unit.series)
         return "decommissioned" if holds(series.ended, unit.number) else "elsewhere"
 

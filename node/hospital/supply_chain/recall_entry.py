@@ -1,7 +1,6 @@
 """Lets a pharmacist enter a published recall, see whom it concerns, and undo it. All methods block on the disk."""
 
 import logging
-from collections.abc import Iterator
 
 import msgspec
 from msgspec.structs import replace
@@ -16,11 +15,14 @@ from caretrace.protocol.product_state import LOTS
 from caretrace.protocol.refusals import REFUSALS
 from node.formats.lot_lists import LotList, LotListError, read_lot_file, read_pasted_lots
 from node.hospital.member.context import MemberContext
-from node.hospital.supply_chain.local_recalls import LocalRecall, UnverifiedRecallFinder
+from node.hospital.supply_chain.labels import normalise_lot, product_number
+from node.hospital.supply_chain.local_recalls import LocalRecall
 from node.hospital.supply_chain.lot_stock import LotStockLocator
+from node.hospital.supply_chain.recall_finder import RecallFinder
+from node.hospital.supply_chain.recipient_store import GivenItem
+from node.hospital.supply_chain.recipients import RecipientRegister, current
 from node.hospital.supply_chain.stock import SupplyChainError
 from node.hospital.supply_chain.stock_store.store import StockStore
-from node.hospital.supply_chain.unverified_store import UnverifiedPack, normalise_lot
 
 log = logging.getLogger("caretrace.trade")
 
@@ -29,14 +31,19 @@ class LocalRecallService:
     """Enters and undoes local recalls."""
 
     def __init__(
-        self, context: MemberContext, stock_store: StockStore, lots: LotStockLocator, finder: UnverifiedRecallFinder
+        self,
+        context: MemberContext,
+        stock_store: StockStore,
+        lots: LotStockLocator,
+        finder: RecallFinder,
+        recipients: RecipientRegister,
     ) -> None:
         self._context = context
         self._stock_store = stock_store
         self._lots = lots
         self._finder = finder
         self._recalls = finder.local
-        self._packs = finder.packs
+        self._recipients = recipients
 
     def enter(self, notice: PublishedRecall, pharmacist: bytes) -> RecallMatches:
         """Return whom a recall concerns, and store it unless that is a dry run. A repeated one changes nothing.
@@ -45,7 +52,7 @@ class LocalRecallService:
             SupplyChainError: its lots cannot be read, or their manufacturer must recall them on the ledger.
             Gs1Error: a number is not valid.
         """
-        gtin = gs1.gtin(notice.gtin)
+        gtin = product_number(notice.gtin)
         listed = _read_lots(notice, gtin)
         lots = {normalise_lot(lot): lot for lot in listed.lots}
         for lot in (*listed.lots, *self._lots.lot_numbers(gtin)):
@@ -67,7 +74,9 @@ class LocalRecallService:
         )
         matches = self._count(recall)
         # Each size of a pack has its own GTIN, and several may share a lot.
-        with_same_lot = (each.gtin for each in self._packs.lots() if normalise_lot(each.lot) in lots)
+        with_same_lot = (
+            each.gtin for each in self._recipients.store.groups() if each.lot and normalise_lot(each.lot) in lots
+        )
         matches.other_products = sorted({*listed.other_products, *with_same_lot} - {gtin})
         if matches.product is None and (name := " ".join(notice.name.split())):
             matches.product = Product(gtin=gtin, name=name)
@@ -95,35 +104,36 @@ class LocalRecallService:
     def patients_of_undone(self) -> set[tuple[bytes, str]]:
         """Return each patient, with the normalised lot, whom an undone recall named and no recall in force does."""
         recalls, _ = self._recalls.all()
-        packs = (pack for recall in recalls if recall.undone_ms for pack in self._named_packs(recall))
         return {
-            (self._finder.patient_of(pack), normalise_lot(pack.lot))
-            for pack in packs
-            if pack.patient and not self._is_recalled(pack)
+            (self._recipients.current_chart(item.patient), key)
+            for recall in recalls
+            if recall.undone_ms
+            for key, lot in recall.lots.items()
+            for item in self._named_items(recall, lot)
+            if item.patient and not self._is_recalled(item, lot)
         }
 
-    def _is_recalled(self, pack: UnverifiedPack) -> bool:
-        recall = self._finder.recall_of(pack.gtin, pack.lot)
-        return bool(recall and recall.names(pack.serial))
+    def _is_recalled(self, item: GivenItem, lot: str) -> bool:
+        spelling = item.lot if normalise_lot(item.lot) == normalise_lot(lot) else lot
+        recall = self._finder.recall_of(item.gtin, spelling)
+        return bool(recall and self._finder.involvement(recall, item))
 
     def _count(self, recall: LocalRecall) -> RecallMatches:
-        packs = [pack for pack in self._named_packs(recall) if not pack.is_returned]
-        lots = {key: LotMatch(lot=lot, packs=0) for key, lot in recall.lots.items()}
-        for pack in packs:
-            lots[normalise_lot(pack.lot)].packs += 1
+        by_lot = {lot: current(self._named_items(recall, lot)) for lot in recall.lots.values()}
+        packs = {item for items in by_lot.values() for item in items}
         return RecallMatches(
             recall=recall.id,
             gtin=recall.gtin,
             product=self._stock_store.catalog.product(recall.gtin),
-            lots=[*lots.values()],
+            lots=[LotMatch(lot=lot, packs=len(items)) for lot, items in by_lot.items()],
             packs=len(packs),
-            patients=len({self._finder.patient_of(pack) for pack in packs if pack.patient}),
+            patients=len({self._recipients.current_chart(pack.patient) for pack in packs if pack.patient}),
             wards=len({pack.ward for pack in packs if pack.ward}),
         )
 
-    def _named_packs(self, recall: LocalRecall) -> Iterator[UnverifiedPack]:
-        for lot in recall.lots.values():
-            yield from (pack for pack in self._packs.of_lot(recall.gtin, lot) if recall.names(pack.serial))
+    def _named_items(self, recall: LocalRecall, lot: str) -> list[GivenItem]:
+        items = self._recipients.resolved(self._finder.candidates(recall.gtin, lot))
+        return [each for each in items if recall.names(each.serial)]
 
 
 def _read_lots(notice: PublishedRecall, gtin: str) -> LotList:

@@ -9,7 +9,6 @@ from typing_extensions import override
 
 from caretrace.protocol.block import Event
 from caretrace.protocol.codec import encode
-from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.product import (
     LotRecalled,
     ShipmentAnswered,
@@ -19,18 +18,17 @@ from caretrace.protocol.product import (
     UnitsRestored,
     UnitTakenBack,
     UnusableDispensed,
-    unit_id,
 )
 from caretrace.protocol.product_state import (
     HOLDINGS,
     LOTS,
     REGULATORS,
     SERIES,
-    UNITS,
     Runs,
     SeriesEntry,
     joined,
     unit_count,
+    without,
 )
 from node.hospital.member.context import MemberContext
 from node.hospital.member.workers import CommittedBlock, Worker
@@ -42,6 +40,7 @@ from node.hospital.supply_chain.deliveries import (
     RecalledUnitCounts,
     RecallStockReport,
 )
+from node.hospital.supply_chain.recipients import RecipientRegister
 from node.hospital.supply_chain.stock import StockLocator, consecutive_runs
 from node.hospital.supply_chain.stock_store.recalls import UnhandledRecallPeriod
 from node.hospital.supply_chain.stock_store.store import StockStore
@@ -57,9 +56,9 @@ Movement = ShipmentAnswered | ShipmentSplit | UnitTakenBack | UnitsEnded | Units
 log = logging.getLogger("caretrace.trade")
 
 
-def _recall_candidates(stock_store: StockStore, ledger: Ledger) -> Iterator[tuple[bytes, SeriesEntry]]:
+def _recall_candidates(recipients: RecipientRegister, ledger: Ledger) -> Iterator[tuple[bytes, SeriesEntry]]:
     """Yield this member's series that may be recalled."""
-    for series in stock_store.known_series(LedgerIndex(ledger).find_recalled_series()):
+    for series in recipients.series(LedgerIndex(ledger).find_recalled_series()):
         if entry := SERIES.get(ledger.state, series):
             yield series, entry
 
@@ -73,10 +72,16 @@ class RecallReportWorker(Worker[bytes | Event]):
     name = "recall_reports"
 
     def __init__(
-        self, context: MemberContext, stock_store: StockStore, stock: StockLocator, deliveries: PartnerMessageWorker
+        self,
+        context: MemberContext,
+        stock_store: StockStore,
+        stock: StockLocator,
+        deliveries: PartnerMessageWorker,
+        recipients: RecipientRegister,
     ) -> None:
         super().__init__(context)
         self._stock_store = stock_store
+        self._recipients = recipients
         self._stock = stock
         self._deliveries = deliveries
 
@@ -108,14 +113,14 @@ class RecallReportWorker(Worker[bytes | Event]):
         for event in keys:
             if isinstance(event, LotRecalled):
                 series = LedgerIndex(self._context.ledger).find_series_of_lot(event.gtin, event.lot)
-                yield from self._report(event.lot_id, self._stock_store.series(series))
+                yield from self._report(event.lot_id, self._recipients.series(series))
             elif isinstance(event, UnusableDispensed):
                 words = "a pack of lot %s of %s was dispensed offline, and is %s: caretrace product lot"
                 log.warning(words, event.lot, event.gtin, event.reason)
 
     def _series_by_lot(self) -> dict[bytes, list[bytes]]:
         by_lot = {lot: list[bytes]() for lot in self._stock_store.recalls.reported_lots()}
-        for series, entry in _recall_candidates(self._stock_store, self._context.ledger):
+        for series, entry in _recall_candidates(self._recipients, self._context.ledger):
             by_lot.setdefault(entry.lot, []).append(series)
         return by_lot
 
@@ -198,7 +203,8 @@ class RecallReportWorker(Worker[bytes | Event]):
             entry = SERIES.get(state, each)
             if entry is None or recall is None or entry.lot != lot or (recall.level is None and not entry.recalled):
                 continue
-            found = (self.held(each), consecutive_runs(self.patients(state, each)))
+            in_stock = self.held(each)
+            found = (in_stock, without(consecutive_runs(self._recipients.dispensed_numbers(each)), in_stock))
             held, dispensed = (unit_count(self._stock.recalled(each, runs)) for runs in found)
             if held or dispensed:
                 shares.append(RecalledUnitCounts(each, held, dispensed))
@@ -213,15 +219,6 @@ class RecallReportWorker(Worker[bytes | Event]):
             if entry is not None and self._stock.key_of(state, entry, leaving=True):
                 held = joined(held, entry.runs_of(series))
         return held
-
-    def patients(self, state: StateReader, series: bytes) -> dict[int, bytes]:
-        """Return who got units of a series from this member and has not returned them, by number."""
-        return {
-            given.number: given.patient
-            for commitment, given in self._stock_store.dispensings.recipients_of_series(series)
-            if (dispensed := UNITS.get(state, unit_id(series, given.number)).dispensed) is not None
-            and dispensed.patient == commitment
-        }
 
 
 # --- Handling each recall once ----------------------------------------------------------------------------------------
@@ -248,11 +245,16 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
     rescan_s = 86_400.0  # So that a missed period never begins in blocks that were pruned while the node ran.
 
     def __init__(
-        self, context: MemberContext, stock_store: StockStore, *listeners: Callable[[LotRecalled], Awaitable[None]]
+        self,
+        context: MemberContext,
+        stock_store: StockStore,
+        recipients: RecipientRegister,
+        *listeners: Callable[[LotRecalled], Awaitable[None]],
     ) -> None:
         super().__init__(context)
         self.listeners = list(listeners)
         self._stock_store = stock_store
+        self._recipients = recipients
         self._answered_before_ms = stock_store.recalls.answered_ms or 0
 
     @override
@@ -311,7 +313,7 @@ class RecallDispatcher(Worker[CommittedRecall | UnhandledRecallPeriod]):
         The state has the recalls of whole lots. Only the blocks have those of single packs.
         """
         ledger = self._context.ledger
-        entries = [entry for _, entry in _recall_candidates(self._stock_store, ledger)]
+        entries = [entry for _, entry in _recall_candidates(self._recipients, ledger)]
         with_packs = sorted({entry.lot for entry in entries if entry.recalled})
         recalls = [
             CommittedRecall(event, ledger.header(height).time_ms)

@@ -7,15 +7,16 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import collect_peer_handlers
 from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.people.mrn_index import MrnIndex
-from node.hospital.records.search.listing_log import ChartListingLogger
 from node.hospital.supply_chain.arrivals import IncomingGoodsQueries
 from node.hospital.supply_chain.deliveries import PartnerMessageWorker
 from node.hospital.supply_chain.dispensing import DispensingService, PharmacistActionRecorder
 from node.hospital.supply_chain.epcis.store import EventStore
+from node.hospital.supply_chain.implant_sharing import ImplantSharing
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.inventory import InventoryQueries, QuarantineQueries
-from node.hospital.supply_chain.local_recalls import LocalRecallStore, UnverifiedRecallFinder
+from node.hospital.supply_chain.local_recalls import LocalRecallStore
 from node.hospital.supply_chain.lot_stock import LotStockLocator
+from node.hospital.supply_chain.off_ledger import OffLedgerRecorder
 from node.hospital.supply_chain.operations import (
     ContainerDispositionService,
     LotAmendmentService,
@@ -27,18 +28,18 @@ from node.hospital.supply_chain.operations import (
 from node.hospital.supply_chain.packaging import PackagingHierarchy
 from node.hospital.supply_chain.packaging_recalls import PackagingRecallWorker
 from node.hospital.supply_chain.recall_entry import LocalRecallService
+from node.hospital.supply_chain.recall_finder import RecallFinder
 from node.hospital.supply_chain.recall_plan import RecallPlanner
 from node.hospital.supply_chain.recall_work import RecallNews, RecallTaskList
 from node.hospital.supply_chain.recalls import RecallDispatcher, RecallReportWorker
+from node.hospital.supply_chain.recipient_store import RecipientStore
+from node.hospital.supply_chain.recipients import RecipientRegister
 from node.hospital.supply_chain.sales import SalesHistory
 from node.hospital.supply_chain.sending import CommitWaiter, TransactionSubmitter
 from node.hospital.supply_chain.serials import SerialListStore, SerialListSyncWorker
 from node.hospital.supply_chain.stock import StockLocator
 from node.hospital.supply_chain.stock_store.store import StockStore
 from node.hospital.supply_chain.tracing import PackTracer
-from node.hospital.supply_chain.unverified import UnverifiedDispensingService
-from node.hospital.supply_chain.unverified_recalls import UnverifiedRecipients
-from node.hospital.supply_chain.unverified_store import UnverifiedPackStore
 from node.hospital.supply_chain.verification import PackVerifier
 from node.hospital.vault.data_keys import DataKeyStore
 
@@ -59,21 +60,22 @@ class SupplyChainComponents:
         self.stock_store = StockStore(folder / "book.db", custodian)
         self.stock = StockLocator(ledger, self.stock_store, self.serials)
         self.events = EventStore(folder / "events.db")
-        self.packaging = PackagingHierarchy(ledger, self.events, self.stock_store, self.stock)
-        self.lot_stock = LotStockLocator(context, self.stock_store, self.serials, self.stock)
-        self.unverified_packs = UnverifiedPackStore(data_keys)
-        finder = UnverifiedRecallFinder(
-            ledger, self.unverified_packs, LocalRecallStore(data_keys), self.stock, self.lot_stock, MrnIndex(data_keys)
+        self.recipient_store = RecipientStore(data_keys)
+        self.recipients = recipients = RecipientRegister(
+            context, self.recipient_store, self.stock_store, self.serials, self.stock, MrnIndex(data_keys)
         )
-        self.unverified = UnverifiedDispensingService(context, self.stock, finder)
-        self.local_recalls = LocalRecallService(context, self.stock_store, self.lot_stock, finder)
+        self.packaging = PackagingHierarchy(ledger, self.events, self.stock_store, self.stock, recipients)
+        self.lot_stock = LotStockLocator(context, self.stock_store, self.serials, self.stock)
+        finder = RecallFinder(ledger, recipients, LocalRecallStore(data_keys), self.stock, self.lot_stock)
+        self.off_ledger = OffLedgerRecorder(context, self.stock, recipients, finder)
+        self.local_recalls = LocalRecallService(context, self.stock_store, self.lot_stock, finder, recipients)
         self.on_recalls_changed: Callable[[], None] = lambda: None
         self.lists = SerialListSyncWorker(context, self.serials)
         self.outbox = TransactionOutbox(context, folder / "owed", lambda _: custodian.service_seed)
         submitter = TransactionSubmitter(context, self.stock_store, self.outbox)
         self.shipping = ShippingService(context, self.stock_store, self.serials, self.stock, self.lot_stock, submitter)
         self.dispensing = DispensingService(
-            custodian.member, ledger, self.stock_store, self.stock, submitter, finder.local
+            custodian.member, ledger, self.stock_store, self.stock, submitter, finder.local, recipients
         )
         self.commit_waiter = CommitWaiter(ledger, context.commits)
         self.containers = ContainerDispositionService(
@@ -83,19 +85,17 @@ class SupplyChainComponents:
         self.partial_shipments = PartialShipmentService(
             context, self.stock_store, self.stock, self.shipping, submitter, self.commit_waiter
         )
-        self.undo_service = PackOperationUndoService(ledger, self.stock_store, self.stock, submitter)
+        self.undo_service = PackOperationUndoService(ledger, self.stock_store, self.stock, submitter, recipients)
         self.lots = LotAmendmentService(ledger, self.stock, self.lot_stock, submitter, self.commit_waiter)
         self.handovers = PharmacistActionRecorder(
-            context, self.stock_store, self.stock, self.dispensing, self.undo_service, self.commit_waiter
+            context, self.stock_store, self.stock, self.dispensing, self.undo_service, self.commit_waiter, recipients
         )
         self.deliveries = PartnerMessageWorker(context, self.stock_store, self.stock, self.lists)
-        self.reports = RecallReportWorker(context, self.stock_store, self.stock, self.deliveries)
-        listings = ChartListingLogger(context)
-        self.implants = ImplantRegistry(
-            context, self.stock_store, self.serials, self.lot_stock, self.dispensing, listings, finder
-        )
+        self.reports = RecallReportWorker(context, self.stock_store, self.stock, self.deliveries, recipients)
+        self.implants = ImplantRegistry(context, recipients, finder)
+        self.implant_sharing = ImplantSharing(context, recipients, self.implants)
         self.services = collect_peer_handlers(
-            self.lists, submitter, self.deliveries, self.partial_shipments, self.implants
+            self.lists, submitter, self.deliveries, self.partial_shipments, self.implant_sharing
         )
         self.sales = SalesHistory(context, self.stock_store, self.lot_stock)
         self.trace = PackTracer(ledger, self.stock_store, self.stock, self.sales)
@@ -107,13 +107,11 @@ class SupplyChainComponents:
             self.stock,
             self.reports,
             self.implants,
-            finder.local,
+            recipients,
+            finder,
         )
         self.arrivals = IncomingGoodsQueries(ledger, self.stock_store, self.serials, self.stock, finder.local)
-        self.unverified_recipients = UnverifiedRecipients(context.member, finder, self.implants)
-        self.recall_work = RecallTaskList(
-            ledger, self.stock_store, self.stock, self.lot_stock, self.inventory, self.unverified_recipients
-        )
+        self.recall_work = RecallTaskList(context, self.stock_store, self.inventory, recipients, finder)
         self.quarantines = QuarantineQueries(ledger, self.serials)
         self.verification = PackVerifier(
             ledger,
@@ -130,7 +128,7 @@ class SupplyChainComponents:
         self.packaging_recalls = PackagingRecallWorker(
             context, self.serials, self.stock, self.lot_stock, self.packaging, self.dispensing
         )
-        self.recalls = RecallDispatcher(context, self.stock_store, self.implants.on_recall)
+        self.recalls = RecallDispatcher(context, self.stock_store, recipients, self.implants.on_recall)
         self.workers = (
             self.lists,
             self.deliveries,
@@ -144,7 +142,9 @@ class SupplyChainComponents:
     def recall_news(self) -> RecallNews:
         """Return what the patients must be told. Nothing is retracted while a recall in force may be missing."""
         overview = self.recall_work.overview()
-        return RecallNews(overview.recalls, self.local_recalls.patients_of_undone() if overview.is_complete else set())
+        if not overview.is_complete:
+            return RecallNews(overview.recalls, set(), set())
+        return RecallNews(overview.recalls, self.local_recalls.patients_of_undone(), overview.misdirected)
 
     def close(self) -> None:
         """Close the files."""

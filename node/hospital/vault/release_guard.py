@@ -23,6 +23,8 @@ OPT_OUT_MARK = "derived-07"
 """The store has had opt-outs of the EHR. Release 0.10.0 would ignore them or, with other settings, never end them."""
 NAMED_MATCH_MARK = "derived-08"
 """The store has had named matches at hospitals that are no partners. Release 0.10.0 would ignore their exclusions."""
+RECIPIENT_MARK = "derived-0a"
+"""The store has had corrected recipients or those of members' goods. Release 0.11.1 would tell the wrong patients."""
 INBOX = "inbox"
 """The kind of the waiting HL7 v2 messages. Release 0.8.0 would ignore their protections and their gaps."""
 
@@ -38,6 +40,7 @@ _VERSION_BY_ROW = {
     DEATH_MARK: 3,
     OPT_OUT_MARK: 4,
     NAMED_MATCH_MARK: 4,
+    RECIPIENT_MARK: 5,
 }
 _VERSION_BY_KIND = {INBOX: 2}
 

@@ -35,7 +35,7 @@ SCHEMA = FileSchema(
     pragmas=("wal_autocheckpoint = 8192", "cache_size = -16384", "secure_delete = FAST"),
     # With 4 KiB, a page has room for only one record of a usual size.
     page_bytes=8192,
-    marked_version=4,
+    marked_version=5,
 )
 
 # --- Names and rows ---------------------------------------------------------------------------------------------------

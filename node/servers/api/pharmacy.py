@@ -30,12 +30,13 @@ from caretrace.protocol.product_state import LOTS, SERIES
 from node.hospital.access_log.notices import PatientNoticeLogger
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
+from node.hospital.supply_chain.dispensing import WARD
+from node.hospital.supply_chain.labels import PackLabel
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import LedgerUnitId, is_placeholder_serial
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
 from node.hospital.supply_chain.stock_store.dispensings import PharmacistDispensingAction
 from node.hospital.supply_chain.tracing import chain_of_custody
-from node.hospital.supply_chain.unverified import PackLabel
 from node.hospital.supply_chain.verification import (
     PackVerificationFacts,
     Reading,
@@ -67,7 +68,7 @@ _OTHER_CODES = frozenset(("scan.gtin_only", "scan.hibc", "scan.ifa", "scan.isbt"
 
 
 class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
-    """A pack at the counter, and the ``patient`` who gets it.
+    """A pack at the counter, and the ``patient`` or else the ``ward`` that gets it.
 
     If it has no serial number, its ``lot`` names it. Once it is dispensed, it also needs its ``handover``.
     """
@@ -78,6 +79,7 @@ class CounterPack(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_on
     expiry: str | None = None
     handover: str | None = None
     patient: str | None = None
+    ward: Annotated[str, msgspec.Meta(min_length=1, max_length=128)] = WARD
     unchecked: bool = False
     unverified: bool = False
 
@@ -145,7 +147,7 @@ class DispensingRoutes:
         return await self._trade.verification.lot_facts(named.gtin, named.lot or "", named.expiry, request_facts)
 
     async def _verdict(self, named: CounterPack, pack: Pack | None, *, is_guessed: bool = False) -> CounterVerdict:
-        if self._trade.unverified.is_unverifiable(named.label):
+        if self._trade.off_ledger.is_unverifiable(named.label):
             return await in_thread(self._unverified.verdict, named.label, named.handover, is_guessed, reads_only=True)
         facts = await self._facts(named, pack, is_guessed=is_guessed)
         shown = _show_verdict(facts)
@@ -166,7 +168,10 @@ class DispensingRoutes:
             shown.may_undo = facts.is_undoable
             if given is not None and named.serial is None:
                 shown.handover = _name_of(given)
-            if self._trade.implants.is_unconfirmed(unit):
+            item = await in_thread(self._trade.recipients.of_unit, unit, reads_only=True)
+            if item and item.from_ward:
+                shown.may_undo = False  # The ward has passed it on.
+            if item and item.serial and item.is_unconfirmed:
                 # The pack in hand may never have left the shelf. An undo would hide the patient from recalls.
                 shown.unconfirmed = True
                 shown.may_undo = False
@@ -208,7 +213,7 @@ class DispensingRoutes:
         body=JSON.of(CounterPack),
     )
     async def give(self, request: Request) -> CounterVerdict:
-        """Dispense a pack to ``patient``, or else to the ward "Counter". The response is that of a new scan.
+        """Dispense a pack to ``patient``, or else to ``ward``. The response is that of a new scan.
 
         With ``unchecked``, a disconnected node stores the handover, and reports it later. Without a serial number, each
         request takes one more pack of the lot. A token must be for the pages' client.
@@ -220,8 +225,8 @@ class DispensingRoutes:
 
         async def work() -> CounterVerdict:
             named = body.normalised()
-            if named.unverified and self._trade.unverified.is_unverifiable(named.label):
-                return await in_thread(self._unverified.give, named.label, patient, pharmacist)
+            if named.unverified and self._trade.off_ledger.is_unverifiable(named.label):
+                return await in_thread(self._unverified.give, named.label, patient, named.ward, pharmacist)
             pack = self._pack(named)
             facts = await self._facts(named, pack)
             verdict = decide_verdict(facts)
@@ -232,7 +237,9 @@ class DispensingRoutes:
                 )
             pack = pack or self._trade.lot_stock.choose_for_dispensing(named.gtin, named.lot or "", 1)[0]
             for item in await trio.to_thread.run_sync(self._trade.packaging.with_contents, [pack]):
-                await self._trade.handovers.give(item, pharmacist, patient, facts.latest_s, later=later)
+                await self._trade.handovers.give(
+                    item, pharmacist, patient, facts.latest_s, later=later, ward=named.ward
+                )
             return await self._verdict(named, pack)
 
         return await translate_supply_chain_errors(work())
@@ -257,14 +264,19 @@ class DispensingRoutes:
 
         async def work() -> CounterVerdict:
             named = body.normalised()
-            if self._trade.unverified.is_unverifiable(named.label):
-                return await in_thread(self._unverified.undo, named.label, named.handover)
+            if self._trade.off_ledger.is_unverifiable(named.label):
+                undone = await in_thread(self._unverified.undo, named.label, named.handover)
+                self._trade.on_recalls_changed()
+                return undone
             pack = self._pack(named)
             facts = await self._facts(named, pack)
             if pack is None or not facts.is_undoable:
                 raise SupplyChainError(
                     "product.not_dispensed", "this member has not dispensed this pack in the last 10 days"
                 )
+            given = await in_thread(self._trade.recipients.of_unit, self._trade.stock.unit(pack), reads_only=True)
+            if given and given.from_ward:
+                raise SupplyChainError("product.already_dispensed", "the ward has given this pack to a patient")
             if not facts.is_fresh and not self._trade.stock_store.dispensings.unreported(self._trade.stock.unit(pack)):
                 code = "product.cannot_say"
                 raise ProblemError(409, code, message_for_code(code), hint=hint_for_code(code))

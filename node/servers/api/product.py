@@ -46,14 +46,15 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product import lot_id
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
+from node.hospital.supply_chain.labels import PackLabel, product_number
 from node.hospital.supply_chain.stock import Pack
-from node.hospital.supply_chain.unverified import PackLabel
 from node.hospital.supply_chain.verification import ScanVerdict, decide_verdict, is_made_by_a_member
 from node.ledger.views.product import show_lot, show_prefix_owners_and_regulators
 from node.ledger.views.rendering import format_id, format_time_ms
 from node.servers.api import authorization
 from node.servers.api.people import list_patient_links
 from node.servers.api.product_operations import preview_recall
+from node.servers.api.recipient_operations import record_or_submit
 from node.servers.api.responses import (
     ProblemError,
     decode_json,
@@ -77,7 +78,6 @@ from node.servers.api.scanning import (
     Scanned,
     translate_supply_chain_errors,
 )
-from node.servers.api.unverified_operations import record_or_submit
 
 # --- Operations, verification, history and stock ----------------------------------------------------------------------
 
@@ -108,7 +108,7 @@ class ProductRoutes:
     async def act(self, request: Request, act: InPath) -> SubmittedActs:
         """Run a product operation in this member's name. ``calls`` are the submitted transactions.
 
-        An ``unverified`` pack, an implant with ``serial_unknown``, and their ``take-back`` or ``undo``, have none.
+        There are none if the stock stays as it is: for an ``unverified`` pack, a ward's pack, or a corrected patient.
         """
         form = FORMS.get(act)
         if form is None:
@@ -223,10 +223,10 @@ class ProductRoutes:
         """Add what this node knows against an unverified pack. Only its staff learn that it was dispensed here."""
         if verdict.code != "not-covered":
             return verdict.code
-        unverified = self._trade.unverified
 
         def find_obstacle() -> str:
-            return unverified.obstacle(label, unverified.find(label) if _is_insider(request) else None)
+            given = self._trade.recipients.with_serial(label) if _is_insider(request) else None
+            return self._trade.off_ledger.obstacle(label, given)
 
         obstacle = await translate_supply_chain_errors(in_thread(find_obstacle, reads_only=True))
         return verdict.code if obstacle in ("", "lot-needed") else obstacle
@@ -341,21 +341,16 @@ class ProductRoutes:
     @route(operations.LOT.name, reveals=DisclosureLevel.GOODS)
     async def lot(self, gtin: InPath, lot: InPath) -> LotStatus:
         """One lot. The member that recalled it and the regulators also see how much of it each member has, or had."""
-        pack = self._pack(gtin, "0", lot)
-        assert pack.lot is not None, "it was asked for"
-        name = lot_id(pack.gtin, pack.lot)
-        shown = show_lot(self._ledger.state, name)
-        if shown is not None:
-            spread = await trio.to_thread.run_sync(self._trade.inventory.of_lot, name)
-            shown.holders = spread.holders
-            shown.here = spread.here
-            sales = await trio.to_thread.run_sync(self._trade.sales.of_lot, pack.gtin, pack.lot)
-            shown.sold_to = sales.packs_by_buyer or UNSET
-            shown.sales_incomplete = UNSET if sales.is_complete else True
-            shown.given_unusable = await trio.to_thread.run_sync(self._trade.inventory.given_unusable, name) or UNSET
-        shown = await trio.to_thread.run_sync(
-            self._trade.unverified_recipients.complete_lot, pack.gtin, pack.lot, shown
-        )
+
+        def find() -> LotStatus | None:
+            named = product_number(gtin), gs1.lot(lot)
+            if shown := self._trade.inventory.lot_status(*named):
+                sales = self._trade.sales.of_lot(*named)
+                shown.sold_to = sales.packs_by_buyer or UNSET
+                shown.sales_incomplete = UNSET if sales.is_complete else True
+            return shown
+
+        shown = await translate_supply_chain_errors(trio.to_thread.run_sync(find))
         if shown is None:
             raise not_found_error("lot", "product.no_lot")
         return shown
@@ -410,7 +405,9 @@ class ImplantRoutes:
         """
         body = decode_json(await request.body(), ImplantSource)
         patient = parse_did_param(body.patient, "patient")
-        is_complete = await translate_supply_chain_errors(self._implants.import_from_hospital(patient, body.hospital))
+        is_complete = await translate_supply_chain_errors(
+            self._services.supply_chain.implant_sharing.import_from_hospital(patient, body.hospital)
+        )
         self._services.supply_chain.on_recalls_changed()
         return ImplantList(implants=await self._lines(patient), complete=is_complete)
 

@@ -11,11 +11,12 @@ from caretrace.protocol import gs1
 from caretrace.protocol.ids import IdKind
 from node.hospital.supply_chain.lot_stock import Preference
 from node.hospital.supply_chain.operations import ShippingAgreement
+from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.serials import is_placeholder_serial, placeholder_serials
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
 from node.hospital.supply_chain.wiring import SupplyChainComponents
-from node.servers.api.responses import parse_did_param, parse_id_param
+from node.servers.api.responses import parse_id_param
 
 ISSUED_MAX = 500
 CONTENTS_MAX = 500
@@ -95,11 +96,16 @@ async def _loss(operation: goods.Loss, trade: SupplyChainComponents) -> list[Sub
     return await trade.partial_shipments.report_loss(parse_id_param(IdKind.HOLDING, operation.shipment, "shipment"))
 
 
-@submit_operation.register
-async def _dispense(operation: goods.Dispense, trade: SupplyChainComponents) -> list[Submission]:
-    pack = _from_stock(operation, trade)
-    patient = parse_did_param(operation.patient, "patient")
-    return [await trade.dispensing.dispense(item, patient) for item in await _with_usable_contents([pack], trade)]
+async def dispense_from_stock(
+    operation: goods.Single, recipient: GivenItem, trade: SupplyChainComponents
+) -> list[Submission]:
+    """Dispense a pack, with its contents, to a patient. ``recipient_operations`` has the other ways to a patient."""
+    return [
+        await trade.dispensing.dispense(
+            pack, recipient.patient, is_implant=recipient.is_implant, by=recipient.pharmacist
+        )
+        for pack in await _with_usable_contents([_from_stock(operation, trade)], trade)
+    ]
 
 
 @submit_operation.register
@@ -116,44 +122,15 @@ async def _issue(operation: goods.Issue, trade: SupplyChainComponents) -> list[S
 
 
 @submit_operation.register
-async def _implant(operation: goods.Implant, trade: SupplyChainComponents) -> list[Submission]:
-    patient = parse_did_param(operation.patient, "patient")
-    if operation.serial is None and operation.serial_unknown and trade.lot_stock.has_serials(*_lot_of_pack(operation)):
-        trade.implants.record_by_lot(*_lot_of_pack(operation), operation.expiry, patient)
-        return []
-    devices = await _with_usable_contents([_from_stock(operation, trade)], trade)
-    return [await trade.implants.implant(device, patient) for device in devices]
-
-
-@submit_operation.register
 async def _take_back(operation: goods.TakeBack, trade: SupplyChainComponents) -> list[Submission]:
-    if operation.serial is not None or operation.patient is None:
-        return [await trade.dispensing.take_back(pack) for pack in await _with_contents([_one_pack(operation)], trade)]
-    patient = parse_did_param(operation.patient, "patient")
-    if trade.implants.remove_by_lot(*_lot_of_pack(operation), patient):
-        return []
-    pack = _one_pack(operation, lambda gtin, lot: trade.lot_stock.given_to(gtin, lot, patient)[0])
-    return [await trade.dispensing.take_back(pack)]
+    return [await trade.dispensing.take_back(pack) for pack in await _with_contents([_one_pack(operation)], trade)]
 
 
 @submit_operation.register
 async def _undo(operation: goods.Undo, trade: SupplyChainComponents) -> list[Submission]:
-    if len({operation.patient, operation.ward} - {None}) > (operation.quantity is not None):
-        raise SupplyChainError(
-            "request.invalid", "give a patient or a ward only with a quantity, and never both", "quantity"
-        )
     if operation.quantity is None:
         return await trade.undo_service.undo(await _with_contents(_numbered(operation), trade))
-    lot = _counted_lot(operation)
-    if operation.patient is not None:
-        recipient = parse_did_param(operation.patient, "patient")
-        if operation.quantity == 1 and trade.implants.remove_by_lot(*lot, recipient):
-            return []
-    elif operation.ward is not None:
-        recipient = trade.stock_store.dispensings.ward(operation.ward)
-    else:
-        return await trade.undo_service.undo(trade.lot_stock.ended_last(*lot, operation.quantity))
-    return await trade.undo_service.undo(trade.lot_stock.given_to(*lot, recipient, operation.quantity))
+    return await trade.undo_service.undo(trade.lot_stock.ended_last(*_counted_lot(operation), operation.quantity))
 
 
 @submit_operation.register

@@ -137,7 +137,8 @@ class BarcodeReader:
             raise _scan_problem(other)
         if exact and not exact[-1].keys() & {"10", "21"}:
             raise _scan_problem("scan.gtin_only")
-        if exact and ("21" in exact[-1] or not any("21" in guess.elements for guess in possible)):
+        # Nothing can confirm the reading of an unverified pack. So a recall matches each possible end of its lot.
+        if exact and (not is_made or "21" in exact[-1] or not any("21" in guess.elements for guess in possible)):
             return exact[-1], None
         if possible:
             raise _scan_problem(possible[0].fault)

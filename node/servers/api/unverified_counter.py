@@ -6,9 +6,8 @@ from msgspec import UNSET
 
 from caretrace.answers.product import CounterVerdict
 from caretrace.keys.did import encode_did
-from node.hospital.supply_chain.dispensing import WARD
-from node.hospital.supply_chain.unverified import PackLabel
-from node.hospital.supply_chain.unverified_store import UnverifiedPack
+from node.hospital.supply_chain.labels import PackLabel
+from node.hospital.supply_chain.recipient_store import GivenItem, ItemGroup
 from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.ledger.views.rendering import format_time_ms, format_time_s
 
@@ -21,7 +20,7 @@ class UnverifiedCounter:
 
     def __init__(self, trade: SupplyChainComponents) -> None:
         self._trade = trade
-        self._service = trade.unverified
+        self._service = trade.off_ledger
 
     def verdict(self, label: PackLabel, handover: str | None, is_guessed: bool = False) -> CounterVerdict:
         """Return what a pharmacist may do with a pack. No ledger can correct a scan that ``is_guessed``."""
@@ -48,10 +47,12 @@ class UnverifiedCounter:
             shown.handover = UNSET if label.serial else _handover_of(given)
         return shown
 
-    def give(self, label: PackLabel, patient: bytes | None, pharmacist: bytes) -> CounterVerdict:
+    def give(self, label: PackLabel, patient: bytes | None, ward: str, pharmacist: bytes) -> CounterVerdict:
         """Dispense a pack, and return the verdict of a new scan."""
-        ward = "" if patient else WARD
-        (given,) = self._service.dispense([label], patient=patient or b"", ward=ward, pharmacist=pharmacist)
+        if not patient:
+            self._trade.stock_store.dispensings.ward(ward)
+        recipient = GivenItem(patient=patient or b"", ward="" if patient else ward, pharmacist=pharmacist)
+        (given,) = self._service.dispense([label], recipient)
         return self.verdict(label, _handover_of(given))
 
     def undo(self, label: PackLabel, handover: str | None) -> CounterVerdict:
@@ -60,14 +61,14 @@ class UnverifiedCounter:
         self._service.undo(label, [None if given and given.is_implant else given])
         return self.verdict(label, None)
 
-    def _find(self, label: PackLabel, handover: str | None) -> UnverifiedPack | None:
+    def _find(self, label: PackLabel, handover: str | None) -> GivenItem | None:
         named = _HANDOVER.fullmatch(handover or "")
         if label.serial or not named:
-            return self._service.find(label)
-        pack = self._trade.unverified_packs.at_position(label.gtin, label.lot or "", int(named[1]))
+            return self._trade.recipients.with_serial(label)
+        pack = self._trade.recipients.store.at_position(ItemGroup(label.gtin, label.lot or ""), int(named[1]))
         # After a restore, another pack may have the position.
-        return pack if pack and _handover_of(pack) == handover else None
+        return pack if pack and not pack.is_cancelled and _handover_of(pack) == handover else None
 
 
-def _handover_of(pack: UnverifiedPack) -> str:
+def _handover_of(pack: GivenItem) -> str:
     return f"unverified.{pack.position}.{pack.id.hex()}"

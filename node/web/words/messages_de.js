@@ -49,6 +49,8 @@ export default {
   'recall.doNotStop': 'Fragen Sie nach, bevor Sie es weiter verwenden, und bevor Sie ein wichtiges Arzneimittel absetzen.',
   'recall.unwell': 'Wenn Sie sich unwohl fühlen, holen Sie sofort ärztliche Hilfe.',
   'recall.contact': 'Fehlt Ihnen die Nummer Ihrer Station oder Apotheke bei {hospital}, fragen Sie danach: {contact}',
+  'recall.misdirected': 'Der Rückruf von {product}, Charge {lot}, betrifft Sie nicht. Das Produkt war irrtümlich bei Ihnen eingetragen.',
+  'messages.kind.recall-misdirected': 'Ein Rückruf betrifft Sie nicht',
   'recall.undone': 'Die Mitteilung, dass {product}, Charge {lot}, zurückgerufen ist, war ein Irrtum.',
   'notice.unjustified': '{hospital} hat einen Zugriff auf Ihre Daten vom {time} geprüft. Er war nicht berechtigt.',
   'notice.otherFile': '{hospital} hat eine Akte mit Ihrem Namen und Geburtsdatum, die nicht mit Ihrem Konto verbunden ist. Fragen Sie dort am Empfang, ob es Ihre ist, und bringen Sie einen Ausweis mit. Dort können Sie sie übernehmen oder ihrer Weitergabe widersprechen.',

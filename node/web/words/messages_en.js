@@ -49,6 +49,8 @@ export default {
   'recall.doNotStop': 'Ask before you use more of it, and before you stop a medicine that you need.',
   'recall.unwell': 'If you feel unwell, get medical help at once.',
   'recall.contact': 'If you have no number of your ward or pharmacy at {hospital}, ask for one: {contact}',
+  'recall.misdirected': 'The recall notice about {product}, batch {lot}, was not for you. It was recorded for you by mistake.',
+  'messages.kind.recall-misdirected': 'A recall notice was not for you',
   'recall.undone': 'The notice that {product}, batch {lot}, is recalled was a mistake.',
   'notice.unjustified': '{hospital} has checked an access to your data on {time}, and found that it was not justified.',
   'notice.otherFile': '{hospital} has a health record with your name and birth date that is not joined to your account. Ask at its desk whether it is yours, and bring an identity document. There you can take it over, or object to its sharing.',

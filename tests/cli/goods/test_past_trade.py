@@ -46,8 +46,7 @@ def test_a_dry_run_counts_the_packs_and_refuses_what_the_recall_would(network):
 
 
 def test_a_terminal_asks_before_a_recall_and_offers_a_quarantine(network, monkeypatch):
-    monkeypatch.setattr(recalls, "has_terminal", lambda: True)
-    monkeypatch.setattr(recalls, "is_terminal", lambda: True)
+    monkeypatch.setattr(recalls, "should_confirm", lambda yes: not yes)
 
     for answer in ("n", "y"):
         asked = network.run(*f"product recall {OF_LOT} --node north".split(), input=answer).stderr

@@ -118,6 +118,7 @@ def test_a_recalled_implant_is_recorded_only_as_past_and_is_followed_with_a_cons
 def test_a_setting_permits_implants_for_patients_without_a_key_but_not_sharing_them(network):
     keyless = register_without_key(network)
     implant = f"implant {OF_LOT} --serial 1 --patient {keyless} --unverified"
+    network.nodes["north"].supply_chain.implants.tracks_without_key = False
     assert "implants_without_key" in product(network, implant, 4)["hint"]
 
     for node in network.nodes.values():
@@ -125,7 +126,7 @@ def test_a_setting_permits_implants_for_patients_without_a_key_but_not_sharing_t
     product(network, implant)
 
     assert [each["patient"] for each in product(network, "implants")["implants"]] == [keyless]
-    north = network.nodes["north"].supply_chain.implants
+    north = network.nodes["north"].supply_chain.implant_sharing
     assert trio.run(north.on_notes_request, "south", parse_did(keyless)) == b""
     assert product(network, f"follow --patient {keyless} --from north", 4, "south")["code"] == "product.no_consent"
     assert product(network, f"implant {TO_PIA} --serial 2", 4)["code"] == "product.no_consent"
@@ -195,3 +196,29 @@ def test_a_local_recall_stops_the_packs_that_are_commissioned_later_until_it_is_
 
     product(network, f"undo-recall {recall}")
     product(network, f"dispense {pack} --patient {DID}")
+
+
+@pytest.mark.parametrize(
+    ("scanned", "recalled", "possibly"),
+    [("24A2107", "24A2107", []), ("24A2107", "24A", [DID]), ("P447403011240428", "P4474030", [DID])],
+)
+def test_a_recall_matches_each_reading_of_a_scanned_lot(network, scanned, recalled, possibly):
+    product(network, f"dispense --unverified --udi 01{GTIN}1760063010{scanned} --patient {DID}")
+    lot = f"--gtin {GTIN} --lot {recalled}"
+
+    assert product(network, f"recall --local {lot} --reference D-1 --yes")["patients"] == 1
+    assert product(network, f"lot {lot}")["here"]["possibly"] == possibly
+    assert notices(network) == [("recall", f"GTIN {GTIN}", recalled)]
+
+
+def test_a_device_with_a_hibc_code_is_recorded_followed_and_recalled(network):
+    network.chain.grant(PIA, provision(members=("north", "south"), actions=("share",), purposes=("PATSFTY",)))
+    implant = f"implant --unverified --lot 7 --patient {DID} --gtin"
+    product(network, f"{implant} +E260PPAUXEMO19+")
+
+    assert product(network, f"{implant} +E260PPAUXEM019+", 2)["code"] == "gs1.check_digit"
+    assert product(network, f"{implant} O{GTIN[1:]}", 2)["code"] == "gs1.malformed"
+    product(network, f"follow --patient {DID} --from north", node="south")
+    for node in network.nodes:
+        product(network, "recall --local --gtin e260ppauxemo19 --lot 7 --reference D-1 --yes", node=node)
+        assert product(network, "lot --gtin E260PPAUXEMO19 --lot 7", node=node)["here"]["patients"] == [DID]

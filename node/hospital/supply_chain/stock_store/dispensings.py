@@ -1,6 +1,6 @@
-"""Who got which pack and from whom, and which packs were taken out of use."""
+"""What was done at the counter, the wards, and which packs were taken out of use."""
 
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -8,17 +8,9 @@ from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.product_state import (
     Runs,
 )
+from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.serials import LedgerUnitId
 from node.hospital.supply_chain.stock_store.file import StockFile
-
-
-class PackRecipient(NamedTuple):
-    """The DID of the person who got a unit, and the salt that hides it on the ledger."""
-
-    patient: bytes
-    salt: bytes
-    series: bytes
-    number: int
 
 
 class PharmacistDispensingAction(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,22 +41,6 @@ class DispensingStore:
     def __init__(self, file: StockFile) -> None:
         """Use ``StockStore.dispensings``."""
         self._file = file
-
-    def record_recipient(self, commitment: bytes, given: PackRecipient) -> None:
-        """Record who gets a unit. This opens the commitment on the ledger."""
-        self._file.write("INSERT INTO patients VALUES (?, ?, ?, ?, ?)", [(commitment, *given)])
-
-    def recipient_of(self, commitment: bytes) -> PackRecipient | None:
-        """Return who got a unit here; None if nobody did."""
-        rows = self._file.rows("SELECT patient, salt, series, number FROM patients WHERE commitment = ?", commitment)
-        return PackRecipient(*rows[0]) if rows else None
-
-    def recipients_of_series(self, series: bytes) -> list[tuple[bytes, PackRecipient]]:
-        """Return who got units of a series here, by commitment. Some dispensings may be pending or refused."""
-        rows = self._file.rows(
-            "SELECT commitment, patient, salt, series, number FROM patients WHERE series = ?", series
-        )
-        return [(row[0], PackRecipient(*row[1:])) for row in rows]
 
     def record_handover(self, handover: PharmacistDispensingAction) -> None:
         """Record an operation at the counter. A pack waits for its report only once."""
@@ -108,21 +84,22 @@ class DispensingStore:
         """Return the ids of this member's decommissionings in a series."""
         return [row[0] for row in self._file.rows("SELECT DISTINCT ending FROM endings WHERE series = ?", series)]
 
-    def record_partial_dispensing(self, series: bytes, number: int, patient: bytes) -> None:
-        """Record that a patient got a part of a pack, which stays here."""
-        self._file.write("INSERT OR IGNORE INTO parts VALUES (?, ?, ?)", [(series, number, patient)])
-
-    def parts_of(self, series: bytes) -> list[tuple[int, bytes]]:
-        """Return who got parts of packs of a series, each with the pack's number."""
-        return self._file.rows("SELECT number, patient FROM parts WHERE series = ?", series)
-
     def ward(self, name: str) -> bytes:
         """Return the 32 bytes that name a ward in place of a patient's DID."""
         ward = tagged_digest(b"CARETRACE/ward/1", name.encode())
         self._file.write("INSERT OR IGNORE INTO wards VALUES (?, ?)", [(ward, name)])
         return ward
 
-    def ward_name(self, recipient: bytes) -> str | None:
-        """Return the name of a ward; None if the recipient is a patient."""
+    def wards(self) -> list[str]:
+        """Return the names of the wards that have got goods."""
+        return [row[0] for row in self._file.rows("SELECT name FROM wards ORDER BY name COLLATE NOCASE")]
+
+    def entry_for(self, recipient: bytes) -> GivenItem:
+        """Return a new entry for a patient's DID, or for the result of ``ward``."""
         rows = self._file.rows("SELECT name FROM wards WHERE ward = ?", recipient)
-        return rows[0][0] if rows else None
+        return GivenItem(ward=rows[0][0]) if rows else GivenItem(patient=recipient)
+
+    def entry_of(self, handover: PharmacistDispensingAction) -> GivenItem:
+        """Return a new entry that says who got the pack of a handover."""
+        item = self.entry_for(handover.recipient).of_unit(LedgerUnitId(handover.series, handover.number))
+        return msgspec.structs.replace(item, time_ms=handover.time_s * 1000, pharmacist=handover.pharmacist)

@@ -55,8 +55,6 @@ _DISTINCT_SERIES = """WITH RECURSIVE found (id) AS (
 # This is no migration, so older releases still open the file. The trigger also notes the holdings that they record.
 # Their adoption fails on a table that they lack, so the current holdings are stored as the lineage of the empty id.
 _INDEXES = """BEGIN IMMEDIATE;
-CREATE INDEX IF NOT EXISTS implants_by_patient ON implants (patient, series);
-CREATE INDEX IF NOT EXISTS lot_implants_by_lot ON lot_implants (gtin || lot);
 INSERT OR IGNORE INTO lineage SELECT x'', holding FROM holdings;
 CREATE TRIGGER IF NOT EXISTS holding_is_current BEFORE INSERT ON holdings BEGIN
     INSERT INTO lineage VALUES (x'', new.holding) ON CONFLICT DO NOTHING;
@@ -66,7 +64,7 @@ COMMIT;
 # These triggers belong to one connection, and are not stored.
 _COUNT_WRITES = "".join(
     f"CREATE TEMP TRIGGER {table}_{write} AFTER {write} ON main.{table} BEGIN SELECT count_write({row}.series); END;"
-    for table in ("places", "patients", "parts", "implants", "handovers")
+    for table in ("places", "handovers")
     for write, row in (("INSERT", "new"), ("UPDATE", "new"), ("DELETE", "old"))
 )
 _NOT_ADOPTED = ("own_reports", "outbox", "answered")
@@ -136,6 +134,6 @@ class StockFile:
             yield self._connection
 
     def count_writes(self, series: Iterable[bytes]) -> int:
-        """Return how often this run has changed the places or recipients of some series."""
+        """Return how often this run has changed the places or handovers of some series."""
         with self._lock:
             return sum(self._writes_by_series[each] for each in series)

@@ -34,7 +34,7 @@ class RecallStore:
             self._reopened_tasks += 1
 
     def revision(self, series: Iterable[bytes]) -> int:
-        """Return a number that rises when places or recipients of these series change, or any task is reopened."""
+        """Return a number that rises when places or handovers of these series change, or any task is reopened."""
         return self._file.count_writes(series) + self._reopened_tasks
 
     def task_done(self, task: bytes) -> tuple[bytes, int] | None:

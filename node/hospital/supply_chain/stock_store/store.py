@@ -8,8 +8,8 @@ from node.hospital.supply_chain.stock_store.catalog import ProductCatalog
 from node.hospital.supply_chain.stock_store.dispensings import DispensingStore
 from node.hospital.supply_chain.stock_store.file import StockFile
 from node.hospital.supply_chain.stock_store.holdings import HoldingStore
-from node.hospital.supply_chain.stock_store.implants import ImplantStore
 from node.hospital.supply_chain.stock_store.keys import HolderKeyStore
+from node.hospital.supply_chain.stock_store.old_recipients import OldRecipientTables
 from node.hospital.supply_chain.stock_store.outbox import PartnerOutbox
 from node.hospital.supply_chain.stock_store.recalls import RecallStore
 from node.hospital.supply_chain.stock_store.shipments import ShipmentStore
@@ -31,7 +31,7 @@ class StockStore:
         self.holdings = HoldingStore(file)
         self.shipments = ShipmentStore(file)
         self.dispensings = DispensingStore(file)
-        self.implants = ImplantStore(file)
+        self.old_recipients = OldRecipientTables(file, self.dispensings)
         self.catalog = ProductCatalog(file)
         self.recalls = RecallStore(file)
         self.outbox = PartnerOutbox(file)
@@ -43,11 +43,8 @@ class StockStore:
     def adopt(self, path: Path) -> None:
         """Add the rows of a predecessor's stock store."""
         self._file.adopt(path)
+        self.old_recipients.may_have_rows = True
 
     def series(self, among: Sequence[bytes] | None) -> list[bytes]:
-        """Return each series whose units this member has or had."""
-        return self._file.series_in(("places", "patients", "parts"), among)
-
-    def known_series(self, among: Sequence[bytes] | None) -> list[bytes]:
-        """Return the series of which this member has, has decommissioned or has implanted packs."""
-        return self._file.series_in(("places", "patients", "parts", "endings", "implants"), among)
+        """Return the series of which this member has or has decommissioned packs."""
+        return self._file.series_in(("places", "endings"), among)

@@ -24,6 +24,8 @@ import { recallForm } from './recall_form.js';
  * @property {number} recalled_packs
  * @property {string[]} patients
  * @property {string[]} possibly
+ * @property {string[]} [returned]
+ * @property {number} [unnamed]
  * @property {Task[]} tasks
  * @property {string} [entered_as]
  * @typedef {Pick<Recall, 'gtin' | 'product' | 'level' | 'reasons' | 'tasks'>
@@ -68,9 +70,11 @@ function taskText({ names }, recall, { kind, who, done, contacts = [] }) {
     return html`<b>${words('recalls.clear', { count })}</b>
       <small>${shelf.length ? words('recalls.serials', { serials }) : words('recalls.wholeLot')}</small>`;
   }
+  if (kind === 'unnamed') return html`<b>${words('recalls.unnamed', { count: recall.unnamed })}</b><small>${words('recalls.unnamedWhy')}</small>`;
   if (kind === 'patient') {
     return html`<b>${words('recalls.tell')} ${names.patient(who)}</b>
       ${done ? omitted : html`<p class="contacts">${contacts.length ? contactLinks(contacts) : words('recalls.noPhone')}</p>`}
+      ${recall.returned?.includes(who ?? '') ? html`<small>${words('recalls.returned')}</small>` : omitted}
       ${recall.possibly.includes(who ?? '') ? html`<small>${words('recalls.possibly')}</small>` : omitted}`;
   }
   return html`<b>${words(who === OWN_WARD ? 'recalls.withoutCode' : 'recalls.ward', { ward: who })}</b>`;
@@ -148,7 +152,7 @@ export async function show(here) {
   const keyOf = (/** @type {Recall | EnteredRecall} */ each) => ('lots' in each ? each.recall : `${each.gtin} ${each.lot}`);
   /** @param {Notices} notices */
   async function lookNames({ recalls, entered = [] }) {
-    const patients = recalls.flatMap((each) => each.patients).filter((did) => !asked.has(did));
+    const patients = recalls.flatMap((each) => [...each.patients, ...each.returned ?? []]).filter((did) => !asked.has(did));
     const staff = [...recalls, ...entered].flatMap(({ tasks }) => tasks.flatMap(({ done_by: by, packs = [] }) => [by, ...packs.map((each) => each.given_by)].flatMap((did) => did ?? [])));
     staff.push(...entered.flatMap((each) => each.entered_by ?? []));
     lacksNames = await Promise.all([here.names.lookPatients(patients), here.names.look(staff)]).then(([silent]) => silent.length > 0, () => true);

@@ -7,18 +7,20 @@ from typing import Any
 import pytest
 
 from caretrace.keys.did import encode_did
+from caretrace.operations.goods import TakeBack
 from caretrace.protocol.codec import encode
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.versions import RELEASED
-from node.hospital.supply_chain import implants
-from node.hospital.supply_chain.implants import IMPLANTS_SERVICE, NOTES_SERVICE, OPENINGS
+from node.hospital.supply_chain import implant_sharing
+from node.hospital.supply_chain.implant_sharing import IMPLANTS_SERVICE, NOTES_SERVICE, OPENINGS
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
+from node.servers.api.recipient_operations import record_or_submit
 from tests.support.api_server import until
 from tests.support.json_views import as_json, audit
 from tests.support.product_ledger import GTIN, LOT
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
-from tests.support.trading_members import Traders, packs
+from tests.support.trading_members import Traders, implant, implant_by_lot, packs, unconfirm
 
 SERIALS = [f"{number:04}" for number in range(40)]
 PIA = Actor("pia")
@@ -75,9 +77,9 @@ def test_a_recall_is_told_to_the_hospitals_whose_patients_have_the_device_and_to
 
     async def story() -> None:
         await hospitals.supplied()
-        await hospitals.settled(south.implants.implant(device(0), PIA.key))
-        await hospitals.settled(west.implants.implant(device(10), QUINN.key))
-        await hospitals.settled(west.implants.implant(device(11), QUINN.key))
+        await hospitals.settled(implant(south, device(0), PIA.key))
+        await hospitals.settled(implant(west, device(10), QUINN.key))
+        await hospitals.settled(implant(west, device(11), QUINN.key))
         assert hospitals.recalled() == {}
         await north.dispensing.recall(GTIN, LOT, [device(0), device(11), device(30)], 1)
 
@@ -97,13 +99,13 @@ def test_a_hospital_that_missed_a_recall_logs_its_recalled_implants(
     hospitals.let(PIA, "south")
     hospitals.let(PIA, "east")
 
-    async def implant() -> None:
+    async def follow() -> None:
         await hospitals.supplied()
-        await hospitals.settled(hospitals.houses["south"].implants.implant(device(0), PIA.key))
-        await hospitals.houses["east"].implants.import_from_hospital(PIA.key, "south")
+        await hospitals.settled(implant(hospitals.houses["south"], device(0), PIA.key))
+        await hospitals.houses["east"].implant_sharing.import_from_hospital(PIA.key, "south")
         await until(lambda: hospitals.houses[member].stock_store.recalls.answered_ms is not None)
 
-    hospitals.run(implant)
+    hospitals.run(follow)
     hospitals.leave("south")
     hospitals.leave("east")
     hospitals.run(lambda: hospitals.houses["north"].dispensing.recall(GTIN, LOT, [], 1))
@@ -127,7 +129,7 @@ def test_no_device_is_linked_to_a_patient_who_has_not_let_the_hospital(hospitals
             if said is not None:
                 hospitals.let(PIA, "south", **said)
             with pytest.raises(SupplyChainError) as refused:
-                await south.implants.implant(device(0), PIA.key)
+                await implant(south, device(0), PIA.key)
             assert refusal(refused) == "product.no_consent"
         assert south.stock.find(south.stock.unit(device(0))) is not None
 
@@ -145,16 +147,16 @@ def test_a_device_that_one_does_not_hold_or_that_is_in_somebody_or_recalled_or_e
     async def story() -> None:
         await hospitals.supplied()
         with pytest.raises(SupplyChainError) as refused:
-            await south.implants.implant(device(10), PIA.key)
+            await implant(south, device(10), PIA.key)
         assert refusal(refused) == "product.not_holder"
-        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        await hospitals.settled(implant(south, device(0), PIA.key))
         with pytest.raises(SupplyChainError) as refused:
-            await south.implants.implant(device(0), QUINN.key)
+            await implant(south, device(0), QUINN.key)
         assert refusal(refused) == "product.already_dispensed"
         await north.dispensing.recall(GTIN, LOT, [device(1)], 1)
-        assert hospitals.outcome(await south.implants.implant(device(1), PIA.key)).code == "product.recalled"
+        assert hospitals.outcome(await implant(south, device(1), PIA.key)).code == "product.recalled"
         hospitals.chain.time_ms = hospitals.expiry_s * 1000 + 1000
-        assert hospitals.outcome(await south.implants.implant(device(2), PIA.key)).code == "product.expired"
+        assert hospitals.outcome(await implant(south, device(2), PIA.key)).code == "product.expired"
 
     hospitals.run(story)
 
@@ -169,7 +171,7 @@ def test_a_device_that_is_taken_out_concerns_its_patient_no_more(hospitals: Hosp
 
     async def story() -> None:
         await hospitals.supplied()
-        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        await hospitals.settled(implant(south, device(0), PIA.key))
         await hospitals.settled(south.dispensing.take_back(device(0)))
         await north.dispensing.recall(GTIN, LOT, [], 1)
 
@@ -186,8 +188,8 @@ def test_a_device_whose_serial_number_is_unknown_is_possibly_among_the_recalled_
     async def story() -> None:
         await hospitals.supplied()
         for _ in range(2):
-            west.implants.record_by_lot(GTIN, LOT, None, PIA.key)
-        assert await south.implants.import_from_hospital(PIA.key, "west")
+            await implant_by_lot(west, LOT, PIA.key)
+        assert await south.implant_sharing.import_from_hospital(PIA.key, "west")
         assert hospitals.recalled() == {}
         await north.dispensing.recall(GTIN, LOT, [device(13)], 1)
 
@@ -210,12 +212,12 @@ def test_a_removed_device_leaves_the_list_of_a_hospital_that_follows_again(hospi
 
     async def story() -> None:
         await hospitals.supplied()
-        west.implants.record_by_lot(GTIN, LOT, None, PIA.key)
+        await implant_by_lot(west, LOT, PIA.key)
         for _ in range(2):
-            await south.implants.import_from_hospital(PIA.key, "west")
+            await south.implant_sharing.import_from_hospital(PIA.key, "west")
         assert len(as_json(south.implants.listed())) == 1
-        assert [west.implants.remove_by_lot(GTIN, LOT, PIA.key) for _ in range(2)] == [True, False]
-        await south.implants.import_from_hospital(PIA.key, "west")
+        await record_or_submit(TakeBack(gtin=GTIN, lot=LOT, patient=encode_did(PIA.key)), west)
+        await south.implant_sharing.import_from_hospital(PIA.key, "west")
 
     hospitals.run(story)
 
@@ -223,7 +225,7 @@ def test_a_removed_device_leaves_the_list_of_a_hospital_that_follows_again(hospi
 
 
 def test_each_recall_in_its_lot_lists_an_implant_whose_number_an_earlier_release_may_have_chosen(
-    hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
+    hospitals: Hospitals,
 ) -> None:
     north = hospitals.houses["north"]
     west = hospitals.houses["west"]
@@ -232,10 +234,9 @@ def test_each_recall_in_its_lot_lists_an_implant_whose_number_an_earlier_release
 
     async def story() -> None:
         await hospitals.supplied()
-        with monkeypatch.context() as earlier:
-            earlier.setattr(west.stock_store.implants, "mark_scanned", lambda _: None)
-            await hospitals.settled(west.implants.implant(device(10), PIA.key))
-        await hospitals.settled(west.implants.implant(device(11), QUINN.key))
+        await hospitals.settled(implant(west, device(10), PIA.key))
+        unconfirm(west, device(10))
+        await hospitals.settled(implant(west, device(11), QUINN.key))
         await north.dispensing.recall(GTIN, LOT, [device(13)], 1)
 
     hospitals.run(story)
@@ -254,8 +255,8 @@ def test_a_followed_serial_number_is_certain_only_if_its_hospital_says_so(hospit
 
     async def story() -> None:
         await hospitals.supplied()
-        await hospitals.settled(west.implants.implant(device(10), PIA.key))
-        assert await south.implants.import_from_hospital(PIA.key, "west") is not is_older
+        await hospitals.settled(implant(west, device(10), PIA.key))
+        assert await south.implant_sharing.import_from_hospital(PIA.key, "west") is not is_older
         await north.dispensing.recall(GTIN, LOT, [device(13)], 1)
 
     hospitals.run(story)
@@ -269,12 +270,12 @@ def test_a_patient_who_moves_lets_the_next_hospital_follow_and_the_last_one_forg
 
     async def story() -> None:
         await hospitals.supplied()
-        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        await hospitals.settled(implant(south, device(0), PIA.key))
         with pytest.raises(SupplyChainError) as refused:
-            await west.implants.import_from_hospital(PIA.key, "south")
+            await west.implant_sharing.import_from_hospital(PIA.key, "south")
         assert refusal(refused) == "product.no_consent"
         hospitals.let(PIA, "west")
-        assert await west.implants.import_from_hospital(PIA.key, "south")
+        assert await west.implant_sharing.import_from_hospital(PIA.key, "south")
         hospitals.chain.revoke(PIA, first)
         await north.dispensing.recall(GTIN, LOT, [], 2)
 
@@ -290,7 +291,7 @@ def test_a_hospital_whose_program_asks_without_leave_is_told_nothing(hospitals: 
 
     async def story() -> None:
         await hospitals.supplied()
-        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        await hospitals.settled(implant(south, device(0), PIA.key))
         assert await south.services[IMPLANTS_SERVICE.name]("west", PIA.key) == b""
         assert await south.services[IMPLANTS_SERVICE.name]("west", b"") == b""
         assert await south.services[NOTES_SERVICE.name]("west", PIA.key) == b""
@@ -310,11 +311,11 @@ def test_a_request_for_implants_is_a_look_in_the_trail_and_version_3_requires_it
 
     async def story() -> None:
         await hospitals.supplied()
-        await hospitals.settled(south.implants.implant(device(0), PIA.key))
+        await hospitals.settled(implant(south, device(0), PIA.key))
         with monkeypatch.context() as patch:
-            patch.setattr(implants, "IMPLANTS_TIMEOUT_S", 0)
-            assert bool(await south.implants.on_request("west", PIA.key)) == tells_without_a_line
-        assert [await west.implants.import_from_hospital(PIA.key, "south") for _ in range(2)] == [True, True]
+            patch.setattr(implant_sharing, "IMPLANTS_TIMEOUT_S", 0)
+            assert bool(await south.implant_sharing.on_request("west", PIA.key)) == tells_without_a_line
+        assert [await west.implant_sharing.import_from_hospital(PIA.key, "south") for _ in range(2)] == [True, True]
         assert len(as_json(west.implants.listed())) == 1
 
     hospitals.run(story)
@@ -332,13 +333,13 @@ def test_a_hospital_that_names_a_device_which_the_patient_never_got_is_not_belie
 
     async def story() -> None:
         await hospitals.supplied()
-        await hospitals.settled(south.implants.implant(device(0), PIA.key))
-        openings = await south.implants.on_request("west", PIA.key)
+        await hospitals.settled(implant(south, device(0), PIA.key))
+        openings = await south.implant_sharing.on_request("west", PIA.key)
         assert len(OPENINGS.decode(openings)) == 1
         for answer in (openings, b"", encode("none")):
             south.services = {**south.services, IMPLANTS_SERVICE.name: saying(answer)}
             with pytest.raises(SupplyChainError) as refused:
-                await west.implants.import_from_hospital(QUINN.key, "south")
+                await west.implant_sharing.import_from_hospital(QUINN.key, "south")
             assert refusal(refused) == "product.not_told"
 
     hospitals.run(story)

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from caretrace.answers.product import Product
 from caretrace.protocol.product import lot_id
 from node.hospital.supply_chain.lost_goods import LostStockRecovery
+from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.ledger.views.index import LedgerIndex
 from storage.database import DiskFullError
@@ -21,7 +22,7 @@ from tests.support.product_ledger import GTIN, LOT
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 from tests.support.state_reads import state_reads
-from tests.support.trading_members import SSCC, Traders, packs
+from tests.support.trading_members import SSCC, Traders, implant, implant_by_lot, packs
 
 PIA = Actor("pia")
 QUINN = Actor("quinn")
@@ -52,8 +53,8 @@ def traders(tmp_path: Path) -> Iterator[Traders]:
         await world.commission(["4", "5"], "PART")
         await world.deliver("north", "south", packs(["1", "2", "4"]), [])
         await world.ship("north", "south", packs(["5"]), [])
-        await world.settled(south.implants.implant(*packs(["1"]), PIA.key))
-        south.implants.record_by_lot(GTIN, "PART", None, PIA.key)
+        await world.settled(implant(south, *packs(["1"]), PIA.key))
+        await implant_by_lot(south, "PART", PIA.key)
         await south.dispensing.quarantine(packs(["4"]), "suspect")
         await north.dispensing.recall(GTIN, LOT, [], 1)
 
@@ -75,13 +76,13 @@ def count_work(traders: Traders, new_lots: range) -> dict[str, tuple[int, int]]:
     """Use up more lots, and restart. Return the lookups in the state and the steps of SQLite for each list."""
 
     async def use_up() -> None:
-        implants = traders.houses["south"].implants
+        south = traders.houses["south"]
         for lot in (f"OLD{number}" for number in new_lots):
             await traders.commission(serials := [f"{lot}a", f"{lot}b"], lot)
             await traders.deliver("north", "south", packs(serials), [])
             await traders.deliver("south", "west", packs(serials[1:]), [])
-            await traders.settled(implants.implant(packs(serials)[0], QUINN.key))
-            implants.record_by_lot(GTIN, lot, None, QUINN.key)
+            await traders.settled(implant(south, packs(serials)[0], QUINN.key))
+            await implant_by_lot(south, lot, QUINN.key)
 
     traders.run(use_up)
     show_lists(traders)
@@ -202,7 +203,7 @@ def test_a_delivery_does_not_count_the_patients_of_earlier_recalls_again(traders
     assert south.stock_store.holdings.knows(arrival.holding)
     assert lot_id(GTIN, LOT) in south.stock_store.recalls.reported_lots()
 
-    with patch.object(south.reports, "patients", wraps=south.reports.patients) as patients:
+    with patch.object(south.recipients, "dispensed_numbers") as patients:
         trio.run(south.reports.work, [arrival])
 
     patients.assert_not_called()
@@ -267,7 +268,7 @@ def test_a_finished_recall_shows_each_change(traders: Traders, change: str) -> N
     (handover,) = store.dispensings.handovers(south.stock.unit(given))
     offline = replace(handover, serial="A0", number=unit.number, recipient=QUINN.key, tx_id=None)
     in_store: dict[str, Callable[[], None]] = {
-        "part": lambda: store.dispensings.record_partial_dispensing(*unit, QUINN.key),
+        "part": lambda: south.recipients.add(GivenItem(patient=QUINN.key, is_part=True).of_unit(unit)),
         "offline": lambda: store.dispensings.record_handover(offline),
         "reopened": lambda: store.recalls.reopen_task(bytes.fromhex(before[-1].tasks[0].task)),
         "name": lambda: store.catalog.change_products(

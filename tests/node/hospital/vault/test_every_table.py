@@ -30,7 +30,7 @@ from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.mpi_store import MpiStore
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.hospital.supply_chain.unverified import PackLabel
+from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.hospital.vault.rows import row_kind
@@ -72,7 +72,9 @@ class FullHospital(Merger):
         north.data_keys.label_key(PIA.key, ANY_ID)
         await north.chart_holds.freeze(PIA.key, CAUSE)
         await north.chart_holds.step()
-        north.supply_chain.unverified.implant(PackLabel(GTIN, "A-17", "0042"), PIA.key)
+        north.supply_chain.recipients.add(
+            GivenItem(gtin=GTIN, lot="A-17", serial="0042", patient=PIA.key, is_implant=True)
+        )
         north.supply_chain.local_recalls.enter(PublishedRecall(gtin=GTIN, lots=["A-17"], level=1, reference="17"), b"")
         InboxStore(north.data_keys).add(example_of(InboxEntry, mrns=(MRN,)), f"PID|||4711||{PERSON.family}".encode())
         await self._identify_pia()

@@ -25,7 +25,7 @@ from tests.support.small_ledger import Actor
 from tests.support.sso_hospital import FHIR, bearer, letting_logins_in
 from tests.support.store_damage import damage_row
 from tests.support.story import DAY_S
-from tests.support.trading_members import SSCC, Traders, packs
+from tests.support.trading_members import SSCC, Traders, implant, packs, unconfirm
 
 PAULA, OLGA, SAM, BEN, PIA = (Actor(name) for name in ("paula", "olga", "sam", "ben", "pia"))
 SERIALS = ["0001", "0002", "0003"]
@@ -338,12 +338,9 @@ def test_a_serial_number_that_an_older_release_may_have_chosen_for_an_implant_is
     async def work(pharmacy: Pharmacy) -> None:
         trade = pharmacy.services.supply_chain
         pharmacy.traders.chain.grant(PIA, provision(members=("west",), actions=("share",), purposes=("PATSFTY",)))
-        await trade.implants.implant(*packs(["0002"]), PIA.key)
-        await trade.dispensing.dispense(*packs(["0001"]), PIA.key)
-        series = trade.stock.unit(*packs(["0001"])).series
-        trade.stock_store.implants.record_implants(
-            "west", trade.stock_store.dispensings.recipients_of_series(series)
-        )  # 0.5.0 noted no scan.
+        await implant(trade, *packs(["0002"]), PIA.key)
+        await implant(trade, *packs(["0001"]), PIA.key)
+        unconfirm(trade, *packs(["0001"]))
 
         seen = [await pharmacy.scan(serial) for serial in ("0001", "0002")]
         await pharmacy.recall("0003")

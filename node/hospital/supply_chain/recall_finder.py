@@ -1,0 +1,134 @@
+"""Tells which recalls name an item: those on the ledger, and the local ones. All methods block on the disk."""
+
+import logging
+from typing import NamedTuple
+
+from caretrace.protocol.product import lot_id
+from caretrace.protocol.product_state import LOTS, SERIES, SeriesEntry
+from node.hospital.supply_chain.labels import normalise_lot, shorter_lots
+from node.hospital.supply_chain.local_recalls import Involvement, LocalRecall, LocalRecallStore
+from node.hospital.supply_chain.lot_stock import LotStockLocator
+from node.hospital.supply_chain.recipient_store import GivenItem, ItemGroup
+from node.hospital.supply_chain.recipients import RecipientRegister
+from node.hospital.supply_chain.stock import Pack, StockLocator
+from node.hospital.vault.errors import VaultError
+from node.ledger.views.index import LedgerIndex
+from node.ledger.views.product import show_recall_reasons
+from storage.ledger import Ledger
+
+log = logging.getLogger("caretrace.trade")
+
+_GTIN_DIGITS = 14
+
+
+class LotRecall(NamedTuple):
+    """All recalls of one lot together. The ledger has a class only for a whole lot, and single packs in ``series``."""
+
+    gtin: str
+    lot: str
+    ledger_level: int | None
+    series: dict[bytes, SeriesEntry]
+    reasons: list[str]
+    local: list[LocalRecall]
+
+    @property
+    def level(self) -> int | None:
+        """The most serious class."""
+        return min(filter(None, (self.ledger_level, *(each.level for each in self.local))), default=None)
+
+    @property
+    def has_recalled_packs(self) -> bool:
+        """Whether the ledger has a recall of single packs."""
+        return any(each.recalled for each in self.series.values())
+
+
+class RecallFinder:
+    """Compares the entries about recipients with the recalls."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        recipients: RecipientRegister,
+        local: LocalRecallStore,
+        stock: StockLocator,
+        lots: LotStockLocator,
+    ) -> None:
+        self._ledger = ledger
+        self._recipients = recipients
+        self.local = local
+        self._stock = stock
+        self._lots = lots
+
+    def recall_of(self, gtin: str, lot: str) -> LotRecall | None:
+        """Return how a lot is recalled; None if no pack of it is."""
+        local = [each for each in self.local.of_product(gtin) if normalise_lot(lot) in each.lots]
+        return self._with_ledger(gtin, lot, local)
+
+    def _with_ledger(self, gtin: str, lot: str, local: list[LocalRecall]) -> LotRecall | None:
+        state = self._ledger.state
+        entry = LOTS.get(state, lot_id(gtin, lot))
+        series = self._recipients.series_of_lot(gtin, lot) if entry else {}
+        reasons = (*show_recall_reasons(state, lot_id(gtin, lot)), *sorted(each.reason or "" for each in local))
+        level = entry.level if entry else None
+        recall = LotRecall(gtin, lot, level, series, [*dict.fromkeys(filter(None, reasons))], local)
+        return recall if recall.level or recall.has_recalled_packs else None
+
+    def recalls_about(self, gtin: str, lot: str, is_verified: bool) -> list[LotRecall]:
+        """Return the recalls of an item's lot. Only the ledger can confirm where a scanned lot ends."""
+        readings = [lot, *(() if is_verified else sorted(shorter_lots(lot)))]
+        return [recall for each in readings if (recall := self.recall_of(gtin, each))]
+
+    def candidates(self, gtin: str, lot: str) -> list[GivenItem]:
+        """Return the stored entries that a recall of a lot may name."""
+        store = self._recipients.store
+        longer = (item for each in store.longer_lots(gtin, lot) for item in store.of_group(ItemGroup(gtin, each)))
+        return [*self._recipients.stored_of_lot(gtin, lot), *(item for item in longer if not item.is_verified)]
+
+    def involvement(self, recall: LotRecall, item: GivenItem) -> Involvement:
+        """Tell whether a recall names one of its resolved ``candidates``."""
+        found = {self._named_on_ledger(recall, item), *(each.names(item.serial) for each in recall.local)}
+        if "recalled" in found and normalise_lot(item.lot) == normalise_lot(recall.lot):
+            return "recalled"
+        return "possibly" if any(found) else ""
+
+    def _named_on_ledger(self, recall: LotRecall, item: GivenItem) -> Involvement:
+        if recall.ledger_level:
+            return "recalled"
+        if not recall.has_recalled_packs:
+            return ""
+        if item.is_unconfirmed or not item.serial:
+            # Without serial numbers, a medicine's recall concerns its whole lot.
+            return "recalled" if item.series and not item.is_implant else "possibly"
+        units = [item.unit] if item.series else self._stock.commissioned(Pack(item.gtin, item.serial))
+        if any(map(self._stock.is_recalled, units)):
+            return "recalled"
+        return "" if units else "possibly"
+
+    def all(self) -> tuple[list[LotRecall], bool]:
+        """Return the recalls in force by lot, and whether no damage hides any."""
+        entered, is_complete = self.local.all()
+        local = dict[tuple[str, str], list[LocalRecall]]()
+        for each in reversed(entered):
+            for key in () if each.undone_ms else each.lots:
+                local.setdefault((each.gtin, key), []).append(each)
+        try:
+            lots = self._lots_recalled_on_ledger()
+        except VaultError as error:
+            log.error("the lots that were dispensed here cannot be read: %s", error)
+            return [], False
+        for gtin, key in local.keys() - {(gtin, normalise_lot(lot)) for gtin, lot in lots}:
+            lots.add((gtin, local[gtin, key][0].lots[key]))
+        found = (self._with_ledger(gtin, lot, local.get((gtin, normalise_lot(lot)), [])) for gtin, lot in sorted(lots))
+        return [*filter(None, found)], is_complete
+
+    def _lots_recalled_on_ledger(self) -> set[tuple[str, str]]:
+        if (recalled := LedgerIndex(self._ledger).find_recalled_lots()) is not None:
+            return {(each[:_GTIN_DIGITS], each[_GTIN_DIGITS:]) for each in recalled}
+        # The index is not ready, so check all that this member has had.
+        state = self._ledger.state
+        named = {lot_id(each.gtin, each.lot) for each in self._recipients.store.groups() if each.lot}
+        own = [entry for series in self._recipients.series(None) if (entry := SERIES.get(state, series))]
+        lots = [lot for name in named.union(each.lot for each in own) if (lot := LOTS.get(state, name))]
+        in_part = {each.lot for each in own if each.recalled}
+        in_part.update(*map(self._lots.partly_recalled_lots, {lot.gtin for lot in lots}))
+        return {(lot.gtin, lot.lot) for lot in lots if lot.level or lot_id(lot.gtin, lot.lot) in in_part}

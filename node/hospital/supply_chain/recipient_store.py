@@ -1,0 +1,293 @@
+"""Stores who got which item: from a member or not, with or without a serial number.
+
+Each entry is one row, at the next position in its group. A unit of the ledger is in the group of its series, because
+its manufacturer may correct the lot. Any other item is in the group of its lot. All methods block on the disk.
+"""
+
+import logging
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from hashlib import sha256
+from threading import RLock
+from typing import NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+from nacl.utils import random
+
+from node.hospital.supply_chain.labels import normalise_lot, shorter_lots
+from node.hospital.supply_chain.serials import LedgerUnitId
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import DataKeyDamagedError, RowDamagedError
+from node.hospital.vault.lru_cache import BoundedCache
+from node.hospital.vault.release_guard import RECIPIENT_MARK
+from node.hospital.vault.store_marks import mark_store
+from node.hospital.vault.table_rules import BY_PATIENT, NO_NAMES, Import, Keep, Key, Merger, With
+from node.hospital.vault.tables import Table
+
+log = logging.getLogger("caretrace.trade")
+
+ITEMS_CACHED_MAX = 100_000
+ID_BYTES = 16
+_ROW_KEY_BYTES = 20
+
+
+class GivenItem(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """An item, and the ``patient`` or else the ``ward`` that got it. With neither, that knowledge is lost.
+
+    Attributes:
+        expiry: as in the barcode, ``YYMMDD``.
+        pharmacist: who has recorded it; empty for the operator.
+        followed_from: the other hospital that has implanted it.
+        series: with ``number``, its unit on the ledger, from which ``RecipientRegister`` reads its label.
+        commitment: the recipient has the item exactly while the ledger has this dispensing. So an entry, its return
+            and its cancellation are stored before their transaction is sent.
+        salt: opens the commitment that was made to this recipient.
+        from_ward: the ward that had it before the patient.
+        is_verified: the ledger had its lot when it was recorded.
+        is_part: the recipient got some of its contents, and the pack itself went elsewhere or stayed.
+        is_unconfirmed: a release up to 0.5.0 may have chosen its serial number.
+        is_returned: it was brought back or explanted.
+        is_cancelled: the entry was a mistake, or a newer one replaces it. It stays, so that notices are retracted.
+    """
+
+    id: bytes = msgspec.field(default_factory=lambda: random(ID_BYTES))
+    gtin: str = ""
+    lot: str = ""
+    time_ms: int = 0
+    serial: str | None = None
+    expiry: str | None = None
+    patient: bytes = b""
+    ward: str = ""
+    pharmacist: bytes = b""
+    followed_from: str = ""
+    series: bytes = b""
+    number: int = 0
+    commitment: bytes = b""
+    salt: bytes = b""
+    from_ward: str = ""
+    is_implant: bool = False
+    is_verified: bool = False
+    is_part: bool = False
+    is_unconfirmed: bool = False
+    is_returned: bool = False
+    is_cancelled: bool = False
+    position: int = 0
+
+    @property
+    def unit(self) -> LedgerUnitId:
+        """Its unit on the ledger, if it has a ``series``."""
+        return LedgerUnitId(self.series, self.number)
+
+    def of_unit(self, unit: LedgerUnitId) -> "GivenItem":
+        """Return a new entry for the same recipient, about a unit of the ledger."""
+        return replace(self, id=random(ID_BYTES), series=unit.series, number=unit.number, is_verified=True)
+
+
+DAMAGED = GivenItem(id=b"")
+"""Stands for a row that cannot be read, so that a recall counts it and still names the others."""
+
+
+class ItemGroup(NamedTuple):
+    """A lot or else a series, and how many of its positions are used. Some may be empty."""
+
+    gtin: str
+    lot: str
+    positions: int = 0
+    series: bytes = b""
+
+    @property
+    def key(self) -> bytes:
+        """The key of its row, with which the keys of its entries begin."""
+        return _key("series", self.series.hex()) if self.series else _key(self.gtin, normalise_lot(self.lot))
+
+
+class RecipientStore:
+    """The entries of one member, as they are stored. ``RecipientRegister`` says which of them count.
+
+    Attributes:
+        changing: hold it from a check until the write that depends on it.
+    """
+
+    def __init__(self, data_keys: DataKeyStore) -> None:
+        self.changing = RLock()
+        self._data_keys = data_keys
+        self._items = _PACKS.open(data_keys)
+        self._groups = _LOTS.open(data_keys)
+        self._serials = _SERIALS.open(data_keys)
+        self._implants = _IMPLANTS.open(data_keys)
+        # Each pharmacy page asks for the entries of all recalled lots every few seconds.
+        self._cached = BoundedCache[bytes, Sequence[GivenItem]](ITEMS_CACHED_MAX)
+        self._longer_lots: defaultdict[bytes, set[str]] | None = None
+
+    def change(
+        self, *, add: Sequence[GivenItem] = (), update: Sequence[GivenItem] = (), remove: Sequence[GivenItem] = ()
+    ) -> list[GivenItem]:
+        """Change entries in one transaction. Return the new ones with their positions."""
+        with self.changing, self._items.transaction():
+            if add or update:
+                mark_store(self._data_keys, RECIPIENT_MARK)
+            for item in (*add, *update, *remove):
+                self._cached.pop(_group_of(item).key)
+            for item in remove:
+                self._items.remove(_row_key(item))
+            for item in update:
+                self._items.put(_row_key(item), item)
+            return [*map(self._add, add)]
+
+    def add_missing(self, items: Sequence[GivenItem]) -> None:
+        """Add those entries whose ids are new. So an import can be repeated, and undoes no correction."""
+        with self.changing:
+            known = {each.id for group in {*map(_group_of, items)} for each in self.of_group(group)}
+            self.change(add=[each for each in items if each.id not in known])
+
+    def _add(self, item: GivenItem) -> GivenItem:
+        group = self._groups.get(_group_of(item).key) or _group_of(item)
+        self._groups.put(group.key, group._replace(positions=group.positions + 1))
+        if self._longer_lots is not None and not group.positions:
+            _index_readings(group, self._longer_lots)
+        item = replace(item, position=group.positions)
+        self._items.put(_row_key(item), item)
+        if item.series or item.serial:
+            key = _unit_key(item.unit) if item.series else _key(item.gtin, item.serial or "")
+            self._serials.put(key, (self._serials.get(key) or b"") + _row_key(item))
+        if item.is_implant:
+            self._implants.put(item.patient, [*(self._implants.get(item.patient) or ()), _row_key(item)])
+        return item
+
+    def with_serial(self, gtin: str, serial: str) -> list[GivenItem]:
+        """Return the entries about a serial number that is no unit of the ledger, the oldest first."""
+        return self._indexed(_key(gtin, serial))
+
+    def of_unit(self, unit: LedgerUnitId) -> list[GivenItem]:
+        """Return the entries about a unit of the ledger, the oldest first."""
+        return self._indexed(_unit_key(unit))
+
+    def _indexed(self, key: bytes) -> list[GivenItem]:
+        keys = self._serials.get(key) or b""
+        return self._read(keys[at : at + _ROW_KEY_BYTES] for at in range(0, len(keys), _ROW_KEY_BYTES))
+
+    def _read(self, keys: Iterable[bytes]) -> list[GivenItem]:
+        return [*filter(None, map(self._items.get, keys))]
+
+    def at_position(self, group: ItemGroup, position: int) -> GivenItem | None:
+        """Return one entry of a group."""
+        return self._items.get(group.key + position.to_bytes(4))
+
+    def of_group(self, group: ItemGroup) -> Sequence[GivenItem]:
+        """Return the entries of a lot or series, the oldest first. Some may be ``DAMAGED``."""
+        with self.changing:
+            if (items := self._cached.get(group.key)) is None:
+                stored = self._groups.get(group.key)
+                found = (self._read_or_damaged(group, each) for each in range(stored.positions if stored else 0))
+                items = (*filter(None, found),)
+                if DAMAGED not in items:
+                    self._cached.put(group.key, items, 1 + len(items))
+            return items
+
+    def _read_or_damaged(self, group: ItemGroup, position: int) -> GivenItem | None:
+        try:
+            return self.at_position(group, position)
+        except (RowDamagedError, DataKeyDamagedError) as error:
+            log.error("the recipient of a pack cannot be read: %s", error)
+            return DAMAGED
+
+    def groups(self) -> Iterator[ItemGroup]:
+        """Yield all groups, in no order."""
+        return self._groups.values()
+
+    def series(self, among: Sequence[bytes] | None) -> list[bytes]:
+        """Return the series that have entries: all, or those ``among`` some."""
+        groups = self.groups() if among is None else (self._groups.get(series_group(each).key) for each in among)
+        return [group.series for group in groups if group and group.series]
+
+    def longer_lots(self, gtin: str, lot: str) -> list[str]:
+        """Return the stored lots that may be this one with the next part of the barcode attached."""
+        with self.changing:
+            if self._longer_lots is None:
+                index = defaultdict[bytes, set[str]](set)
+                for group in self.groups():
+                    _index_readings(group, index)
+                self._longer_lots = index
+            return sorted(self._longer_lots.get(ItemGroup(gtin, lot).key, ()))
+
+    def implants(self, patient: bytes | None) -> list[GivenItem]:
+        """Return the entries about implants of one patient, or of all."""
+        lists = self._implants.values() if patient is None else [self._implants.get(patient) or []]
+        return self._read(key for keys in lists for key in keys)
+
+
+def series_group(series: bytes) -> ItemGroup:
+    """Return the group of a series' units."""
+    return ItemGroup("", "", series=series)
+
+
+def _group_of(item: GivenItem) -> ItemGroup:
+    return series_group(item.series) if item.series else ItemGroup(item.gtin, item.lot)
+
+
+def _index_readings(group: ItemGroup, index: defaultdict[bytes, set[str]]) -> None:
+    for shorter in shorter_lots(group.lot) if group.lot else ():
+        index[ItemGroup(group.gtin, shorter).key].add(group.lot)
+
+
+def _key(scope: str, text: str) -> bytes:
+    return sha256(f"{scope} {text}".encode()).digest()[:16]
+
+
+def _unit_key(unit: LedgerUnitId) -> bytes:
+    return _key(unit.series.hex(), str(unit.number))
+
+
+def _row_key(item: GivenItem) -> bytes:
+    return _group_of(item).key + item.position.to_bytes(4)
+
+
+def _adopt_packs(merger: Merger) -> None:
+    old = RecipientStore(merger.old)
+    for group in old.groups():
+        items = (old.at_position(group, position) for position in range(group.positions))
+        merger.component(RecipientStore).add_missing([*filter(None, items)])
+
+
+_FOR_RECALLS = Keep("a recall must find the chart")
+_PACKS = Table(
+    "packs",
+    Key[bytes]("hash of a lot or series, position"),
+    GivenItem,
+    content="an item, and [who got it](trade.md#who-got-an-item)",
+    on_damage="fail",
+    at_merger=Import(_adopt_packs),
+    at_forget=_FOR_RECALLS,
+    after_restore="backup",
+)
+_LOTS = Table(
+    "packlots",
+    Key[bytes]("hash of a lot or series"),
+    ItemGroup,
+    content="how many positions it has in `packs`",
+    on_damage="fail",
+    at_merger=With("packs"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_SERIALS = Table(
+    "packserials",
+    Key[bytes]("hash of a serial number or unit"),
+    bytes,
+    content="index: its keys in `packs`, joined",
+    on_damage="fail",
+    at_merger=With("packs"),
+    at_forget=NO_NAMES,
+    after_restore="backup",
+)
+_IMPLANTS = Table(
+    "packimplants",
+    BY_PATIENT,
+    list[bytes],
+    content="index: the keys of a patient's implants in `packs`",
+    on_damage="fail",
+    at_merger=With("packs"),
+    at_forget=_FOR_RECALLS,
+    after_restore="backup",
+)

@@ -1,0 +1,191 @@
+"""The one record of who got an item. It is local, and correctable. All methods block on the disk."""
+
+import logging
+import sqlite3
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
+from typing import Literal
+
+from msgspec.structs import replace
+
+from caretrace.protocol.product import lot_id, unit_id
+from caretrace.protocol.product_state import SERIES, UNITS, SeriesEntry
+from node.hospital.member.context import MemberContext
+from node.hospital.people.mrn_index import MrnIndex
+from node.hospital.supply_chain.labels import PackLabel
+from node.hospital.supply_chain.recipient_store import GivenItem, ItemGroup, RecipientStore, series_group
+from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
+from node.hospital.supply_chain.stock import Pack, StockLocator
+from node.hospital.supply_chain.stock_store.store import StockStore
+from node.hospital.vault.errors import VaultError
+from node.ledger.contracts.entries import is_member_or_successor
+from node.ledger.contracts.people import was_registered_without_key
+from node.ledger.contracts.product import lot_of
+from node.ledger.views.index import LedgerIndex
+
+log = logging.getLogger("caretrace.trade")
+
+
+def current(items: Iterable[GivenItem]) -> list[GivenItem]:
+    """Return those resolved entries whose recipients still have their items."""
+    return [each for each in items if not (each.is_returned or each.is_cancelled)]
+
+
+class RecipientRegister:
+    """Reads the stored entries together with the ledger, and corrects them."""
+
+    def __init__(
+        self,
+        context: MemberContext,
+        store: RecipientStore,
+        stock_store: StockStore,
+        serials: SerialListStore,
+        stock: StockLocator,
+        mrn_index: MrnIndex,
+    ) -> None:
+        """Take over the entries of older releases. The node also starts if that fails."""
+        self._context = context
+        self._store = store
+        self._stock_store = stock_store
+        self._serials = serials
+        self._stock = stock
+        self._mrn_index = mrn_index
+        try:
+            self.migrate()
+        except (VaultError, sqlite3.Error) as error:
+            log.error("the recipients in trade/book.db cannot be moved to the custody store yet: %s", error)
+
+    def migrate(self) -> None:
+        """Take over the entries in the stock store, if it may have any."""
+        if self._stock_store.old_recipients.may_have_rows:
+            self._stock_store.old_recipients.move_to(self._store, self._context.member)
+
+    @property
+    def store(self) -> RecipientStore:
+        """The stored entries. It raises an error while some have not been migrated."""
+        self.migrate()
+        return self._store
+
+    def resolved(self, items: Iterable[GivenItem]) -> Iterator[GivenItem]:
+        """Yield stored entries with what the ledger says of them. Pending and refused dispensings are left out."""
+        state = self._context.state
+        lots = cache(lambda series: (entry := SERIES.get(state, series)) and lot_of(entry, state))
+        for item in items:
+            if not item.series:
+                yield item
+            elif lot := lots(item.series):
+                labelled = replace(item, gtin=lot.gtin, lot=lot.lot, serial=self._serials.printed(item.unit))
+                dispensed = UNITS.get(state, unit_id(*item.unit)).dispensed
+                if dispensed and dispensed.patient == item.commitment:
+                    time_ms = item.time_ms or dispensed.time_ms
+                    yield replace(labelled, time_ms=time_ms, is_returned=False, is_cancelled=False)
+                elif not item.commitment or item.is_returned or item.is_cancelled:
+                    yield labelled
+
+    def series(self, among: Sequence[bytes] | None) -> list[bytes]:
+        """Return the series whose packs this member has, has used or follows: all, or those ``among`` some."""
+        return sorted({*self._stock_store.series(among), *self.store.series(among)})
+
+    def series_of_lot(self, gtin: str, lot: str) -> dict[bytes, SeriesEntry]:
+        """Return the series of a lot, even if this node lacks their serial numbers."""
+        listed = LedgerIndex(self._context.ledger).find_series_of_lot(gtin, lot)
+        if listed is None:
+            listed = sorted({*self._serials.series(gtin), *self.series(None)})
+        entries = ((series, SERIES.get(self._context.state, series)) for series in listed)
+        return {series: entry for series, entry in entries if entry and entry.lot == lot_id(gtin, lot)}
+
+    def stored_of_lot(self, gtin: str, lot: str) -> list[GivenItem]:
+        """Return a lot's entries, not yet resolved. Only lots that the ledger lacked may be spelled differently."""
+        by_series = (self.store.of_group(series_group(series)) for series in self.series_of_lot(gtin, lot))
+        by_lot = (each for each in self.store.of_group(ItemGroup(gtin, lot)) if not each.is_verified or each.lot == lot)
+        return [*(item for items in by_series for item in items), *by_lot]
+
+    def dispensed_numbers(self, series: bytes) -> set[int]:
+        """Return the units of a series that somebody has from this member."""
+        items = current(self.resolved(self.store.of_group(series_group(series))))
+        return {each.number for each in self._own_packs(items) if each.series}
+
+    def of_unit(self, unit: LedgerUnitId) -> GivenItem | None:
+        """Return who has a unit from this member."""
+        return next(reversed(self._own_packs(current(self.resolved(self.store.of_unit(unit))))), None)
+
+    def with_serial(self, label: PackLabel) -> GivenItem | None:
+        """Return who has the item with a serial number from this member, or else has returned an unverified one."""
+        if not label.serial:
+            return None
+        units = self._stock.commissioned(Pack(label.gtin, label.serial))
+        unverified = (each for each in self.store.with_serial(label.gtin, label.serial)[::-1] if not each.is_cancelled)
+        return next(filter(None, (*map(self.of_unit, units), *unverified)), None)
+
+    def without_serial(self, label: PackLabel) -> list[GivenItem]:
+        """Return who has items of a lot from this member that no serial number tells apart, the newest first."""
+        items = self._own_packs(current(self.resolved(self.stored_of_lot(label.gtin, label.lot or ""))))
+        return sorted((each for each in items if each.id and not each.serial), key=lambda each: each.time_ms)[::-1]
+
+    def given_to(self, label: PackLabel, *, patient: bytes = b"", ward: str = "") -> list[GivenItem]:
+        """Return those items of ``without_serial`` that one patient or ward has."""
+        charts = self.charts_of(patient) if patient else [b""]
+        return [each for each in self.without_serial(label) if each.patient in charts and each.ward == ward]
+
+    def implants_of(self, patient: bytes | None) -> list[GivenItem]:
+        """Return the devices that one patient has, also from before her MRNs have moved, or those of all patients."""
+        charts: Sequence[bytes | None] = [None] if patient is None else self.charts_of(patient)
+        return current(self.resolved(item for chart in charts for item in self.store.implants(chart)))
+
+    def is_own(self, item: GivenItem) -> bool:
+        """Tell whether this member, or one that it has taken over, has given an item out."""
+        hospital = item.followed_from
+        return not hospital or is_member_or_successor(self._context.member, hospital, self._context.state)
+
+    def _own_packs(self, items: Iterable[GivenItem]) -> list[GivenItem]:
+        return [each for each in items if self.is_own(each) and not each.is_part]
+
+    def charts_of(self, patient: bytes) -> list[bytes]:
+        """Return the charts under which a patient's items are stored: her own, and those that her MRNs have left."""
+        former = (chart for _, chart in self._mrn_index.former_charts(patient))
+        return [*dict.fromkeys((patient, *(each for each in former if self.current_chart(each) == patient)))]
+
+    def current_chart(self, chart: bytes) -> bytes:
+        """Return whom to tell about an item. A patient without a key was named by an MRN, which may have moved."""
+        if was_registered_without_key(self._context.state, chart):
+            try:
+                return self._mrn_index.current_chart(chart)
+            except VaultError as error:
+                log.error("a recall names a chart whose MRNs cannot be read: %s", error)
+        return chart
+
+    def add(self, *items: GivenItem) -> list[GivenItem]:
+        """Store new entries, by default with the present time."""
+        return self.store.change(add=[replace(each, time_ms=each.time_ms or self._context.wall_ms()) for each in items])
+
+    def pass_on(self, item: GivenItem, recipient: GivenItem) -> GivenItem:
+        """Replace an item's entry with one for another recipient. It takes over the ledger's dispensing."""
+        successor = replace(
+            item,
+            id=GivenItem().id,
+            patient=recipient.patient,
+            ward=recipient.ward,
+            pharmacist=recipient.pharmacist,
+            is_implant=recipient.is_implant,
+            from_ward="" if recipient.ward else item.ward or item.from_ward,
+            # A correction changes who got the item, not when.
+            time_ms=self._context.wall_ms() if item.ward else item.time_ms,
+            salt=item.salt if item.patient == recipient.patient else b"",
+        )
+        return self.store.change(update=[replace(item, commitment=b"", is_cancelled=True)], add=[successor])[0]
+
+    def bind(self, committed: GivenItem) -> None:
+        """Give a unit's entry the commitment that the ledger has accepted. It may have been corrected meanwhile."""
+        with self.store.changing:
+            if item := self.of_unit(committed.unit):
+                self.store.change(update=[replace(item, commitment=committed.commitment, salt=committed.salt)])
+
+    def end(self, items: Iterable[GivenItem], how: Literal["returned", "cancelled"]) -> None:
+        """Record that recipients no longer have their items. With a commitment, it counts once the ledger agrees."""
+        ended = [replace(each, is_returned=how == "returned", is_cancelled=how == "cancelled") for each in items]
+        self.store.change(update=ended)
+
+    def end_units(self, units: Iterable[LedgerUnitId], how: Literal["returned", "cancelled"]) -> None:
+        """Do the same for whoever has some units."""
+        with self.store.changing:
+            self.end(filter(None, map(self.of_unit, units)), how)

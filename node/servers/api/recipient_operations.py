@@ -1,0 +1,256 @@
+"""Runs the operations that say who has an item. They make a transaction only if it leaves or enters the stock."""
+
+import logging
+
+from msgspec.structs import replace
+
+from caretrace.operations import goods
+from node.hospital.member.threads import in_thread
+from node.hospital.supply_chain.dispensing import WARD
+from node.hospital.supply_chain.labels import PackLabel
+from node.hospital.supply_chain.recipient_store import GivenItem
+from node.hospital.supply_chain.sending import Submission
+from node.hospital.supply_chain.stock import Pack, SupplyChainError, check_expiry_matches_lot
+from node.hospital.supply_chain.wiring import SupplyChainComponents
+from node.servers.api.product_operations import ISSUED_MAX, dispense_from_stock, submit_operation
+from node.servers.api.responses import parse_did_param
+
+log = logging.getLogger("caretrace.trade")
+
+ToPatient = goods.Dispense | goods.Implant
+
+
+async def record_or_submit(operation: goods.Form, trade: SupplyChainComponents, by: bytes = b"") -> list[Submission]:
+    """Run any supply chain operation, ``by`` a practitioner or the operator. Return its transactions, if it has any."""
+    match operation:
+        case goods.Dispense() | goods.Implant():
+            return await _give_to_patient(operation, trade, by)
+        case goods.Issue() if _is_unverifiable(operation, trade):
+            await in_thread(_issue_unverified, operation, trade)
+            return []
+        case goods.Recall() if _is_unverifiable(operation, trade):
+            hint = "enter the published recall at this hospital: add --local and --reference"
+            raise _no_member(_labels(operation)[0], hint)
+        case goods.TakeBack():
+            return await _take_back(operation, trade)
+        case goods.Undo():
+            return await _undo(operation, trade)
+    return await submit_operation(operation, trade)
+
+
+def _labels(operation: goods.Single | goods.Packs | goods.Recall) -> list[PackLabel]:
+    """Return a label for each serial number, or else the one of the lot."""
+    expiry = operation.expiry if isinstance(operation, goods.Single | goods.Issue) else None
+    serials = [operation.serial] if isinstance(operation, goods.Single) else [*dict.fromkeys(operation.serials)]
+    labels = [PackLabel(operation.gtin, operation.lot, serial, expiry).normalised() for serial in serials or [None]]
+    if not (labels[0].serial or labels[0].lot):
+        raise SupplyChainError("request.invalid", "name the serial number, or at least the lot", "serial")
+    return labels
+
+
+def _is_unverifiable(operation: goods.Packs | goods.Recall, trade: SupplyChainComponents) -> bool:
+    return all(map(trade.off_ledger.is_unverifiable, _labels(operation)))
+
+
+def _no_member(
+    label: PackLabel, hint: str = "check the pack in another way, then record it for recalls with --unverified"
+) -> SupplyChainError:
+    detail = f"no member of this network makes the product {label.gtin}, so the ledger does not know its packs"
+    code, field = ("product.no_series", "serial") if label.serial else ("product.no_lot", "lot")
+    return SupplyChainError(code, detail, field, hint)
+
+
+def _issue_unverified(operation: goods.Issue, trade: SupplyChainComponents) -> None:
+    labels = _labels(operation)
+    if bool(operation.serials) == bool(operation.quantity) or (operation.quantity or len(labels)) > ISSUED_MAX:
+        detail = f"name up to {ISSUED_MAX} packs, by either their serial numbers or a quantity"
+        raise SupplyChainError("request.invalid", detail, "serials")
+    if not operation.unverified:
+        raise _no_member(labels[0])
+    trade.stock_store.dispensings.ward(operation.ward)
+    trade.off_ledger.dispense(labels * (operation.quantity or 1), GivenItem(ward=operation.ward))
+
+
+# --- To a patient -----------------------------------------------------------------------------------------------------
+
+
+async def _give_to_patient(operation: ToPatient, trade: SupplyChainComponents, by: bytes) -> list[Submission]:
+    (label,) = _labels(operation)
+    patient = parse_did_param(operation.patient, "patient")
+    recipient = GivenItem(patient=patient, pharmacist=by, is_implant=isinstance(operation, goods.Implant))
+    if recipient.is_implant:
+        trade.implants.require_permission_to_record(patient)
+    submitted = list[Submission]()
+    if not await in_thread(_pass_on, operation, label, recipient, trade):
+        submitted = await _give_new(operation, label, recipient, trade)
+    # Any other item was checked against the recalls just now.
+    if operation.past or operation.instead_of or (recipient.is_implant and not submitted):
+        trade.on_recalls_changed()
+    return submitted
+
+
+def _pass_on(operation: ToPatient, label: PackLabel, recipient: GivenItem, trade: SupplyChainComponents) -> bool:
+    """Give the patient an item that is recorded for a ward or for the wrong person. Return whether there is one."""
+    with trade.recipients.store.changing:
+        source = find_source(operation, label, recipient, trade)
+        if source is None:
+            return False
+        if source.is_implant:
+            recipient = replace(recipient, is_implant=True)
+            trade.implants.require_permission_to_record(recipient.patient)
+        contents = _contents(source, trade)
+        if not (operation.past or operation.instead_of):
+            trade.off_ledger.require_usable(label, source)
+            for each in contents:
+                trade.off_ledger.require_usable(PackLabel(each.gtin, each.lot, each.serial), each)
+        for each in (*contents, source):
+            trade.recipients.pass_on(each, recipient)
+        return True
+
+
+def find_source(
+    operation: ToPatient, label: PackLabel, recipient: GivenItem, trade: SupplyChainComponents
+) -> GivenItem | None:
+    """Return the entry that an operation replaces. This blocks.
+
+    Raises:
+        SupplyChainError: the patient or the ward that it names does not have the item.
+    """
+    if label.serial:
+        items = [each for each in [trade.recipients.with_serial(label)] if each and not each.is_returned]
+    elif operation.instead_of or operation.from_ward or operation.past:
+        items = trade.recipients.without_serial(label)
+    else:
+        return None
+    if operation.instead_of:
+        charts = trade.recipients.charts_of(parse_did_param(operation.instead_of, "instead_of"))
+        items = [each for each in items if each.patient in charts]
+    elif operation.from_ward:
+        items = [each for each in items if each.ward.casefold() == operation.from_ward.casefold()]
+    else:
+        return next((each for each in items if _is_free_for(each, recipient, is_past=operation.past)), None)
+    if not items:
+        who = "that patient" if operation.instead_of else f"the ward {operation.from_ward}"
+        hint = "see who has packs of this lot: caretrace product lot"
+        raise SupplyChainError("product.not_dispensed", f"{label.describe()} is not recorded for {who}", "serial", hint)
+    return items[0]
+
+
+def _is_free_for(item: GivenItem, recipient: GivenItem, *, is_past: bool) -> bool:
+    """Tell whether an item goes on to a patient although nobody has said where it comes from."""
+    if not item.serial:
+        return is_past and not (item.patient or item.ward)
+    if item.patient:
+        return item.patient == recipient.patient and recipient.is_implant and not item.is_implant
+    # If an unknown person has got this serial number, the pack in hand may be a copy.
+    return is_past or item.ward not in ("", WARD)
+
+
+def _contents(case: GivenItem, trade: SupplyChainComponents) -> list[GivenItem]:
+    packs = trade.packaging.with_contents([Pack(case.gtin, case.serial)]) if case.series and case.serial else []
+    return [item for pack in packs[1:] if (item := trade.recipients.of_unit(trade.stock.unit(pack)))]
+
+
+async def _give_new(
+    operation: ToPatient, label: PackLabel, recipient: GivenItem, trade: SupplyChainComponents
+) -> list[Submission]:
+    if trade.off_ledger.is_unverifiable(label):
+        if not (operation.unverified or operation.past):
+            raise _no_member(label)
+        if recipient.is_implant:
+            # Some devices, such as pacemakers, have no lot. Their recalls list serial numbers in its place.
+            label = label._replace(lot=label.lot or label.serial)
+        if not operation.past:
+            await in_thread(trade.off_ledger.dispense, [label], recipient)
+            return []
+    elif operation.past:
+        return await _record_past(label, recipient, trade)
+    elif not _lacks_serial(operation, label, trade):
+        return await dispense_from_stock(operation, recipient, trade)
+    elif label.expiry:
+        check_expiry_matches_lot(trade.lot_stock.entry(label.gtin, label.lot or ""), label.expiry)
+    await in_thread(trade.off_ledger.record_fact, label, recipient)
+    return []
+
+
+def _lacks_serial(operation: ToPatient, label: PackLabel, trade: SupplyChainComponents) -> bool:
+    is_unknown = isinstance(operation, goods.Implant) and operation.serial_unknown and not label.serial
+    return is_unknown and trade.lot_stock.has_serials(label.gtin, label.lot or "")
+
+
+async def _record_past(label: PackLabel, recipient: GivenItem, trade: SupplyChainComponents) -> list[Submission]:
+    """Record a member's item with its contents, and then take them out of the stock as far as the ledger agrees."""
+    packs = await in_thread(trade.packaging.with_contents, [Pack(label.gtin, label.serial)]) if label.serial else []
+    labels = [label, *(PackLabel(each.gtin, None, each.serial) for each in packs[1:])]
+    items = [await in_thread(trade.off_ledger.record_fact, each, recipient) for each in labels]
+    submitted = []
+    for item in items:
+        if item.series and trade.stock.find(item.unit) and trade.handovers.is_connected():
+            try:
+                submitted.append(await trade.dispensing.report(item, trade.commit_waiter))
+            except SupplyChainError as error:
+                log.warning("a patient has a pack of %s that the ledger keeps in stock: %s", label.gtin, error)
+    return submitted
+
+
+# --- Returns and mistakes ---------------------------------------------------------------------------------------------
+
+
+async def _take_back(operation: goods.TakeBack, trade: SupplyChainComponents) -> list[Submission]:
+    (label,) = _labels(operation)
+    if operation.patient and not label.serial:
+        items = await in_thread(_last_given, label, operation.patient, None, 1, trade)
+    else:
+        items = await in_thread(_with_serials, [label], trade)
+    if items and not items[0].commitment:
+        await in_thread(trade.recipients.end, items, "returned")
+        return []
+    if items and not label.serial:
+        return [await trade.dispensing.take_back(_pack_of(items[0], trade))]
+    return await submit_operation(operation, trade)
+
+
+async def _undo(operation: goods.Undo, trade: SupplyChainComponents) -> list[Submission]:
+    named = {operation.patient, operation.ward} - {None}
+    if len(named) > (operation.quantity is not None) or (named and operation.serials):
+        raise SupplyChainError(
+            "request.invalid", "give a patient or a ward only with a quantity, and never both", "quantity"
+        )
+    labels = _labels(operation)
+    if named and operation.quantity:
+        items = await in_thread(_last_given, labels[0], operation.patient, operation.ward, operation.quantity, trade)
+    else:
+        items = await in_thread(_with_serials, labels, trade)
+    local = [each for each in items if each.from_ward or not each.commitment]
+    if not (named or local):
+        return await submit_operation(operation, trade)
+    if len(items) < len(labels):
+        raise SupplyChainError("product.not_dispensed", "this member has not dispensed all of these packs", "serial")
+    contents = await in_thread(lambda: [each for case in local for each in _contents(case, trade) if each not in local])
+    await in_thread(trade.off_ledger.undo, labels[0], local)
+    await in_thread(trade.off_ledger.undo, labels[0]._replace(lot=None), contents)
+    trade.on_recalls_changed()
+    packs = [_pack_of(each, trade) for each in items if each.commitment and not each.from_ward]
+    return await trade.undo_service.undo(await in_thread(trade.packaging.with_contents, packs)) if packs else []
+
+
+def _with_serials(labels: list[PackLabel], trade: SupplyChainComponents) -> list[GivenItem]:
+    return [*filter(None, map(trade.recipients.with_serial, labels))]
+
+
+def _last_given(
+    label: PackLabel, did: str | None, ward: str | None, quantity: int, trade: SupplyChainComponents
+) -> list[GivenItem]:
+    """Return the last items without serial numbers that a patient or a ward got, or raise ``SupplyChainError``."""
+    patient = parse_did_param(did, "patient") if did else b""
+    items = trade.recipients.given_to(label, patient=patient, ward=ward or "")
+    if len(items) >= quantity:
+        return items[:quantity]
+    if not items and trade.lot_stock.has_serials(label.gtin, label.lot or ""):
+        raise SupplyChainError("product.serial_needed", f"the packs of lot {label.lot} have serial numbers", "serial")
+    detail = f"this patient or ward has {len(items)} packs of lot {label.lot} from here, not {quantity}"
+    raise SupplyChainError("product.not_dispensed", detail, "patient")
+
+
+def _pack_of(item: GivenItem, trade: SupplyChainComponents) -> Pack:
+    return Pack(item.gtin, item.serial) if item.serial else trade.lot_stock.pack_of(item.gtin, item.lot, item.unit)
