@@ -91,6 +91,8 @@ DISPOSITION_NAMES = {
 STOPPED_STATUSES = ("stopped", "cancelled", "not-taken", "declined", "not-done")
 PLANNED_STATUSES = ("draft", "intended", "preparation")
 PROPOSED_INTENTS = ("proposal", "plan", "option")
+DAYS_PER_UNIT = {"d": 1, "day": 1, "days": 1, "w": 7, "wk": 7, "week": 7, "weeks": 7}
+ORDERS_NAMED_MAX = 5
 WARD_ORDER_DAYS = 30
 """A ward order whose stay is unknown counts as current for so long."""
 SINGLE_DOSE_NAMES = (

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Iterator, Sequence
 
-from node.formats.analysis.classification import find_context_topics
+from node.formats.analysis.classification import coded_categories, find_context_topics
 from node.formats.conversion.datatypes import (
     build_coding,
     build_hl7_concept,
@@ -50,6 +50,9 @@ from node.formats.hl7v2.parser import Hl7Message
 
 _SEVERITIES = {"SV": "severe", "MO": "moderate", "MI": "mild"}
 _VERIFICATIONS = {"C": "confirmed", "I": "confirmed", **dict.fromkeys("UPSD", "unconfirmed")}
+_LOINC = "http://loinc.org"
+_DOCUMENT_TYPES = {"CN": "11488-4", "DS": "18842-5", "HP": "34117-2", "OP": "11504-8", "PR": "11506-3", "TS": "18761-7"}
+"""The LOINC codes of the usual notes in HL7's table 0270. Its PN is left out: many senders mean a progress note."""
 _DOCUMENT_STATUSES = {"AU": "final", "LA": "final", **dict.fromkeys(("DI", "IP", "IN", "PA"), "preliminary")}
 _UNKNOWN_AMOUNT = "999"
 _NO_VACCINE = "998"
@@ -348,7 +351,7 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
             resource = bare | {
                 "status": "superseded" if header.code(19) == "OB" else "current",
                 "docStatus": status,
-                "type": header.concept(2),
+                "type": _read_document_type(segments),
                 "date": time.instant,
                 "description": " ".join(filter(None, ("Addendum" if is_addendum else "", header.value(25)))),
                 "context": {
@@ -366,6 +369,32 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
                 found.facts.append(_fact(bare, (parent,), is_deleted=True))
         elif header.code(19) == "OB":
             found.facts.append(_fact(bare, (own,), is_deleted=True))
+
+
+def _read_document_type(segments: Sequence[Hl7Segment]) -> Json:
+    """Return TXA-2 with the LOINC codes by which clients search: that of HL7's type, and that of the whole text."""
+    header = find_segment(segments, "TXA")
+    stated = header.concept(2)
+    is_hl7_type = header.value(2, 3).upper() in ("", "HL70270", "0270")
+    codes = [_DOCUMENT_TYPES.get(header.code(2), "")] if is_hl7_type else []
+    parts = [segment.concept(3) for segment in segments if segment.name == "OBX"]
+    # Different codes are those of its sections. One with a category, such as imaging, would change who may read it.
+    if len({*map(concept_key, parts)}) == 1 and _categories_of_type(parts[0]) == _categories_of_type(stated):
+        codes += _loinc_codes_of(parts[0])
+    added = [
+        {"system": _LOINC, "code": code} for code in dict.fromkeys(codes) if code not in ("", *_loinc_codes_of(stated))
+    ]
+    if not stated and added:
+        return parts[0]
+    return stated | {"coding": [*stated.get("coding", ()), *added]}
+
+
+def _categories_of_type(concept: Json) -> set[str]:
+    return {*coded_categories({"resourceType": "DocumentReference", "type": concept})}
+
+
+def _loinc_codes_of(concept: Json) -> list[str]:
+    return [coding["code"] for coding in concept.get("coding", ()) if coding.get("system") == _LOINC]
 
 
 def _read_unread_of_document(segments: Sequence[Hl7Segment]) -> Iterator[UnreadText]:

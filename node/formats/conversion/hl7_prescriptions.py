@@ -27,6 +27,7 @@ from node.formats.conversion.facts import (
     OrderEvent,
     OrderHalt,
 )
+from node.formats.conversion.hl7_supply import read_course_duration, read_dispense_request
 from node.formats.conversion.hl7_unread import UnreadText, keep_unread, read_order_observations, read_unread_fields
 from node.formats.conversion.hl7_values import (
     Hl7Segment,
@@ -263,6 +264,8 @@ def _map_prescription(
         "authoredOn": control.time(15, 9).value,
         "reasonCode": order.concepts(27),
         "dosageInstruction": [_read_dosage(group, control, stop)],
+        "dispenseRequest": read_dispense_request(order),
+        "extension": [read_course_duration(group, control)],
         "note": build_notes((_describe_reason(control, status), reported, *parts, *comments)),
     }
     # The placer's number comes first here: a new order has no filler's number yet, but its discontinuation has.

@@ -61,6 +61,7 @@ _INHERITED_STATUSES = ("P", "R", "C", "X")
 """What OBR-25 says for a result without OBX-11. Not F: such a sender may correct a value by sending it again."""
 _UNKNOWN = ("unknown", ClinicalFactStatus.STATED)
 _UNNAMED_REPORT = {"text": "Report"}
+_GENERAL_SECTIONS = {"laboratory": "LAB", "imaging": "RAD"}
 _OBSERVATION_CATEGORIES = ("laboratory", "vital-signs", "imaging", "procedure")
 _MODALITIES = ("BMD", "CR", "DX", "MG", "MR", "MRI", "NM", "PET", "RF", "RG", "US", "XA", "XR")
 """Radiology systems write these into OBR-24, in place of HL7's service sections."""
@@ -340,6 +341,16 @@ class _OrderMapper:
         has_specimen = self._specimen or self._parent or self._order.text(14) or self._order.text(15)
         return "laboratory" if self._order.name and (has_specimen or is_analysed) else ""
 
+    def _report_categories(self) -> list[Json]:
+        """Return the sender's section, and beside it the general one by which clients search."""
+        section = self._order.code(24)
+        if category := category_of_code(section):
+            codes = dict.fromkeys((section, _GENERAL_SECTIONS.get(category, "")))
+            return [build_hl7_concept("v2-0074", code) for code in codes]
+        own = self._category(self._test)
+        general = build_hl7_concept("v2-0074", _GENERAL_SECTIONS.get(concept_key(own), ""))
+        return [general] if concept_key(own) == "laboratory" and not section else [own, general]
+
     def _map_report(self, results: tuple[ClinicalFact, ...]) -> ClinicalFact:
         order = self._order
         status, stage = _REPORT_STATUSES.get(order.code(25), _UNKNOWN)
@@ -348,16 +359,13 @@ class _OrderMapper:
         has_results = any(each.name == "OBX" for each in self._group)
         if stage >= ClinicalFactStatus.CORRECTED and not has_results:
             self._found.add_gap("an order is cancelled or corrected without naming its results", "Observation")
-        section = order.code(24) or ("LAB" if concept_key(self._category(self._test)) == "laboratory" else "")
         is_pending = status == "registered" and not (results or self._parent)
         resource = {
             "resourceType": "DiagnosticReport",
             # Its results find it by this, whatever their time. A placer's number may cover several specimens.
             "identifier": [{"value": order.value(3)}] if is_pending else None,
             "status": status,
-            "category": [
-                build_hl7_concept("v2-0074", section) if category_of_code(section) else self._category(self._test)
-            ],
+            "category": self._report_categories(),
             "code": self._test or require_concept(_UNNAMED_REPORT if has_results else {}),
             "encounter": refer_to_stay(self._message.visit),
             "effectiveDateTime": self._time.value,

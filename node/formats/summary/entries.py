@@ -193,6 +193,7 @@ class SummaryRow:
 
     Attributes:
         warnings: what speaks against it. The pages mark such a line with "Check".
+        supply: the orders of a medicine, and the end of its course.
         is_blank: it is an empty line of a report's text.
     """
 
@@ -200,6 +201,7 @@ class SummaryRow:
     group: RowGroup = RowGroup.CURRENT
     warnings: list[str] = field(default_factory=list)
     remarks: list[str] = field(default_factory=list)
+    supply: list[str] = field(default_factory=list)
     date: str = ""
     is_blank: bool = False
 

@@ -1,11 +1,12 @@
 """Compares the medicines of all senders: a row for each medicine and dose, with what speaks against it."""
 
 from collections import defaultdict
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 
 from node.formats.fhir.extensions import LIST, OMITTED
 from node.formats.summary.entries import RowGroup, SummaryEntry, SummaryRow
 from node.formats.summary.medicine_states import MedicationList, MedicineEntry, MedicineState, read_list
+from node.formats.summary.orders import describe_orders
 from node.formats.summary.stays import format_stay, stays_in
 
 
@@ -22,7 +23,9 @@ def build_medicine_rows(
     discharge_lists = _newest_by_sender(_find_discharge_lists(stated, chart, stays))
     medicines = [MedicineEntry(each, lists, stays, now_ms) for each in entries]
     medicines.sort(key=lambda each: -each.since.first_ms)
-    comparison = _MedicineComparison(medicines, [] if is_partial else [*discharge_lists.values()])
+    compared = dict.fromkeys(discharge_lists.values(), True)
+    compared |= {each: False for each in lists.values() if each not in compared}
+    comparison = _MedicineComparison(medicines, {} if is_partial else compared)
     by_content = defaultdict[Hashable, list[MedicineEntry]](list)
     for medicine in medicines:
         by_content[medicine.content].append(medicine)
@@ -71,6 +74,8 @@ def _build_row(same: Sequence[MedicineEntry], comparison: "_MedicineComparison")
     if newest.state in (MedicineState.CURRENT, MedicineState.SINGLE):
         row.group = RowGroup.ORDERED_ONCE if newest.state is MedicineState.SINGLE else RowGroup.CURRENT
         row.remarks = ["Ward order"] if newest.is_inpatient else []
+        if newest.state is MedicineState.CURRENT:
+            row.supply = [*describe_orders(row.entries)]
         comparison.annotate(row, same)
     elif newest.state is MedicineState.WARD:
         row.group = RowGroup.PAST_STAY
@@ -85,22 +90,27 @@ def _build_row(same: Sequence[MedicineEntry], comparison: "_MedicineComparison")
 
 
 class _MedicineComparison:
-    """Finds what other entries and newer discharge lists say against a medicine."""
+    """Finds what other entries and newer lists say against a medicine."""
 
-    def __init__(self, medicines: Sequence[MedicineEntry], lists: Sequence[MedicationList]) -> None:
+    def __init__(self, medicines: Sequence[MedicineEntry], lists: Mapping[MedicationList, bool]) -> None:
+        """``lists`` tells whether each ends a stay. Any other questions only its own hospital's prescriptions."""
         self._halts = [each for each in medicines if each.is_halt]
         self._by_substance = defaultdict[str, list[MedicineEntry]](list)
-        listed = defaultdict[tuple[str, str], set[str]](set)
+        listed = defaultdict[MedicationList, set[str]](set)
         for medicine in medicines:
             for substance in medicine.substances:
                 self._by_substance[substance].append(medicine)
-            if any(map(medicine.was_listed_since, lists)):
-                listed[medicine.entry.sender] |= medicine.products
+            for its_list in filter(medicine.was_listed_since, lists):
+                listed[its_list] |= medicine.products
         self._lists_without = defaultdict[MedicineEntry, list[MedicationList]](list)
         for medicine in medicines:
             if medicine.state is MedicineState.CURRENT and medicine.products and not medicine.is_inpatient:
-                newer = (each for each in lists if medicine.stated.is_before(each.date))
-                self._lists_without[medicine] = [each for each in newer if not medicine.products & listed[each.sender]]
+                lacking = dict[tuple[str, str], MedicationList]()
+                for each, ends_stay in lists.items():
+                    applies = ends_stay or (each.sender[0] == medicine.entry.hospital and not medicine.first_list)
+                    if applies and medicine.stated.is_before(each.date) and not medicine.products & listed[each]:
+                        lacking.setdefault(each.sender, each)
+                self._lists_without[medicine] = [*lacking.values()]
 
     def is_listed_again(self, medicine: MedicineEntry) -> bool:
         """Tell whether the sender of an omitted medicine, or of an admission list, now lists one of that name."""

@@ -118,6 +118,7 @@ def _format_details(row: SummaryRow, date: str) -> Iterator[str]:
     yield from (f"Check: {warning}" for warning in row.warnings)
     yield from row.remarks
     yield "; ".join(map(_format_dosage, entry.objects("dosageInstruction", "dosage")))
+    yield from row.supply
     yield from map(_format_reaction, entry.objects("reaction"))
     yield _format_values(entry.resource, *_DETAILS)
     for part in entry.objects("component"):

@@ -24,6 +24,7 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.operations import record as operations
 from caretrace.protocol.codes import CATEGORIES
+from caretrace.protocol.consent import format_day_number
 from caretrace.protocol.ids import IdKind
 from node.formats.conversion.originals import find_cda_or_hl7v2_attachment, is_original_file
 from node.formats.fhir.elements import FhirError, values_at
@@ -39,7 +40,7 @@ from node.hospital.records.store.derivation_table import resource_type_of_fact
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
-from node.ledger.contracts.policy import UNDATED, format_day_number
+from node.ledger.contracts.policy import UNDATED
 from node.ledger.contracts.record_state import load_versions
 from node.ledger.views.rendering import format_id
 from node.servers.api.record_ingest import (

@@ -21,6 +21,7 @@ from node.formats.fhir.search import PAGE
 from node.hospital.sso.schemas import CONSENT_REQUESTS, ENROLMENT, ConsentRequest, ConsentRequestId, Enrolment
 from node.ledger.views.rendering import format_time_ms, format_time_s
 from node.servers.api.responses import ProblemError
+from node.servers.gateway.incomplete import SearchGaps
 from node.servers.gateway.people import (
     LocalPatient,
     resolve_chart_patient_signs_for,
@@ -114,6 +115,7 @@ USUAL_S = 365 * 86_400
 """For how long the patient is asked to consent if the draft has no end."""
 REQUEST_HEADER = "x-caretrace-request"
 _REQUEST = "urn:caretrace:consent-request"
+_DRAFTS_ONLY = "Signed consents are left out. To see what you may read, search the patient's records."
 _PROPOSED = "proposed"
 # Only the patient's own hospital can compute the tag of a label. Here it is enough that the label exists.
 _ANY_TAG = bytes(16)
@@ -200,9 +202,12 @@ class ConsentHandlers:
             found = [entry["resource"] for entry in page.get("entry", ())]
             following = next_page_token(page)
         shown = [] if search.only_counts else [*([] if search.page else drafts), *found]
-        return fhir_response(
-            build_searchset(request.base, search, shown, following, total if search.wants_total else None, page)
-        )
+        bundle = build_searchset(request.base, search, shown, following, total if search.wants_total else None, page)
+        if standing and not is_told:
+            notes = SearchGaps(request.kind)
+            notes.add_note("search.drafts_only", _DRAFTS_ONLY)
+            notes.write_into(bundle)
+        return fhir_response(bundle)
 
 
 async def _ask_patient(fhir_request: FhirRequest, patient: LocalPatient, stated: ParsedConsent) -> Json:

@@ -38,3 +38,5 @@ export const WRITTEN_DOSE_PATTERN = "^(?:take )?(0\\.[0-9]+|[0-9]+(?:\\.[0-9][0-
 export const DAILY_FREQUENCIES = {"daily": 1, "once daily": 1, "once a day": 1, "every 24 hours": 1, "twice daily": 2, "twice a day": 2, "2 times daily": 2, "2 times a day": 2, "every 12 hours": 2, "three times daily": 3, "three times a day": 3, "3 times daily": 3, "3 times a day": 3, "every 8 hours": 3, "four times daily": 4, "four times a day": 4, "4 times daily": 4, "4 times a day": 4, "every 6 hours": 4};
 export const DISPOSITION_CODE = "55128-3";
 export const DISPOSITION_SYSTEMS = ["http://terminology.hl7.org/CodeSystem/discharge-disposition", "http://hl7.org/fhir/discharge-disposition"];
+export const DAYS_PER_UNIT = {"d": 1, "day": 1, "days": 1, "w": 7, "wk": 7, "week": 7, "weeks": 7};
+export const ORDERS_NAMED_MAX = 5;

@@ -1,6 +1,7 @@
 """The pages and ``$summary`` agree on what is current, and on what has a warning. Each seed is a pair of entries."""
 
 import json
+import re
 from datetime import datetime
 from random import Random
 
@@ -8,6 +9,7 @@ import pytest
 
 from node.formats.analysis.identity_keys import title_of
 from node.formats.conversion.datatypes import Hl7Time, build_extension
+from node.formats.conversion.originals import convert_cda_or_hl7v2, encode_resource
 from node.formats.fhir.extensions import (
     CONTRADICTION,
     DERIVED_SYSTEM,
@@ -17,10 +19,12 @@ from node.formats.fhir.extensions import (
     LIST,
     OMITTED,
     RANK,
+    SENDER_SYSTEM,
 )
 from node.formats.summary.entries import SummaryEntry
 from node.formats.summary.sections import build_sections
 from node.summary_definition import LIST_SECTIONS
+from tests.support.clinical_files import hl7_message
 from tests.support.summaries import SECTION_CODES, narrative_rows, summarise_in_pages
 
 NOW = "2026-12-26T10:00:00Z"
@@ -342,6 +346,9 @@ QUESTIONED = {
     "a discharge list, and the next summary": beside_warfarin(AT_DISCHARGE, listed("Timolol", "current", DATES[-1])),
     "the list of a stay's last day": beside_warfarin(STAY, listed("Ramipril", "current", "2026-12-17")),
     "the list of a stay's late letter": beside_warfarin(STAY, STAYS_NARRATIVE),
+    "its own hospital's next summary": at_north(
+        medicine("Warfarin", authoredOn=DATES[0]), listed("Apixaban", "current", DATES[-1])
+    ),
     "a ward's stop with a reason": beside_warfarin(STAY, WARD_STOP | {"note": [{"text": "Bleeding"}]}),
 }
 UNQUESTIONED = {
@@ -365,6 +372,30 @@ EXAMPLES["relisted"] = at_north(
 EXAMPLES |= {
     name: at_north(*(medicine("Baclofen", dosageInstruction=[each]) for each in dosages))
     for name, dosages in (SAME_DOSES | DOSES_TO_COMPARE).items()
+}
+
+
+def prescribed(day, supply="", timing="TQ1|1||Q6H", old_timing=""):
+    segments = (f"ORC|NW|P{day}|||||||{day}", f"RXE|{old_timing}|^Oxycodone|5||mg|||||{supply}", timing)
+    (conversion,) = convert_cda_or_hl7v2(hl7_message("RDE^O11", *filter(None, segments)))
+    return json.loads(encode_resource(conversion.facts[0].resource))
+
+
+A_WEEK = "TQ1|1||BID|||7^d|20261004"
+IN_FHIR = [{"timing": {"repeat": {"boundsDuration": {"value": 1, "code": "wk"}}}}]
+COURSES = {
+    "a course": at_north(prescribed("20261003", timing=A_WEEK)),
+    "a course in version 2.3": at_north(prescribed("20261004", timing="", old_timing="1^BID^D7")),
+    "a course in FHIR": at_north(medicine("Naproxen", authoredOn="2026-10-04", dosageInstruction=IN_FHIR)),
+}
+BY_ANOTHER_FEED = {"meta": {"tag": [{"system": SENDER_SYSTEM, "code": "pharmacy"}]}}
+EXAMPLES |= COURSES | {
+    "a course with refills": at_north(prescribed("20261003", "14|TAB|2", A_WEEK)),
+    "three orders": [
+        ("South", prescribed("20261220", "20|TAB|0")),
+        *at_north(prescribed("20261221", "30|TAB|0"), prescribed("20261222", "40|TAB|0")),
+        ("North", prescribed("20261222", "40|TAB|0") | BY_ANOTHER_FEED),
+    ],
 }
 
 
@@ -443,11 +474,29 @@ def test_an_entry_has_its_severity_and_its_site(screens, name, section, detail):
 
 
 @pytest.mark.parametrize("name", QUESTIONED | UNQUESTIONED)
-def test_only_a_discharge_list_or_a_reason_questions_another_hospitals_medicine(screens, name):
+def test_only_its_own_hospitals_list_a_discharge_list_or_a_reason_questions_a_medicine(screens, name):
     (line,) = (line for line in screens[name]["medicines"] if (line["title"], line["group"]) == ("Warfarin", ""))
     (row,) = (row for row in rows_of(name, "medicines") if (row.title, row.heading) == ("Warfarin", ""))
 
     assert bool(line["mark"]) == row.has_warning == (name in QUESTIONED)
+
+
+@pytest.mark.parametrize("name", [*COURSES, "a course with refills"])
+def test_a_course_without_refills_says_when_it_is_due_to_end_and_stays_current(screens, name):
+    (line,) = screens[name]["medicines"]
+    (row,) = rows_of(name, "medicines")
+
+    assert (line["group"], row.heading) == ("", "")
+    assert ("course due to end on 11 Oct 2026" in line["notes"]) == (name in COURSES)
+    assert ("Course due to end on 2026-10-11" in row.details) == (name in COURSES)
+
+
+def test_a_line_counts_its_separate_orders_with_their_quantities(screens):
+    (line,) = screens["three orders"]["medicines"]
+    (row,) = rows_of("three orders", "medicines")
+
+    for text in (" ".join(line["notes"]), row.details):
+        assert re.search(r"3 orders: .*quantity 40 TAB; .*quantity 30 TAB; .*\(South\), quantity 20 TAB", text), text
 
 
 def test_a_wards_stop_without_a_reason_is_a_plain_remark(screens):

@@ -88,14 +88,19 @@ const wasListedSince = (medicine, list) => isOfItsLists(medicine, list)
   && (isOpen(medicine) || (medicine.omission ? isBefore(list, medicine.omission) : medicine.end.isFuture || isBefore(list, medicine.end)));
 
 /**
- * Return the newer discharge lists that lack a current medicine. While records are not open, nobody can tell.
+ * Return the newer lists that lack a current medicine: discharge lists, and for a prescription any of its own hospital.
+ * While records are not open, nobody can tell.
  * @param {Medicine} medicine
  * @param {Medicine[]} sameProduct
- * @param {Map<string, ListMark>} lists
+ * @param {Map<string, ListMark>} atDischarge
+ * @param {Map<string, ListMark>} newest
  */
-export function listsWithout(medicine, sameProduct, lists) {
+export function listsWithout(medicine, sameProduct, atDischarge, newest) {
   if (medicine.state !== 'current' || medicine.isInpatient || medicine.lacksCurrent || !medicine.name) return [];
-  return [...lists.values()].filter((each) => isBefore(medicine.lastList ?? medicine.firstStated, each) && !sameProduct.some((other) => wasListedSince(other, each)));
+  const own = [...newest.values()].filter(({ hospital }) => hospital === medicine.hospital && !medicine.firstList);
+  const lacking = [...own, ...atDischarge.values()]
+    .filter((each) => isBefore(medicine.lastList ?? medicine.firstStated, each) && !sameProduct.some((other) => wasListedSince(other, each)));
+  return [...new Map(lacking.map((each) => [each.sender, each])).values()];
 }
 
 /**

@@ -13,6 +13,7 @@ import {
   unique, wordsIn, writtenName,
 } from './entries.js';
 import { dischargeLists, isOnList, listName, listsWithout, periodsOf, withContext } from './medicine_lists.js';
+import { orderNotes } from './orders.js';
 import { dueDateOf, isSingleDose } from './single_doses.js';
 import { stayDates } from './stays.js';
 import { periodWords, phaseOf } from './timing.js';
@@ -120,7 +121,7 @@ export function medicineFacts(entry, find, now) {
   };
 }
 
-/** Each entry with its name, dose and state. `missingFrom` has the newer discharge lists that lack it. `listing` also has the narratives. */
+/** Each entry with its name, dose and state. `missingFrom` has the newer lists that lack it. `listing` also has the narratives. */
 export function readMedicines(entries, listing, stays, find) {
   const lists = newestLists(listing);
   const atDischarge = dischargeLists(listing, stays, find);
@@ -141,7 +142,7 @@ export function readMedicines(entries, listing, stays, find) {
     }, lists, stays, find);
   });
   const sameProduct = relating(all.filter((entry) => entry.firstList && !isWithdrawn(entry)), ({ products }) => products);
-  return all.map((entry) => ({ ...entry, missingFrom: listsWithout(entry, sameProduct(entry), atDischarge) }));
+  return all.map((entry) => ({ ...entry, missingFrom: listsWithout(entry, sameProduct(entry), atDischarge, lists) }));
 }
 
 function isOver(entry, now) {
@@ -244,7 +245,7 @@ function medicineLine(same, related, find, now) {
     // Without this word, the day of the order reads as the day of the stop.
     date: state === 'single' ? dayWords(dueDateOf(entry)) : isStop && !isDatedByStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
     notes: [entry.form, entry.contents, status, ['current', 'single'].includes(state) && entry.isInpatient && words('chart.wardOrder'), isReported(resource) && words('chart.reported'),
-      ...same.map((each) => each.facts.reason), ...said, ...doubts, ...related.filter(isRoutineWardStop).map(saidBy), ...otherWordings, age, since, prescriber],
+      ...same.map((each) => each.facts.reason), ...said, ...doubts, ...related.filter(isRoutineWardStop).map(saidBy), ...otherWordings, ...state === 'current' ? orderNotes(same) : [], age, since, prescriber],
     stressed: [!['given', 'ward', 'single'].includes(state) && !(entry.lastList && resource.status === 'unknown') && facts.state,
       ...(isStop && state !== 'lapsed') || isContradicted ? said : [], ...doubts],
     folded: [prescriber, yearsOld(start, now) > RECENT_YEARS && since],

@@ -7,7 +7,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Revoke
-from node.formats.conversion import hl7_messages
+from node.formats.conversion import hl7_messages, hl7_results
 from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
 from node.formats.fhir.elements import URI_SYSTEM, values_at
 from node.hospital.records.conversion.converter import RecordConverter
@@ -217,3 +217,27 @@ async def test_a_document_with_gaps_of_several_types_is_one_warning(town):
     await town.ingest(ccd(*sections))
 
     assert (await summary_of(town))["Missing information"].count("<p>") == 1
+
+
+async def test_the_usual_filters_find_stored_reports_and_letters_once_they_are_converted_again(town):
+    async def count_matches():
+        searches = [("DiagnosticReport", {"category": code}) for code in ("CH", "LAB", "RAD")]
+        searches += [("DocumentReference", {"type": code, "status": "current"}) for code in ("18842-5", "34133-9")]
+        return [len((await town.resources(kind, filters=filters))[0]) for kind, filters in searches]
+
+    messages = [
+        oru(("Potassium", 4, "F")),
+        hl7_message("ORU^R01", f"OBR|1||X1|^Abdomen|||20260301{'|' * 17}CT|F", "OBX|1|TX|^Abdomen||A stone||||||F"),
+        hl7_message("MDM^T02", "TXA|1|DS||||||||||D1", "OBX|1|TX|34133-9^Summary^LN||Recheck in a week"),
+    ]
+    with (
+        patch.dict(hl7_results._GENERAL_SECTIONS, clear=True),
+        patch.object(hl7_messages, "_read_document_type", return_value={"text": "DS"}),
+    ):
+        originals = [await town.ingest(message) for message in messages]
+    assert await count_matches() == [1, 0, 0, 0, 0]
+
+    for original in originals:
+        await RecordConverter(town.north.ingest_components).convert(original, again=True)
+
+    assert await count_matches() == [1, 1, 1, 1, 1]

@@ -67,7 +67,8 @@ async def test_a_consent_by_her_mrn_is_that_of_the_chart_whose_key_she_has(north
     }
 
     made = await gateway.send("ito", "POST", "/Consent", json=draft)
-    (found,) = (await gateway.ask("ito", "GET", f"/Consent?patient.{BY_MRN}"))["entry"]
+    found, note = (await gateway.ask("ito", "GET", f"/Consent?patient.{BY_MRN}"))["entry"]
+    assert "Signed consents are left out" in str(note["resource"]["issue"])
 
     assert found["resource"]["patient"]["identifier"]["value"] == encode_did(ada.key)
     assert made.headers["x-caretrace-request"] == "open"
