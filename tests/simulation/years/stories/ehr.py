@@ -48,6 +48,8 @@ def resource_of(fact: Fact, patient_id: str) -> Json:
     if fact.kind == "Observation":
         value = {"value": float(marker), "unit": "%"}
         more = {"category": LABORATORY, "code": HBA1C, "valueQuantity": value, "effectiveDateTime": day}
+    if fact.comment:
+        more["note"] = [{"text": f"Began with HIV therapy {fact.comment.now.marker}"}]
     if fact.now.labels:
         more["meta"] = {"security": [{"system": f"{TERMS}/v3-ActCode", "code": each} for each in fact.now.labels]}
     return entry(fact.kind, f"f{number}", f"finding {marker}", patient_id, **more)

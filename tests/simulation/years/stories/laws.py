@@ -1,4 +1,4 @@
-"""The six laws (docs/reliability.md): compares what somebody was given with the truth of the model."""
+"""Laws 1 to 6 and 11 (docs/reliability.md): compares what somebody was given with the truth of the model."""
 
 from collections import Counter
 from collections.abc import Collection, Iterator
@@ -16,6 +16,7 @@ LAWS = {
     4: "complete, or it says so",
     5: "good means good",
     6: "yes means yes",
+    11: "every allergy arrives",
 }
 
 
@@ -235,7 +236,7 @@ class Judge:
             self.missed += [fact] * (fact.now.marker not in current)
             is_explained = (fact.hospital, fact.kind) in answer.unread or answer.shows_one_of(answer.may_show(fact))
             lacks = f"{answer.asker.value} does not get {person}'s {fact} of {fact.hospital} through {answer.way}"
-            self.require(is_explained, 4, answer.way, f"{lacks}, and is not told")
+            self.require(is_explained, 11 if fact.comment else 4, answer.way, f"{lacks}, and is not told")
 
     def _check_banner(self, answer: Answer, banner: Banner) -> None:
         person = answer.about

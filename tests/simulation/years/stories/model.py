@@ -75,6 +75,8 @@ class Fact:
     record: str = ""
     original: str = ""
     """The id of the imported document or message that states it."""
+    comment: "Fact | None" = None
+    """A sentence about HIV in this allergy. Nobody has labelled it, so the node has to guess."""
 
     @property
     def now(self) -> Version:

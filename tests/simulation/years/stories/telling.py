@@ -190,6 +190,7 @@ class _Story:
                 await self._take(step, scene)
             if self.report.breaches:
                 return
+        self._add_allergies_with_a_topic(town)
         end = Scene(town, self.world, self._judge, self.world.people[0], "north", 0)
         end.concerned = self.world.people
         for at in town.ehrs:
@@ -201,6 +202,15 @@ class _Story:
             :16
         ]
         self._note_breaches()
+
+    def _add_allergies_with_a_topic(self, town: Town) -> None:
+        """Law 11: whatever has happened, each reader gets such an allergy, and only some get its comment."""
+        person = self.world.people[0]
+        for at in person.numbers:
+            if self.world.kinds_in_ehr(at):
+                allergy = self.world.add_fact(person, at, "AllergyIntolerance", (), time.time())
+                allergy.comment = self.world.add_fact(person, at, "AllergyIntolerance", ("HIV",), time.time())
+                town.ehrs[at].write_fact(allergy)
 
     async def _begin(self, town: Town) -> None:
         """Give each person an allergy, a diagnosis and a result in each EHR that knows them. One is about HIV."""

@@ -87,7 +87,7 @@ def test_one_everyday_story_keeps_the_laws_and_each_has_something_to_decide() ->
     report = short_story(events)
 
     assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
-    assert set(report.decisions) >= {1, 2, 3, 4, 5, 6}
+    assert set(report.decisions) >= {1, 2, 3, 4, 5, 6, 11}
 
 
 @pytest.mark.slow
