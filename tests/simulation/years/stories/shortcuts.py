@@ -28,7 +28,7 @@ from tests.simulation.decoded_once import decoded_once
 from tests.simulation.years.stories.model import BIRTH_DATES
 
 PURE_FUNCTIONS = (
-    (genesis, "_parse_file"),
+    (genesis, "parse_file"),
     (genesis, "check_body"),
     (bindings, "crypto_core_ed25519_is_valid_point"),
     (bindings, "crypto_scalarmult"),
