@@ -12,7 +12,7 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sized
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -131,6 +131,7 @@ class CommandResult:
     exit_code: Exit = field(default=Exit.OK)
     data: bytes = b""
     summary: tuple[str, Callable[[], Summary]] | None = field(default=None, compare=False)
+    _: KW_ONLY
     is_announced: bool = False
     """Whether the summary's sentence goes to standard error if a pipe gets the text."""
 

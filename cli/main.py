@@ -159,8 +159,9 @@ def _show_usage_error(error: click.UsageError, arguments: list[str]) -> None:
     # Imported late: a command that is typed correctly does not need it.
     from cli.suggestions import advise, options_meant
 
-    if isinstance(error, click.NoSuchOption):
-        error.possibilities = options_meant(error) or error.possibilities
+    if isinstance(error, click.NoSuchOption) and (meant := options_meant(error)):
+        # Click would drop a suggestion that is spelt differently.
+        error = click.UsageError(f"{error.message} Did you mean {meant[0]!r}?", error.ctx)
     advice = advise(error, arguments)
     with suppress(OSError):
         error.show()

@@ -124,7 +124,7 @@ def advise(error: click.UsageError, arguments: Sequence[str]) -> str:
 def options_meant(error: click.NoSuchOption) -> list[str]:
     """Return the command's options that other programs call by the unknown name."""
     options = [name for param in error.ctx.command.params for name in param.opts] if error.ctx else []
-    return [name for name in options if error.option_name in _OPTION_SYNONYMS.get(name, "").split()][:1]
+    return [name for name in options if error.option_name in _OPTION_SYNONYMS.get(name, "").split()]
 
 
 def command_paths(command: click.Command, path: CommandPath = ()) -> dict[CommandPath, click.Command]:

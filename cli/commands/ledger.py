@@ -22,7 +22,7 @@ from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
 from cli.command import CommandGroup, CommandResult, print_result, read_file_bounded, wants_json
-from cli.commands.ledger_listing import format_named_transactions, list_blocks
+from cli.commands.ledger_listing import format_named_transactions, list_recent_blocks
 from cli.home import chown_new_files_to_owner
 from cli.layout import format_fields, format_table, is_brief, printable, short_id
 from cli.options import FILE, FOLDER, INPUT, INPUT_FOLDER, with_read_only_session
@@ -41,9 +41,6 @@ _genesis_option = click.option(
 @click.group(cls=CommandGroup)
 def ledger() -> None:
     """Blocks and transactions of the ledger, and its verification."""
-
-
-ledger.add_command(list_blocks)
 
 
 @ledger.command("status", example="caretrace ledger status --node north")
@@ -67,6 +64,15 @@ def show_ledger_head(session: Session) -> CommandResult:
         body=format_fields([("chain id", node.chain_id), ("block hash", head.hash)]),
         mark=None,
     )
+
+
+@ledger.command("blocks", example="caretrace ledger blocks --limit 5 --node north")
+@click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Number of blocks.")
+@click.option("--before", metavar="HEIGHT", type=click.IntRange(2), help="Only blocks below this one.")
+@with_read_only_session
+def list_blocks(session: Session, limit: int, before: int | None) -> CommandResult:
+    """List recent blocks with their transactions, the newest first."""
+    return list_recent_blocks(session, limit, before)
 
 
 @ledger.command("block", example="caretrace ledger block 7 --node north\ncaretrace ledger block head --data north/data")

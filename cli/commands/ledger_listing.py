@@ -1,11 +1,10 @@
-"""``caretrace ledger blocks``, and the names of a block's transactions.
+"""Names the transactions of blocks, for ``ledger blocks`` and ``ledger block``.
 
 A node names only those transactions that the caller may see, and only the first of a large block.
 """
 
 from collections import Counter
 
-import click
 import msgspec
 
 from caretrace.answers.ledger import Block
@@ -14,9 +13,8 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
 from caretrace.operations.node import BLOCKS, BlocksQuestion
-from cli.command import CliCommand, CommandResult
+from cli.command import CommandResult
 from cli.layout import format_table
-from cli.options import with_read_only_session
 from cli.summary import format_count
 
 # The most that a node gives for one request.
@@ -24,12 +22,8 @@ _PAGE_BLOCKS = 20
 _NAMED_TRANSACTIONS = 100
 
 
-@click.command("blocks", cls=CliCommand, example="caretrace ledger blocks --limit 5 --node north")
-@click.option("--limit", type=click.IntRange(1), default=10, show_default=True, help="Number of blocks.")
-@click.option("--before", metavar="HEIGHT", type=click.IntRange(2), help="Only blocks below this one.")
-@with_read_only_session
-def list_blocks(session: Session, limit: int, before: int | None) -> CommandResult:
-    """List recent blocks with their transactions, the newest first."""
+def list_recent_blocks(session: Session, limit: int, before: int | None) -> CommandResult:
+    """List the newest blocks, or those below a height."""
     blocks = _fetch_blocks(session, before, limit)
     rows = [[each.height, each.time, f"{len(each.signers)}/{each.validators}", _contents(each)] for each in blocks]
     text = format_table(["BLOCK", "TIME", "SIGNED", "TRANSACTIONS"], rows, "no blocks")

@@ -39,7 +39,7 @@ from caretrace.protocol.epochs import (
     load_epochs,
     missing_signatures,
 )
-from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, load_file
+from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, as_rendered, load_file
 from caretrace.protocol.signatures import sign as sign_bytes
 from cli.command import CommandGroup, CommandResult, read_file_bounded
 from cli.commands.members.transactions import signing_officers_of
@@ -562,7 +562,7 @@ def _make_ready(home: Home, file: QuorumRecoveryFile, genesis_file: Path | None)
                 save_rotated_public_keys(home, stated)
     if genesis_file is not None and not home.genesis_file.exists():
         with run_as_home_owner(home.path):
-            write_private(home.genesis_file, genesis_file.read_bytes(), replace=False)
+            write_private(home.genesis_file, as_rendered(genesis_file.read_bytes()), replace=False)
 
 
 def _load_genesis(path: Path | None, home: Home) -> Genesis:
