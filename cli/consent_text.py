@@ -208,6 +208,8 @@ def _format_record_limits(provision: Provision) -> list[str]:
 def _other_limits(wallet: Wallet, consent: Consent) -> Iterator[str]:
     if consent.withheld:
         yield "conditions are hidden from you"
+    if consent.takes_part:
+        yield "as a participant, also in exports"
     if consent.with_names:
         yield "with the patient's name"
     if most := consent.records_max:

@@ -30,7 +30,7 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.people import EnrolWithKeeper
 from caretrace.protocol.receipt import verify_receipt
 from caretrace.protocol.transaction import decode_transaction
-from caretrace.protocol.versions import NEWEST
+from caretrace.protocol.versions import NEWEST, RELEASED
 from cli.command import CliCommand, CommandResult
 from cli.layout import format_fields
 from cli.options import INPUT_FOLDER
@@ -308,7 +308,9 @@ class LoadPlan:
 )
 @click.option("--nodes", "node_count", default=4, show_default=True, type=click.IntRange(3, 16), help="How many nodes.")
 @engine_option
-@click.option("--protocol", type=click.IntRange(0, NEWEST), default=NEWEST, show_default=True, help="Protocol version.")
+@click.option(
+    "--protocol", type=click.IntRange(0, NEWEST), default=RELEASED, show_default=True, help="Protocol version."
+)
 @click.option(
     "--age",
     "aged_entries",

@@ -87,6 +87,8 @@ class Consent(Struct, kw_only=True):
     emergency: bool
     provision: Provision
     with_names: list[Id] = []
+    takes_part: list[Id] = []
+    """The studies in which the patient has agreed to take part, with their exports."""
     withheld: bool = False
     uses: int | None
     records_max: int | None

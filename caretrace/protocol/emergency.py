@@ -29,6 +29,10 @@ class SealedWords(Value, frozen=True):
     sealed: Annotated[bytes, msgspec.Meta(min_length=WORDS_SEALED_BYTES, max_length=WORDS_SEALED_BYTES)]
 
 
+STRICTER_VERDICT_SINCE = 7
+"""The protocol version from which on "unjustified" can replace "justified"."""
+
+
 @method(
     "access.emergency",
     signers="the practitioner; then, if required, a practitioner of another member",

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from caretrace.protocol.versions import NEWEST, RELEASED
+from caretrace.protocol.versions import RELEASED
 from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -23,7 +23,7 @@ def test_a_short_bench_counts_at_all_nodes_and_leaves_nothing(tmp_path_factory: 
     answer = json.loads(out)
     assert answer["schema"] == "caretrace.bench/1"
     assert (answer["engine"], answer["nodes"], answer["divergence"]) == ("pbft", 4, None)
-    assert (answer["protocol"], answer["aged_entries"]) == (NEWEST, 1000)
+    assert (answer["protocol"], answer["aged_entries"]) == (RELEASED, 1000)
     assert 0 < answer["committed"] <= answer["offered"]
     assert answer["refused"] == 0
     assert answer["verifications"] >= answer["committed"] * answer["nodes"]

@@ -67,6 +67,7 @@ def files() -> dict[str, bytes]:
                     vector_reads.DISCLOSE,
                     vector_products.RECALL_WITH_REASON,
                     vector_transactions.PROPOSE_JOINING,
+                    *vector_studies.FROM_VERSION_7,
                 ]
             )
         ),

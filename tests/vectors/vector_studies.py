@@ -130,6 +130,10 @@ FROM_VERSION_4 = [
     make("state a study with a plan", "south", [RESEARCHER], "study.register/2", [None, TERMS, PLAN]),
     make("admit to an export", "north", [SERVICE["north"]], "study.admit", [STUDY, [[PATIENT.public, TICKET]]]),
 ]
+FROM_VERSION_7 = [
+    make("amend a study", "south", [RESEARCHER], "study.amend", [STUDY, TERMS, PLAN, False]),
+    make("reinstate a researcher", "south", [SERVICE["south"]], "identity.reinstate_practitioner", [RESEARCHER.public]),
+]
 EVENTS_OF_VERSION_3 = [
     ["research.rule_sealed", PATIENT.public, [STUDY]],
     ["research.withdrawal_sealed", PATIENT.public, []],

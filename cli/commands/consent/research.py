@@ -5,6 +5,7 @@ import time
 from dataclasses import replace
 
 import click
+from msgspec import structs
 
 from caretrace.answers import study as answers
 from caretrace.answers.study import PatientResearch, SealedChoices, Study
@@ -243,19 +244,21 @@ def show_rule(session: Session, who: str) -> CommandResult:
     fields = fetch_research_status(session, parse_did(find_did(session, who)))
     found = convert_response(fields, PatientResearch)
     rule = found.rule
-    studies = found.studies
+    by_rule = {each.study for each in found.studies}
+    studies = [*found.studies, *(each for each in found.by_consent or () if each.study not in by_rule)]
     sealed = found.sealed
     # Fetch all studies. Asking for the patient's own would tell the node what an encrypted rule hides from it.
     known = {each.study: each for each, _ in all_studies(session)} if rule or studies else {}
     described = [_about_study(known[each.study]) if each.study in known else {} for each in studies]
-    fields |= {"studies": [each | {"about": its} for each, its in zip(fields["studies"], described, strict=True)]}
+    fields |= {"studies": [each | {"about": its} for each, its in zip(fields["studies"], described, strict=False)]}
     about = "".join(
         f"\n\n{format_fields({'study': each.study, **its}.items())}"
         for each, its in zip(studies, described, strict=True)
     )
     columns = ["STUDY", "VERSION", "BECAUSE THE RULE PERMITS"]
     rows: list[list[object]] = [
-        [each.study, each.version, each.reason and format_duo_cell(each.reason.permission)] for each in studies
+        [each.study, each.version, format_duo_cell(each.reason.permission) if each.reason else "(by consent)"]
+        for each in studies
     ]
     text = format_fields(fields["rule"].items()) if rule else "no research rule"
     terms = _terms(session, rule) if rule else ""
@@ -263,8 +266,8 @@ def show_rule(session: Session, who: str) -> CommandResult:
         f"{session.wallet.shown(found.patient)} has {'a' if rule and rule.status == 'set' else 'no'} research rule."
     )
     shown = CommandResult(fields, text).with_sentence(sentence, body=terms, mark=None)
-    overrides = describe_rule_overrides(found)
-    empty = "takes part only by consent" if found.consented else "takes part in no open study"
+    overrides = describe_rule_overrides(structs.replace(found, studies=studies))
+    empty = "gives studies only single records, by consent" if found.consented else "takes part in no open study"
     if not sealed:
         return shown.followed_by(f"\n\n{format_table(columns, rows, empty)}{about}").with_warnings(overrides)
     # With an encrypted rule, the trail has no entries for these times, and does not name the study of a withdrawal.

@@ -5,19 +5,20 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import convert_response
 from caretrace.client.session import Session
 from caretrace.keys.did import parse_did
+from caretrace.protocol.study import PARTICIPATION_SINCE
 from cli.encrypted_research import fetch_research_status
 
 _EXCLUDED = "An exclusion keeps all records from {study}. To end it: caretrace consent end-exclusion"
 _CONSENTED = "{study} can still read records by a consent. To end it: caretrace consent revoke --to {study}"
-_WITHDRAWN = "The withdrawal from {study} is final: no rule joins it again."
+_WITHDRAWN = "After the withdrawal from {study}, no rule joins it again."
 _UNREADABLE = (
     "The new hospital cannot decrypt this rule, so no study exports the patient by it. Studies that have had records "
     "can still read single ones. To take part again: caretrace consent research set"
 )
-_NOT_EXPORTED = (
-    "{study} may read single records, but the patient is not in its exports. "
-    "That takes a research rule which permits the study, and no withdrawal from it."
-)
+_NOT_EXPORTED = "{study} may read single records, but the patient is not in its exports."
+_NOTHING = "{study} gets nothing by this consent now; caretrace consent list says why."
+_JOIN_BY_RULE = "Taking part needs a research rule which permits the study, and no withdrawal from it."
+_JOIN_BY_CONSENT = "To take part, the patient grants with --take-part."
 
 
 def describe_rule_overrides(research: PatientResearch) -> list[str]:
@@ -42,15 +43,17 @@ def describe_grant_to_studies(session: Session, patient: str, studies: list[str]
     except CareTraceError as error:
         # The consent is in force, so the command must not fail.
         return [f"unknown whether the study's exports have the patient ({error.code})"]
-    joined = {part.study for part in research.studies}
+    joined = {part.study for part in (*research.studies, *(research.by_consent or ()))}
+    how = _JOIN_BY_CONSENT if session.status.protocol.version >= PARTICIPATION_SINCE else _JOIN_BY_RULE
     notes = []
     for study in studies:
         if study in (research.excluded or ()):
             notes.append(_EXCLUDED.format(study=study))
+        elif study in joined:
+            continue
         elif research.sealed and not research.sealed.opened:
             notes.append(f"unknown whether the exports of {study} have the patient: the research rule is encrypted")
-        elif study in (research.consented or ()) and study not in joined:
-            notes.append(_NOT_EXPORTED.format(study=study))
-        elif study not in joined:
-            notes.append(f"{study} gets nothing by this consent now. See why: caretrace consent list")
+        else:
+            what = _NOT_EXPORTED if study in (research.consented or ()) else _NOTHING
+            notes.append(f"{what.format(study=study)} {how}")
     return notes

@@ -237,7 +237,7 @@ def _fetch(
     session: Session, key: Key, secrets: Mapping[str, bytes], members: _ExportClient, data: StudyExportFolder
 ) -> Json:
     newest, _ = call_operation(session, STUDY, OneStudy(data.study))
-    data.require_version(newest.version)
+    data.require_version(newest.version, newest.consents_from or newest.version)
     asked = commit(session, key, secrets, "study.pull", PullCohort(IdKind.STUDY.parse(data.study), EXPORT_PAGE))
     if asked.event(CohortPulled).version != newest.version:
         raise _changed("the study has a new version")

@@ -117,9 +117,9 @@ class StudyExportFolder:
                 "study.folder", f"{self._folder} has no export", hint="name the folder of the last export"
             )
 
-    def require_version(self, version: int) -> None:
-        """Raise ``CareTraceError`` if the tables are of another version, whose patients have agreed to other terms."""
-        if self.has_tables and self._kept.version != version:
+    def require_version(self, version: int, same_terms_from: int) -> None:
+        """Raise ``CareTraceError`` if the tables are of a version whose patients have agreed to other terms."""
+        if self.has_tables and not same_terms_from <= self._kept.version <= version:
             detail = f"{self._folder} has version {self._kept.version} of the study, and the newest is {version}"
             hint = "name an empty folder. Remove patients who have left from this one with --only-withdrawals"
             raise CareTraceError("study.folder", detail, hint=hint)

@@ -1,7 +1,8 @@
 """Writes the notices that need no officer. Each has an id that follows from its subject, so none is written twice."""
 
+from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 import msgspec
@@ -9,8 +10,11 @@ from typing_extensions import override
 
 from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import tagged_digest
-from caretrace.protocol.emergency import EmergencyReviewed
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.emergency import STRICTER_VERDICT_SINCE, EmergencyReviewed
+from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product import LotRecalled, UnitDispensed, UnusableDispensed
+from caretrace.protocol.study import StudyApproved
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, SingleJobWorker, Worker
@@ -18,11 +22,16 @@ from node.hospital.messages.store import MessageStore, PrivateMessageDetails, St
 from node.hospital.supply_chain.recall_work import RecallNews
 from node.hospital.supply_chain.unverified_store import normalise_lot
 from node.ledger.contracts.emergency import CASE_COUNTS, CASE_PLACES, CASES
-from node.ledger.contracts.entries import MEMBERS
+from node.ledger.contracts.entries import MEMBERS, STUDIES, StudyEntry
+from node.ledger.contracts.protocol import version_in_force
+from node.ledger.contracts.study import OPEN_STUDIES
+from node.ledger.contracts.study_versions import AMENDMENTS
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
 
 ListRecalls = Callable[[], RecallNews]
+ListLapsed = Callable[[StateReader, bytes, StudyEntry], Iterable[tuple[bytes, int]]]
+_AMENDMENT_NEWS_MS = 30 * 86_400_000
 _RECALL_UNDONE = "recall-undone"
 # An older verdict is no news. The patient still sees it on the emergency's card.
 _VERDICT_NEWS_MS = 30 * 86_400_000
@@ -61,10 +70,22 @@ class UnjustifiedAccessNoticeWorker(Worker[bytes]):
         index = LedgerIndex(self._context.ledger)
         tables = (CASE_COUNTS, CASE_PLACES)
         cases = index.list_unsettled("verdict notices", member.organisation_key, tables, self._is_settled)
-        return [emergency_id for emergency_id in cases.values() if self._news(emergency_id)]
+        reviewed = dict.fromkeys([*cases.values(), *self._reviewed_lately(member.organisation_key)])
+        return [emergency_id for emergency_id in reviewed if self._news(emergency_id)]
+
+    def _reviewed_lately(self, organisation: bytes) -> list[bytes]:
+        """Find verdicts in the member's trail. One that replaces "justified" is about an access that was settled."""
+        ledger = self._context.ledger
+        if version_in_force(ledger.state) < STRICTER_VERDICT_SINCE:
+            return []
+        heights = range(ledger.history_from, ledger.head.header.height + 1)
+        since_ms = ledger.head.header.time_ms - _VERDICT_NEWS_MS
+        start = heights.start + bisect_left(heights, since_ms, key=lambda height: ledger.header(height).time_ms)
+        events = (ledger.outcome(*place).events[0] for place in ledger.trail(organisation, from_height=start))
+        return [event.case for event in events if isinstance(event, EmergencyReviewed)]
 
     def _is_settled(self, emergency_id: bytes) -> bool:
-        """Tell whether an access can never cause a notice again."""
+        """Tell whether the verdict on an access can never cause a notice again."""
         entry = CASES.get(self._context.state, emergency_id)
         now_ms = self._context.ledger.head.header.time_ms
         if entry is None or entry.reviewed_ms is None:
@@ -88,6 +109,52 @@ class UnjustifiedAccessNoticeWorker(Worker[bytes]):
         """Write the missing notices."""
         for patient, message in filter(None, map(self._news, keys)):
             await self._store.add(patient, message)
+        return []
+
+
+class StudyChangeNoticeWorker(Worker[bytes]):
+    """Tells this member's patients that a study has changed, and needs their agreement again. A job is a study."""
+
+    name = "study_notices"
+    needs_current_ledger = True
+
+    def __init__(self, context: MemberContext, store: MessageStore, list_lapsed: ListLapsed) -> None:
+        """``list_lapsed`` blocks, and yields these patients with the last version that they took part in."""
+        super().__init__(context)
+        self._store = store
+        self._list_lapsed = list_lapsed
+
+    @override
+    def jobs_in_block(self, block: CommittedBlock) -> list[bytes]:
+        """Return the studies that the block approves."""
+        return [event.study for _, event in block.events("study.approve") if isinstance(event, StudyApproved)]
+
+    @override
+    async def pending_jobs(self) -> list[bytes]:
+        """Return the open studies whose amendment is still news."""
+        return [line.study for line in OPEN_STUDIES.get(self._context.state) if self._amended_lately(line.study)]
+
+    def _amended_lately(self, study_id: bytes) -> StudyEntry | None:
+        state = self._context.state
+        study = STUDIES.get(state, study_id)
+        if study is None or AMENDMENTS.get(state, study_id).running != study.version:
+            return None
+        return study if self._context.wall_ms() - _AMENDMENT_NEWS_MS <= study.time_ms else None
+
+    def _lapsed(self, study_id: bytes) -> list[tuple[bytes, int]]:
+        study = self._amended_lately(study_id)
+        return list(self._list_lapsed(self._context.state, study_id, study)) if study else []
+
+    @override
+    async def work(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Write the missing notices."""
+        for study_id in keys:
+            # Commands and older pages show only these words.
+            words = "A study that you took part in has changed. It gets nothing more unless you agree again."
+            details = PrivateMessageDetails(reference=IdKind.STUDY.id(study_id), words=words)
+            for patient, version in await in_thread(self._lapsed, study_id, reads_only=True):
+                notice = build_notice("study-changed", details, self._context.wall_ms(), study_id, version)
+                await self._store.add(patient, notice)
         return []
 
 

@@ -33,7 +33,7 @@ class MessagingComponents:
         records: RecordSearchService,
     ) -> None:
         """Connect the components; nothing is read or sent yet."""
-        self._context = context
+        self.context = context
         self._mail = mail
         self.store = MessageStore(context, data_keys, limits, chart_holds)
         self.exchange = PatientMessageExchange(context, self.store)
@@ -52,7 +52,7 @@ class MessagingComponents:
 
     async def notify_of_possible_match(self, patient: bytes, member: str) -> None:
         """Tell a patient that a member has an unclaimed chart that may be theirs."""
-        message = build_notice("other-file", PrivateMessageDetails(about=member), self._context.wall_ms(), member)
+        message = build_notice("other-file", PrivateMessageDetails(about=member), self.context.wall_ms(), member)
         await self.store.add(patient, message)
 
     async def forget(self, person: bytes) -> bool:

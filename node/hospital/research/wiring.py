@@ -35,7 +35,7 @@ class ResearchComponents:
         """``foreseen`` returns the state after the urgent transactions that are still pending."""
         self.records = records
         self.views = RecordExtractService(context, key_release, reader, records)
-        lines = ExportParticipantService(context, matching, records, data_keys)
+        self.participants = ExportParticipantService(context, matching, records, data_keys)
         parts = ExportChunkBuilder(context, records)
-        self.exports = StudyExportService(context, key_release, lines, parts, foreseen)
+        self.exports = StudyExportService(context, key_release, self.participants, parts, foreseen)
         self.answering = (self.views, self.exports)

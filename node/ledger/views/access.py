@@ -57,6 +57,7 @@ from node.ledger.contracts.policy import (
     BECAUSE_OWN,
     CLAIM,
     OWN,
+    UNCOVERED,
     PolicyDecision,
     PolicyRequest,
     RecordFacts,
@@ -83,6 +84,12 @@ from node.ledger.contracts.study_export import is_export_only
 from node.ledger.views.activations import exclusions_of_account, outdated_copies
 from node.ledger.views.emergency import list_emergencies
 from node.ledger.views.rendering import format_id, format_time_ms, show_permit_basis
+from node.ledger.views.roles import (
+    is_barred_from_treating,
+    is_researcher_treating,
+    leader_role_refusal_code,
+    names_reader,
+)
 
 # --- Past requests ----------------------------------------------------------------------------------------------------
 # Attack: somebody repeats denied requests until they hide everything else in the patient's trail. So repeated requests
@@ -356,6 +363,8 @@ def _by_consents(
             return code
         ledgers = decide_emergency(consents, request)
     decision = decide_with_delegate_exclusions(state, consents, request, facts, ledgers)
+    if decision.is_permitted and case is None and is_barred_from_treating(consents, request, facts):
+        return _ExplainedDecision(UNCOVERED, lambda: "a researcher treats only by a consent that names them", {})
     uses = count_consent_use(state, ledgers.consent, request) if decision.is_permitted else {}
     return _ExplainedDecision(decision, lambda: explain_decision(decision, consents, request), uses)
 
@@ -385,7 +394,7 @@ def check_study_may_read(
         return _checked("record.erased")
     if not serving_members(state, holders):
         return _checked("record.unservable")
-    if code := enrolment_refusal_code(person, time_s, state):
+    if code := enrolment_refusal_code(person, time_s, state) or leader_role_refusal_code(state, study):
         return _checked(code)
     request = build_read_request(state, requester, person, record_id, record, STUDY_PURPOSE, time_s, study=study_id)
     code, decision = decide_for_study(state, record.patient, request, facts=facts)
@@ -482,7 +491,15 @@ class PractitionerChartRights:
             and first_unmatched_criterion(entry.provision, self._asked_under(entry)) not in ("period", "actor")
             and "read" in (entry.provision.actions or ("read",))
         ]
-        self._purposes = {purpose for grant in self._grants for purpose in grant.purposes}
+        self._purposes = self._purposes_of(self._grants)
+
+    def _purposes_of(self, grants: list[Provision]) -> set[str]:
+        return {
+            purpose
+            for grant in grants
+            for purpose in grant.purposes
+            if not is_researcher_treating(replace(self._asked, purpose=purpose)) or names_reader(grant, self._asked)
+        }
 
     def by_consent(self, *, with_emergencies: bool, since_ms: int = 0) -> "PractitionerChartRights":
         """Return what is left without a declared treatment and older grants, and perhaps without emergencies."""
@@ -499,7 +516,7 @@ class PractitionerChartRights:
         rest._consents = [(name, each) for name, each in self._consents if each.is_exclusion or is_kept(name, each)]
         kept = {each.provision for _, each in rest._consents}
         rest._grants = [each for each in self._grants if each in kept]
-        rest._purposes = {purpose for grant in rest._grants for purpose in grant.purposes}
+        rest._purposes = self._purposes_of(rest._grants)
         vars(rest).pop("purposes", None)  # It is cached.
         return rest
 
@@ -576,7 +593,7 @@ class PractitionerChartRights:
         if BY_TREATMENT in dict(self._consents) and self.has_exclusions:
             return self.by_consent(with_emergencies=False).covers_all_of(categories)
         return any(
-            "TREAT" in grant.purposes and categories <= set(grant.categories or categories)
+            "TREAT" in self._purposes_of([grant]) and categories <= set(grant.categories or categories)
             for grant in (entry.provision for _, entry in self._consents)
             if grant in self._grants and not (grant.tags or grant.records or grant.days.start or grant.days.end)
         )
@@ -679,7 +696,8 @@ class PractitionerChartRights:
             if self._is_served(in_need, facts, decide_emergency(self._consents, in_need)):
                 return True
         requests = (replace(request, purpose=purpose) for purpose in self._purposes)
-        return any(self._is_served(each, facts, evaluate_consents(self._consents, each)) for each in requests)
+        allowed = (each for each in requests if not is_barred_from_treating(self._consents, each, facts))
+        return any(self._is_served(each, facts, evaluate_consents(self._consents, each)) for each in allowed)
 
     def is_counted(self, record_id: bytes) -> bool:
         """Whether a read of one of the patient's records may count against the limits of a consent."""

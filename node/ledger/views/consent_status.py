@@ -23,9 +23,10 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.policy import applies_to_every_actor
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import enrolment_refusal_code, is_removed
-from node.ledger.contracts.study import withdrawn_ms
-from node.ledger.contracts.study_export import is_export_only, study_refusal_code
+from node.ledger.contracts.study import participation_consents, withdrawn_ms
+from node.ledger.contracts.study_export import is_export_only
 from node.ledger.views.rendering import format_id
+from node.ledger.views.roles import study_data_refusal_code
 
 _ENROLMENT_REASONS = {
     "identity.revoked": "revoked",
@@ -95,11 +96,12 @@ def _study_reason(state: StateReader, consent: bytes, entry: ConsentEntry, study
         return "study-closed"
     if entry.time_ms <= withdrawn_ms(state, study_id, entry.patient):
         return "withdrawn"
-    if entry.time_ms <= study_grant_cutoff_ms(state, study_id, study, entry.patient):
+    takes_part = consent in participation_consents(state, study_id, study, entry.patient, time_s)
+    if not takes_part and entry.time_ms <= study_grant_cutoff_ms(state, study_id, study, entry.patient):
         return "new-version"
-    if code := study_refusal_code(state, study, time_s):
+    if code := study_data_refusal_code(state, study, time_s):
         return "study-closed" if code == "study.not_open" else "no-leader"
-    if is_export_only(state, study_id, study, [entry]):
+    if not takes_part and is_export_only(state, study_id, study, [entry]):
         return "export-only"
     return _practitioner_reason(state, consent, entry, study.researcher, time_s)
 

@@ -15,10 +15,10 @@ import { hmac, openSeal, seal } from './seals.js';
  * @typedef {{ permission: string, modifiers: string[], categories: string[], studies?: Uint8Array[] }} Answers
  * @typedef {Answers & { diseases: string[], members: string[], researchers: Uint8Array[], studies: Uint8Array[], untilS: number | null }} Rule
  * @typedef {{ id: Uint8Array, researcher: Uint8Array, member: string, version: number, height: number, isNamed: boolean, hasLeft: boolean,
- *   permission: string, diseases: string[], modifiers: string[], categories: string[], endS: number }} Study
+ *   permission: string, diseases: string[], modifiers: string[], categories: string[], endS: number, approvedMs: number }} Study
  * @typedef {[Uint8Array, Uint8Array, Uint8Array[], unknown]} SealedChoice
  * @typedef {{ secret: Uint8Array, content: Uint8Array }} OpenedChoice
- * @typedef {{ studies: Study[], count: number, rule: Rule | null, height: number, withdrawals: OpenedChoice[] }} ResearchFile
+ * @typedef {{ studies: Study[], count: number, rule: Rule | null, height: number, setMs: number, withdrawals: OpenedChoice[] }} ResearchFile
  */
 
 export const [UNRESTRICTED, GENERAL, MEDICAL, NO_PROFIT] = ['DUO:0000004', 'DUO:0000042', 'DUO:0000006', 'DUO:0000018'];
@@ -69,7 +69,9 @@ export function permits(rule, study) {
  * The open studies that an opened rule permits, apart from those that the patient has left.
  * @param {ResearchFile} file
  */
-export const joinedIn = ({ rule, height, studies, withdrawals }) => studies.filter((study) => rule && !study.hasLeft && permits(rule, study)
+export const joinedIn = ({ rule, height, setMs, studies, withdrawals }) => studies.filter((study) => rule && !study.hasLeft && permits(rule, study)
+  // An amended study has the height 0. A rule that names it must be newer than its approval.
+  && !(study.height === 0 && rule.studies.length && setMs <= study.approvedMs)
   && (study.version === 1 || height > study.height) && !withdrawals.some(({ content }) => same(content, study.id)));
 
 /**
@@ -82,14 +84,14 @@ export const joinedIn = ({ rule, height, studies, withdrawals }) => studies.filt
 export async function fetchFile(me, network, study = '') {
   const answer = await ask(me, 'GET', `/v1/research/${me.did}/file${study && `?study=${study}`}`);
   const [, , , sealed, filed] = unpack(new Uint8Array(await answer.arrayBuffer()));
-  const studies = filed.map((/** @type {any[]} */ [id, researcher, member, version, terms, height, , , , isNamed, leftMs]) => {
+  const studies = filed.map((/** @type {any[]} */ [id, researcher, member, version, terms, height, approvedMs, , , isNamed, leftMs]) => {
     const [permission, diseases, modifiers, categories, , endS] = terms;
-    return { id, researcher, member, version, height, isNamed, hasLeft: leftMs !== null, permission, diseases, modifiers, categories, endS };
+    return { id, researcher, member, version, height, isNamed, hasLeft: leftMs !== null, permission, diseases, modifiers, categories, endS, approvedMs };
   });
-  const [choices = [], , height = 0, endedMs = null] = sealed ?? [];
+  const [choices = [], [setMs = 0] = [], height = 0, endedMs = null] = sealed ?? [];
   const [first, ...others] = await openChoices(me, network, choices);
   const rule = first && endedMs === null ? ruleIn(first.content).rule : null;
-  return { studies, count: choices.length, rule, height, withdrawals: others.filter((each) => each !== null) };
+  return { studies, count: choices.length, rule, height, setMs, withdrawals: others.filter((each) => each !== null) };
 }
 
 /**
@@ -206,7 +208,7 @@ export async function setRule(me, network, answers) {
   // The file is newer than the proof, so it lacks only studies that are closed now.
   const proven = await prove(me, network);
   const file = await fetchFile(me, network);
-  const joined = joinedIn({ ...file, rule: ruleIn(pack(fields)).rule, height: Infinity });
+  const joined = joinedIn({ ...file, rule: ruleIn(pack(fields)).rule, height: Infinity, setMs: Infinity });
   const content = pack(file.withdrawals.length ? [fields, file.withdrawals.map(({ secret }) => secret)] : fields);
   const choice = await sealChoice(me, network, proven, content, (id) => joined.some((study) => same(study.id, id)));
   return commit(me, network, 'consent.set_research_rule/2', { choice });

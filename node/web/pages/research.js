@@ -1,16 +1,16 @@
 // Research: a patient answers three questions, and sees each study that may use their records or has received some.
-import { LETTERS, parseDid, rawId, typedId } from '../js/bytes.js';
-import { grant } from '../js/ledger.js';
+import { LETTERS, rawId, typedId } from '../js/bytes.js';
 import { get, getAccesses, getAll, nowS } from '../js/node.js';
 import { fetchFile, GENERAL, isNonProfit, joinedIn, MEDICAL, NO_PROFIT, setRule, UNRESTRICTED, withdraw } from '../js/research.js';
 import { day, listed, words } from '../words/words.js';
 import { hasRead, isStanding, namedKinds } from './names.js';
+import { consentsEnrol, consentTo, endStudyConsents, studiesOf } from './study_consents.js';
 import { choice, doing, h, lead, nothing, part, say, several, summary as fold, sure } from './view.js';
 
 /**
  * @typedef {import('../js/research.js').Answers} Answers
  * @typedef {{ me: any, patient: string, network: any, names: any, show: () => Promise<void> }} Here
- * @typedef {{ takesPart: boolean, isGranted: boolean, hasLeft: boolean, lines: any[], consents: any[] }} Standing
+ * @typedef {{ takesPart: boolean, isGranted: boolean, hasLeft: boolean, lines: any[], consents: any[], enrols: boolean }} Standing
  */
 
 const EXPORT = 'export-for-study';
@@ -24,18 +24,19 @@ const code = (term) => term.split(' ')[0];
 export async function show(here) {
   const { me, network } = here;
   if (here.patient !== me.did) return forSomebodyElse(here);
-  const [said, file, consents, accesses, all] = await Promise.all([
+  const [said, file, consents, accesses, all, enrols] = await Promise.all([
     get(me, `/v1/research/${me.did}`), fetchFile(me, network), getAll(me, '/v1/consents', { patient: me.did }, 'consents', 'before'),
     getAccesses(me, { patient: me.did, also: [EXPORT], fold: false }),
     // Asking for single studies would tell the node what a sealed rule hides from it.
     getAll(me, '/v1/studies', {}, 'studies', 'before'),
+    consentsEnrol(me),
   ]);
   /** @param {Uint8Array} id */
   const nameOf = (id) => typedId(LETTERS.study, id);
   const joined = new Set([...said.studies.map((/** @type {any} */ { study }) => study), ...joinedIn(file).map(({ id }) => nameOf(id))]);
   const left = new Set([...file.withdrawals.map(({ content }) => content), ...file.studies.filter(({ hasLeft }) => hasLeft).map(({ id }) => id)].map(nameOf));
   const standing = consents.filter((each) => each.kind === 'consent' && isStanding(each));
-  const granted = standing.flatMap(({ provision }) => provision.studies);
+  const granted = standing.flatMap(studiesOf);
   const given = accesses.lines.filter((line) => line.study && (line.action === EXPORT || hasRead(line)));
   const cards = all.flatMap((about) => {
     const isExcluded = said.excluded?.includes(about.study);
@@ -43,20 +44,30 @@ export async function show(here) {
     const isGranted = granted.includes(about.study) && !isExcluded;
     const hasLeft = left.has(about.study);
     const lines = given.filter((line) => line.study === about.study);
-    return takesPart || isGranted || hasLeft || lines.length ? [card(here, about, { takesPart, isGranted, hasLeft, lines, consents: standing })] : [];
+    return takesPart || isGranted || hasLeft || lines.length ? [card(here, about, { takesPart, isGranted, hasLeft, lines, consents: standing, enrols })] : [];
   });
-  const others = all.filter(({ study }) => !joined.has(study) && !granted.includes(study) && !left.has(study) && !said.excluded?.includes(study));
+  const agreed = agreedStudies(standing, enrols);
+  // Only a consent that enrols undoes a withdrawal.
+  const others = all.filter(({ study }) => !joined.has(study) && !agreed.includes(study) && (enrols || !left.has(study)) && !said.excluded?.includes(study));
   const [isSet, rule] = [said.rule?.status === 'set', file.rule ?? ruleSaid(said.rule)];
   // A patient has one rule. It can name studies only if it does not already permit a kind of research.
-  const chosen = !isSet || rule?.studies.length ? all.filter(({ study }) => joined.has(study)) : null;
+  const chosen = !enrols && (!isSet || rule?.studies.length) ? all.filter(({ study }) => joined.has(study)) : null;
   return [
     h('h1', {}, words('page.research')), lead(words('research.lead')), h('p', { class: 'card', id: 'research-facts' }, words('research.facts')),
-    questions(here, isSet, rule),
+    said.rule_unreadable && h('p', { class: 'card alarm' }, words('research.unreadable')),
+    questions(here, isSet, rule, standing),
     part(words('research.studies')), h('div', { class: 'stack' }, cards.length ? cards : nothing(words('research.none'))),
     !accesses.isWhole && h('p', { class: 'soft' }, words('seen.newer')),
-    offers(here, others, chosen),
+    offers(here, others, chosen, enrols),
   ];
 }
+
+/**
+ * The studies to which *Take part* would add nothing.
+ * @param {any[]} consents
+ * @param {boolean} enrols
+ */
+const agreedStudies = (consents, enrols) => consents.flatMap((each) => studiesOf(each).filter((study) => !enrols || each.takes_part.includes(study)));
 
 /**
  * Only the patient can sign a rule. Somebody who acts for them decides about each study, by a consent.
@@ -64,18 +75,20 @@ export async function show(here) {
  */
 async function forSomebodyElse(here) {
   const { me, patient, names } = here;
-  const [consents, studies, excluded] = await Promise.all([
+  const [consents, studies, excluded, enrols] = await Promise.all([
     getAll(me, '/v1/consents', { patient }, 'consents', 'before'),
     getAll(me, '/v1/studies', {}, 'studies', 'before'),
     excludedStudies(here),
+    consentsEnrol(me),
   ]);
   const all = studies.filter(({ study }) => !excluded.includes(study));
   const standing = consents.filter((each) => each.kind === 'consent' && isStanding(each));
-  const granted = all.filter(({ study }) => standing.some(({ provision }) => provision.studies.includes(study)));
+  const granted = all.filter(({ study }) => standing.flatMap(studiesOf).includes(study));
+  const agreed = agreedStudies(standing, enrols);
   return [
     h('h1', {}, words('page.research')), lead(words('research.leadForOther')), h('p', { class: 'card', id: 'research-facts' }, words('research.facts')),
     h('div', { class: 'stack part' }, granted.map((about) => studyCard(names, about, standing, h('p', {}, h('a', { href: '#allowed' }, words('research.endConsent')))))),
-    offers(here, all.filter((about) => !granted.includes(about)), null) || nothing(words('research.noOthers')),
+    offers(here, all.filter(({ study }) => !agreed.includes(study)), null, enrols) || nothing(words('research.noOthers')),
   ];
 }
 
@@ -97,31 +110,30 @@ async function excludedStudies({ me, patient }) {
  * Offer each open one of some studies by itself.
  * @param {Here} here
  * @param {any[]} studies
- * @param {any[] | null} chosen The studies that the rule names. Null if it cannot name one: then a consent does, which no export follows.
+ * @param {any[] | null} chosen The studies that the rule names. Null if a consent is to name the study instead.
+ * @param {boolean} enrols Whether exports follow such a consent.
  */
-function offers(here, studies, chosen) {
-  const open = studies.filter(({ status, end }) => ['open', 'approved'].includes(status) && Date.parse(end) > nowS() * 1000);
+function offers(here, studies, chosen, enrols) {
+  const isInExports = Boolean(chosen) || enrols;
+  // A study with criteria reads no single records.
+  const open = studies.filter(({ status, end, leaderless, plan }) => ['open', 'approved'].includes(status) && Date.parse(end) > nowS() * 1000
+    && !leaderless && (isInExports || !plan.include.length));
   const joining = (/** @type {any} */ about) => doing(async () => {
     say(words('app.signing'));
-    await (chosen ? permitOnly(here, [...chosen, about]) : consentTo(here, about));
+    await (chosen ? permitOnly(here, [...chosen, about]) : consentTo(here, about, enrols));
     await here.show();
-    say(words(chosen ? 'research.joined' : 'research.consented'));
+    say(words(isInExports ? 'research.joined' : 'research.consented'));
   });
   return open.length > 0 && h('div', { class: 'part', id: 'open-studies' }, fold(words('research.open', { number: open.length }),
-    h('div', { class: 'stack' }, h('p', { class: 'soft' }, words(chosen ? 'research.joinFacts' : 'research.consentFacts')), open.map((about) =>
-      studyCard(here.names, about, [], sure(`join-${about.study}`, words('research.join'), words('research.joinSure'), joining(about)))))));
+    h('div', { class: 'stack' }, h('p', { class: 'soft' }, words(isInExports ? 'research.joinFacts' : 'research.consentFacts')), open.map((about) =>
+      studyCard(here.names, about, [], enrols && h('p', {}, words('research.enrolFacts')),
+        sure(`join-${about.study}`, words('research.join'), words('research.joinSure'), joining(about)))))));
 }
 
 /** @type {(here: Here, studies: any[]) => Promise<unknown>} */
 const permitOnly = ({ me, network }, studies) => setRule(me, network, {
   permission: studies.some(({ permission }) => permission.startsWith(UNRESTRICTED)) ? UNRESTRICTED : GENERAL,
   modifiers: [], categories: [], studies: studies.map(({ study }) => rawId(LETTERS.study, study)),
-});
-
-/** @type {(here: Here, about: any) => Promise<unknown>} */
-const consentTo = ({ me, network, patient }, { study, categories, end }) => grant(me, network, {
-  patient: patient === me.did ? null : parseDid(patient),
-  studies: [rawId(LETTERS.study, study)], purposes: ['HRESCH'], categories, until: Math.floor(Date.parse(end) / 1000),
 });
 
 /**
@@ -144,8 +156,10 @@ const isPlain = (rule) => [GENERAL, MEDICAL].includes(rule.permission) && rule.m
  * @param {Here} here
  * @param {boolean} isSet
  * @param {import('../js/research.js').Rule | null} rule
+ * @param {any[]} consents
  */
-function questions(here, isSet, rule) {
+function questions(here, isSet, rule, consents) {
+  const hasConsents = consents.flatMap(studiesOf).length > 0;
   const now = rule && isPlain(rule) ? rule : null;
   /** @type {(name: string, ...answers: Node[]) => HTMLElement} */
   const question = (name, ...answers) => h('fieldset', { class: 'stack' }, h('legend', {}, words(`research.${name}`)), answers);
@@ -168,13 +182,14 @@ function questions(here, isSet, rule) {
     }
     say(words('app.signing'));
     const modifiers = answers.get('profit') === 'no' ? [NO_PROFIT] : [];
-    if (isSet || !isNone) await setRule(here.me, here.network, isNone ? null : { permission, modifiers, categories });
+    if (isNone) await Promise.all([isSet && setRule(here.me, here.network, null), endStudyConsents(here, consents)]);
+    else await setRule(here.me, here.network, { permission, modifiers, categories });
     await here.show();
     say(words(isNone ? 'research.ended' : 'research.saved'));
   });
   return h('form', { class: 'card stack part', id: 'research', onchange: unfold, onsubmit: save },
     isSet && !now && h('p', {}, h('strong', {}, words(!rule ? 'research.closedRule' : rule.studies.length ? 'research.onlyChosen' : 'research.otherRule'))),
-    question('use', choice('use', 'none', words('research.use.none'), null, !isSet),
+    question('use', choice('use', 'none', words('research.use.none'), hasConsents ? words('research.endsConsents') : null, !isSet && !hasConsents),
       choice('use', MEDICAL, words('research.use.medical'), null, now?.permission === MEDICAL),
       choice('use', GENERAL, words('research.use.general'), null, now?.permission === GENERAL)),
     details, h('div', { class: 'row' }, h('button', { class: 'main' }, words('research.save'))));
@@ -186,23 +201,26 @@ function questions(here, isSet, rule) {
  * @param {any} about
  * @param {Standing} standing
  */
-function card(here, about, { takesPart, isGranted, hasLeft, lines, consents }) {
+function card(here, about, { takesPart, isGranted, hasLeft, lines, consents, enrols }) {
   const [exports, reads] = [lines.filter(({ action }) => action === EXPORT), lines.filter(hasRead)];
   const leave = doing(async () => {
     say(words('app.signing'));
-    await withdraw(here.me, here.network, about.study, rawId(LETTERS.study, about.study));
+    const withdrawal = !hasLeft && withdraw(here.me, here.network, about.study, rawId(LETTERS.study, about.study));
+    await Promise.all([withdrawal, endStudyConsents(here, consents, about.study)]);
     await here.show();
     say(words('research.left'));
   });
   const exported = about.plan.include.length ? 'research.exportedIf' : 'research.exported';
-  const isOpen = ['open', 'approved'].includes(about.status);
+  const isOpen = ['open', 'approved'].includes(about.status) && !about.leaderless;
+  const isOut = hasLeft && !isGranted;
   return studyCard(here.names, about, consents,
     exports.length > 0 && h('p', { class: 'received' }, h('strong', {}, words(exported, { day: day(exports.at(-1).time) }))),
     reads.length > 0 && h('p', { class: 'received' }, h('strong', {}, words('research.read', { count: reads.length, day: day(reads.at(-1).time) }))),
     !lines.length && h('p', {}, words('research.nothingYet')),
-    !hasLeft && !(isOpen && (takesPart || isGranted)) && h('p', {}, words('research.noMore')),
-    hasLeft ? h('p', { class: 'left' }, words('research.left'))
-      : sure(`leave-${about.study}`, words('research.leave'), words('research.leaveSure'), leave));
+    !isOut && !(isOpen && (takesPart || isGranted)) && h('p', {}, words('research.noMore')),
+    isGranted && h('p', { class: 'soft' }, words('research.leaveSeen')),
+    isOut ? h('p', { class: 'left' }, words('research.left'))
+      : sure(`leave-${about.study}`, words('research.leave'), words(enrols ? 'research.leaveNow' : 'research.leaveSure'), leave));
 }
 
 /**

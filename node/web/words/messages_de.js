@@ -113,6 +113,8 @@ export default {
   'wrong.save': 'Bestätigung speichern',
   'wrong.stop': 'Freigaben ansehen und beenden',
   'messages.withdrawErasure': 'Anfrage zurückziehen (Gelöschtes bleibt gelöscht)',
+  'messages.kind.study-changed': 'Eine Studie wurde geändert',
+  'notice.studyChanged': 'Eine Studie, an der Sie teilgenommen haben, wurde geändert. Sie erhält erst wieder Daten, wenn Sie erneut zustimmen.',
   'messages.kind.recall-undone': 'Ein Rückruf war ein Irrtum',
   'help.lead': 'Krankenhäuser teilen Ihre Akte über CareTrace. Hier sehen Sie, wer zugegriffen hat, und bestimmen, wer es darf.',
   'help.looked': 'Wer hat meine Akte gesehen?',

@@ -113,6 +113,8 @@ export default {
   'wrong.save': 'Save the confirmation',
   'wrong.stop': 'See who may read, and stop it',
   'messages.withdrawErasure': 'Withdraw this request (what is erased stays erased)',
+  'messages.kind.study-changed': 'A study has changed',
+  'notice.studyChanged': 'A study that you took part in has changed. It gets nothing more unless you agree again.',
   'messages.kind.recall-undone': 'A recall was a mistake',
   'help.lead': 'Hospitals share your records through CareTrace. Here you see who has looked, and decide who may.',
   'help.looked': 'Who has seen my records?',

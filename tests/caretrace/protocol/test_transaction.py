@@ -170,6 +170,7 @@ ARGUMENTS: dict[str, st.SearchStrategy[Value]] = {
     "identity.enrol_practitioner": st.builds(people.EnrolPractitioner, digests, codes, uints, uints),
     "identity.enrol_practitioner/2": st.builds(people.EnrolWithKeeper, digests, codes, uints, uints, st.booleans()),
     "identity.revoke_practitioner": st.builds(people.RevokePractitioner, digests),
+    "identity.reinstate_practitioner": st.builds(people.ReinstatePractitioner, digests),
     "identity.rotate_key": st.builds(people.RotateKey, digests),
     "identity.delegate": st.builds(people.Delegate, digests, few(codes), uints),
     "identity.end_delegation": st.builds(people.EndDelegation, digests, digests),
@@ -211,6 +212,7 @@ ARGUMENTS: dict[str, st.SearchStrategy[Value]] = {
         digests,
         st.builds(study.Ticket, few(digests), st.binary(min_size=64, max_size=64)),
     ),
+    "study.amend": st.builds(study.AmendStudy, digests, study_terms, st.just(study.PLAIN_PLAN), st.booleans()),
     "study.register/2": st.builds(
         study.RegisterWithPlan,
         st.none() | digests,

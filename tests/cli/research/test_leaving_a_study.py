@@ -180,5 +180,5 @@ def test_after_a_withdrawal_a_rule_and_a_grant_say_that_they_do_not_rejoin(world
 
     said = told(world, pia, f"consent research set --permission HMB --study {world.study}")
 
-    assert ("is final" in said, "still read" in said) == (True, False)
+    assert ("no rule joins" in said, "still read" in said) == (True, False)
     assert "not in its exports" in told(world, pia, grant)

@@ -86,7 +86,11 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
         open_page(phone)
         phone.see(f"[data-study={named}]", "with your name")
         phone.press("[name=use][value=none]")
-        save(phone, "No study may use your records by a rule")
+        save(phone, "No study may use your records now")
+        assert (
+            network.ask(*["consent", "list", "--patient", "hedda", "--node", "north"])["consents"][0]["status"]
+            == "revoked"
+        )
         assert joined(network) == set()
 
         chosen = [approved_on(network), approved_on(network)]
@@ -136,3 +140,39 @@ def test_a_guardian_consents_to_one_study_for_the_child_alone(network, tmp_path)
         assert_not_shown(network, phone, excluded)
     assert (consent["provision"]["studies"], consent["provision"]["categories"]) == ([study], ["laboratory"])
     assert network.ask("consent", "list", "--patient", "gerd", "--node", "north")["consents"] == []
+
+
+def test_under_version_7_she_takes_part_by_consent_leaves_rejoins_and_is_asked_again(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("r") / "net"
+    with running_network(folder, "--protocol", "7", is_one_story=True) as network, browsing() as phone:
+        register(network, "hedda", "north")
+        appoint_board(network)
+        study = approved_on(network)
+        sign_in(phone, pages_of(network), network, "hedda")
+
+        def takes_part():
+            return network.ask("study", "enrolled", study, "--patient", "hedda", "--node", "north")["takes_part"]
+
+        def take_part():
+            open_page(phone)
+            phone.press("#open-studies summary")
+            phone.see("#open-studies", "All hospitals will see")
+            phone.press(f"#join-{study}")
+            phone.press(f"#join-{study}-sure")
+            phone.see("#said", "You take part")
+            assert takes_part()
+
+        for _ in range(2):
+            take_part()
+            phone.press(f"#leave-{study}")
+            phone.press(f"#leave-{study}-sure")
+            phone.see(f"[data-study={study}] .left")
+            assert not takes_part()
+
+        take_part()
+        network.ask(*f"study amend {study} --ask-again --as ren --node south".split())
+        network.ask(*f"study approve {study} --protocol {NAMED_RECORD} --as board --node south".split())
+        assert not takes_part()
+        phone.run("location.hash = '#messages'")
+        phone.see("[data-message=study-changed]", "agree again")
+        take_part()

@@ -1,0 +1,57 @@
+// A patient's consents to studies: giving one, and ending them when the patient leaves. cli/commands/study/leaving.py does the same.
+import { LETTERS, parseDid, rawId } from '../js/bytes.js';
+import { grant, provision, revoke } from '../js/ledger.js';
+import { get } from '../js/node.js';
+import { exclude } from './sharing/actions.js';
+
+const PARTICIPATION_SINCE = 7;
+const CLAUSE_START_S = 7;
+const FINAL_REASONS = ['withdrawn', 'new-version'];
+
+/**
+ * Whether the network lets a consent make a patient a participant.
+ * @param {any} me
+ */
+export const consentsEnrol = async (me) => (await get(me, '/v1/status')).protocol.version >= PARTICIPATION_SINCE;
+
+/**
+ * The studies that can use a consent, now or after a pause.
+ * @param {any} consent
+ * @returns {string[]}
+ */
+export function studiesOf(consent) {
+  /** @type {{ recipient: string, reason: string }[]} */
+  const dormant = consent.dormant_for ?? [];
+  const lost = dormant.filter(({ reason }) => FINAL_REASONS.includes(reason)).map(({ recipient }) => recipient);
+  return consent.provision.studies.filter((/** @type {string} */ study) => !lost.includes(study));
+}
+
+/**
+ * Give a study a consent. One that enrols has the participation clause, and no end, so that it covers an extension.
+ * @param {any} here
+ * @param {{ study: string, version: number, categories: string[], end: string }} about
+ * @param {boolean} enrols
+ */
+export function consentTo({ me, network, patient }, { study, version, categories, end }, enrols) {
+  const studies = [rawId(LETTERS.study, study)];
+  const clause = { ...provision({}), studies, actions: [], period: { start: CLAUSE_START_S, end: CLAUSE_START_S + version } };
+  const limits = enrols ? { provisions: [clause] } : { until: Math.floor(Date.parse(end) / 1000) };
+  return grant(me, network, { patient: patient === me.did ? null : parseDid(patient), studies, purposes: ['HRESCH'], categories, ...limits });
+}
+
+/**
+ * End the consents to one study, or to all. One that also names others stays for them, and an exclusion keeps the study out.
+ * @param {any} here
+ * @param {any[]} consents
+ * @param {string} [only]
+ */
+export function endStudyConsents(here, consents, only) {
+  const isLeft = (/** @type {string} */ study) => !only || study === only;
+  const isOnlyForThem = (/** @type {any} */ { provision: { studies, practitioners, members, roles, care_teams: teams } }) =>
+    studies.length > 0 && studies.every(isLeft) && ![practitioners, members, roles, teams].flat().length;
+  const shared = new Set(consents.filter((each) => !isOnlyForThem(each)).flatMap(studiesOf).filter(isLeft));
+  return Promise.all([
+    ...consents.filter(isOnlyForThem).map(({ consent }) => revoke(here.me, here.network, rawId(LETTERS.consent, consent))),
+    ...[...shared].map((study) => exclude(here, { studies: [rawId(LETTERS.study, study)], purposes: ['HRESCH'] })),
+  ]);
+}

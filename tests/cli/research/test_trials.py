@@ -1,0 +1,234 @@
+"""A trial under protocol version 7: patients join by consent, and the study survives its changes."""
+
+import json
+from dataclasses import dataclass, field
+from random import Random
+
+import pytest
+import trio
+
+from caretrace.keys.did import parse_did
+from caretrace.protocol.study import EnrolPortion
+from node.ledger.contracts.study import ENROLLING
+from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
+from tests.support.operated_nodes import operated
+from tests.support.small_ledger import service
+from tests.support.studies import result
+from tests.support.terminal import on_screen
+
+pytestmark = pytest.mark.slow
+
+RESULTS = {"ada": 21.0, "bea": 22.0}
+BY_RULE = [0, 1, 2, 3, 4]
+
+
+class Trial(Exporting):
+    """Five patients take part by broad rules. Ada and Bea have none, and one result each."""
+
+    def __init__(self, network):
+        super().__init__(network, count=len(BY_RULE))
+        self.dids = {}
+        self.record_of = {}
+        for name, value in RESULTS.items():
+            self.dids[name] = network.ask("key", "new", name, "--no-passphrase")["did"]
+            self.do("patient register", name)
+            path = network.folder / "result.json"
+            path.write_text(json.dumps(result(name, value)))
+            self.record_of[name] = self.operate(f"record add {path} --patient {name} --category laboratory")["record"]
+
+    def operate(self, words):
+        return self.network.ask(*words.split(), "--node", "south")
+
+    def join(self, name):
+        return self.do(f"consent grant --to {self.study} --purpose HRESCH --take-part", name)["consent"]
+
+    def amend(self, options="", who="ren"):
+        self.do(f"study amend {self.study} {options}", who)
+        self.do(f"study approve {self.study} --protocol {self.protocol}", "board")
+        while work := ENROLLING.get(self.chain.kept.state).work:
+            self.chain.do("study.enrol", EnrolPortion(work[0].study, work[0].page), [service("west")], "west")
+
+    def enrol(self, name, role):
+        self.network.ask("key", "new", name, "--kind", "practitioner", "--no-passphrase")
+        self.operate(f"practitioner enrol {name} --role {role}")
+
+    def reads(self, who, patient, ground="--purpose TREAT"):
+        """Tell whether somebody gets a patient's record, and check that `consent check` predicts it."""
+        record = self.record_of[patient]
+        predicted = self.network.run(
+            *f"consent check --to {who} --record {record} {ground} --node south --json".split()
+        )
+        is_read = self.network.run(*f"record get {record} {ground} --as {who} --node south".split()).exit_code == 0
+        assert (json.loads(predicted.stdout)["decision"] == "permit") is is_read
+        return is_read
+
+
+@pytest.fixture(scope="module")
+def world(tmp_path_factory):
+    with operated(tmp_path_factory.mktemp("t"), names=HOSPITALS, version=7) as network:
+        yield Trial(network)
+
+
+@pytest.fixture
+def trial(world):
+    return world.begin()
+
+
+def test_only_a_consent_to_take_part_enrols_her_and_she_reads_who_sees_that(trial):
+    grant = f"consent grant --to {trial.study} --purpose HRESCH --node south --as"
+
+    assert "--take-part" in trial.network.run(*grant.split(), "bea").stderr
+    assert "all hospitals will see" in trial.network.run(*grant.split(), "ada", "--take-part").stderr
+
+    trial.export()
+    assert trial.values() == [*BY_RULE, RESULTS["ada"]]
+    shown = trial.operate(f"study show {trial.study}")
+    assert (shown["participants"], shown["participants_estimated"]) == (6, False)
+    assert trial.do(f"study enrolled {trial.study}", "ada")["takes_part"]
+
+
+def test_the_board_sees_who_takes_over_and_the_export_goes_on_in_its_folder(trial):
+    trial.enrol("sam", "researcher")
+    trial.join("ada")
+    trial.export()
+    pseudonym = trial.pseudonym(RESULTS["ada"])
+    trial.do(f"study amend {trial.study} --until 90d", "sam")
+
+    assert "sam at south (was: ren at south)" in on_screen(trial.network, f"study show {trial.study} --node south")
+    trial.amend("--until 90d", "sam")
+
+    assert (trial.export(who="sam")["patients"], trial.pseudonym(RESULTS["ada"])) == (6, pseudonym)
+    assert trial.export(exit_code=4)["code"] == "study.not_yours"
+
+
+def test_she_gets_one_message_when_an_amendment_asks_again(trial):
+    south = trial.network.nodes["south"]
+
+    async def catch_up():
+        await south.study_notices.work(await south.study_notices.pending_jobs())
+
+    def notices():
+        trio.run(catch_up)
+        rows = (south.data_keys.rows("messages").get(parse_did(did)) or b"" for did in trial.dids.values())
+        return [row.count(trial.study.encode()) for row in rows]
+
+    trial.join("ada")
+    trial.do(f"consent revoke {trial.join('bea')}", "bea")
+    trial.amend("--until 60d")
+    assert notices() == [0, 0]
+
+    trial.amend("--category laboratory --category condition")
+
+    assert notices() == notices() == [1, 0]
+
+
+def test_a_leader_gets_data_as_a_physician_and_as_a_clerk_only_withdrawals(trial):
+    trial.join("ada")
+    trial.operate("practitioner enrol ren --role physician")
+    assert (trial.export()["patients"], trial.reads("ren", "ada", f"--study {trial.study}")) == (6, True)
+
+    trial.operate("practitioner enrol ren --role clerk")
+
+    assert trial.export(exit_code=4)["code"] == "study.not_researcher"
+    assert not trial.reads("ren", "ada", f"--study {trial.study}")
+    trial.do(f"study withdraw {trial.study}", "ada")
+    assert trial.export("--only-withdrawals")["withdrawn_now"] == 1
+    trial.operate("practitioner enrol ren --role researcher")
+
+
+def test_a_researcher_treats_only_a_patient_who_names_her(world):
+    world.enrol("nina", "researcher")
+    world.do("consent grant --to south --purpose TREAT", "ada")
+    assert not world.reads("nina", "ada")
+
+    world.do("consent grant --to nina --purpose TREAT", "ada")
+
+    assert world.reads("nina", "ada")
+
+
+def test_a_revocation_names_the_studies_and_a_reinstatement_needs_a_confirmation(trial):
+    said = trial.network.run(*["practitioner", "revoke", "ren", "--node", "south"]).stderr
+    unconfirmed = trial.network.run(*["practitioner", "reinstate", "ren", "--node", "south"])
+
+    assert trial.study[:10] in said
+    assert "practitioner reinstate ren" in said
+    assert (unconfirmed.exit_code, trial.study[:10] in unconfirmed.stderr) == (2, True)
+    assert trial.operate(f"study show {trial.study}")["leaderless"]
+    trial.operate("practitioner reinstate ren --yes")
+    assert trial.export()["patients"] == 5
+
+
+@dataclass
+class Model:
+    """Who takes part, by what people have done. It uses nothing of the product."""
+
+    joined: set = field(default_factory=set)
+    ever_exported: set = field(default_factory=set)
+    is_paused: bool = False
+    is_revoked: bool = False
+
+    @property
+    def is_running(self):
+        return not (self.is_paused or self.is_revoked)
+
+    def steps(self):
+        steps = [(step, name) for name in sorted(self.joined) for step in ("withdraw", "end", "revoke")]
+        if self.is_revoked:
+            return steps + [("reinstate", None)] * 3
+        steps += [("amend", None), ("ask again", None), ("suspend", None)]
+        if self.is_paused:
+            return steps
+        return [*steps, ("pause", None), *[("join", name) for name in RESULTS if name not in self.joined] * 5]
+
+
+def take_step(trial, model, leader, step, name):
+    leavings = {
+        "withdraw": f"study withdraw {trial.study}",
+        "end": "consent research end",
+        "revoke": f"consent revoke --to {trial.study}",
+    }
+    if step == "join":
+        trial.join(name)
+        model.joined.add(name)
+    elif step in leavings:
+        trial.do(leavings[step], name)
+        model.joined.remove(name)
+    elif step == "pause":
+        trial.do(f"study stop {trial.study}", "board")
+        model.is_paused = True
+    elif step in ("suspend", "reinstate"):
+        model.is_revoked = step == "suspend"
+        trial.operate(f"practitioner {'revoke' if model.is_revoked else 'reinstate --yes'} {leader}")
+    else:
+        trial.amend("--ask-again" if step == "ask again" else "", leader)
+        model.is_paused = False
+        if step == "ask again":
+            model.joined.clear()
+            trial.out = trial.out.with_name(f"{trial.out.name}+")
+
+
+@pytest.mark.parametrize("story", [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(1, 6))])
+def test_her_view_the_export_and_the_officers_report_follow_the_model(trial, story):
+    random = Random(story)
+    model = Model()
+    leader = f"leader{story}"
+    trial.enrol(leader, "researcher")
+    trial.amend(who=leader)
+    account = trial.operate(f"practitioner show {leader}")["did"]
+    for _ in range(16):
+        step, name = random.choice(model.steps())
+        take_step(trial, model, leader, step, name)
+
+        exported = trial.export(who=leader, exit_code=0 if model.is_running else 4)
+        if model.is_running:
+            model.ever_exported |= model.joined
+            assert trial.values() == BY_RULE + sorted(RESULTS[each] for each in model.joined)
+            assert exported["withdrawn_now"] == exported["removed_now"]
+        report = trial.operate(f"officer breach {account} --from 2020-01-01 --noticed 2020-01-02 --by Olga")
+        for patient, did in trial.dids.items():
+            studies = [each["study"] for each in trial.do("consent research show", patient).get("by_consent", [])]
+            consents = trial.operate(f"consent list --patient {patient}")["consents"]
+            live = [each["takes_part"] for each in consents if each["status"] == "active" and not each["dormant"]]
+            assert (trial.study in studies) is (patient in model.joined and not model.is_paused)
+            assert ([trial.study] in live) is (patient in model.joined and model.is_running)
+            assert any(each["did"] == did for each in report["patients"]) is (patient in model.ever_exported)
