@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING
 __all__ = [
     "CareTraceError",
     "Client",
+    "ConsentCheck",
     "EmergencyAccess",
     "Feedback",
     "GoodsAct",
+    "ImportedBundle",
     "NewConsent",
     "NewRecord",
     "NotCommittedError",
@@ -32,6 +34,7 @@ __all__ = [
 
 if TYPE_CHECKING:
     from caretrace.api import Client
+    from caretrace.client.consent_checks import ConsentCheck
     from caretrace.client.consents import NewConsent
     from caretrace.client.emergencies import EmergencyAccess
     from caretrace.client.errors import (
@@ -45,6 +48,7 @@ if TYPE_CHECKING:
     )
     from caretrace.client.feedback import Feedback
     from caretrace.client.goods import GoodsAct
+    from caretrace.client.importing import ImportedBundle
     from caretrace.client.many_reads import Readings
     from caretrace.client.people import Registration
     from caretrace.client.reading import Reading
@@ -53,13 +57,17 @@ if TYPE_CHECKING:
     from caretrace.client.records import NewRecord
     from caretrace.client.trail import Trail
     from caretrace.client.wallet import Wallet
+
+    __version__: str
 else:
     # Type checkers do not see this, so they still report a misspelt name.
 
     def __getattr__(name: str) -> object:
+        if name == "__version__":
+            return import_module("importlib.metadata").version("caretrace")
         if name not in __all__:
             raise AttributeError(f"module 'caretrace' has no attribute {name!r}")
         return getattr(import_module("caretrace.client.errors" if name.endswith("Error") else "caretrace.api"), name)
 
     def __dir__() -> list[str]:
-        return [*globals(), *__all__]
+        return [*globals(), *__all__, "__version__"]

@@ -3,10 +3,7 @@
 The nodes run as processes of their own, so this module loads none of their code.
 """
 
-import json
 import os
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -21,6 +18,7 @@ from caretrace.answers.status import Status
 from caretrace.api import Client, FilePath
 from caretrace.client.errors import CareTraceError, UnreachableError, usage_error
 from caretrace.client.locator import NodeAndWalletLocator
+from caretrace.client.program import run_command
 from caretrace.client.session import Session
 from caretrace.client.sessions import SessionFactory
 from caretrace.client.wallet import Wallet
@@ -155,16 +153,10 @@ def running_network(
 
 def _testnet(folder: Path, *arguments: str) -> Any:
     """Run ``caretrace testnet``, and return its JSON."""
-    # The caller's CARETRACE_ variables are for other nodes, and its own ``cli`` or ``storage`` must not hide ours.
+    # The caller's CARETRACE_ variables are for other nodes.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("CARETRACE_")}
-    paths = [str(Path(__file__).parents[1]), *filter(None, [environment.get("PYTHONPATH")])]
-    environment |= {"PYTHONPATH": os.pathsep.join(paths), "PYTHONOPTIMIZE": ""}
-    command = [sys.executable, "-P", "-m", "cli.main", "testnet", *arguments, "--dir", str(folder), "--json"]
-    done = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, check=False)
-    if done.returncode:
-        try:
-            error = json.loads(done.stdout)["error"]
-        except (ValueError, KeyError):
-            error = {"code": "testnet.failed", "message": done.stderr.decode(errors="replace").strip()}
-        raise CareTraceError(error["code"], error["message"], hint=error.get("hint"))
-    return json.loads(done.stdout)
+    command = ["testnet", *arguments, "--dir", str(folder)]
+    fields, exit_code = run_command(command, environment, crash_code="testnet.failed")
+    if exit_code:
+        raise CareTraceError("testnet.failed", f"testnet {arguments[0]} has ended with {exit_code}", facts=fields)
+    return fields

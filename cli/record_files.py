@@ -6,19 +6,23 @@ from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.many_reads import Result
+from caretrace.client.media_types import suffix_of_media_type
 
-# The ledger does not know the type of a content. From these first bytes, the file gets the right extension.
+# These first bytes decide a file's extension, before the media type that its sender has stated.
 _SUFFIXES = {b"{": ".json", b"%PDF-": ".pdf", b"\x89PNG": ".png", b"\xff\xd8\xff": ".jpg", b"<": ".xml"}
 _EXITS_TO_RETRY = {Exit.UNREACHABLE, Exit.NOT_COMMITTED}
 
 
 class RecordFile(NamedTuple):
-    """A record that was written to a ``file``."""
+    """A record that was written to a ``file``, which has its id. ``name`` is what its sender has called it."""
 
     file: str
     bytes: int
     sha256: str
     commitment_key: str
+    name: str | None
+    media_type: str | None
+    withdrawn: bool | None
 
 
 class FailedRecordFetch(NamedTuple):
@@ -40,6 +44,18 @@ def add_file_extensions(
             continue
         with (folder / record).open("rb") as file:
             beginning = file.read(8)
-        name = record + next((suffix for start, suffix in _SUFFIXES.items() if beginning.startswith(start)), "")
+        stated = suffix_of_media_type(result.media_type)
+        name = record + next((suffix for start, suffix in _SUFFIXES.items() if beginning.startswith(start)), stated)
         (folder / record).rename(folder / name)
-        yield record, RecordFile(name, result.size_bytes, result.sha256, result.commitment_key.hex())
+        yield (
+            record,
+            RecordFile(
+                name,
+                result.size_bytes,
+                result.sha256,
+                result.commitment_key.hex(),
+                result.name,
+                result.media_type,
+                result.entered_in_error,
+            ),
+        )

@@ -69,6 +69,13 @@ class AccessPermit(ActorNames, kw_only=True):
     transaction: Omittable[Hex | None] = UNSET
 
 
+class ReadDetails(Struct, kw_only=True):
+    """What the custodian says of a served record. ``file_name`` is encrypted under its data key, or empty."""
+
+    file_name: Hex
+    entered_in_error: bool
+
+
 class RecordKey(Struct, kw_only=True):
     """A record's data key, wrapped for the reader, and the transaction that marks the record as ``served``."""
 
@@ -76,6 +83,7 @@ class RecordKey(Struct, kw_only=True):
     served: Hex
     height: int
     size: int
+    details: Omittable[ReadDetails] = UNSET
 
 
 class StudyView(Struct, kw_only=True):
@@ -96,6 +104,7 @@ class ServedRead(Struct, kw_only=True):
     registered: Hex | None
     size: int
     content: bytes | None
+    details: Omittable[ReadDetails] = UNSET
 
 
 class ServedReads(Struct, kw_only=True):

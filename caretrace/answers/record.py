@@ -244,7 +244,7 @@ class FiledRecord(Struct, kw_only=True):
     ``answer`` says how the document relates to its record, such as ``different``, ``corrected`` or ``same``. ``first``
     is the record's stable id. ``candidates`` are the possible records if the match is ambiguous. ``status`` is the
     outcome of the transaction, if the request has waited for it. ``converts``: it is C-CDA or HL7 v2, and the node
-    derives records from it once it is committed.
+    derives records from it once it is committed. ``duplicate_of``: it is stored, though that record has its content.
     """
 
     answer: str = ""
@@ -261,6 +261,13 @@ class FiledRecord(Struct, kw_only=True):
     moved_from: Omittable[Id] = UNSET
     candidates: Omittable[list[Id]] = UNSET
     converts: Omittable[bool] = UNSET
+    duplicate_of: Omittable[Id] = UNSET
+
+
+class RecordFileNames(Struct, kw_only=True):
+    """The file names of a patient's records at this member, by record. Records without one are left out."""
+
+    names: dict[str, str]
 
 
 class DerivedRecord(Struct, kw_only=True):

@@ -88,6 +88,7 @@ class CareTraceError(Exception):
 
     receipt: bytes | None = None
     _in_library: tuple[str | None, str | None] = (None, None)
+    _has_left_library = False
 
     def __new__(cls, code: str = "", *_: object, exit_code: Exit | None = None, **__: object) -> Self:
         """Choose the subclass."""
@@ -122,15 +123,18 @@ class CareTraceError(Exception):
         return self
 
     def use_library_message(self) -> None:
-        """Replace the message and the hint by those of ``with_library_message``."""
+        """Replace the message and the hint by those of ``with_library_message``, and let ``str`` show them."""
         message, hint = self._in_library
         self.message = message or self.message
         self.hint = hint or self.hint
         self.args = (self.message,)
+        self._has_left_library = True
 
     @override
     def __str__(self) -> str:
-        return self.message
+        if not self._has_left_library:
+            return self.message  # Commands lay out the code and the hint themselves.
+        return f"{self.code}: {self.message}" + (f" (try: {self.hint})" if self.hint else "")
 
     @override
     def __reduce__(self) -> tuple[Any, ...]:

@@ -29,6 +29,7 @@ from caretrace.client.reading import (
     ReadRequest,
     Writable,
     build_unconfirmed_reading,
+    complete_reading,
     decrypt_and_verify_record,
     fetch_record_commitment,
     read_record,
@@ -160,12 +161,13 @@ class BatchRecordReader:
             if permit is None or permit.access not in served or IdKind.RECORD.id(permit.record) != read.record:
                 raise CareTraceError("node.bad_answer", "the response is for another permit", exit_code=Exit.UNVERIFIED)
             try:
-                written, check_key = self._open(read, permit, secrets["sealing"])
+                written, data_key = self._open(read, permit, secrets["sealing"])
             except CareTraceError as error:
                 error.facts |= {"access": read.access}
                 return _failed(error)
             reading = build_unconfirmed_reading(permit, asked, served[permit.access], written, started)
-            return replace(reading, newest=newest.get(read.record) or read.record, commitment_key=check_key)
+            reading = complete_reading(session.feedback, reading, data_key, read.details or None)
+            return replace(reading, newest=newest.get(read.record) or read.record)
 
         # Attack: a node lists a record twice, so that its content is written twice.
         reads = {read.record: read for read in response.reads}
@@ -199,7 +201,9 @@ class BatchRecordReader:
         try:
             # Sending the same envelope again returns the same permit.
             response = retry_on_transient_errors(
-                lambda: session.node.post_msgpack(READ_MANY.path(), envelope, ServedReads, contents="true"),
+                lambda: session.node.post_msgpack(
+                    READ_MANY.path(), envelope, ServedReads, contents="true", details="true"
+                ),
                 session.timeout_s,
             )
         except CareTraceError as error:
@@ -211,9 +215,7 @@ class BatchRecordReader:
         return await_commit(session, transaction, started), response
 
     def _open(self, read: ServedRead, permit: AccessPermitted, sealing_secret: bytes) -> tuple[ContentDigest, bytes]:
-        """Check and write a record. Return what was written, and the key of its commitment."""
-        from caretrace.keys.encryption import commitment_key
-
+        """Check and write a record. Return what was written, and its data key."""
         session = self._session
         out = self._place(read.record)
         commitment = fetch_record_commitment(
@@ -227,7 +229,7 @@ class BatchRecordReader:
             with open_resumable_download(read.record, out if isinstance(out, Path) else None) as ciphertext:
                 fetch_ciphertext(session.node, read.access, ciphertext, session.timeout_s)
                 done = decrypt_and_verify_record(session.feedback, ciphertext, data_key, commitment, out)
-        return done, commitment_key(data_key)
+        return done, data_key
 
 
 def read_into_memory(

@@ -59,6 +59,14 @@ class MixupRepair(Struct, frozen=True, omit_defaults=True):
     by: str = ""
 
 
+class FileNamesQuestion(Struct, frozen=True):
+    """A patient, and the person ``by`` whom the access log names."""
+
+    patient: str
+    by: str = ""
+
+
+FILE_NAMES = Operation("GET /v1/record-names", FileNamesQuestion, answers.RecordFileNames)
 RECORD = Operation("GET /v1/records/{record}", OneRecord, answers.Record)
 CORRECTIONS = Operation("GET /v1/corrections", CorrectionsQuestion, answers.CorrectionPage, Pages("corrections"))
 CORRECTION = Operation("GET /v1/records/{record}/correction", OneRecord, answers.Correction)

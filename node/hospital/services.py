@@ -50,6 +50,7 @@ from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory
 from node.hospital.records.search.listing_log import ChartListingLogger
 from node.hospital.records.search.record_search import RecordSearchService
+from node.hospital.records.search.served_details import ServedDetails
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
 from node.hospital.records.store.held_records import HeldRecords, IntegrityReport, WholePartLinkService
 from node.hospital.research.study import StudyMatcher
@@ -209,6 +210,7 @@ class NodeServices:
     uploads: UploadService
     label_tags: LabelTagService
     record_fetcher: RecordFetcher
+    served_details: ServedDetails
     fact_store: DeduplicationFactStore
     mrn_index: MrnIndex
     patient_search: PatientSearch

@@ -13,15 +13,17 @@ from typing import NamedTuple
 
 import click
 
-from caretrace.client.errors import CareTraceError
+from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import Json
 from caretrace.client.lookup import find_did
 from caretrace.client.provisions import parse_category, parse_sensitivity
 from caretrace.client.records import (
+    describe_duplicate,
     new_record_from_receipt,
     upload_new_record,
 )
 from caretrace.client.session import Session
+from caretrace.keys.file_names import FileName
 from cli.command import CliCommand, CommandResult
 from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
 from cli.commands.record.dicom_folder import pack_study
@@ -46,9 +48,12 @@ from node.formats.analysis.classification import (
     Classification,
     ClassificationHints,
     classify_resource,
+    sort_strictest_first,
 )
 from node.formats.analysis.contents import embedded_documents_in
+from node.formats.analysis.file_names import guess_from_file_name
 from node.formats.analysis.large_files import read_stream_as_resource
+from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
 
 _STANDARD_INPUT = Path("-")
@@ -63,7 +68,7 @@ class _Upload(NamedTuple):
 
     @property
     def title(self) -> str:
-        return printable(self.name) or "the input"
+        return self.name or "the input"
 
 
 @click.command(
@@ -84,6 +89,7 @@ class _Upload(NamedTuple):
 )
 @click.option("--sensitivity", "sensitivities", metavar="CODE", multiple=True, help="An HL7 sensitivity, such as PSY.")
 @click.option("--date", "days", metavar="YYYY-MM-DD", type=CLINICAL_DATE, help="The clinical day, month or year.")
+@click.option("--name", metavar="NAME", help="The file name that readers get; '' for none.  [that of FILE]")
 @click.option("--dry-run", is_flag=True, help="Show how each file would be classified; store nothing.")
 @reingest_options
 @with_transaction_session
@@ -94,6 +100,7 @@ def add_record(
     code: str | None,
     sensitivities: tuple[str, ...],
     days: tuple[str, str] | None,
+    name: str | None,
     dry_run: bool,
     again: tuple[str, ...],
     basis: str | None,
@@ -102,7 +109,8 @@ def add_record(
     """Encrypt files into the vault of the node's member, and register each on the ledger.
 
     If a file is a FHIR resource, the categories, dates and labels that it states count as well. The ledger gets its
-    category, its year, a commitment, and its encrypted location. It never gets the content.
+    category, its year, a commitment, and its encrypted location. It never gets the content or the file's name.
+    Readers get the name with the content, so it counts for guessed labels too.
 
     If the patient has a record with this content, the new one gets its labels. If they have erased it, it is refused.
 
@@ -111,7 +119,9 @@ def add_record(
     """
     categories = () if code is None else (parse_category(code),)
     stated = ClassificationHints(categories, days, tuple(map(parse_sensitivity, sensitivities)))
-    uploads = [_prepare(path, stated) for path in paths]
+    if name and len(paths) > 1:
+        raise usage_error("--name is for one file")
+    uploads = [_prepare(path, name, stated) for path in paths]
     if dry_run:
         return _dry_run_result(uploads)
     patient = find_did(session, who)
@@ -121,17 +131,29 @@ def add_record(
     return _add_several(session, uploads, patient, query)
 
 
-def _prepare(path: Path, stated: ClassificationHints) -> _Upload:
+def _prepare(path: Path, name: str | None, stated: ClassificationHints) -> _Upload:
     context = click.get_current_context()
     if path == _STANDARD_INPUT:
         # It is read twice: to classify it, and to send it.
         path = Path(context.with_resource(TemporaryDirectory())) / "input"
         with path.open("wb") as file:
             copyfileobj(sys.stdin.buffer, file)
-        return _Upload(path, "", _classify(path, stated))
-    if path.is_dir():
+        name = name or ""
+    elif path.is_dir():
         path = context.with_resource(pack_study(path))
-    return _Upload(path, path.name, _classify(path, stated))
+    name = FileName.cleaned(path.name if name is None else name, "").name
+    return _Upload(path, name, _with_guesses_from(name, _classify(path, stated)))
+
+
+def _with_guesses_from(name: str, filed: Classification) -> Classification:
+    guesses = guess_from_file_name(name, {*filed.categories, *filed.labels})
+    return replace(
+        filed,
+        categories=sort_strictest_first((*filed.categories, GENETICS)) if GENETICS in guesses else filed.categories,
+        labels=(*filed.labels, *(topic for topic in guesses if topic != GENETICS)),
+        guessed_labels=(*filed.guessed_labels, *guesses),
+        guesses=(*filed.guesses, *guesses.values()),
+    )
 
 
 def _classify(path: Path, stated: ClassificationHints) -> Classification:
@@ -171,7 +193,15 @@ def _add_one(session: Session, upload: _Upload, patient: str, query: Json) -> Co
     filed = upload.classification
     with upload.path.open("rb") as file:
         made = upload_new_record(
-            session, file, patient, filed.categories, filed.labels, filed.days, guessed=filed.guessed_labels, **query
+            session,
+            file,
+            patient,
+            filed.categories,
+            filed.labels,
+            filed.days,
+            FileName(upload.name),
+            guessed=filed.guessed_labels,
+            **query,
         )
     if not made.transaction:
         return CommandResult({"record": made.record or None}, made.record or "", "it was added again before")
@@ -185,6 +215,9 @@ def _add_one(session: Session, upload: _Upload, patient: str, query: Json) -> Co
     notes = [*missing_attachment_notes(upload.title, filed), *(f"guessed: {guess}" for guess in filed.guesses)]
     if NOT_COMPARED in made.guesses:
         notes.append(NOT_COMPARED)
+    if made.duplicate_of:
+        added = added.with_fields(duplicate_of=made.duplicate_of)
+        notes.append(describe_duplicate(made.duplicate_of))
     if (lost := made.amends) and "again" not in query:
         added = with_summary_sentence(added.with_fields(amends=lost), lambda: "The file replaces a lost record.")
         notes.append(f"it becomes the next version of the lost record {lost}: category, date and length match")

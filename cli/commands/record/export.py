@@ -21,8 +21,9 @@ from caretrace.keys.did import encode_did
 from caretrace.operations.emergency import EMERGENCIES, EmergenciesQuestion
 from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult
+from cli.commands.record.options import find_reader_key
 from cli.commands.record.selection import RecordSelection, select_records
-from cli.layout import format_table
+from cli.layout import format_table, short_id
 from cli.options import FOLDER, with_signing_session
 from cli.progress import Progress
 from cli.record_files import FailedRecordFetch, RecordFile, add_file_extensions
@@ -39,7 +40,7 @@ from cli.summary import StatusMark, Summary, format_count
 @click.option("--category", "categories", metavar="CODE", multiple=True, help="Only these records.  [all]")
 @click.option("--purpose", "code", metavar="CODE", help="Purpose of use, such as TREAT.  [PATRQT for your own records]")
 @click.option("--case", "case_id", metavar="CASE", help="In this emergency, which you have opened.")
-@click.option("--as", "reader", metavar="NAME", help="Who reads.  [the only key in the wallet]")
+@click.option("--as", "reader", metavar="NAME", help="Who reads.  [the only key; without a purpose, the patient]")
 @click.option("--out", metavar="FOLDER", type=FOLDER, required=True, help="Where to write them.")
 @with_signing_session
 def export_records(
@@ -59,7 +60,7 @@ def export_records(
     If your permission covers only a part of the chart, a note says which. If it covers nothing of a --category, you
     get the rest, and the exit code is 4.
     """
-    key = session.only_key(reader)
+    key = find_reader_key(session, reader, who, has_reason=bool(code or case_id))
     did = find_did(session, who)
     if code is None and case_id is None and did == encode_did(key.did):
         code = "PATRQT"
@@ -110,7 +111,8 @@ def _export_result(
     results: dict[str, RecordFile | FailedRecordFetch], selection: RecordSelection, out: Path
 ) -> CommandResult:
     listed = selection.listed
-    notes = "\n".join(selection.notes())
+    withdrawn = [record for record, read in results.items() if isinstance(read, RecordFile) and read.withdrawn]
+    notes = "\n".join([*selection.notes(), *(f"{record} is withdrawn as entered in error." for record in withdrawn)])
     came = [{"record": record} | read._asdict() for record, read in results.items()]
     unread = {record: read for record, read in results.items() if isinstance(read, FailedRecordFetch)}
     # A withdrawn record has its row, so that a program can remove its copy. But the export does not lack it.
@@ -138,6 +140,9 @@ def _export_result(
     failures = format_table(
         ["RECORD", "NOT READ, BECAUSE"], [[record, each.why] for record, each in unread.items()], ""
     )
+    written = (each for each in results.values() if isinstance(each, RecordFile))
+    named = [[f"{short_id(each.file)}*{Path(each.file).suffix}", each.name] for each in written if each.name]
+    body = "\n\n".join(filter(None, (format_table(["FILE", "NAME"], named, ""), failures)))
     return done.with_summary(
-        lambda: Summary(sentence, body=failures, mark=StatusMark.WARNING if notes else StatusMark.GOOD)
+        lambda: Summary(sentence, body=body, mark=StatusMark.WARNING if notes else StatusMark.GOOD)
     )

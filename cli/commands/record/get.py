@@ -16,13 +16,14 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult, wants_json
+from cli.commands.record.options import find_reader_key
 from cli.commands.record.record import at_current_id, format_brief_records
 from cli.layout import format_fields, is_brief, printable, short_id
 from cli.options import (
     FILE,
     with_signing_session,
 )
-from cli.summary import Summary, format_size
+from cli.summary import StatusMark, Summary, format_size
 
 _CHOICES_SHOWN = 10
 
@@ -44,7 +45,7 @@ _CHOICES_SHOWN = 10
 @click.option("--study", "study_id", metavar="STUDY", help="For this study, as its researcher: without names.")
 @click.option("--case", "case_id", metavar="CASE", help="In this emergency, which you have opened.")
 @click.option("--access", metavar="ACCESS", help="Read again with an earlier permit that is still valid.")
-@click.option("--as", "who", metavar="NAME", help="Who reads.  [the only key in the wallet]")
+@click.option("--as", "who", metavar="NAME", help="Who reads.  [the only key; without a purpose, the --patient]")
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [standard output]")
 @with_signing_session
 def read_record_content(
@@ -72,7 +73,7 @@ def read_record_content(
     """
     if out is None and wants_json():
         raise usage_error("--json requires --out FILE", "--out FILE")
-    key = session.only_key(who)
+    key = find_reader_key(session, who, patient, has_reason=bool(code or case_id))
     if record_id and not (patient or categories or latest):
         chosen, remarks = resolve_id_prefix(session, IdKind.RECORD, record_id), list[str]()
     elif patient and not (record_id or study_id or access):
@@ -101,6 +102,8 @@ def read_record_content(
         if out is None and not is_brief():
             # The content has taken standard output.
             text, notes = "", [text, *notes]
+        # Not in a pipe's text, which often ends up in a log.
+        fields |= {"name": reading.name, "media_type": reading.media_type, "withdrawn": reading.entered_in_error}
         answer = CommandResult(fields, text, "\n".join(filter(None, notes)))
         return answer.with_summary(
             lambda: _reading_summary(reading, out, format_fields(views.fields.items()) if views else "")
@@ -132,20 +135,23 @@ def _choose_record(
     if len(records) == 1:
         return records[0].record, selection.notes()
     if permitted and not latest:
-        table = click.unstyle(format_brief_records(records[:_CHOICES_SHOWN], session.status.member))
+        table = click.unstyle(format_brief_records(records[:_CHOICES_SHOWN], session.status.member, {}))
         hint = "give one as RECORD, or add --latest or --category; caretrace record export reads all"
         raise usage_error(f"{len(records):,} records match; the newest are:\n{table}", hint)
     return records[0].record, [f"Of {len(records):,} records, this one was added last.", *selection.notes()]
 
 
 def _reading_summary(reading: Reading, out: Path | None, body: str = "") -> Summary:
-    done = f"Wrote {format_size(reading.size_bytes)} to {out}" if out else f"Read {format_size(reading.size_bytes)}"
+    what = f"{reading.name} ({format_size(reading.size_bytes)})" if reading.name else format_size(reading.size_bytes)
+    done = f"Wrote {what} to {out}" if out else f"Read {what}"
     grounds = {"emergency": reading.case, "study": reading.study, "consent": reading.consent}
     why = next(
         (f"{name} {short_id(ground_id)}" for name, ground_id in grounds.items() if ground_id),
         reading.ground or "your own record",
     )
     details = [why, f"access {short_id(reading.access)}", f"in the patient's trail, block {reading.served.height:,}"]
+    if reading.entered_in_error:
+        return Summary(f"{done}. It is withdrawn as entered in error.", details, body, StatusMark.WARNING)
     # A study gets a view of the record, which the commitment does not cover.
     return Summary(f"{done}." if reading.study else f"{done}. The content matches the ledger.", details, body)
 

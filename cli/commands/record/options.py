@@ -1,4 +1,4 @@
-"""The options with which ``record add`` and ``record import`` add an erased record again."""
+"""Options that several ``record`` commands share: adding an erased record again, and who reads."""
 
 from collections.abc import Sequence
 
@@ -7,6 +7,7 @@ import click
 from caretrace.client.errors import usage_error
 from caretrace.client.lookup import resolve_id_prefix
 from caretrace.client.session import Session
+from caretrace.client.wallet import Key
 from caretrace.protocol.codes import RETENTION_BASES
 from caretrace.protocol.ids import IdKind
 from cli.options import Function, decided_by_option
@@ -31,3 +32,10 @@ def build_reingest_query(session: Session, erased_record_ids: Sequence[str], bas
         "again": tuple(resolve_id_prefix(session, IdKind.RECORD, each) for each in erased_record_ids),
         "basis": basis,
     }
+
+
+def find_reader_key(session: Session, reader: str | None, patient: str | None, *, has_reason: bool) -> Key:
+    """Return the key of ``--as``. Without it and without a purpose, a patient of the wallet reads their own records."""
+    if reader is None and patient and not has_reason and patient in {key.name for key in session.wallet.keys()}:  # noqa: SIM118
+        reader = patient
+    return session.only_key(reader)

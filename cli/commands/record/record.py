@@ -1,7 +1,7 @@
 """``caretrace record``: lists, corrects, copies and releases clinical records."""
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
@@ -26,14 +26,17 @@ from caretrace.client.sending import encrypt_text_for_readers
 from caretrace.client.session import Session
 from caretrace.client.writing import await_commit, commit_each
 from caretrace.keys.did import encode_did, is_did, parse_did
+from caretrace.keys.file_names import FileName
 from caretrace.operations.record import (
     CORRECTION,
     CORRECTIONS,
+    FILE_NAMES,
     RECORD,
     REFILE,
     RELEASE_RECORD,
     WITHDRAW_RECORD,
     CorrectionsQuestion,
+    FileNamesQuestion,
     OneRecord,
     RecordWithdrawal,
     Refiling,
@@ -55,7 +58,9 @@ from cli.consent_text import format_categories
 from cli.layout import format_fields, format_table, in_local_time, printable, short_id
 from cli.options import (
     INPUT,
+    current_os_user_name,
     decided_by_option,
+    patient_signer_option,
     scoped_to_member,
     with_read_only_session,
     with_signing_session,
@@ -94,6 +99,20 @@ def record() -> None:
 # --- Listing ----------------------------------------------------------------------------------------------------------
 
 
+_names_option = click.option(
+    "--names", "with_names", is_flag=True, help="For the custodian's operator: show file names. The patient sees that."
+)
+
+
+def _fetch_file_names(session: Session, records: list[Record]) -> dict[str, str]:
+    names = dict[str, str]()
+    for patient in {each.patient for each in records if _custodian(each) == session.status.member}:
+        names |= call_operation(session, FILE_NAMES, FileNamesQuestion(patient, current_os_user_name()))[0].names
+    if any(_custodian(each) != session.status.member for each in records):
+        session.feedback.note("the file names at other hospitals come only with a read")
+    return names
+
+
 @record.command(
     "list",
     example="caretrace record list --patient pia --node north\n"
@@ -101,8 +120,9 @@ def record() -> None:
 )
 @click.option("--patient", "who", metavar="PATIENT", required=True, help="Name, DID or MRN.")
 @click.option("--linked", is_flag=True, help="Also those of other DIDs that the patient has told this hospital of.")
+@_names_option
 @with_read_only_session
-def list_records(session: Session, who: str, linked: bool) -> CommandResult:
+def list_records(session: Session, who: str, linked: bool, with_names: bool) -> CommandResult:
     """List a patient's records, the newest first. If a name has keys for several hospitals, list the records of all.
 
     Clinicians and operators also get those of the charts that hospitals have matched with this one. The patient gets
@@ -136,6 +156,12 @@ def list_records(session: Session, who: str, linked: bool) -> CommandResult:
         for record in records
     ]
     columns = ["RECORD", "CATEGORY", "YEAR", "CUSTODIAN", "REGISTERED", "STATUS"]
+    names = _fetch_file_names(session, records) if with_names else {}
+    if with_names:
+        columns.append("NAME")
+        for listed, row, entry in zip(records, rows, found, strict=True):
+            entry["name"] = names.get(listed.record)
+            row.append(names.get(listed.record))
     gaps = [gap for chart in lists for gap in chart.gaps]
     copies = [copy for chart in lists for copy in chart.ehr_copies]
     notes = [note for chart in lists for note in chart.notes()]
@@ -150,18 +176,19 @@ def list_records(session: Session, who: str, linked: bool) -> CommandResult:
             custodians = sorted({record.custodian for record in records})
             sentence += f" at {format_list(custodians)}"
         sentence += " in this list, which is incomplete." if is_partial else "."
-        brief = format_brief_records(records, session.status.member)
+        brief = format_brief_records(records, session.status.member, names)
         return Summary(sentence, body=brief, mark=StatusMark.WARNING if is_partial else None)
 
     note = "\n".join(map(printable, dict.fromkeys(notes)))
     return CommandResult(fields, format_table(columns, rows, "no records"), note).with_summary(summary)
 
 
-def format_brief_records(records: Iterable[Record], member: str) -> str:
+def format_brief_records(records: Iterable[Record], member: str, names: Mapping[str, str]) -> str:
     """Return the table of records for a terminal, as the node of ``member`` has listed them."""
     rows = [
         [
             shown.record,
+            names.get(shown.record),
             shown.categories or shown.category,
             shown.year,
             shown.custodian,
@@ -170,7 +197,7 @@ def format_brief_records(records: Iterable[Record], member: str) -> str:
         ]
         for shown in records
     ]
-    return format_table(["RECORD", "CATEGORY", "YEAR", "AT", "ADDED", "STATUS"], rows, "")
+    return format_table(["RECORD", "NAME", "CATEGORY", "YEAR", "AT", "ADDED", "STATUS"], rows, "")
 
 
 def _format_status(shown: Record, member: str) -> str:
@@ -193,20 +220,23 @@ def _format_status(shown: Record, member: str) -> str:
 
 @record.command("show", example="caretrace record show r-mfrgg --node north")
 @click.argument("record_id", metavar="RECORD")
+@_names_option
 @with_read_only_session
-def show_record_metadata(session: Session, record_id: str) -> CommandResult:
+def show_record_metadata(session: Session, record_id: str, with_names: bool) -> CommandResult:
     """Show what the ledger says of a record. It never has the content."""
 
     def shown(record: str) -> CommandResult:
         found, fields = call_operation(session, RECORD, OneRecord(record))
+        name = _fetch_file_names(session, [found]).get(record) if with_names else None
+        fields |= {"name": name} if with_names else {}
         return CommandResult(fields, format_fields(fields.items())).with_summary(
-            lambda: _record_summary(session, found)
+            lambda: _record_summary(session, found, name)
         )
 
     return at_current_id(resolve_id_prefix(session, IdKind.RECORD, record_id), shown)
 
 
-def _record_summary(session: Session, shown: Record) -> Summary:
+def _record_summary(session: Session, shown: Record, name: str | None) -> Summary:
     kinds = format_categories(shown.categories or [shown.category])
     if shown.year:
         kinds += f" of {shown.year}"
@@ -215,6 +245,7 @@ def _record_summary(session: Session, shown: Record) -> Summary:
     version = f"version {shown.version} of {len(shown.versions)}" if len(shown.versions) > 1 else ""
     standing = _format_status(shown, session.status.member)
     more = {
+        "name": name,
         "status": None if standing == "-" else standing,
         "copies at": sorted(_copies(shown)) or None,
         "copies taken back": shown.taken_back or None,
@@ -304,7 +335,7 @@ def amend_record(
             "by": by,
         }
         with path.open("rb") as file:
-            deposited = upload_record_content(session, file, query)
+            deposited = upload_record_content(session, file, query, FileName(path.name))
     if not deposited.transaction:
         return CommandResult(
             {"record": record, "amends": None}, f"{record} does not have these labels, and will not get them"
@@ -395,7 +426,7 @@ def store_record_copy(session: Session, record_id: str) -> CommandResult:
 @record.command("take-back", example="caretrace record take-back r-mfrgg --from west --as pia --node north")
 @click.argument("record_id", metavar="RECORD")
 @click.option("--from", "member", metavar="MEMBER", required=True, help="The hospital that has the copy.")
-@click.option("--as", "who", metavar="NAME", help="The patient, or a delegate.  [the only key in the wallet]")
+@patient_signer_option("The patient, or a delegate.  [the only key in the wallet]")
 @with_signing_session
 def revoke_record_copy(session: Session, record_id: str, member: str, who: str | None) -> CommandResult:
     """Take back a hospital's copy of a record, in all versions. The record stays at its custodian.
@@ -460,7 +491,7 @@ _CORRECTION_COLUMNS = ["RECORD", "STATUS", "CATEGORY", "PATIENT", "CUSTODIAN", "
 )
 @click.argument("record_id", metavar="RECORD")
 @click.option("--reason", required=True, metavar="TEXT", help="What is wrong; only you and the hospital can read it.")
-@click.option("--as", "who", metavar="NAME", help="The patient, or a delegate who may read.  [the only key]")
+@patient_signer_option("The patient, or a delegate who may read.  [the only key]")
 @with_transaction_session
 def request_correction(session: Session, record_id: str, reason: str, who: str | None) -> CommandResult:
     """Ask the hospital that keeps a record to correct it.

@@ -188,7 +188,10 @@ def _report(session: Session, rows: Sequence[_Row], fields: Json, notes: list[st
     notes += _open_points(rows, _import_command())
     text = format_table(["RECORD", "CATEGORY", "NOW"], shown, "no clinical resources")
     return CommandResult(
-        fields | {"questions": len(questions)}, text, "\n".join(notes), Exit.ERROR if questions else Exit.OK
+        fields | {"questions": len(questions), "notes": notes},
+        text,
+        "\n".join(notes),
+        Exit.ERROR if questions else Exit.OK,
     )
 
 

@@ -8,12 +8,14 @@ from typing import Annotated
 import msgspec
 import trio
 from fastapi import Header, Query, Request
+from msgspec import UNSET
 from starlette.responses import Response
 
 from caretrace.answers.access import (
     AccessPage,
     AccessPermit,
     CustodianReach,
+    ReadDetails,
     RecordKey,
     ServedRead,
     ServedReads,
@@ -197,6 +199,7 @@ _STATUSES = {
 _FROM = re.compile(r"\Abytes=([0-9]{1,18})-\Z")
 
 Contents = Annotated[bool, Query(description="also the ciphertexts, at most 1 MiB together")]
+Details = Annotated[bool, Query(description="also ask the custodian for file names and withdrawals")]
 Ciphertext = Annotated[Response, ResponseSpec(OCTETS, "The encrypted record, or its rest after a Range header.")]
 RangeHeader = Annotated[str, Header(alias="range", max_length=64, description="bytes=N- for what follows the first N")]
 
@@ -220,7 +223,7 @@ class RecordReadRoutes:
         people=authorization.allow_permit_holder,
         body=OPTIONAL.of(KeyQuestion),
     )
-    async def key(self, access: AccessId, request: Request) -> RecordKey:
+    async def key(self, access: AccessId, request: Request, details: Details = False) -> RecordKey:
         """Have the custodian serve the access, and return the record's data key, wrapped for the reader.
 
         A custodian of 0.5.0 also gives a study the key. The node passes that on only for `{"builds_view": true}`.
@@ -231,12 +234,21 @@ class RecordReadRoutes:
             released = await self._services.record_fetcher.fetch_key(raw, builds_view=options.builds_view)
         except (ReleaseRefusedError, CustodianUnreachableError) as error:
             raise read_error_to_problem(error) from None
+        described = await self._fetch_details([raw]) if details else {}
         return RecordKey(
             sealed_key=released.sealed_key.hex(),
             served=released.served.hex(),
             height=released.height,
             size=released.size_bytes,
+            details=described.get(IdKind.ACCESS.id(raw), UNSET),
         )
+
+    async def _fetch_details(self, accesses: list[bytes]) -> dict[str, ReadDetails]:
+        found = await self._services.served_details.fetch(accesses)
+        return {
+            IdKind.ACCESS.id(access): ReadDetails(file_name=each.file_name.hex(), entered_in_error=each.is_withdrawn)
+            for access, each in found.items()
+        }
 
     @route(operations.STUDY_VIEW.name, reveals=DisclosureLevel.CONTENT, people=authorization.allow_permit_holder)
     async def view(self, access: AccessId) -> StudyView:
@@ -313,7 +325,7 @@ class RecordReadRoutes:
         view=filtered_view_policy("patient", "practitioner"),
         body=PACKED,
     )
-    async def read(self, request: Request, contents: Contents = False) -> ServedReads:
+    async def read(self, request: Request, contents: Contents = False, details: Details = False) -> ServedReads:
         """Submit a signed ``access.request/2``, and return the keys of all permitted records.
 
         The body is the envelope. If it is sent again, the response has the same permit while that is valid.
@@ -347,7 +359,12 @@ class RecordReadRoutes:
             answers = await self._services.record_fetcher.fetch_keys(decided.accesses, with_contents=contents)
         except (ReleaseRefusedError, CustodianUnreachableError) as error:
             raise read_error_to_problem(error) from None
-        return await self._shown(tx_id, decided, answers)
+        shown = await self._shown(tx_id, decided, answers)
+        if details:
+            described = await self._fetch_details([read.access for each in answers for read in each.reads])
+            for served in shown.reads:
+                served.details = described.get(served.access, UNSET)
+        return shown
 
     async def _shown(self, tx_id: bytes, decided: ReadsDecided, answers: Iterable[ReleasedKeys]) -> ServedReads:
         records = {read.access: read.record for read in decided.permitted}

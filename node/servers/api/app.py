@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Annotated
 
@@ -42,6 +43,7 @@ from node.servers.api.consent import ConsentRequestRoutes, ConsentRoutes, Sensit
 from node.servers.api.ehr import EhrRoutes
 from node.servers.api.emergency import EmergencyRoutes
 from node.servers.api.epcis import EpcisRoutes
+from node.servers.api.examples import INTRODUCTION
 from node.servers.api.fhir import FhirRoutes
 from node.servers.api.hl7_inbox import Hl7InboxRoutes
 from node.servers.api.ledger import BlockStreamRoutes, LedgerLookupRoutes, TransactionRoutes, VerificationRoutes
@@ -242,12 +244,17 @@ class NodeRoutes:
         return _metrics_reply(await self._services.runtime.metrics())
 
 
-def create_app(services: NodeServices, people_url: str = "", *, other_urls: Sequence[str] = ()) -> FastAPI:
+def create_app(
+    services: NodeServices, people_url: str = "", *, other_urls: Sequence[str] = (), has_open_docs: bool = False
+) -> FastAPI:
     """Return a node's API for its operator. With ``people_url``, return the API for people, who use this address.
 
-    People may also use the addresses ``other_urls``.
+    People may also use the addresses ``other_urls``. ``has_open_docs`` lets anybody see ``/docs``. That is only for
+    test networks: the page loads a script of another site into the origin where browsers keep people's keys.
     """
     app, table = create_unguarded_app(services, people_url)
+    if has_open_docs:
+        table = RouteTable(replace(each, anybody=True) if each in DOCUMENTATION else each for each in table.routes)
     authenticator: Authenticator
     if people_url:
         authenticator = SignatureAuthenticator(table, services, (people_url, *other_urls))
@@ -298,6 +305,7 @@ def create_unguarded_app(services: NodeServices, people_url: str) -> tuple[FastA
         title="CareTrace",
         version="1",
         summary="One hospital's node of a permissioned ledger.",
+        description=INTRODUCTION,
         exception_handlers={**error_handlers(services), Exception: handle_internal_error},
     )
     app.login = "signature" if people_url else ""

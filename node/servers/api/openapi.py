@@ -1,6 +1,6 @@
 """Writes ``/openapi.json``: adds responses, bodies, errors and logins to the paths and parameters that FastAPI finds.
 
-A route's response is the return annotation of its method.
+A route's response is the return annotation of its method, and its summary the first sentence of the docstring.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -16,6 +16,7 @@ from starlette.responses import Response
 from typing_extensions import override
 
 from caretrace.answers.problem import Problem
+from node.servers.api.examples import example_of
 from node.servers.api.responses import FHIR_PATH, JSON_TYPE, MEDIA_TYPE, JsonResponse, ResponseSpec, fhir_response_spec
 from node.servers.api.routes import BodySpec, LazyRoute, Route
 
@@ -46,6 +47,7 @@ def complete_openapi_document(app: FastAPI, document: Json, login: str) -> None:
         if isinstance(endpoint, APIRoute):
             (route,) = (each for each in vars(endpoint.endpoint)["routes"] if each.path == endpoint.path)
             operation = document["paths"][endpoint.path_format][route.method.lower()]
+            _describe(operation, route)
             operation["responses"] = _responses(route, endpoint.endpoint, schemas)
             if route.body.media_type:
                 operation["requestBody"] = _request_body(route.body, schemas)
@@ -56,6 +58,13 @@ def complete_openapi_document(app: FastAPI, document: Json, login: str) -> None:
         document["security"] = [{}, *({name: []} for name in SECURITY_SCHEMES)]
     # This replaces FastAPI's own form of errors, which the node never sends.
     document["components"] = {"schemas": schemas.resolve(), "securitySchemes": SECURITY_SCHEMES}
+
+
+def _describe(operation: Json, route: Route) -> None:
+    docstring = operation.get("description", "")
+    first_sentence = docstring.partition("\n")[0].partition(". ")[0]
+    operation["summary"] = first_sentence.replace("`", "").removesuffix(".")
+    operation["description"] = f"{docstring}\n\n{example_of(route.name)}".strip()
 
 
 def _contents(annotation: Any) -> Iterator[ResponseSpec]:

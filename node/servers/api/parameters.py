@@ -36,7 +36,7 @@ def check_parameters(request: Request, known: Collection[str]) -> str:
 def _refuse_form_upload(request: Request) -> None:
     if request.headers.get("content-type", "").partition(";")[0].strip().lower() == "multipart/form-data":
         hint = "send the content itself as the body: curl --data-binary @FILE, not -F"
-        raise ProblemError(415, "request.invalid", "this route takes no form upload; nothing was changed", hint=hint)
+        raise ProblemError(415, "http.media_type", "this route takes no form upload; nothing was changed", hint=hint)
 
 
 def _refuse_lost_restriction(name: str, known: Collection[str]) -> None:

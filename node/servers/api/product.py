@@ -170,7 +170,9 @@ class ProductRoutes:
         pack = pack._replace(expiry=query.get("exp"))
         is_guessed = query.get("guessed") == "true"
         facts = await translate_supply_chain_errors(
-            self._verdicts.facts(pack, is_guessed=is_guessed, in_hand=self._is_in_hand(request))
+            self._verdicts.facts(
+                pack, is_guessed=is_guessed, in_hand=self._is_in_hand(request, query.get("in_hand", ""))
+            )
         )
         verdict = decide_verdict(facts)
         if "corrUUID" in query:
@@ -194,7 +196,13 @@ class ProductRoutes:
 
     @route(operations.LOT_VERDICT.name, reveals=DisclosureLevel.GOODS, people=authorization.allow_any_person)
     async def verify_lot(
-        self, request: Request, gtin: InQuery, lot: InQuery, exp: InQuery | None = None, guessed: bool = False
+        self,
+        request: Request,
+        gtin: InQuery,
+        lot: InQuery,
+        exp: InQuery | None = None,
+        guessed: bool = False,
+        in_hand: str = "",
     ) -> LotVerdict:
         """Whether packs of a lot may be used, for a code without a serial number. No single pack is checked.
 
@@ -202,7 +210,7 @@ class ProductRoutes:
         """
         pack = self._pack(gtin, "0", lot)
         assert pack.lot is not None, "it was asked for"
-        request_facts = self._verdicts.request_facts(is_guessed=guessed, in_hand=self._is_in_hand(request))
+        request_facts = self._verdicts.request_facts(is_guessed=guessed, in_hand=self._is_in_hand(request, in_hand))
         verdict = decide_verdict(
             await translate_supply_chain_errors(
                 self._trade.verification.lot_facts(pack.gtin, pack.lot, exp, request_facts)
@@ -231,12 +239,11 @@ class ProductRoutes:
         obstacle = await translate_supply_chain_errors(in_thread(find_obstacle, reads_only=True))
         return verdict.code if obstacle in ("", "lot-needed") else obstacle
 
-    def _is_in_hand(self, request: Request) -> bool:
+    def _is_in_hand(self, request: Request, stated: str) -> bool:
         """Tell whether the pack is at this member. Patients, outside staff and GS1 messages only check a serial."""
         if not _is_insider(request):
             return False
-        asked = request.query_params
-        return "corrUUID" not in asked and asked.get("in_hand", "").lower() not in ("false", "0")
+        return "corrUUID" not in request.query_params and stated.lower() not in ("false", "0")
 
     def _add_responder(self, shown: Gs1Responder, query: QueryParams) -> None:
         shown.responder_gln = self._gln or UNSET
@@ -340,7 +347,7 @@ class ProductRoutes:
 
     @route(operations.LOT.name, reveals=DisclosureLevel.GOODS)
     async def lot(self, gtin: InPath, lot: InPath) -> LotStatus:
-        """One lot. The member that recalled it and the regulators also see how much of it each member has, or had."""
+        """One lot's status. The member that recalled it and the regulators also see what each member has, or had."""
 
         def find() -> LotStatus | None:
             named = product_number(gtin), gs1.lot(lot)

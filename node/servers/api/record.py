@@ -17,7 +17,7 @@ from starlette.responses import Response
 
 from caretrace.answers.gaps import RecordGap
 from caretrace.answers.limits import LimitedChart
-from caretrace.answers.record import Record, RecordOverview, RecordPage, RecordRelease
+from caretrace.answers.record import Record, RecordFileNames, RecordOverview, RecordPage, RecordRelease
 from caretrace.keys.did import DidError, parse_did
 from caretrace.operations import record as operations
 from caretrace.protocol.codec import Bytes32, Bytes64
@@ -28,9 +28,12 @@ from node.hospital.ehr.identity.discovery import sponsor_of_chart
 from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.member.batching import run_both
 from node.hospital.member.priorities import Priority, at_priority
+from node.hospital.member.threads import in_thread
 from node.hospital.records.release.delayed_release import DelayedReleaseError
 from node.hospital.records.search.conversion_status import ConversionStatus
 from node.hospital.records.search.unlisted import ListingFilter
+from node.hospital.records.store.derivation_table import is_erasure_requested
+from node.hospital.records.store.file_names import find_file_name
 from node.hospital.services import NodeServices, add_custodian_fields, find_creating_transaction
 from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
 from node.ledger.contracts.people import LINKS_MAX
@@ -69,6 +72,7 @@ from node.servers.api.responses import (
 )
 from node.servers.api.routes import PACKED, DisclosureLevel, route
 from node.servers.api.rule_context import AuthorizationContext
+from node.servers.api.staff_access_events import log_as_operator
 
 RECORDS_MAX = 1 << 40
 RECORDS_PER_TURN = 128
@@ -79,6 +83,7 @@ ForReader = Annotated[
     str,
     Query(max_length=128, description="on the node's socket: the DID of the practitioner who will read the records"),
 ]
+AskedBy = Annotated[str, Query(max_length=128, description="the person who asks, for the access log")]
 _decode_release = msgspec.msgpack.Decoder(tuple[Bytes32, Bytes64]).decode
 
 
@@ -267,6 +272,24 @@ class RecordRoutes:
         await add_custodian_fields(self._services, [shown])
         shown.transaction = await find_creating_transaction(self._services, raw, shown.height)
         return shown
+
+    @route(operations.FILE_NAMES.name, reveals=DisclosureLevel.FILE_NAMES)
+    async def file_names(self, request: Request, patient: PatientDid, by: AskedBy = "") -> RecordFileNames:
+        """The file names of a patient's records at this member. The patient's access history shows the request."""
+        log_as_operator(request, by)
+        state = self._ledger.state
+        person = PEOPLE.get(state, parse_did_param(patient, "patient"))
+        newest = person.newest_record if isinstance(person, Patient) else None
+
+        def find_names() -> dict[str, str]:
+            return {
+                IdKind.RECORD.id(record): name
+                for record, _ in walk_linked_list(newest, partial(RECORDS.get, state), RECORDS_MAX)
+                if not is_erasure_requested(state, record)
+                and (name := find_file_name(self._services.held_records.data_keys, record).name)
+            }
+
+        return RecordFileNames(names=await in_thread(find_names, reads_only=True))
 
     @route(
         operations.RELEASE_RECORD.name,

@@ -58,6 +58,7 @@ from node.servers.api.responses import (
     patient_cache_stamp,
 )
 from node.servers.api.routes import BINARY, ONE_RECORD, OWN_DATA, PACKED, DisclosureLevel, SmartScopes, route
+from node.servers.api.uploaded_files import with_file_name
 
 T = TypeVar("T")
 
@@ -159,6 +160,9 @@ class IngestRoutes:
     ) -> JsonResponse[FiledRecord] | JsonResponse[FiledRecords]:
         """Store the body in this member's vault, and register it as a record of the patient.
 
+        The headers ``Content-Disposition: attachment; filename="scan.pdf"`` and ``Content-Type`` give it a name and a
+        media type, which are encrypted like the content.
+
         With ``amends``, it corrects that record, and keeps its patient, labels, categories and days. With ``once``, the
         node compares it with the patient's records. ``answer`` then says what it is: ``different``, ``corrected``,
         ``withdrawn``, ``moved``, ``same`` or ``older``. If nothing was stored, there is no ``transaction``. If it is
@@ -179,12 +183,14 @@ class IngestRoutes:
             raise ProblemError(400, "request.invalid", "`dry_run` and `go_on` require `several`", field="several")
         about = replace(self._about(patient, category, sensitivity, _read_days(day), amends), guessed=guessed)
         about = _loosened(request, about, not_about) if amends else about
+        about, name_guesses = with_file_name(about, request.headers)
         upload = RecordUpload(
             content=b"", category=category, source=source, unless_named=unless_named, url=url, put=put
         )
         upload = msgspec.structs.replace(upload, target=target, record=record, new=new, if_version=if_version)
         once = once or unless_named or category == BY_CONTENT or bool(put or record or if_version)
         result = await self._take(request, _entry(request, upload, about, system), options, once=once)
+        result = msgspec.structs.replace(result, guesses=(*result.guesses, *name_guesses))
         log_reclassification(by, amends, about.not_about, about.overrides)
         return ingest_response(result, await self._status(result, wait))
 
@@ -430,6 +436,7 @@ def _show_ingest_result(result: IngestResult) -> FiledRecord:
         moved_from=result.moved_from or UNSET,
         candidates=list(result.candidates) or UNSET,
         converts=result.converts or UNSET,
+        duplicate_of=format_id("record", result.duplicate_of) or UNSET,
     )
     if made := result.deposited:
         shown.record = format_id("record", made.record)

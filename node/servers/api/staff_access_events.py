@@ -44,6 +44,15 @@ def calling_officer(request: Request, stated_name: str) -> PrivacyOfficerIdentit
     return user.person
 
 
+def log_as_operator(request: Request, stated_name: str) -> None:
+    """Have the middleware log an operator's request in the patient's access history, before it responds."""
+    name = sanitise_text(stated_name) or "operator"
+    request.scope["who"] = {"user": name}
+    # The log keeps one role for each id.
+    person = PrivacyOfficerIdentity(f"{name} as operator", name, logged_in=False)
+    request.scope["office"] = StaffRoleUser("operator", person)
+
+
 class StaffAccessLogger:
     """Writes an access log entry for each patient in a response to a user with a staff role."""
 

@@ -107,6 +107,7 @@ def test_a_withdrawal_says_that_the_record_stays_readable_and_how_to_close_it(sh
     assert "stays readable" in note
     assert "--wrong-patient" in note
     assert "withdrawn as entered in error" in shared.run("record", "list", *chart.options).stdout
+    assert "withdrawn as entered in error" in shared.run("record", "get", record, *BEN).stderr
     assert "none of its versions opens" in shared.run(*withdraw, "--wrong-patient").stdout
     assert shared.run("record", "get", record, *BEN).exit_code == 4
 
@@ -135,4 +136,55 @@ def test_a_terminal_shows_the_check_mark_on_the_line_after_the_content(shared, c
 
     screen = on_screen(shared, f"record get {record} --as {chart.patient} --node north")
 
-    assert screen.startswith("sleeps well\n✓ Read ")
+    assert screen.startswith("sleeps well\n✓ Read note.txt (11 bytes)")
+
+
+def test_a_reader_gets_names_and_extensions_which_no_list_log_or_disk_shows(shared, chart, caplog):
+    caplog.set_level("DEBUG", "caretrace")
+    record = chart.add("Größe Zebrawert.CSV", b"height,171")
+    chart.grant()
+
+    (exported,) = json.loads(chart.export("--json").stdout)["records"]
+
+    assert (exported["name"], exported["media_type"]) == ("Größe Zebrawert.CSV", "text/csv")
+    assert exported["file"] == f"{record}.csv"
+    assert "Zebrawert" not in shared.run("record", "list", *chart.options, "--json").stdout + caplog.text
+    assert not any(b"Zebrawert" in path.read_bytes() for path in shared.folder.rglob("*") if path.is_file())
+
+
+def test_the_patient_sees_that_an_operator_has_listed_her_file_names(shared, chart):
+    chart.add("scan.jpg", PICTURE)
+
+    (listed,) = shared.ask("record", "list", "--names", *chart.options)["records"]
+
+    assert listed["name"] == "scan.jpg"
+    assert "file names of records" in shared.run("audit", "patient", chart.patient, "--node", "north", "--json").stdout
+
+
+def test_a_name_labels_its_record_until_a_person_says_otherwise_and_stays_with_the_correction(shared, chart):
+    record = chart.add("HIVResult2026.txt", b"all is well")
+    chart.grant()
+    shared.ask("consent", "exclude", "--sensitivity", "HIV", *chart.options)
+    assert chart.get().exit_code == 4
+
+    shared.ask("record", "amend", record, "--not-about", "HIV", "--node", "north")
+
+    assert json.loads(chart.get("--out", str(chart.folder / "copy"), "--json").stdout)["name"] == "HIVResult2026.txt"
+
+
+def test_a_scan_that_its_name_has_labelled_wrongly_is_opened_by_a_correction(shared, chart):
+    record = chart.add("hiv.jpg", PICTURE)
+    chart.grant()
+    shared.ask("consent", "exclude", "--sensitivity", "HIV", *chart.options)
+
+    shared.ask("record", "amend", record, chart.file("hiv.jpg", PICTURE), "--not-about", "HIV", "--node", "north")
+
+    assert chart.get().stdout_bytes == PICTURE
+
+
+def test_the_same_content_under_another_name_gets_a_notice(shared, chart):
+    first = chart.add("scan.jpg", PICTURE)
+
+    again = shared.run("record", "add", chart.file("copy.jpg", PICTURE), *chart.options)
+
+    assert f"twice: it is also {first}" in again.stderr

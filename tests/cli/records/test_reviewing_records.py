@@ -15,7 +15,7 @@ def misfiled(network: Operated) -> str:
     command = ("record", "add", str(path), "--patient", "pia", "--category", "document", "--node", "north")
     with pytest.MonkeyPatch.context() as patch:
         for reader in (
-            "cli.commands.record.record_import.read_stream_as_resource",
+            "cli.commands.record.add.read_stream_as_resource",
             "node.hospital.records.ingest.service.read_file_as_resource",
         ):
             patch.setattr(reader, lambda _: None)

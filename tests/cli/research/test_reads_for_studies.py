@@ -168,3 +168,10 @@ def test_the_holder_of_a_copy_serves_the_view_while_the_custodian_is_down(readin
 
     assert reading.get()["checked_by"] == "custodian"
     assert reading.is_view()
+
+
+def test_a_study_gets_no_file_name_whatever_the_researchers_node_asks(reading):
+    access = IdKind.ACCESS.parse(reading.get()["access"])
+
+    for node in reading.network.nodes.values():
+        assert trio.run(node.served_details.fetch, [access]) == {}

@@ -37,6 +37,7 @@ from node.hospital.records.ingest.planner import (
 from node.hospital.records.ingest.request import IngestComponents, IngestResult, as_chunks
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord, as_entered_in_error
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
+from node.hospital.records.store.file_names import find_file_name
 from node.hospital.records.store.identity_index import VersionDeduplicationFacts
 from node.hospital.records.store.record_identity import find_wrongly_merged_versions
 from node.hospital.vault.store import deferred_fsync
@@ -182,10 +183,17 @@ class IngestExecutor:
         metadata = replace(
             metadata, amends=newest, withdraws=facts.withdrawn, role=self._components.held.derivations.role_of(entry)
         )
+        if not metadata.withdraws:
+            metadata = await self.with_file_name_of(version, metadata)
         made = await self._uploads.upload(
             content, metadata, remember=lambda new: in_thread(self._known.keep, new, again)
         )
         return made, newest
+
+    async def with_file_name_of(self, version: bytes, metadata: RecordMetadata) -> RecordMetadata:
+        """Let a content that is registered again keep the file name of its stored version."""
+        file_name = await in_thread(find_file_name, self._known.data_keys, version, reads_only=True)
+        return replace(metadata, file_name=file_name)
 
     def _find_withdrawable(self, chart_records: IngestRecordLookup, record: str, version: bytes) -> bytes:
         """Return a version, or an earlier one of a derived record if it is lost. A withdrawal needs some content."""
@@ -225,6 +233,7 @@ class IngestExecutor:
                     version_facts.patient, {IdKind.RECORD.parse(version_facts.first): [new]}
                 )
 
+        metadata = await self.with_file_name_of(version, metadata)
         made = await self._uploads.upload(self._content(version), metadata, remember=remember)
         await self._require_registered(made)
 

@@ -25,6 +25,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, Worker
 from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
 from node.hospital.records.store.erasure import destroy_record, has_member_confirmed_destruction
+from node.hospital.records.store.file_names import move_file_name
 from node.hospital.records.store.identity_index import FACTS
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import BlobNotFoundError, DataKeyDamagedError, VaultUnreachableError
@@ -390,6 +391,7 @@ class RecordRegistrationWorker(Worker[bytes]):
                 with suppress(BlobNotFoundError, DataKeyDamagedError):
                     data_keys.keep(new, data_keys.get(old))
                     data_keys.destroy(old)
+                move_file_name(data_keys, old, new)
                 NEW_IDS.open(data_keys).put(old, new)
                 FACTS.open(data_keys).erase(old)
             self.store(registration, key)

@@ -147,6 +147,7 @@ class IngestResult(msgspec.Struct, frozen=True, kw_only=True):
         candidates: the records that an unclear delivery may belong to.
         inherited: the labels that it got from other records.
         converts: it is an original, from which the node derives records.
+        duplicate_of: another record of the patient that has the same content.
     """
 
     deposited: UploadedRecord | None
@@ -159,6 +160,7 @@ class IngestResult(msgspec.Struct, frozen=True, kw_only=True):
     candidates: tuple[str, ...] = ()
     inherited: tuple[str, ...] = ()
     moved_from: str = ""
+    duplicate_of: bytes | None = None
     converts: bool = False
 
 

@@ -8,6 +8,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, nullcontext
 from dataclasses import replace
 from functools import partial
+from itertools import filterfalse
 from typing import Any
 
 import trio
@@ -325,6 +326,7 @@ class IngestService:
         )
         role = await in_thread(self._role_after_move, version, entry)
         metadata = replace(metadata, patient=patient, amends=None, role=role)
+        metadata = await self._storing.with_file_name_of(version, metadata)
         stated = IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=metadata, how=how)
         read = await in_thread(_parsed, IngestEntry(stated, address.system))
         facts = changed(read.facts, address=changed(address, name=read.facts.address.name))
@@ -398,7 +400,7 @@ class IngestService:
         metadata = with_categories_of_facts(metadata, delivery.original)
         remember = partial(self._remember, delivery, inherited)
         made = await self._components.uploads.upload(as_chunks(delivery.content), metadata, remember=remember)
-        return await self._added(made, metadata, guesses)
+        return await self._added(made, metadata, guesses, inherited)
 
     def _filling(
         self, delivery: IngestItem, metadata: RecordMetadata, inherited: InheritedFromDuplicates, size_bytes: int
@@ -461,7 +463,9 @@ class IngestService:
                 metadata.patient, {IdKind.RECORD.parse(each): [record] for each in inherited.excluded}
             )
 
-    async def _added(self, made: UploadedRecord, metadata: RecordMetadata, guesses: tuple[str, ...]) -> IngestResult:
+    async def _added(
+        self, made: UploadedRecord, metadata: RecordMetadata, guesses: tuple[str, ...], twins: InheritedFromDuplicates
+    ) -> IngestResult:
         known = self._components.fact_store
         first = known.first_of(metadata.amends or made.record)
         if metadata.amends:
@@ -485,6 +489,7 @@ class IngestService:
             amends=metadata.amends,
             guesses=guesses,
             converts=ConversionRoleFlags.ORIGINAL in metadata.role,
+            duplicate_of=None if metadata.amends else next(filterfalse(known.is_erased, twins.equal), None),
         )
 
     async def _take_stream(
@@ -536,7 +541,7 @@ class IngestService:
             made = await self._components.uploads.upload(pieces, about, decide=decide, remember=remember)
             if once:
                 return (await self._storing.execute(plans[0], made))[0]
-        return await self._added(made, about, guesses)
+        return await self._added(made, about, guesses, twins)
 
     async def _outlined(self, entry: IngestEntry, outline: LargeFileOutline | None, digest: str) -> IngestItem:
         async with self._outlines:

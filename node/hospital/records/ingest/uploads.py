@@ -18,6 +18,7 @@ from msgspec.structs import asdict
 from nacl.utils import random
 
 from caretrace.keys.encryption import POINTER_BYTES_MAX, BlobSealer, Location, SealError, new_data_key
+from caretrace.keys.file_names import UNNAMED, FileName
 from caretrace.protocol.codec import encode
 from caretrace.protocol.codes import marks_in, supported_categories
 from caretrace.protocol.declaring import ARGUMENTS_BYTES_MAX, DECLARED
@@ -45,6 +46,7 @@ from node.hospital.records.ingest.registrations import PendingRegistration, Reco
 from node.hospital.records.labels.service import LabelTagService
 from node.hospital.records.labels.tags import Group, consent_tags_by_sensitivity, without_labels
 from node.hospital.records.store.derivation_table import ConversionRoleFlags
+from node.hospital.records.store.file_names import store_file_name
 from node.hospital.records.store.held_records import (
     RecordCategoriesAndDates,
     find_label_key,
@@ -120,6 +122,7 @@ class RecordMetadata:
     repeats: bytes | None = None
     resource_id: str = ""
     role: ConversionRoleFlags = ConversionRoleFlags.NONE
+    file_name: FileName = UNNAMED
 
     @property
     def year(self) -> int:
@@ -165,6 +168,7 @@ class _EncryptedContent(NamedTuple):
     file: BlobWriter
     commitment: bytes
     pointer: bytes
+    file_name: FileName
 
 
 class UploadService:
@@ -258,7 +262,8 @@ class UploadService:
                     await in_thread(note)
                 if remember:
                     await remember(record)
-            store = partial(self._store, [registration], [(DataKey(key, blob, 0), file)], partial(keep, record))
+            encrypted = _EncryptedContent(DataKey(key, blob, 0), file, sealer.commitment, pointer, metadata.file_name)
+            store = partial(self._store, [registration], [encrypted], partial(keep, record))
             if gather and sealer.size_bytes <= JOINT_BYTES_MAX:
                 await gather()
                 await self._store_with_others(store)
@@ -353,7 +358,7 @@ class UploadService:
                 for planned, each in zip(group.planned, encrypted, strict=True)
             ]
             registration = self.registrations.sign(self._group_payload(group, metadata_list, new_records))
-            await in_thread(self._store, [registration], [(each.data_key, each.file) for each in encrypted], keep)
+            await in_thread(self._store, [registration], encrypted, keep)
         await self._submit([registration], metadata_list)
         sizes = zip(registration.records, map(len, contents), strict=True)
         return [UploadedRecord(record, registration.transaction, size_bytes) for record, size_bytes in sizes]
@@ -377,8 +382,7 @@ class UploadService:
                     self.registrations.sign(self._registration(metadata, its_tags, each.commitment, each.pointer))
                     for metadata, its_tags, each in zip(completed, tags, encrypted, strict=True)
                 ]
-                parts = [(each.data_key, each.file) for each in encrypted]
-                self._store(signed, parts, partial(keep_with_marks, _records_of(signed)))
+                self._store(signed, encrypted, partial(keep_with_marks, _records_of(signed)))
             return signed, completed
 
         def keep_with_marks(versions: list[bytes]) -> None:
@@ -403,7 +407,7 @@ class UploadService:
         sealer = BlobSealer(key)
         files.enter_context(file).write(sealer.update(content) + sealer.finish())
         pointer = self._pointer(metadata, blob, len(content), sealer.commitment)
-        return _EncryptedContent(DataKey(key, blob, 0), file, sealer.commitment, pointer)
+        return _EncryptedContent(DataKey(key, blob, 0), file, sealer.commitment, pointer, metadata.file_name)
 
     def _begin(self, metadata: RecordMetadata) -> tuple[bytes, BlobWriter]:
         blob = new_blob_id(self._data_keys.digest, metadata.resource_id)
@@ -503,15 +507,16 @@ class UploadService:
     def _store(
         self,
         registrations: Sequence[PendingRegistration],
-        parts: Sequence[tuple[DataKey, BlobWriter]],
+        parts: Sequence[_EncryptedContent],
         keep: Callable[[], None],
     ) -> None:
         is_complete = False
         try:
             with self._data_keys.store.transaction():
-                for record, (data_key, file) in zip(_records_of(registrations), parts, strict=True):
-                    self._data_keys.keep(record, data_key)
-                    file.keep()
+                for record, part in zip(_records_of(registrations), parts, strict=True):
+                    self._data_keys.keep(record, part.data_key)
+                    store_file_name(self._data_keys, record, part.data_key.key, part.file_name)
+                    part.file.keep()
                 for registration in registrations:
                     self.registrations.store(registration)
                 keep()
@@ -519,10 +524,10 @@ class UploadService:
         except VaultError as error:
             # After any other failure of the commit, it may be on the disk. Then the large ciphertexts must stay.
             if not is_complete or isinstance(error, VaultFullError):
-                for data_key, file in parts:
-                    if file.is_kept_file:
+                for part in parts:
+                    if part.file.is_kept_file:
                         with suppress(VaultError):
-                            self._vault.remove(data_key.blob)
+                            self._vault.remove(part.data_key.blob)
             raise
 
 

@@ -28,6 +28,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, SingleJobWorker
+from node.hospital.records.store.file_names import erase_file_name
 from node.hospital.records.store.held_records import OffLedgerRecordFactsReader
 from node.hospital.records.store.search_index import erase_search_index
 from node.hospital.vault.data_keys import DataKeyStore
@@ -103,6 +104,7 @@ def destroy_record(vault: Vault, data_keys: DataKeyStore, record: bytes) -> None
             if not vault.is_row(blob := data_keys.get(record).blob):
                 data_keys.begin_erasure(record)
             _remove_ciphertext(vault, record, blob)
+        erase_file_name(data_keys, record)
         data_keys.destroy(record)
 
 

@@ -1,18 +1,25 @@
 """``/openapi.json`` tells the truth about every operation: its answers, its body, its errors, and its login."""
 
 import inspect
+import os
 import re
+import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock
 
 import pytest
 
+from caretrace import Wallet
+from caretrace.testing import Network
 from node.servers.api.app import ROUTE_GROUPS, create_app
 from node.servers.api.routes import routes_of
 from node.servers.token_socket.routes import TokenSocketRoutes, create_own_app
 from tests.compatibility.answer_fields import ABSENT
 from tests.compatibility.recorded_interface import EVERY_COMMAND, SLOW_COMMANDS, load
+from tests.support.operated_nodes import operated
+from tests.support.required_programs import require_program
 
 Json = dict[str, Any]
 
@@ -175,3 +182,34 @@ def test_people_must_sign_except_where_anybody_may_ask(node: Document) -> None:
     assert people.operations["GET /v1/genesis"]["security"] == []
     assert {} in node.content["security"], "the operator's socket needs no login"
     assert people.content["components"]["securitySchemes"]["signature"]["name"] == "Signature"
+
+
+def test_every_operation_has_a_sentence_as_its_summary(document: Document) -> None:
+    assert [name for name, each in document.operations.items() if len(each["summary"].split()) < 3] == []
+
+
+@pytest.mark.long
+def test_each_example_works_when_it_is_pasted_into_a_shell(node: Document, tmp_path: Path) -> None:
+    require_program("curl")
+    descriptions = "".join(each["description"] for each in node.operations.values())
+    examples = re.findall(r"```sh\n(.*?)\n```", descriptions, re.DOTALL)
+    (tmp_path / "labs.csv").write_text("potassium,4.1")
+    with operated(tmp_path) as running:
+        network = Network(running.folder, Wallet(tmp_path / "wallet"), ("north", "south"))
+        pia = network.patient("pia")
+        network.practitioner("ben")
+        consent = pia.consents.grant(to="ben", purposes="TREAT")
+        variables = {
+            "PATH": os.environ["PATH"],
+            "SOCKET": "north/run/node.sock",
+            "PATIENT": network.wallet.did_of("pia"),
+            "READER": network.wallet.did_of("ben"),
+            "RECORD": pia.records.add(b"sleeps well", patient="pia", category="note").id,
+            "CONSENT": consent.id,
+            "TRANSACTION": consent.receipt.transaction,
+        }
+        for example in examples:
+            shell = ["sh", "-c", f"{example} --fail --silent --dump-header -"]
+            done = subprocess.run(shell, env=variables, cwd=tmp_path, capture_output=True, check=False)
+            assert (done.returncode, b"caretrace-warning" in done.stdout) == (0, False), example
+    assert len(examples) >= 20

@@ -1,0 +1,32 @@
+"""Runs a command of this installation, for work whose code the library must not load into its caller's process."""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.http import Json
+
+
+def run_command(arguments: Sequence[str], environment: Mapping[str, str], *, crash_code: str) -> tuple[Json, int]:
+    """Run ``caretrace`` with ``--json``, and return its result and its exit code.
+
+    Raises:
+        CareTraceError: the command's error, or ``crash_code`` if it has printed no result.
+    """
+    # The caller's own ``cli`` or ``storage`` must not hide ours.
+    paths = [str(Path(__file__).parents[2]), *filter(None, [environment.get("PYTHONPATH")])]
+    environment = {**environment, "PYTHONPATH": os.pathsep.join(paths), "PYTHONOPTIMIZE": ""}
+    command = [sys.executable, "-P", "-m", "cli.main", *arguments, "--json"]
+    done = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    try:
+        fields: Json = json.loads(done.stdout)
+    except ValueError:
+        raise CareTraceError(crash_code, done.stderr.decode(errors="replace").strip()) from None
+    if error := fields.pop("error", None):
+        del fields["schema"]
+        raise CareTraceError(**error, exit_code=Exit(done.returncode), facts=fields)
+    return fields, done.returncode

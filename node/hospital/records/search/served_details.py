@@ -1,0 +1,97 @@
+"""Tells a reader what only the custodian knows of a record that was served: its file name, and its withdrawal.
+
+The record does not depend on it: if the custodian is offline or has an older release, the read goes on without.
+"""
+
+import logging
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Annotated
+
+import msgspec
+
+from caretrace.keys.file_names import ENCRYPTED_BYTES
+from caretrace.protocol.access import READS_MAX
+from caretrace.protocol.codec import Bytes32, Form, Value
+from node.hospital.member.context import MemberContext
+from node.hospital.member.peer_service import PeerRpcMethod
+from node.hospital.member.priorities import Priority
+from node.hospital.member.threads import in_thread
+from node.hospital.records.ingest.uploads import is_entered_in_error_version
+from node.hospital.records.store.file_names import find_encrypted_file_name
+from node.hospital.vault.data_keys import DataKeyStore
+from node.hospital.vault.errors import VaultError
+from node.ledger.contracts.entries import ACCESSES, is_member_or_successor, latest_successor_or_self
+from node.ledger.contracts.record_state import load_versions, require_record
+
+log = logging.getLogger("caretrace.custody")
+
+TIMEOUT_S = 2.0
+
+
+class ServedDetail(Value, frozen=True):
+    """``file_name`` is encrypted under the record's data key, or empty. ``is_withdrawn``: by its newest version."""
+
+    access: Bytes32
+    file_name: Annotated[bytes, msgspec.Meta(max_length=ENCRYPTED_BYTES)]
+    is_withdrawn: bool
+
+
+SERVED_DETAILS_SERVICE: PeerRpcMethod[tuple[bytes, ...], tuple[ServedDetail, ...]] = PeerRpcMethod(
+    "custody.served_details",
+    Form(tuple[Bytes32, ...], READS_MAX * 34 + 8),
+    Form(tuple[ServedDetail, ...], READS_MAX * (ENCRYPTED_BYTES + 64)),
+    TIMEOUT_S,
+    lambda _: (),
+    priority=Priority.READER,
+)
+
+
+class ServedDetails:
+    """Asks custodians for the details of served records, and answers for this member."""
+
+    def __init__(self, context: MemberContext, data_keys: DataKeyStore) -> None:
+        self._context = context
+        self._data_keys = data_keys
+
+    async def fetch(self, accesses: Sequence[bytes]) -> dict[bytes, ServedDetail]:
+        """Return the details for the permits of one request, as far as their custodians answer."""
+        context = self._context
+        by_custodian = defaultdict[str, list[bytes]](list)
+        for access in accesses:
+            if permit := ACCESSES.get(context.state, access):
+                custodian = require_record(context.state, permit.record).custodian
+                by_custodian[latest_successor_or_self(custodian, context.state)].append(access)
+        found = dict[bytes, ServedDetail]()
+        for member, its in by_custodian.items():
+            if member == context.member:
+                details = await self._answer(member, its)
+            else:
+                details = await SERVED_DETAILS_SERVICE.try_request(context.peers, member, tuple(its)) or ()
+            found |= {each.access: each for each in details if each.access in its}
+        return found
+
+    @SERVED_DETAILS_SERVICE.handler
+    async def on_request(self, peer: str, accesses: tuple[bytes, ...]) -> tuple[ServedDetail, ...]:
+        """Answer the reader's member, for reads that the ledger shows as served."""
+        return await self._answer(peer, accesses)
+
+    async def _answer(self, peer: str, accesses: Sequence[bytes]) -> tuple[ServedDetail, ...]:
+        try:
+            details = await in_thread(lambda: [self._find(peer, each) for each in accesses], reads_only=True)
+        except VaultError as error:
+            log.error("records are served without their file names: %s", error)
+            return ()
+        return tuple(filter(None, details))
+
+    def _find(self, peer: str, access: bytes) -> ServedDetail | None:
+        state = self._context.state
+        permit = ACCESSES.get(state, access)
+        if permit is None or permit.served_height is None or not is_member_or_successor(peer, permit.member, state):
+            return None
+        # A study that may have identified records has their data keys, and could decrypt the name.
+        if permit.study is not None or permit.until_ms < self._context.wall_ms():
+            return None
+        *earlier, newest = load_versions(state, permit.record)
+        is_withdrawn = bool(earlier) and is_entered_in_error_version(self._data_keys, newest, earlier[-1])
+        return ServedDetail(access, find_encrypted_file_name(self._data_keys, permit.record), is_withdrawn)
