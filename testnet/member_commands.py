@@ -73,7 +73,8 @@ def add_member(name: str, folder: Path) -> CommandResult:
 def _admit(cluster: Cluster, name: str) -> None:
     """Create a hospital's home, vote for its card, and give it an invite."""
     inviter = _ready_node(cluster)
-    protocol = _status(inviter).protocol.version
+    versions = _status(inviter).protocol
+    protocol = versions.version if versions else 0
     if protocol < (needed := DECLARED[ProposeJoining].since):
         raise usage_error(f"this requires protocol version {needed}", "caretrace members propose admit")
     home = Home(cluster.folder / name)

@@ -72,6 +72,26 @@ def commands_in(part: str) -> list[str]:
     return found
 
 
+def open_terminal() -> tuple[int, int]:
+    """Return the descriptors of a new terminal: for its screen, and for the program."""
+    screen, terminal = pty.openpty()
+    termios.tcsetwinsize(terminal, (24, COLUMNS))
+    return screen, terminal
+
+
+def read_screen(screen: int) -> str:
+    """Wait until the program has closed its terminal, and return what stays visible."""
+    printed = b""
+    # Linux reports the end of a terminal's output as an error.
+    with suppress(OSError):
+        while chunk := os.read(screen, 4096):
+            printed += chunk
+    os.close(screen)
+    rows = re.sub(r"\x1b\[[\d;]*[A-Za-z]", "", printed.decode()).rstrip().split("\r\n")
+    # Progress overwrites its own line.
+    return "".join(row.rpartition("\r")[2].rstrip() + "\n" for row in rows if printed)
+
+
 @dataclass
 class Reader:
     """Somebody who types a page in ``folder``."""
@@ -99,21 +119,12 @@ class Reader:
 
     def _renew(self, command: Prompted, line: str, expected: str) -> str:
         """Run a line in a terminal. If it ends as expected, show its output in the page."""
-        screen, terminal = pty.openpty()
-        termios.tcsetwinsize(terminal, (24, COLUMNS))
+        screen, terminal = open_terminal()
         environment = {**self.environment, "NO_COLOR": "1"}
         streams: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": terminal, "stderr": terminal}
-        printed = b""
         with subprocess.Popen(["bash", "-ec", line], cwd=self.folder, env=environment, **streams) as process:
             os.close(terminal)
-            # Linux reports the end of a terminal's output as an error.
-            with suppress(OSError):
-                while chunk := os.read(screen, 4096):
-                    printed += chunk
-        os.close(screen)
-        rows = re.sub(r"\x1b\[[\d;]*[A-Za-z]", "", printed.decode()).rstrip().split("\r\n")
-        # Progress overwrites its own line.
-        text = "".join(row.rpartition("\r")[2].rstrip() + "\n" for row in rows if printed)
+            text = read_screen(screen)
         if (process.returncode == 0) != (expected == "ok"):
             return text
         command.show(text.replace(f"{self.folder}/", ""))

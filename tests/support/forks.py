@@ -85,13 +85,20 @@ class Fork:
                 os.kill(self.pid, number)
 
 
+def start_fork(
+    program: Path, arguments: Sequence[str], folder: Path, variables: Mapping[str, str], files: Sequence[IO[Any]]
+) -> Fork:
+    """Start a command of an installed ``caretrace``. ``files`` are its standard input, output and errors."""
+    server = _server(program.with_name("python"), variables.get("LD_PRELOAD", ""))
+    return Fork(server, arguments, folder, variables, files)
+
+
 def run_in_fork(
     program: Path, arguments: Sequence[str], folder: Path, variables: Mapping[str, str], timeout_s: float
 ) -> subprocess.CompletedProcess[str]:
     """Run a command of an installed ``caretrace`` to its end, without a terminal. Nodes that it starts are forks."""
-    server = _server(program.with_name("python"), variables.get("LD_PRELOAD", ""))
     with Path(os.devnull).open("rb") as nothing, TemporaryFile("w+") as output, TemporaryFile("w+") as errors:
-        fork = Fork(server, arguments, folder, variables, [nothing, output, errors])
+        fork = start_fork(program, arguments, folder, variables, [nothing, output, errors])
         try:
             exit_code = fork.wait(timeout_s)
         finally:

@@ -21,12 +21,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 OWN_MODULES = ("storage", "cli", "node", "consensus", "testnet")
 PYTHON = r"```python\n(.*?)```"
-CAST_OF_README = """
-import pathlib, caretrace.testing
-network = caretrace.testing.Network(pathlib.Path("caretrace-testnet"), caretrace.Client().wallet)
-network.practitioner("ben")
-network.patient("ives").records.add(b"a result", patient="ives", category="laboratory")
-"""
 GUIDE = re.findall(PYTHON, (ROOT / "docs" / "library.md").read_text("utf-8"), re.DOTALL)
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("CARETRACE_", "PYTHONPATH"))}
 
@@ -92,11 +86,6 @@ class TestOnOneNetwork:
                 ["consent.granted", consent],
                 ["consent.revoked", consent],
             ]
-
-    def test_the_program_in_the_readme_reads_and_proves(self, with_network: Project) -> None:
-        (program,) = re.findall(PYTHON, (ROOT / "README.md").read_text("utf-8"), re.DOTALL)
-
-        assert with_network.run("python", "-c", CAST_OF_README + program).splitlines() == ["b'a result'", "True"]
 
     def test_the_guide_runs_from_top_to_bottom(self, with_network: Project) -> None:
         steps = [code for code in GUIDE if "caretrace_network" not in code and "running_network" not in code]

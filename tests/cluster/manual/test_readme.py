@@ -1,109 +1,104 @@
-"""What the README tells a newcomer to type, typed in its order."""
+"""The README's quickstart, typed in an empty folder. ``RENEW_OUTPUTS=1`` writes its output into the README."""
 
-import json
 import os
 import re
+import shlex
 import subprocess
-from pathlib import Path
-from typing import Any
+import sys
 
 import pytest
 
-from cli.commands.record.bundle_reader import read_patient_bundle
-from testnet.cluster import load_cluster
-from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork, installed_program, remove, running_network
+from tests.support.documented_commands import BLOCK, open_terminal, read_screen
+from tests.support.forks import run_in_fork, start_fork
+from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork, remove
 from tests.support.source_tree import ROOT
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.smoke]
 
-Answers = dict[str, dict[str, Any]]
-
-
-def commands_by_hand() -> list[list[str]]:
-    """The commands of the section "By hand", in their order; the first line makes them known to the shell."""
-    section = (ROOT / "README.md").read_text().partition("\n## Step by step\n")[2].partition("\n## ")[0]
-    first, *lines = re.findall(r"^    (.+)$", section, flags=re.MULTILINE)
-    assert first == "source .venv/bin/activate"
-    return [command.split() for line in lines for command in line.split(" && ")]
-
-
-def filled_in(words: list[str], answers: Answers) -> list[str]:
-    """Put what earlier commands answered in the place of what the README leaves open."""
-    if "r-…" in words:
-        records = answers["record list"]["records"]
-        found = next(record["record"] for record in records if record["category"] == "laboratory")
-        return [found if word == "r-…" else word for word in words]
-    return [answers["record get"]["served"] if word == "…" else word for word in words]
+README = ROOT / "README.md"
+BLOCKS = {language: text for _, language, text in BLOCK.findall(README.read_text("utf-8"))}
+WRITE_THE_NOTE, *COMMANDS = BLOCKS["sh"].splitlines()
+COMMANDS_WITH_OUTPUT = 5
+EXIT_CODES = [0, 0, 0, 0, 4, 0, 0, 0, 0]
+VARYING = (
+    r"\b[a-z]-[a-z2-7]{10}\b",
+    r"\b[0-9a-f]{12}\b",
+    r"\d{4}-\d\d-\d\d",
+    r"\d+ \w{3} \d{4}",
+    r"\d\d:\d\d(:\d\d)?",
+    r"block \d+",
+    r"signed by \d",
+)
 
 
-def said_by(content: bytes) -> Any:
-    """What a resource says; references to resources that became records name these instead."""
-    return json.loads(
-        content, object_hook=lambda fields: {**fields, "reference": ""} if "reference" in fields else fields
-    )
-
-
-def test_the_commands_of_the_readme_do_in_their_order_what_it_says(tmp_path_factory: pytest.TempPathFactory) -> None:
+@pytest.fixture(scope="module")
+def network(tmp_path_factory):
     # A short name for the folder: the path of a Unix socket has 107 bytes.
-    folder = tmp_path_factory.mktemp("r")
-    (folder / "cli").symlink_to(ROOT / "cli")
-    network = RunningNetwork(folder / "caretrace-testnet")
-    try:
-        answers = type_in(network)
-    finally:
-        remove(network)
-
-    result = said_by((folder / "result.json").read_bytes())
-    bundle = read_patient_bundle(ROOT / "cli" / "patients" / "type2_diabetes-7-0000.json")
-    assert result in [said_by(resource.content) for resource in bundle.resources if resource.category == "laboratory"]
-    assert len(answers["record import"]["records"]) == len(bundle.resources)
-    assert [entry["served"] for entry in answers["audit patient"]["entries"] if entry["action"] == "read"] == [True]
-    assert answers["receipt verify"]["valid"]
-    assert answers["receipt verify"]["method"] == "access.served"
-    assert answers["ledger verify"]["ok"]
-    assert answers["ledger verify"]["to"] >= answers["receipt verify"]["height"]
-    assert not (folder / "caretrace-testnet").exists()
+    network = RunningNetwork(tmp_path_factory.mktemp("r") / "caretrace-testnet")
+    yield network
+    remove(network)
 
 
-@pytest.mark.long
-def test_the_commands_in_the_table_of_uses_work_on_the_pilot(tmp_path_factory: pytest.TempPathFactory) -> None:
-    table = (ROOT / "README.md").read_text().partition("\n| use |")[2].partition("\n\n")[0]
-    folder = tmp_path_factory.mktemp("r") / "net"
-    wallet = {"CARETRACE_WALLET": str(folder / "people")}
-
-    with running_network(folder, "--pilot", environment=wallet, has_people=True) as network:
-        answers = [network.ask(*command.split()) for command in re.findall("`caretrace (.+?)`", table)]
-
-    granted, trail, _, _, matches, _ = answers
-    assert granted["consent"] in {entry["consent"] for entry in trail["entries"]}
-    assert [chart["grade"] for chart in matches["files"]] == ["match"]
+def variables(network):
+    """A newcomer has exported nothing."""
+    return {name: value for name, value in network.environment.items() if name not in ("CARETRACE_TESTNET", "COLUMNS")}
 
 
-def type_in(network: RunningNetwork) -> Answers:
-    """Run every command as a shell would beside the network; returns what each answered, by its name."""
+def type_in_a_terminal(network, command):
+    screen, descriptor = open_terminal()
+    with os.fdopen(descriptor, "wb") as terminal:
+        arguments = shlex.split(command)[1:]
+        fork = start_fork(network.program, arguments, network.folder.parent, variables(network), [terminal] * 3)
+    shown = read_screen(screen)
+    exit_code = fork.wait(COMMAND_TIMEOUT_S)
+    network.settle()
+    return subprocess.CompletedProcess(command, exit_code, shown)
+
+
+def type_in_a_pipe(network, command):
+    arguments = shlex.split(command)[1:]
+    done = run_in_fork(network.program, arguments, network.folder.parent, variables(network), COMMAND_TIMEOUT_S)
+    network.settle()
+    return done
+
+
+def without_ids_and_times(text):
+    return re.sub("|".join(VARYING), "…", text).splitlines()
+
+
+def test_a_terminal_shows_what_the_readme_shows_and_its_program_then_reads_the_note(network):
     folder = network.folder.parent
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith("CARETRACE_")}
-    inherited.pop("PYTHONPATH", None)
-    environment = inherited | {"HOME": str(folder), "PATH": f"{installed_program().parent}:{os.environ['PATH']}"}
-    answers: Answers = {}
-    pids: list[int | None] = []
-    for words in commands_by_hand():
-        if words == ["caretrace", "testnet", "clean"]:
-            pids = [place.pid for place in load_cluster(folder / "caretrace-testnet").places]
-        if network.folder.exists():
-            network.settle()
-        command = filled_in(words, answers)
-        done = subprocess.run(
-            [*command, "--json"],
-            cwd=folder,
-            env=environment,
-            capture_output=True,
-            text=True,
-            timeout=COMMAND_TIMEOUT_S,
-            check=False,
-        )
-        assert done.returncode == 0, f"{' '.join(command)}: exit {done.returncode}: {done.stderr}"
-        answers[" ".join(command[1:3])] = json.loads(done.stdout)
-    assert len(pids) == 4
-    assert not any(Path(f"/proc/{pid}/cwd").exists() for pid in pids)
-    return answers
+    subprocess.run(["sh", "-c", WRITE_THE_NOTE], cwd=folder, check=True)
+    note = (folder / "note.txt").read_bytes()
+
+    results = [type_in_a_terminal(network, command) for command in COMMANDS]
+
+    assert [each.returncode for each in results] == EXIT_CODES, results
+    assert (folder / "copy").read_bytes() == note
+    shown = "".join(f"$ {each.args}\n{each.stdout}" for each in results[-COMMANDS_WITH_OUTPUT:])
+    if os.environ.get("RENEW_OUTPUTS"):
+        renewed = README.read_text("utf-8").replace(f"```console\n{BLOCKS['console']}", f"```console\n{shown}")
+        README.write_text(renewed, "utf-8")
+    else:
+        assert without_ids_and_times(shown) == without_ids_and_times(BLOCKS["console"])
+    program = [sys.executable, "-c", BLOCKS["python"]]
+    assert subprocess.check_output(program, cwd=folder, env=variables(network), text=True) == f"{note}\nTrue\n"
+
+
+def test_in_a_pipe_a_binary_file_comes_back_and_each_step_says_what_it_did(network):
+    scan = bytes(range(256))
+    (network.folder.parent / "scan.bin").write_bytes(scan)
+    own = {"alice": "carol", "bob": "dave", "note.txt": "scan.bin", "copy": "copy.bin"}
+    commands = [" ".join(own.get(word, word) for word in command.split()) for command in COMMANDS]
+
+    results = [type_in_a_pipe(network, command) for command in commands]
+
+    assert [each.returncode for each in results] == EXIT_CODES, results
+    assert (network.folder.parent / "copy.bin").read_bytes() == scan
+    _, registered, _, _, refused, granted, _, revoked, trail = results
+    assert "carol is registered as a patient" in registered.stderr
+    assert "consent.denied" in refused.stderr
+    assert "dave may read carol's records for treatment" in granted.stderr
+    assert "Revoked 1 consent to dave" in revoked.stdout + revoked.stderr
+    assert "is complete" in trail.stdout
+    assert not any("\x1b" in each.stdout + each.stderr for each in results)
