@@ -42,6 +42,7 @@ def told(world, who, words, node="south"):
 
 
 @pytest.mark.parametrize(("number", "option"), [(0, "--only-withdrawals"), (1, "")], ids=["encrypted", "public"])
+@pytest.mark.smoke
 def test_an_exclusion_removes_all_rows_and_lists_the_pseudonym(world, number, option):
     world.begin().export()
     gone = world.pseudonym(number)

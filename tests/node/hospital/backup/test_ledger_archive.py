@@ -64,6 +64,7 @@ def assert_same_ledger(north, home="new"):
     assert (verified["from"], head["hash"]) == (0, north.chain.kept.head.digest.hex())
 
 
+@pytest.mark.smoke
 def test_each_backup_adds_only_new_blocks_and_a_restore_rebuilds_the_same_ledger(north, monkeypatch):
     monkeypatch.setattr(signature_process, "WORTHWHILE_BYTES", 0)
     north.archive_at(3, 3, 5)
@@ -170,6 +171,7 @@ def test_a_new_backup_key_opens_the_old_segments_without_rewriting_them(north):
 
 
 @pytest.mark.parametrize("spoil", [lambda data: data[:-1], lambda data: data[::-1]], ids=["cut", "overwritten"])
+@pytest.mark.smoke
 def test_a_damaged_segment_is_named_never_used_and_written_again(north, spoil):
     north.archive_at(2, 4, 6)
     path = north.archive / north.segments[1].name

@@ -69,6 +69,7 @@ async def on_the_ledger(partners, verdict):
     ],
     ids=["a lot of packs", "one pack", "one bundle", "a lot of cases"],
 )
+@pytest.mark.smoke
 async def test_a_recall_reaches_the_cases_around_and_nothing_else(partners, gtin, serials, recalled):
     async with north_with_a_case(partners) as client:
         await extend_recalls(partners)
