@@ -18,8 +18,6 @@ from node.hospital.records.ingest.uploads import RecordMetadata
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message
 from tests.support.two_ehrs import ALLERGY, in_region
 
-pytestmark = pytest.mark.smoke
-
 PRIVATE_WORDS = ["HIV rash", "Abacavir"]
 REACTION = (
     f'<entryRelationship typeCode="MFST"><observation>{cda_code("HIV rash", "value")}</observation></entryRelationship>'
@@ -43,7 +41,7 @@ TABLE = [
     ("north", False, False, False),
     ("north", True, False, False),
     ("south", False, False, False),
-    ("south", True, False, False),
+    pytest.param("south", True, False, False, marks=pytest.mark.smoke),
 ]
 
 
