@@ -93,7 +93,7 @@ def _mixup_advice(mixup: MixedUpRecord) -> str:
 )
 @click.option("--join", metavar="RECORD", multiple=True, help="With --correct: confirm this possible duplicate.")
 @click.option("--split", metavar="RECORD", multiple=True, help="With --correct: split its versions into records.")
-@click.option("--convert", is_flag=True, help="Derive FHIR records from all C-CDA documents and HL7 v2 messages.")
+@click.option("--convert", is_flag=True, help="Derive FHIR records from C-CDA, HL7 v2 and sensitive allergies.")
 @decided_by_option
 @with_transaction_session
 def review_ingest_mistakes(
