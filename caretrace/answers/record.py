@@ -40,6 +40,8 @@ class Record(Struct, kw_only=True):
     waits_until: Time | None = None
     entered_in_error: bool = False
     derived_from: Omittable[list[Id]] = UNSET
+    related_documents: Omittable[list[Id]] = UNSET
+    """The records that this one replaces or is replaced by. Only its custodian tells them, and not in lists."""
     transaction: Omittable[Hex | None] = UNSET
 
     @property

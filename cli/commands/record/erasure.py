@@ -1,6 +1,7 @@
 """The commands of ``caretrace record`` for erasure and legal retention, and the certificate of an erasure."""
 
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -61,7 +62,7 @@ from cli.options import (
     with_signing_session,
     with_transaction_session,
 )
-from cli.prompts import confirm
+from cli.prompts import confirm, should_confirm
 from cli.summary import StatusMark, format_count
 from cli.times import END
 from cli.writing import submit_payload
@@ -104,6 +105,11 @@ def erase_record(
     if with_originals or (originals and may_ask and _offer_originals(originals)):
         versions = [*versions, *originals]
         originals = {}
+    related = [] if only else _find_related(session, known.related_documents or ())
+    if related and should_confirm(yes=yes) and confirm(f"{_describe_related(related)}. Erase those too?"):
+        versions = [*versions, *(version for each in related for version in each.versions)]
+    elif related:
+        click.echo(f"{_describe_related(related)}. Those stay; erase each with this command.", err=True)
     asked = [each for each in versions if _fetch_erasure(session, each).status == "not-requested"]
     asked = asked or ([] if forget else [record])
     if asked and may_ask:
@@ -144,6 +150,15 @@ def _find_originals(session: Session, versions: list[str]) -> dict[str, list[str
     related = {version for each in stating for version in fetch_record_metadata(session, each).versions}
     erasures = (_fetch_erasure(session, each) for each in sorted(related))
     return {each.record: [one.member for one in each.holders] for each in erasures if each.status == "not-requested"}
+
+
+def _find_related(session: Session, documents: Iterable[str]) -> list[Record]:
+    found = (fetch_record_metadata(session, document) for document in documents)
+    return [each for each in found if _fetch_erasure(session, each.newest).status == "not-requested"]
+
+
+def _describe_related(related: Iterable[Record]) -> str:
+    return f"This document replaces, or is replaced by: {', '.join(each.record for each in related)}"
 
 
 def _offer_originals(originals: dict[str, list[str]]) -> bool:

@@ -377,6 +377,8 @@ def withdraw_record(session: Session, record_id: str, wrong_patient: bool, by: s
         sentence = "The record is withdrawn as another person's. None of its versions opens any more."
     else:
         sentence = "The record is withdrawn as entered in error."
+    if fetch_record_metadata(session, record).related_documents:
+        sentence += " A document that only this one has replaced counts again, unless its sender has superseded it."
     if made.transaction:
         result = await_commit_result(
             session,

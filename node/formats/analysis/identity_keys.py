@@ -309,6 +309,8 @@ Order = Literal["newer", "older", ""]
 
 RECORD_SYSTEM = RECORD_URN.removesuffix(":")
 """The system of an identifier whose value is a record's id. An export that comes back is recognised by it."""
+REPLACED_TAG = {"system": "urn:caretrace:status", "code": "replaced"}
+"""In ``meta``: the node has set the status ``superseded``, because another document replaces this one."""
 EVERYWHERE = "urn:uuid"
 """The server of an id that is a UUID."""
 NAMES_MAX = 32
@@ -379,6 +381,7 @@ class DeduplicationKeys(msgspec.Struct, frozen=True, omit_defaults=True, kw_only
         is_served: its address or its version shows that a server keeps it under its id.
         arrival: whether it was compared as a ``delivery``, or a person has ``amended`` the record with it. Empty for
             the corrections of release 0.5.0.
+        superseded_by: what has given a document that status: its ``sender``, or the arrival of a ``replacement``.
         parts, wholes: the names of its results or attachments, and of the letter that it is the text of.
         follows: the names of its stay and its medicine, whose labels it takes over.
         inserted: the code that its medicine had as a reference, before the Medication was inserted.
@@ -420,6 +423,7 @@ class DeduplicationKeys(msgspec.Struct, frozen=True, omit_defaults=True, kw_only
     inserted: str = ""
     references: tuple[str, ...] = ()
     medicine: str = ""
+    superseded_by: Literal["", "sender", "replacement"] = ""
 
 
 NO_IDENTITY_KEYS = DeduplicationKeys(content="")
@@ -506,7 +510,14 @@ def deduplication_keys_of(resource: Json, system: str = "", url: str = "") -> De
         inserted=f"{RECORD_URN}|{inserted}" if inserted else "",
         references=references,
         medicine=medicine,
+        superseded_by=_superseded_by(resource),
     )
+
+
+def _superseded_by(resource: Json) -> Literal["", "sender", "replacement"]:
+    if resource.get("status") != "superseded":
+        return ""
+    return "replacement" if REPLACED_TAG in values_at(resource, "meta.tag") else "sender"
 
 
 def format_identifier_queries(kind: str, identifiers: Iterable[Any]) -> list[str]:
@@ -624,7 +635,7 @@ def _content(resource: Json) -> Json:
     if _object(content.get("text")).get("status") == "generated":
         del content["text"]
     if content.get("status") == "superseded":
-        # Its source marks it because another document has replaced it. The ledger shows that by itself.
+        # It is still the document that the patient may have erased. ``superseded_by`` has its status.
         content["status"] = "current"
     return content
 

@@ -8,8 +8,8 @@ from typing import Any
 
 from node.formats.analysis.contents import extract_embedded_contents
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.extensions import UNCONVERTED
-from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
+from node.formats.fhir.extensions import DERIVED_SYSTEM, UNCONVERTED
+from node.formats.fhir.file_formats import CDA_ID, UNREADABLE, convert_to_r4
 from node.formats.fhir.search import CATEGORY_OF, DATES, DOCUMENT
 from node.formats.fhir.sections import match_section_types
 
@@ -25,9 +25,14 @@ def possible_embedded_types(resource: dict[str, Any] | None, categories: Iterabl
     by_category = frozenset(kind for kind, names in CATEGORY_OF.items() if not filed.isdisjoint(names))
     if resource is None:
         return by_category
-    if resource.get("resourceType") == DOCUMENT and resource.get("status") in ("superseded", "entered-in-error"):
-        return frozenset()  # No reader must be sent to the facts of a replaced letter.
+    status = resource.get("status") if resource.get("resourceType") == DOCUMENT else ""
+    if status == "entered-in-error":
+        return frozenset()
     contents = extract_embedded_contents(resource)
+    # Only the conversion of a superseded C-CDA can tell whether a successor has its facts.
+    is_derived = DERIVED_SYSTEM in values_at(resource, "meta.tag.system")
+    if status == "superseded" and (is_derived or not any(CDA_ID in each for _, each in contents.attached)):
+        return frozenset()
     if contents.faults or resource is UNREADABLE:
         return ALL_KINDS
     is_current = resource.get("status") == "current"

@@ -38,7 +38,7 @@ _OID = re.compile(r"[0-2](\.[0-9]+)+")
 _NUMBER = re.compile(r"[+-]?([0-9]{1,30}(\.[0-9]{0,30})?|\.[0-9]{1,30})([eE][+-]?0?[0-9]{1,2})?")
 _DECIMAL_COMMA = re.compile(r"[+-]?[0-9]+,([0-9]{1,2}|[0-9]{4,})")
 _TIME = re.compile(r"((?:[0-9]{2}){2,7})(?:\.[0-9]*)?([+-](?:(?:0[0-9]|1[0-3])[0-5][0-9]|1400))?")
-_NO_KNOWN_ALLERGY = {
+NO_KNOWN_ALLERGIES = {
     "": ("716186003", "No known allergy"),
     "medication": ("409137002", "No known drug allergy"),
     "food": ("429625007", "No known food allergy"),
@@ -152,7 +152,7 @@ def build_hl7_concept(code_system: str, code: str) -> Json:
 
 def build_no_known_allergy(category: str) -> Json:
     """Return the concept that denies all allergies, or those to ``medication`` or ``food``."""
-    code, display = _NO_KNOWN_ALLERGY[category]
+    code, display = NO_KNOWN_ALLERGIES[category]
     return {"coding": [{"system": SNOMED, "code": code, "display": display}], "text": display}
 
 

@@ -192,12 +192,14 @@ class Conversion:
 
     ``topics`` are those of its type or service, and cover all its facts.
     An excerpt has the content of ``copied_gaps``. Only a C-CDA has ``document_id`` and ``replaced_ids``.
+    ``is_superseded`` is the status of the DocumentReference around it.
     """
 
     format: Literal["ccda", "hl7v2", "dicom", "fhir"]
     sender: str = ""
     document_id: str = ""
     replaced_ids: tuple[str, ...] = ()
+    is_superseded: bool = False
     issued_s: int = 0
     sent_s: int = 0
     facts: list[ClinicalFact] = field(default_factory=list)

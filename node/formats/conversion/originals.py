@@ -124,8 +124,8 @@ def is_convertible(content: bytes, resource: Json | None) -> bool:
 
 
 def find_cda_or_hl7v2_attachment(resource: Json) -> str:
-    """Return a current DocumentReference's only attachment in CDA or HL7 v2, in base64. EHRs put a PDF beside it."""
-    if resource.get("resourceType") != "DocumentReference" or resource.get("status") != "current":
+    """Return a DocumentReference's only attachment in CDA or HL7 v2, in base64. EHRs put a PDF beside it."""
+    if resource.get("resourceType") != "DocumentReference" or resource.get("status") not in ("current", "superseded"):
         return ""
     found = {*filter(_begins_like_original, map(str, values_at(resource, "content.attachment.data")))}
     return found.pop() if len(found) == 1 else ""
@@ -164,6 +164,7 @@ def _convert(content: bytes, settings: ConversionSettings) -> list[Conversion]:
     titles = [{"title": each} for each in values_at(wrapper, "content.attachment.title")]
     around = classify_resource(wrapper | {"content": titles}, None, MAXYEAR)
     for each in conversions:
+        each.is_superseded = wrapper.get("status") == "superseded"
         each.topics |= {*around.guessed_labels} | OPT_IN_CATEGORIES.intersection(around.categories)
     return conversions
 

@@ -182,11 +182,7 @@ class SyncedResource(msgspec.Struct, frozen=True, array_like=True, kw_only=True)
     patient: str = ""
     parts: str = ""
     is_superseded: bool = False
-
-    @property
-    def counts(self) -> bool:
-        """Whether the resource was still valid in the EHR when it was last seen."""
-        return not (self.is_withdrawn or self.is_superseded)
+    """Only release 0.11 reads this."""
 
 
 class ErasureCandidates(msgspec.Struct, frozen=True):
@@ -212,6 +208,9 @@ class SyncedResourceIndex(msgspec.Struct, kw_only=True):
     ``erasure_candidates`` has, by type, the resources about which staff must still decide that.
 
     ``moved_servers`` has, for the EHR's address, its earlier addresses under which the ids were the same.
+
+    ``sharing_documents`` still share a record with their replacement, and get their own with their next delivery.
+    It is None in an index that release 0.11.1 or an earlier one has stored.
     """
 
     numbers: tuple[str, ...] = ()
@@ -226,6 +225,7 @@ class SyncedResourceIndex(msgspec.Struct, kw_only=True):
     ruled_out: dict[str, list[str]] = {}
     moved_servers: dict[str, list[str]] = {}
     erasure_candidates: dict[str, ErasureCandidates] = {}
+    sharing_documents: frozenset[str] | None = None
 
     def record_comparison(self, kinds: Iterable[str], erased: list[str], unclear: Collection[str]) -> None:
         """Record that of all resources of some types, only the ``unclear`` ones may be lost ``erased`` records."""
@@ -235,14 +235,6 @@ class SyncedResourceIndex(msgspec.Struct, kw_only=True):
                 self.erasure_candidates = self.erasure_candidates | {kind: candidates}
             else:
                 self.ruled_out = self.ruled_out | {kind: erased}
-
-    def current_names_of(self, records: Iterable[str]) -> dict[str, set[str]]:
-        """Return the resources that the EHR still has, by record. A document shares one with its replacement."""
-        names = {record: set[str]() for record in records}
-        for name, entry in self.entries.items():
-            if entry.record in names and not entry.is_withdrawn:
-                names[entry.record].add(name)
-        return names
 
     def erasures_ruled_out(self, name: str, found: Collection[str]) -> set[str]:
         """Return the lost erased records that a resource cannot be. It was ``found`` together with some others."""

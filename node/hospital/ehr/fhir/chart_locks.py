@@ -9,13 +9,12 @@ import trio
 from msgspec.structs import replace
 
 from node.hospital.ehr.fhir.former_copies import InheritedSyncIndexMerger
-from node.hospital.ehr.fhir.ingest import NO_FILE, UNCLEAR, ChartSyncTarget, EhrIngester
+from node.hospital.ehr.fhir.ingest import NO_FILE, ChartSyncTarget, EhrIngester
 from node.hospital.ehr.fhir.patients import EhrPerson
 from node.hospital.ehr.progress import SyncedResourceIndex, SyncStateStore
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.mpi_store import MpiStore
-from node.hospital.records.store.record_identity import COUNTS_AGAIN
 from node.ledger.contracts.entries import PEOPLE, Patient
 
 NOBODY = EhrPerson((), "")
@@ -57,41 +56,19 @@ class ChartLocks:
             target = ChartSyncTarget(
                 patient=patient, person=person, copies=copies, answers=state.answers, is_live=is_live
             )
-            target.remaining.update(each.entry for each in state.problems if each.detail == COUNTS_AGAIN)
             try:
                 yield target
             finally:
-                target.resend_remaining()
                 # Also after an error: a record that this list lacks would not be withdrawn.
                 with trio.CancelScope(shield=True):
                     if copies != stored:
                         await self._progress.store_copies(patient, copies)
-                    if target.remaining and not is_live:
-                        await self._ask_about_remaining(target)
-
-    async def _ask_about_remaining(self, target: ChartSyncTarget) -> None:
-        """Report the resources whose record another one has withdrawn. An export of changes never repeats them."""
-        entries = target.copies.entries
-        names = [name for name in sorted(target.remaining) if name in entries and entries[name].counts]
-        # A further replacement may have continued the record.
-        current = await self._intake.current_records(target, names)
-        missing = {name: entries[name].record for name in names if name not in current}
-        problems = [self._intake.problem(name, UNCLEAR, COUNTS_AGAIN, [record]) for name, record in missing.items()]
-        async with self._progress.change(target.patient) as progress:
-            progress.problems = [
-                each for each in progress.problems if each.detail != COUNTS_AGAIN or each.entry in missing
-            ]
-            progress.replace_problems((), problems)
 
     async def withdraw(self, target: ChartSyncTarget, name: str, record: str, belongs_to: bytes | None = None) -> bool:
-        """Withdraw the record of a resource, like ``EhrIngester.withdraw``. A deletion spares its replacement."""
-        was_current = False
-        if belongs_to is not None or not await self._intake.is_replaced(target, name, record):
-            was_current = await self._intake.withdraw(target.patient, record, belongs_to)
+        """Withdraw the record of a resource, like ``EhrIngester.withdraw``."""
+        was_current = await self._intake.withdraw(target.patient, record, belongs_to, name)
         if before := target.copies.entries.get(name):
             target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
-        if was_current:
-            target.withdrawn_records.add(record)
         return was_current
 
     async def other_chart(self, target: ChartSyncTarget, mrns: Iterable[str]) -> bytes:
@@ -103,6 +80,8 @@ class ChartLocks:
         with self._index_store.cached_reads():
             copies = self._current(patient, stored, self._index_store.mrns_of(patient))
             self._former.add_to(patient, copies)
+        if copies.sharing_documents is None:
+            self._intake.upgrade_documents(patient, copies)
         return copies
 
     def _current(self, patient: bytes, stored: SyncedResourceIndex, mrns: tuple[str, ...]) -> SyncedResourceIndex:

@@ -3,13 +3,14 @@
 The EHR's id identifies the record, as in a PUT. A rejected resource becomes a sync problem, and blocks no other.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
-from msgspec import Struct, field, structs
+from msgspec import Struct, structs
 
 from caretrace.protocol.codes import category_of
 from caretrace.protocol.ids import IdKind
@@ -28,6 +29,7 @@ from node.formats.analysis.identity_keys import (
 from node.formats.fhir.elements import FhirError, values_at
 from node.formats.fhir.file_formats import parse_resource, read_file_as_resource
 from node.formats.fhir.patient_matching import PatientReferenceMatcher, subject_references_of
+from node.formats.fhir.search import DOCUMENT
 from node.hospital.ehr.fhir.patients import EhrPerson
 from node.hospital.ehr.fhir.replaced_server import pair_resources
 from node.hospital.ehr.progress import (
@@ -49,7 +51,7 @@ from node.hospital.records.ingest.request import EHR_SYSTEM, IngestComponents, I
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadError
 from node.hospital.records.labels.service import InvalidLabelError
-from node.hospital.records.store.record_identity import COUNTS_AGAIN, LETTERS, DeliveryOptions
+from node.hospital.records.store.record_identity import DeliveryOptions
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.contracts.record_state import load_holders, members_with_valid_copy, require_record
@@ -69,8 +71,6 @@ class ChartSyncTarget(Struct, frozen=True, kw_only=True):
     """A chart being synchronised: its patient, the same person in the EHR, and its copy index.
 
     ``is_live``: the resources are the EHR's newest, whatever their times say. An export may be old.
-    ``withdrawn_records``: those that wait for ``resend_remaining``, which scans ``copies`` once for all of them.
-    ``remaining``: the resources that it has found, also in earlier tasks, and that were not ingested since.
     ``may_have_new_id``: the entries of ``copies`` that may come under another name, from a replaced server.
     """
 
@@ -79,20 +79,7 @@ class ChartSyncTarget(Struct, frozen=True, kw_only=True):
     copies: SyncedResourceIndex
     answers: Mapping[str, str]
     is_live: bool
-    withdrawn_records: set[str] = field(default_factory=set)
-    remaining: set[str] = field(default_factory=set)
     may_have_new_id: Collection[str] = ()
-
-    def resend_remaining(self) -> set[str]:
-        """Mark the resources whose record another one has withdrawn as changed, and return them."""
-        if not self.withdrawn_records:
-            return set()
-        names = set[str]().union(*self.copies.current_names_of(self.withdrawn_records).values())
-        self.withdrawn_records.clear()
-        self.remaining.update(names)
-        for name in names:
-            self.copies.entries[name] = structs.replace(self.copies.entries[name], digest="")
-        return names
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -106,7 +93,6 @@ class _Resource:
     classification: Classification
     missing_part: str
     patient: str
-    is_superseded: bool
 
 
 class SyncResult(NamedTuple):
@@ -192,16 +178,21 @@ class EhrIngester:
 
         return await in_thread(find) if names else {}
 
-    async def withdraw(self, patient: bytes, record: str, belongs_to: bytes | None = None) -> bool:
+    async def withdraw(self, patient: bytes, record: str, belongs_to: bytes | None = None, name: str = "") -> bool:
         """Mark a record as entered in error, and wait for the ledger. Return False if it was not current.
 
         If it ``belongs_to`` another patient, or to ``NO_FILE``, its earlier versions become unreadable too.
+        If the resource's ``name`` is that of a former document of the record, its replacement stays.
         Raises the same errors as ``ingest``.
         """
         async with self._components.patient_locks.wait(patient):
             chart_records = await in_thread(IngestRecordLookup, self._components.fact_store, patient)
             document = await in_thread(chart_records.document, record)
             if document is None or document.is_erased or (document.newest.withdrawn and belongs_to is None):
+                return False
+            if (digest := chart_records.digest(name)) in document.former_documents:
+                if belongs_to is not None:
+                    await self._storing.block_former_document(chart_records, record, digest, belongs_to or None)
                 return False
             if belongs_to is None:
                 about = RecordMetadata(patient=patient, categories=(), withdraws=True)
@@ -212,18 +203,30 @@ class EhrIngester:
             raise IngestError(IngestErrorKind.CONFLICT, *refusal)
         return made is not None
 
-    async def is_replaced(self, target: ChartSyncTarget, name: str, record: str) -> bool:
-        """Tell whether the newest version of a resource's record is a replacement that the EHR still has."""
-        if name.partition("/")[0] not in LETTERS:
-            return False
-        others = target.copies.current_names_of([record])[record] - {name}
-        if not others:
-            return False
-        chart_records = await in_thread(IngestRecordLookup, self._components.fact_store, target.patient)
-        document = await in_thread(chart_records.document, record)
-        if document is None or not any(version.replaces for version in document.versions):
-            return False
-        return document.newest.address.name in map(chart_records.digest, others)
+    def upgrade_documents(self, patient: bytes, copies: SyncedResourceIndex) -> None:
+        """Have the documents in an index of release 0.11.1 compared again, because it ignored their status.
+
+        Records that are erased or blocked, or that staff have changed, keep their form. This blocks.
+        """
+        names_by_record = defaultdict[str, list[str]](list)
+        for name, entry in copies.entries.items():
+            if name.startswith(f"{DOCUMENT}/") and not entry.is_withdrawn:
+                names_by_record[entry.record].append(name)
+        copies.sharing_documents = frozenset()
+        if not names_by_record:
+            return
+        chart = IngestRecordLookup(self._components.fact_store, patient)
+        for record, names in names_by_record.items():
+            document = chart.document(record)
+            if document is None or document.has_erased_version or document.newest.arrival == "amended":
+                continue
+            former = {name for name in names if chart.digest(name) in document.former_documents}
+            is_withdrawn_by_staff = document.newest.withdrawn and former != {*names}
+            if is_withdrawn_by_staff or self._components.holds.is_misfiled(chart.ids(record)[-1]):
+                continue
+            copies.sharing_documents |= former
+            for name in names:
+                copies.entries[name] = structs.replace(copies.entries[name], digest="")
 
     async def delivered_by(self, patient: bytes, mrns: Collection[str]) -> list[str]:
         """Return the records that were delivered under one of these MRNs, and under no other MRN of the chart."""
@@ -374,7 +377,6 @@ class EhrIngester:
             classification=filed,
             missing_part="" if filed.is_withdrawn else missing_part,
             patient=person.subject_id_of(resource),
-            is_superseded=resource.get("status") == "superseded",
         )
 
     async def _deliver(
@@ -388,10 +390,9 @@ class EhrIngester:
         erased = await self.lost_erasures(target.patient)
         unknown = {*erased} - {each.record for each in target.copies.entries.values()} if erased else set()
         options = _GO_ON._replace(patient_mrns=target.copies.numbers)
-        kept = _kept_documents(target.copies, batch)
         try:
             entries = [
-                _entry(target, each, erased, unknown - target.copies.erasures_ruled_out(each.name, resources), kept)
+                _entry(target, each, erased, unknown - target.copies.erasures_ruled_out(each.name, resources))
                 for each in batch
             ]
             made = await self._ingest_service.ingest(entries, options)
@@ -430,18 +431,14 @@ class EhrIngester:
     ) -> None:
         if result.answer == "ask":
             sync_result.problems.append(self.problem(resource.name, UNCLEAR, result.why, result.candidates))
-            if result.why == COUNTS_AGAIN:
-                # The question lasts while the index says that the EHR has the resource.
-                target.copies.entries[resource.name] = SyncedResource(
-                    digest="", record=result.candidates[0], server=target.person.server, patient=resource.patient
-                )
             return
         if resource.missing_part and result.answer != "erased":
             digest = ""
             detail = f"it was ingested without {resource.missing_part}, which the EHR did not return"
             sync_result.problems.append(self.problem(resource.name, "source.part_missing", detail))
         sync_result.outcomes[resource.name] = result.answer
-        target.remaining.discard(resource.name)
+        if target.copies.sharing_documents:
+            target.copies.sharing_documents -= {resource.name}
         is_gone = resource.classification.is_withdrawn or result.answer == "erased"
         target.copies.entries[resource.name] = SyncedResource(
             digest=digest,
@@ -449,10 +446,7 @@ class EhrIngester:
             server=target.person.server,
             is_withdrawn=is_gone,
             patient=resource.patient,
-            is_superseded=resource.is_superseded,
         )
-        if result.answer == "withdrawn":
-            target.withdrawn_records.add(result.first)
 
     async def _refusal(self, transaction: bytes) -> tuple[str, str] | None:
         """Wait for a transaction. Return why the ledger has refused it, or None."""
@@ -514,21 +508,7 @@ def _batches(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
         yield batch
 
 
-def _kept_documents(copies: SyncedResourceIndex, batch: Sequence[_Resource]) -> dict[str, frozenset[str]]:
-    """Return for each copied document of a batch the resources of its record that the EHR still has."""
-    documents = {each.name for each in batch if each.type in LETTERS}
-    records = {name: copies.entries[name].record for name in documents if name in copies.entries}
-    names = copies.current_names_of(records.values()) if records else {}
-    return {name: frozenset(names[record]) for name, record in records.items()}
-
-
-def _entry(
-    target: ChartSyncTarget,
-    resource: _Resource,
-    erased: Collection[str],
-    may_be: set[str],
-    kept: Mapping[str, frozenset[str]],
-) -> IngestEntry:
+def _entry(target: ChartSyncTarget, resource: _Resource, erased: Collection[str], may_be: set[str]) -> IngestEntry:
     """``erased`` are the chart's lost erasures. The resource ``may_be`` some of them."""
     filed = resource.classification
     answer = target.answers.get(resource.name, "")
@@ -549,8 +529,7 @@ def _entry(
         is_new=answer == NEW,
         is_checked=target.is_live,
         may_be=frozenset(may_be),
-        kept=kept.get(resource.name),
-        is_superseded=resource.is_superseded,
+        gets_own_record=resource.name in (target.copies.sharing_documents or ()),
     )
     delivery = IngestItem(content=resource.content, resource=None, facts=NO_IDENTITY_KEYS, about=about, how=how)
     return IngestEntry(delivery, EHR_SYSTEM, resource.source, converts=True)

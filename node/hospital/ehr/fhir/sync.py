@@ -77,7 +77,6 @@ from node.hospital.people.unclaimed import OBJECTED
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.labels.service import LabelKeyUnavailableError
 from node.hospital.records.release.release_policy import FROZEN
-from node.hospital.records.store.record_identity import COUNTS_AGAIN
 from node.ledger.contracts.entries import PEOPLE, former_hospitals, is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.settings.config import EhrSettings
@@ -271,7 +270,6 @@ class ChartSynchroniser:
                 sync_result = SyncResult(dict.fromkeys(records.keys() - changed, "same"), questions)
                 reader = ReferencedResourceFetcher(self._ehr, self._context.wall_ms, sync_result.problems)
                 await self._ingest(target, reader, changed, sync_result, resources)
-                await self._ingest_remaining(target, reader, resources, sync_result)
                 for name in records.keys() - changed:
                     if not resources.keys().isdisjoint(self._part_names(records[name])):
                         await self._compare_parts(target, reader, name, records[name], sync_result, resources)
@@ -414,12 +412,10 @@ class ChartSynchroniser:
         may_have_new_id = former | {name for name, each in unlisted.items() if has_former_patient(each, person)}
         missing = {name for name in unlisted if resource_type_of(name) in kinds}
         found = {**found, **await read_missing(missing - may_have_new_id)}
-        target.resend_remaining()
         changed = _changed_among(target, found)
         if (await self._progress.of(target.patient)).is_requested:
             changed |= {name: found[name] for name in await self._ingester.unreadable(target, found.keys() - changed)}
         await self._ingest(replace(target, may_have_new_id=may_have_new_id), reader, changed, sync_result, {})
-        await self._ingest_remaining(target, reader, found, sync_result)
         unpaired = missing & may_have_new_id & copies.entries.keys()
         if unpaired - former:
             doubtful = {name: unlisted[name] for name in unpaired - former}
@@ -625,24 +621,6 @@ class ChartSynchroniser:
             await self._ingest_batch(target, batch, sync_result)
         for name in {each.entry for each in sync_result.problems} & sync_result.outcomes.keys() & changed.keys():
             target.copies.entries[name] = replace(target.copies.entries[name], digest="")
-
-    async def _ingest_remaining(
-        self,
-        target: ChartSyncTarget,
-        reader: ReferencedResourceFetcher,
-        given: Mapping[str, bytes],
-        sync_result: SyncResult,
-    ) -> None:
-        """Ingest the ``given`` resources whose record another one has just withdrawn, as a wrong replacement does."""
-        # A replacement later in the same export may have settled these questions.
-        asked = {each.entry for each in sync_result.problems if each.detail == COUNTS_AGAIN} & given.keys()
-        sync_result.problems[:] = [
-            each for each in sync_result.problems if each.detail != COUNTS_AGAIN or each.entry not in asked
-        ]
-        if remaining := sorted(asked | (target.resend_remaining() & given.keys())):
-            for name in remaining:
-                sync_result.outcomes.pop(name, None)
-            await self._ingest(target, reader, {name: given[name] for name in remaining}, sync_result, given)
 
     async def _ingest_batch(self, target: ChartSyncTarget, batch: Mapping[str, bytes], sync_result: SyncResult) -> None:
         done = await self._ingester.ingest(target, batch)

@@ -14,6 +14,7 @@ from node.formats.analysis.identity_keys import RESULTS
 from node.formats.conversion.excerpts import categories_for_original
 from node.formats.conversion.facts import ConversionGap
 from node.formats.conversion.originals import WRAPPING_CATEGORIES
+from node.formats.fhir.search import DOCUMENT
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import await_acceptance_or_refusal
 from node.hospital.member.patient_worker import PersistentPatientWorker
@@ -26,6 +27,7 @@ from node.hospital.records.conversion.fact_labels import has_context_topics
 from node.hospital.records.conversion.later_labels import LaterLabelFinder, has_gained_labels
 from node.hospital.records.conversion.plan import UNREADABLE, ConversionPlan, without_added_elements
 from node.hospital.records.conversion.planner import plan_conversion
+from node.hospital.records.conversion.planning.superseded import find_outdated_conversions
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace, is_fhir_allergy
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import COMMIT_S, IngestExecutor
@@ -36,6 +38,7 @@ from node.hospital.records.ingest.planner import (
     IngestItem,
     with_labels,
 )
+from node.hospital.records.ingest.replaced_documents import reach_documents
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord, UploadError
@@ -115,6 +118,33 @@ class RecordConverter:
             for each in reversed(waiting[1:]):
                 await in_thread(self._mark_done, each)
             return await in_thread(self._mark_done, first)
+
+    def find_replaced(self, version: bytes) -> list[bytes]:
+        """Return the documents that one replaces, back to those that need no conversion, oldest first. This blocks."""
+        known = self._components.fact_store.find(version)
+        if not (known and known.facts and known.facts.type == DOCUMENT):
+            return []
+        chart = IngestRecordLookup(self._components.fact_store, known.patient)
+
+        def is_settled(record: str) -> bool:
+            versions = chart.ids(record)
+            row = read_row_unless_damaged(self._table.find_original, versions[0])
+            role = self._table.role_of(RECORDS.get(self._components.ledger.state, versions[-1]))
+            return row.version == versions[-1] if row else ConversionRoleFlags.ORIGINAL not in role
+
+        return [*map(IdKind.RECORD.parse, reach_documents(known.first, chart.label_sources, is_settled))][::-1]
+
+    async def follow_replacement(self, version: bytes) -> None:
+        """Correct the status of what a changed document replaces."""
+        patient = require_record(self._components.ledger.state, version).patient
+        async with self._components.patient_locks.wait(patient):
+            await self._executor.follow_replacements(patient, [self._components.fact_store.first_of(version)])
+
+    def find_outdated(self, version: bytes) -> list[bytes]:
+        """Return the superseded originals that a changed document requires to be converted again. This blocks."""
+        store = self._components.fact_store
+        chart = IngestRecordLookup(store, require_record(self._components.ledger.state, version).patient)
+        return find_outdated_conversions(self._components, chart, store.first_of(version))
 
     async def _find(self, first: bytes) -> SourceConversionState | None:
         return await in_thread(read_row_unless_damaged, self._table.find_original, first)
@@ -356,8 +386,9 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
     @override
     async def work_for(self, patients: Sequence[bytes]) -> Iterable[bytes]:
         """Convert those of some records that are originals, and the originals of those that are labelled facts."""
-        originals = await in_thread(lambda: [*filter(self._is_original, patients)])
+        originals, replacements = await in_thread(self._sort_jobs, patients)
         failed = [*await run_jobs_concurrently(originals, self._convert)]
+        failed += [record for record in replacements if not await self._convert_replacement(record)]
         for fact in filter(self._is_labelled_fact, patients):
             lacking = await in_thread(self._converter.originals_lacking_labels, fact)
             if not all([await self._convert(each, again=True) for each in lacking]):
@@ -370,6 +401,26 @@ class ConversionWorker(PersistentPatientWorker, LaneWorker[bytes]):
             if not all([await self._convert(each, again=True) for each in quoting]):
                 failed.append(fact)
         return failed
+
+    def _sort_jobs(self, records: Sequence[bytes]) -> tuple[list[bytes], list[bytes]]:
+        """Return the originals that replace nothing, and the documents that replace others. This blocks."""
+        replacements = dict.fromkeys(filter(self._converter.find_replaced, records))
+        return [each for each in records if each not in replacements and self._is_original(each)], [*replacements]
+
+    async def _convert_replacement(self, replacement: bytes) -> bool:
+        """The earlier documents come first: their conversions tell which of the inherited labels are only guessed."""
+        results = []
+        try:
+            await self._converter.follow_replacement(replacement)
+        except (IngestError, UploadError, LabelKeyUnavailableError) as error:
+            log.warning("a document that %s replaces still has its old status: %s", replacement.hex(), error.code)
+            # Each further refusal would be an entry in the patient's trail.
+            results.append(isinstance(error, IngestError) and error.kind == IngestErrorKind.CONFLICT)
+        earlier = await in_thread(self._converter.find_replaced, replacement)
+        originals = await in_thread(lambda: [*filter(self._is_original, (*earlier, replacement))])
+        results += [await self._convert(original) for original in originals]
+        outdated = await in_thread(self._converter.find_outdated, replacement)
+        return all(results + [await self._convert(original, again=True) for original in outdated])
 
     def _is_erased_alone(self, version: bytes) -> bool:
         is_erased = self._components.fact_store.is_erased

@@ -17,6 +17,7 @@ from node.hospital.records.conversion.planning.orders import convert_ward_orders
 from node.hospital.records.conversion.planning.replacements import enter_replacements
 from node.hospital.records.conversion.planning.restating import restate_orders, restate_results
 from node.hospital.records.conversion.planning.statements import enter_conversion
+from node.hospital.records.conversion.planning.superseded import limit_superseded, mark_superseded_allergies
 from node.hospital.records.conversion.planning.topics import classify_undelivered, find_stated_topics
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.request import EHR_SYSTEM
@@ -49,13 +50,13 @@ def plan_conversion(workspace: PlanningWorkspace) -> ConversionPlan | None:
         for name in sorted(row.facts):
             workspace.open_history(name, "")
     enter_replacements(workspace, conversions)
-    if row.is_replaced:
-        conversions = []
+    conversions = limit_superseded(workspace, conversions)
     scope = workspace.scope_of(system)
     conversions = replay_retractions(conversions, row.retractions, scope)
     enter_orders(workspace, conversions, scope)
     named = [(each, name_facts(workspace, each, scope)) for each in conversions]
     enter_lists(workspace, named, scope)
+    mark_superseded_allergies(workspace, conversions)
     enter_addenda(workspace, named, scope)
     for conversion, names in named:
         enter_conversion(workspace, conversion, names, scope)

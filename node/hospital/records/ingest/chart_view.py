@@ -16,8 +16,11 @@ from node.hospital.records.store.record_identity import (
     VersionedRecord,
     duplicate_lookup_keys,
     identifier_lookup_keys,
+    is_sent_document,
     is_unchanged,
     matches_without_code_or_date,
+    once_shared,
+    replaces_document,
 )
 from node.ledger.contracts.entries import RECORDS, RecordEntry
 from node.ledger.contracts.record_state import load_record_classification, load_versions
@@ -188,6 +191,32 @@ class IngestRecordLookup:
         """Return the records of an encounter, or the prescriptions of a medicine."""
         return self._related(record, "", "follows")
 
+    def successors(self, record: str) -> list[str]:
+        """Return the DocumentReferences that replace one. An erasure must not bring back what was corrected."""
+        document = self.document(record)
+        if document is None or not is_sent_document(document.described):
+            return []
+        naming = self._listed(("replaces", name) for name in document.names)
+        standing = (other for other in naming if other.record != record and not other.newest.withdrawn)
+        return [other.record for other in standing if replaces_document(other.newest, document)]
+
+    def label_sources(self, record: str) -> list[str]:
+        """Return the records whose labels and exclusions a DocumentReference inherits.
+
+        These are the documents that it has ever replaced, and a record that it has shared.
+        """
+        document = self.document(record)
+        if document is None or not is_sent_document(document.described):
+            return []
+        named = self._listed(("name", name) for version in document.versions for name in version.replaces)
+        replaced = (other for other in named if any(replaces_document(each, other) for each in document.versions))
+        return [other.record for other in (*replaced, *self.once_shared_by(document)) if other.record != record]
+
+    def once_shared_by(self, document: VersionedRecord) -> list[VersionedRecord]:
+        """Return the records of other documents that have earlier versions of this one."""
+        own = document.described
+        return [other for other in self._listed([("name", own.address.name)]) if once_shared(other, own)]
+
     def with_id(self, name: str, beside: str) -> str:
         """Return a record other than ``beside`` whose newest version has this id, as a digest; empty if none has."""
         found = (each for each in self._listed([("name", name)]) if each.newest.address.name == name)
@@ -222,9 +251,8 @@ class IngestRecordLookup:
         if not facts or versions[-1].is_joined:
             return None
         ids = self.ids(record)
-        return VersionedRecord(
-            record, facts, bool(ids) and self._fact_store.is_erased(ids[-1]), not self._shut.isdisjoint(ids)
-        )
+        erased = [*map(self._fact_store.is_erased, ids)]
+        return VersionedRecord(record, facts, any(erased[-1:]), not self._shut.isdisjoint(ids), any(erased))
 
     @cached_property
     def _shut(self) -> set[bytes]:

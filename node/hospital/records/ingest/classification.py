@@ -109,6 +109,12 @@ class RecordRelations(Protocol):
     def follows(self, record: str) -> Iterable[str]:
         """Return the encounter and the medicine of a record."""
 
+    def successors(self, record: str) -> Iterable[str]:
+        """Return the documents that replace one."""
+
+    def label_sources(self, record: str) -> Iterable[str]:
+        """Return the documents that one replaces."""
+
 
 def propagate_labels(delivered: Mapping[str, RecordLabels], relations: RecordRelations) -> dict[str, RecordLabels]:
     """Propagate labels between related records. Return those of the delivered and the changed records."""
@@ -118,6 +124,8 @@ def propagate_labels(delivered: Mapping[str, RecordLabels], relations: RecordRel
             passing.down(whole, record)
         for part in relations.parts(record):
             passing.up(part, record)
+        for replaced in relations.label_sources(record):
+            passing.onward(replaced, record)
     # Each round adds a label, or lets one go down. So this ends, even if records are parts of each other.
     while passing.pending:
         record, _ = passing.pending.popitem()
@@ -126,6 +134,8 @@ def propagate_labels(delivered: Mapping[str, RecordLabels], relations: RecordRel
                 passing.up(record, whole)
             for part in (*relations.parts(record), *relations.followers(record)):
                 passing.down(record, part)
+            for successor in relations.successors(record):
+                passing.onward(record, successor)
     return passing.found
 
 
@@ -148,6 +158,11 @@ class _LabelPropagation:
         if given := own.all - own.lifted - NOT_STRICT:
             is_genetic = self._relations.type(whole) in RESULTS or self._relations.type(part) == "Binary"
             self._give(part, given if is_genetic else given - {GENETICS}, goes_up=False)
+
+    def onward(self, replaced: str, successor: str) -> None:
+        """Give a document all labels of one that it replaces."""
+        self.up(replaced, successor)
+        self.down(replaced, successor)
 
     def _topics(self, record: str) -> RecordLabels:
         return self.found.get(record) or self._relations.topics(record)

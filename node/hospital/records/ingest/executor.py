@@ -1,7 +1,7 @@
 """Executes an ingest plan: stores new versions through ``uploads``, with their facts, links and labels."""
 
 import logging
-from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
@@ -34,14 +34,15 @@ from node.hospital.records.ingest.planner import (
     IngestStep,
     with_labels,
 )
+from node.hospital.records.ingest.replaced_documents import as_superseded, find_wrong_statuses
 from node.hospital.records.ingest.request import IngestComponents, IngestResult, as_chunks
 from node.hospital.records.ingest.uploads import RecordMetadata, UploadedRecord, as_entered_in_error
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
 from node.hospital.records.store.file_names import find_file_name
 from node.hospital.records.store.identity_index import VersionDeduplicationFacts
-from node.hospital.records.store.record_identity import find_wrongly_merged_versions
+from node.hospital.records.store.record_identity import find_wrongly_merged_versions, is_sent_document
 from node.hospital.vault.store import deferred_fsync
-from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.entries import RECORDS, RecordEntry
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.record_state import load_versions
 
@@ -90,7 +91,50 @@ class IngestExecutor:
         ]
         for step, each in zip(plan.steps, filed, strict=True):
             await self._withdraw_moved(plan, step, each.deposited)
+        documents = [step.record for step in plan.steps if step.record and is_sent_document(step.delivery.facts)]
+        if documents:
+            await self.follow_replacements(plan.chart_records.patient, [ids.get(each, each) for each in documents])
         return filed
+
+    async def follow_replacements(self, patient: bytes, documents: Sequence[str]) -> None:
+        """Mark what some changed documents replace as superseded, and let count again what they no longer replace.
+
+        It can be repeated after an interruption. Raises the errors of ``execute``.
+        """
+
+        def find() -> tuple[IngestRecordLookup, list[str]]:
+            chart = IngestRecordLookup(self._known, patient)
+            return chart, find_wrong_statuses(chart, documents)
+
+        chart, wrong = await in_thread(find)
+        if not wrong:
+            return
+        # The ledger may yet refuse a replacement.
+        pending = {self._uploads.transaction_of(version) for record in documents for version in chart.ids(record)}
+        for transaction in filter(None, pending):
+            if not await self._components.commits.wait_for(transaction, COMMIT_S):
+                raise IngestError(IngestErrorKind.TIMED_OUT, "tx.not_committed", "the document is not registered yet")
+        chart, wrong = await in_thread(find)
+        for made in filter(None, [await self._change_status(chart, record) for record in wrong]):
+            await self._require_registered(made)
+
+    async def _change_status(self, chart: IngestRecordLookup, record: str) -> UploadedRecord | None:
+        """Supersede a current document, or give a superseded one its sender's content again."""
+        newest = await self.newest(chart, record)
+        versions = await in_thread(chart.versions, record)
+        as_sent = [each for each, known in versions.items() if known.facts and not known.facts.superseded_by]
+        if not as_sent or not await in_thread(self._may_copy, as_sent[-1]):
+            log.warning("document %s keeps its status, because its content is erased, blocked or lost", record)
+            return None
+        metadata = RecordMetadata(patient=chart.patient, categories=())
+        done = await self.register_again(
+            chart, record, metadata, content_of=as_sent[-1], supersedes=as_sent[-1] == newest
+        )
+        return done[0] if done else None
+
+    def _may_copy(self, version: bytes) -> bool:
+        is_closed = self._known.is_erased(version) or self._components.holds.is_misfiled(version)
+        return not (is_closed or self._known.lost.is_unreadable(version))
 
     def dry_run(self, plan: IngestPlan) -> list[IngestResult]:
         """Return the result of each step without storing anything."""
@@ -157,12 +201,13 @@ class IngestExecutor:
         *,
         content_of: bytes | None = None,
         version_facts: VersionDeduplicationFacts | None = None,
+        supersedes: bool = False,
     ) -> tuple[UploadedRecord, bytes] | None:
         """Correct a record with a stored content: by default its own. Return the new version and the one before it.
 
         ``content_of`` is the version whose content and facts are used. ``version_facts`` replaces those facts. If
         ``metadata`` withdraws the record, the content is marked as entered in error. Return None if the content is not
-        this member's, or the record is erased.
+        this member's, or the record is erased. With ``supersedes``, the content is marked as superseded.
         """
         newest = await self.newest(chart_records, record)
         version = content_of or newest
@@ -175,10 +220,11 @@ class IngestExecutor:
         facts = version_facts.facts
         content = self._content(version)
         if metadata.withdraws and not facts.withdrawn:
-            _, size_bytes = await in_thread(self._components.held.place, version, entry)
-            whole = b"" if size_bytes > RESOURCE_BYTES_MAX else b"".join([piece async for piece in content])
-            content = aiter(as_chunks(await in_thread(as_entered_in_error, whole)))
+            content = self._marked_content(version, entry, as_entered_in_error)
             facts = changed(facts, content=f"withdrawn {facts.content}", withdrawn=True, corrects=True)
+        elif supersedes:
+            content = self._marked_content(version, entry, as_superseded)
+            facts = changed(facts, superseded_by="replacement")
         again = changed(version_facts, first=record, facts=facts)
         metadata = replace(
             metadata, amends=newest, withdraws=facts.withdrawn, role=self._components.held.derivations.role_of(entry)
@@ -194,6 +240,14 @@ class IngestExecutor:
         """Let a content that is registered again keep the file name of its stored version."""
         file_name = await in_thread(find_file_name, self._known.data_keys, version, reads_only=True)
         return replace(metadata, file_name=file_name)
+
+    async def _marked_content(
+        self, version: bytes, entry: RecordEntry, mark: Callable[[bytes], bytes]
+    ) -> AsyncIterator[bytes]:
+        _, size_bytes = await in_thread(self._components.held.place, version, entry)
+        whole = b"" if size_bytes > RESOURCE_BYTES_MAX else b"".join([piece async for piece in self._content(version)])
+        async for chunk in as_chunks(await in_thread(mark, whole)):
+            yield chunk
 
     def _find_withdrawable(self, chart_records: IngestRecordLookup, record: str, version: bytes) -> bytes:
         """Return a version, or an earlier one of a derived record if it is lost. A withdrawal needs some content."""
@@ -381,6 +435,9 @@ class IngestExecutor:
                     and not find_wrongly_merged_versions(document)
                 ):
                     facts = changed(facts, arrival="delivery")
+                # It stays superseded, also if its replacement is withdrawn.
+                if facts and facts.superseded_by and step.delivery.facts.superseded_by == "sender":
+                    facts = changed(facts, superseded_by="sender")
                 if facts != known.facts:
                     self._known.keep(version, changed(known, facts=facts))
 
@@ -395,10 +452,7 @@ class IngestExecutor:
             first = self._known.first_of(IdKind.RECORD.parse(record))
             # If the ledger refuses the new record, the old one must stay. Otherwise neither patient would have it.
             await self._require_registered(added)
-            if step.versions_that_stay:
-                versions = chart_records.ids(first)[: -step.versions_that_stay]
-                await self.block_misfiled(chart_records, versions, len(versions), plan.chart_records.patient)
-            elif done := await self.withdraw_misfiled(chart_records, first, plan.chart_records.patient):
+            if done := await self.withdraw_misfiled(chart_records, first, plan.chart_records.patient):
                 await self._require_registered(done)
 
     async def withdraw_misfiled(
@@ -410,10 +464,24 @@ class IngestExecutor:
             return None
         versions = chart_records.ids(record)
         is_current = not document.newest.withdrawn
+        for shared in await in_thread(chart_records.once_shared_by, document):
+            await self.block_former_document(
+                chart_records, shared.record, document.described.address.name, right_patient
+            )
         await self.block_misfiled(chart_records, versions, len(versions) + is_current, right_patient)
         metadata = RecordMetadata(patient=chart_records.patient, categories=(), withdraws=True)
         done = await self.register_again(chart_records, record, metadata) if is_current else None
         return done[0] if done else None
+
+    async def block_former_document(
+        self, chart_records: IngestRecordLookup, record: str, name: str, right_patient: bytes | None
+    ) -> None:
+        """Block a record's versions up to the last one of a former document. ``name`` is the digest of its id."""
+        known = await in_thread(chart_records.versions, record)
+        if own := [version for version, each in known.items() if each.facts and each.facts.address.name == name]:
+            versions = chart_records.ids(record)
+            count = versions.index(own[-1]) + 1
+            await self.block_misfiled(chart_records, versions[:count], count, right_patient)
 
     async def block_misfiled(
         self, chart_records: IngestRecordLookup, versions: Sequence[bytes], count: int, right_patient: bytes | None

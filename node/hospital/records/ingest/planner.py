@@ -42,7 +42,6 @@ from node.hospital.records.store.record_identity import (
     DeliveryOptions,
     Pairing,
     VersionedRecord,
-    count_versions_that_stay,
     decide_record_identity,
     find_duplicate_records,
     find_similar_records,
@@ -151,7 +150,6 @@ class IngestStep:
         topics: the labels that it has by itself, or from records that say the same.
         inherited: the labels that it gets from other records.
         restated: the excluded records whose fact it states again.
-        versions_that_stay: how many of the last versions of the record that it moves from are another document's.
     """
 
     delivery: IngestItem
@@ -164,7 +162,6 @@ class IngestStep:
     restated: Sequence[str] = ()
     guesses: tuple[str, ...] = ()
     has_own_names: bool = False
-    versions_that_stay: int = 0
 
 
 @dataclass(slots=True)
@@ -255,6 +252,9 @@ def plan_whole_part_links(chart_records: IngestRecordLookup, records: Iterable[s
         medicines = (each for each in chart_records.follows(record) if chart_records.type(each) == "Medication")
         found |= {(whole, record) for whole in chart_records.wholes(record)}
         found |= {(record, part) for part in (*chart_records.parts(record), *medicines)}
+        # As a part, a replacement is excluded with the document that it replaces, and so are its facts.
+        found |= {(replaced, record) for replaced in chart_records.label_sources(record)}
+        found |= {(record, successor) for successor in chart_records.successors(record)}
     return found
 
 
@@ -363,8 +363,6 @@ class IngestPlanner:
         self._require_version(delivery, decision, place)
         if self._lost and decision == DeduplicationDecision("different", why=decision.why):
             decision = self._filling(step) or decision
-        if moved_from := next((each for each in elsewhere if each.record == how.record), None):
-            step.versions_that_stay = count_versions_that_stay(moved_from, facts)
         step.decision = decision
         step.record = f"{PLANNED}{place}" if decision.verdict in ADDING else decision.record
         if decision.verdict in ADDING | CORRECTING:
@@ -450,8 +448,7 @@ class IngestPlanner:
                 raise IngestEntryError("record.not_found", f"there is no record {record}", place)
             record = self._fact_store.first_of(version)
         target = self._chart_records.digest(f"{facts.type}?identifier={how.target}") if how.target else ""
-        kept = None if how.kept is None else frozenset(map(self._chart_records.digest, how.kept))
-        how = structs.replace(how, is_live=how.is_checked, kept=kept)
+        how = structs.replace(how, is_live=how.is_checked)
         return structs.replace(how, pairing=pairing, record=record, target=target, is_checked=bool(delivery.if_version))
 
     def _elsewhere(

@@ -110,7 +110,7 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
 
     @property
     def is_replaced(self) -> bool:
-        """Whether a C-CDA in another record replaces it, so that it states nothing."""
+        """Whether it is superseded, so that it states at most its allergies."""
         return any(name.startswith(DOCUMENT_HISTORY) for name in self.outdated)
 
     def all_gaps(self) -> list[ConversionGap]:

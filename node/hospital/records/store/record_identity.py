@@ -8,7 +8,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import pairwise, product, takewhile
+from itertools import pairwise, product
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -22,16 +22,12 @@ from node.formats.analysis.identity_keys import (
     compare_versions,
 )
 from node.formats.fhir.extensions import DERIVED_SYSTEM
+from node.formats.fhir.search import DOCUMENT
 
 IdentityVerdict = Literal["same", "older", "corrected", "withdrawn", "moved", "different", "nothing", "erased", "ask"]
 """``same`` and ``older`` add no version. ``nothing`` withdraws a resource that never came here."""
 
 OPTIONS_MAX = 8
-COUNTS_AGAIN = (
-    "its record was withdrawn with another entry, such as its replacement; does it count again? "
-    "If so, answer and import an export that has it"
-)
-"""The question about a resource that the EHR still has. It ends when the record is current again."""
 _ONE_PER_NUMBER = frozenset(
     {"AllergyIntolerance", "CarePlan", "Composition", "Condition", "Encounter", "EpisodeOfCare"}
 )
@@ -55,6 +51,7 @@ class VersionedRecord:
     versions: tuple[DeduplicationKeys, ...]
     is_erased: bool = False
     is_excluded: bool = False
+    has_erased_version: bool = False
 
     @property
     def newest(self) -> DeduplicationKeys:
@@ -80,6 +77,17 @@ class VersionedRecord:
     def names(self) -> frozenset[str]:
         """Every name that a version had."""
         return frozenset[str]().union(*(each.names for each in self.versions))
+
+    @cached_property
+    def former_documents(self) -> frozenset[str]:
+        """The ids of the documents whose replacement has become a version of this record.
+
+        Up to release 0.11.1, that happened to DocumentReferences too.
+        """
+        own = self.newest.address
+        if not has_stable_resource_id(self.newest) or not any(each.replaces & self.names for each in self.versions):
+            return frozenset()
+        return frozenset(each.name for each in self.addresses if _is_one_source(each, own)) - {own.name, ""}
 
 
 class Pairing(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
@@ -115,8 +123,7 @@ class DeliveryOptions(msgspec.Struct, frozen=True, kw_only=True):
         is_checked: the sender has seen the newest version (``If-Match``).
         is_live: the sender has just read it from its source, so it is no resent old message.
         may_be: the erased records without facts that it may be; None if the sender keeps no list of what it has sent.
-        kept: the ids of the documents of its record that its source still has; None if that is not known.
-        is_superseded: its source marks it as replaced, which the hash of its content ignores.
+        gets_own_record: it shares a record with another document, and staff have not withdrawn or blocked that one.
     """
 
     pairing: Pairing = Pairing()
@@ -128,8 +135,7 @@ class DeliveryOptions(msgspec.Struct, frozen=True, kw_only=True):
     is_checked: bool = False
     is_live: bool = False
     may_be: frozenset[str] | None = None
-    kept: frozenset[str] | None = None
-    is_superseded: bool = False
+    gets_own_record: bool = False
 
 
 class DeduplicationDecision(NamedTuple):
@@ -165,9 +171,72 @@ def decide_record_identity(
     ``existing`` must contain all records of the patient that have one of ``duplicate_lookup_keys``, and those that
     ``delivery_options`` names. ``elsewhere`` are records of other patients with one of its names.
     """
+    linked = {each.record: each for each in existing if _is_linked(each, new, delivery_options)}
+    shared = {each.record for each in (*existing, *elsewhere) if once_shared(each, new)}
+    if delivery_options.record in shared:
+        delivery_options = msgspec.structs.replace(delivery_options, record="")
+    existing = [each for each in existing if each.record not in linked]
+    elsewhere = [each for each in elsewhere if each.record not in shared]
+    decision = _decide(existing, new, delivery_options, elsewhere)
+    if decision.verdict != "different" or delivery_options.is_again:
+        return decision
+    for other in linked.values():
+        if other.is_erased:
+            return DeduplicationDecision("erased", other.record, _ERASED)
+        # A record of its own would undo an erasure, or a withdrawal by staff.
+        was_withdrawn = any(each.withdrawn for each in other.versions) and not delivery_options.gets_own_record
+        if other.record in shared and (other.has_erased_version or was_withdrawn):
+            return DeduplicationDecision("older", other.record, _REPLACED)
+    return decision
+
+
+def is_sent_document(facts: DeduplicationKeys) -> bool:
+    """Tell whether a version is a DocumentReference that the node has not derived."""
+    return facts.type == DOCUMENT and facts.address.system != DERIVED_SYSTEM
+
+
+def replaces_document(later: DeduplicationKeys, earlier: VersionedRecord) -> bool:
+    """Tell whether one DocumentReference says that it replaces another. An id counts only within its source."""
+    known = earlier.described
+    if not (is_sent_document(later) and is_sent_document(known)):
+        return False
+    if known.address.name in later.replaces:
+        own = later.address
+        return not own.system or any(
+            each.system in ("", own.system) or _is_one_source(each, own) for each in earlier.addresses
+        )
+    return bool(later.replaces & earlier.names) and not later.replaces & earlier.former_documents
+
+
+def once_shared(document: VersionedRecord, new: DeduplicationKeys) -> bool:
+    """Tell whether a DocumentReference is a former document of a record, which now is another one's."""
+    return new.type == DOCUMENT and new.address.name in document.former_documents and _has_id(document, new)
+
+
+def _is_linked(document: VersionedRecord, new: DeduplicationKeys, delivery_options: DeliveryOptions) -> bool:
+    """Tell whether a record is another document, which a DocumentReference replaces or is replaced by."""
+    if not (is_sent_document(new) and is_sent_document(document.described)):
+        return False
+    if once_shared(document, new):
+        return True
+    is_named = document.record == delivery_options.record or delivery_options.target in document.names
+    if is_named or _has_id(document, new) or new.claims & document.names:
+        return False
+    # Without a lasting id, the identifier says which document it is.
+    is_same = document.identifiers & new.numbers or _version_with(document, new) is not None
+    if is_same and not has_stable_resource_id(new):
+        return False
+    return replaces_document(new, document) or replaces_document(document.newest, VersionedRecord("", (new,)))
+
+
+def _decide(
+    existing: Sequence[VersionedRecord],
+    new: DeduplicationKeys,
+    delivery_options: DeliveryOptions,
+    elsewhere: Sequence[VersionedRecord],
+) -> DeduplicationDecision:
     of_any_type = existing
     existing = existing if delivery_options.record else _of_its_type(existing, new)
-    elsewhere = [each for each in elsewhere if delivery_options.record or not count_versions_that_stay(each, new)]
     if delivery_options.record:
         found = _chosen(existing, elsewhere, new, delivery_options)
     elif delivery_options.put:
@@ -430,7 +499,15 @@ def _is_version(document: VersionedRecord, new: DeduplicationKeys, pairing: Pair
 def _is_related(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Tell whether one of the two says that it copies or replaces the other."""
     is_replaced = any(new.names & each.replaces for each in document.versions)
-    return is_replaced or not document.names.isdisjoint((*new.claims, *new.replaces))
+    is_replacement = is_replaced or bool(new.replaces & document.names)
+    return bool(new.claims & document.names) or (is_replacement and _replaces_by_version(document, new))
+
+
+def _replaces_by_version(document: VersionedRecord, new: DeduplicationKeys) -> bool:
+    """Tell whether a replacement would be a version of a record. A file has no status that could say ``superseded``."""
+    if not (is_sent_document(new) and is_sent_document(document.described)):
+        return True
+    return bool(document.identifiers & new.numbers) and not has_stable_resource_id(new)
 
 
 def has_stable_resource_id(facts: DeduplicationKeys) -> bool:
@@ -463,12 +540,13 @@ def _named(existing: Sequence[VersionedRecord], new: DeduplicationKeys, pairing:
         if others and by_id[0] not in by_number and _differences(by_id[0], new):
             return _by_number(others, new, pairing)  # The file counts its entries, but the identifier is the same.
         return by_id[0] if _is_sure(by_id[0], new) else _ask("its id belonged to something else", by_id[:1])
-    if replaced := [each for each in existing if new.replaces & each.names]:
+    versioned = [each for each in existing if _replaces_by_version(each, new)]
+    if replaced := [each for each in versioned if new.replaces & each.names]:
         return _live_or_all(replaced)[0]
     found = _by_number(by_number, new, pairing)
     if found is None and not pairing.is_renumbered:
         found = _by_foreign_id(existing, new)
-    later = [each for each in existing if any(new.names & version.replaces for version in each.versions)]
+    later = [each for each in versioned if any(new.names & version.replaces for version in each.versions)]
     if found is None and later:
         return DeduplicationDecision("erased" if later[0].is_erased else "older", later[0].record, _REPLACED)
     return found
@@ -561,16 +639,6 @@ def _moved(elsewhere: Sequence[VersionedRecord], new: DeduplicationKeys) -> Dedu
     return _ask(f"{_ELSEWHERE}: was it moved?", found) if found and not new.withdrawn else None
 
 
-def count_versions_that_stay(document: VersionedRecord, new: DeduplicationKeys) -> int:
-    """Count the versions that related documents have added since this one was withdrawn. They do not move with it."""
-    if document.is_erased or not any(each.replaces for each in document.versions) or not _has_id(document, new):
-        return 0
-    since = [*takewhile(lambda each: not each.withdrawn, reversed(document.versions))]
-    if len(since) == len(document.versions) or any(each.address.name == new.address.name for each in since):
-        return 0
-    return len(since)
-
-
 def _is_same_event(document: VersionedRecord, new: DeduplicationKeys) -> bool:
     """Compare the times of two resources with one name. Without a clinical time, the day of writing counts."""
     before = document.described
@@ -646,7 +714,7 @@ def _compared(
     if document.is_erased:
         return DeduplicationDecision("erased", record, _ERASED)
     is_told = bool(delivery_options.put or delivery_options.record)
-    version = _version_with(document, new, ignores_links=delivery_options.pairing.is_renumbered)
+    version = _repeated_version(document, new, delivery_options.pairing)
     if version == len(document.versions) - 1 or (new.withdrawn and before.withdrawn):
         return DeduplicationDecision("same", record)
     if (
@@ -659,8 +727,9 @@ def _compared(
         if order == "newer" or is_told:
             return _ask("only some elements of a new version came; send the whole resource", [document])
         return DeduplicationDecision("same", record, "only some of its elements came")
-    if decision := _replaced(document, new, delivery_options, version):
-        return decision
+    is_former = new.address.name in document.former_documents and not before.withdrawn
+    if (is_former or (before.replaces & new.names and not new.replaces)) and not delivery_options.record:
+        return DeduplicationDecision("older", record, _REPLACED, version=-1 if version is None else version)
     if (
         delivery_options.put
         and not delivery_options.is_checked
@@ -681,36 +750,11 @@ def _compared(
     )
 
 
-def _replaced(
-    document: VersionedRecord, new: DeduplicationKeys, delivery_options: DeliveryOptions, version: int | None
-) -> DeduplicationDecision | None:
-    """Decide about a document that a later one has replaced. Return None for any other resource."""
-    before = document.newest
-    older = DeduplicationDecision("older", document.record, _REPLACED, version=-1 if version is None else version)
-    if delivery_options.kept is not None and (later := _replacements(document, new)):
-        # Also if the record is withdrawn: staff may have done that.
-        if later & delivery_options.kept or delivery_options.is_superseded:
-            return older
-        # Times are not compared: a document is normally older than its replacement.
-        if before.withdrawn and (delivery_options.is_live or delivery_options.record):
-            return DeduplicationDecision("corrected", document.record)
-        if before.withdrawn:
-            return _ask(COUNTS_AGAIN, [document])
-    return older if before.replaces & new.names and not (new.replaces or delivery_options.record) else None
-
-
-def _replacements(document: VersionedRecord, new: DeduplicationKeys) -> set[str]:
-    """Return the ids of the documents that replace one, also indirectly; none if the newest version is its own."""
-    found = set[str]()
-    if document.newest.address.name == new.address.name:
-        return found
-    # A name that a document has and also replaces is shared by all versions, and shows no order.
-    replaced = new.names - new.replaces
-    for each in document.versions:
-        if each.replaces & replaced and each.address.name != new.address.name:
-            found.add(each.address.name)
-            replaced |= each.names - each.replaces - new.replaces
-    return found
+def _repeated_version(document: VersionedRecord, new: DeduplicationKeys, pairing: Pairing) -> int | None:
+    """Like ``_version_with``, but a sender that supersedes a document, or takes that back, has changed it."""
+    version = _version_with(document, new, ignores_links=pairing.is_renumbered)
+    changes_status = {document.newest.superseded_by, new.superseded_by} == {"", "sender"}
+    return None if changes_status and version == len(document.versions) - 1 else version
 
 
 def _goes_back(document: VersionedRecord, new: DeduplicationKeys) -> bool:

@@ -1,21 +1,23 @@
-"""A C-CDA replaces the one that it names, even if the DocumentReferences around them say nothing of that."""
+"""A document replaces those that it names: in its C-CDA header, or in the DocumentReference around it."""
 
 import json
+from random import Random
+from unittest.mock import patch
 
 import pytest
+from msgspec.structs import replace
 
 from caretrace.protocol.ids import IdKind
 from node.hospital.ehr.fhir.inventories import ExportedResourceList
-from node.hospital.ehr.progress import SyncedResourceIndex
 from node.hospital.records.corrections.withdrawal import withdraw_record
+from node.hospital.records.store import record_identity
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
 from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, letter
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
-from tests.support.mock_ehr import entry as ehr_entry
 from tests.support.mock_ehr import patient
-from tests.support.small_ledger import Actor
+from tests.support.two_ehrs import HIV
 
 pytestmark = pytest.mark.slow
 ALLERGY = "AllergyIntolerance"
@@ -112,26 +114,9 @@ def in_ehr(name, content, **elements):
 
 REPLACED = in_ehr("d1", FIRST)
 REPLACEMENT = in_ehr("d2", SECOND, relatesTo=[{"code": "replaces", "target": {"reference": "DocumentReference/d1"}}])
-LAST = in_ehr("d3", THIRD, relatesTo=[{"code": "replaces", "target": {"reference": "DocumentReference/d2"}}])
-TOUCHED = {"description": "Letter"}
 MOVED = {"subject": {"reference": "Patient/p2"}}
 IN_ERROR = {"status": "entered-in-error"}
-LATER_CHANGES = {
-    "the replaced one is deleted": (["d1"], ["Latex"]),
-    "the replaced one is unlinked and deleted": ([in_ehr("d2", SECOND), "d1"], ["Latex"]),
-    "the replaced one was an error": ([REPLACED | IN_ERROR], ["Latex"]),
-    "the replacement is deleted": (["d2"], ["Heparin"]),
-    "the replacement was an error": ([REPLACEMENT | IN_ERROR], ["Heparin"]),
-    "only a superseded one is left": ([REPLACED | {"status": "superseded"}, "d2"], []),
-    "a superseded one is current again": ([REPLACED | {"status": "superseded"}, "d2", REPLACED], ["Heparin"]),
-    "a second replacement is deleted": ([LAST, "d3"], ["Latex"]),
-    "a replaced replacement is superseded": ([LAST, REPLACEMENT | {"status": "superseded"}], ["Egg"]),
-    "the first of three is edited": ([LAST, REPLACED | TOUCHED], ["Egg"]),
-    "two replacements are deleted": ([LAST, "d2", "d3"], ["Heparin"]),
-    "both are deleted": (["d1", "d2"], []),
-    "both are deleted, the newer first": (["d2", "d1"], []),
-}
-"""The EHR stores each resource, and deletes each id."""
+SUPERSEDED = {"status": "superseded"}
 
 
 def stamped(resource, month):
@@ -163,225 +148,207 @@ async def import_export(town, *resources, missing=""):
     await town.settle()
 
 
-async def is_a_document_reported_missing(town):
-    _, outcomes = await town.resources("DocumentReference")
-    return any("DocumentReference" in issue["diagnostics"] for each in outcomes for issue in each["issue"])
+def replacing(*names):
+    return {"relatesTo": [{"code": "replaces", "target": {"reference": f"DocumentReference/{name}"}} for name in names]}
 
 
-@pytest.mark.parametrize("has_meta", [False, True])
-@pytest.mark.parametrize("case", LATER_CHANGES)
-async def test_of_two_related_documents_the_one_that_the_ehr_keeps_counts(town, case, has_meta):
-    changes, allergies = LATER_CHANGES[case]
-    await start_sync(town, stamped(REPLACED, 1) if has_meta else REPLACED)
-
-    for month, change in enumerate((REPLACEMENT, *changes), 2):
-        await sync_change(town, stamped(change, month) if has_meta and isinstance(change, dict) else change)
-
-    assert await town.search(ALLERGY) == allergies
-    assert await town.town.problems() == []
+def plain(name, *replaced, **elements):
+    """A letter in plain text. Its description is its name."""
+    text = letter(f"Letter {name}".encode(), contentType="text/plain")
+    return in_ehr(name, b"") | text | {"description": name} | (replacing(*replaced) if replaced else {}) | elements
 
 
-async def test_a_document_that_came_after_its_replacement_counts_when_that_is_deleted(town):
-    await start_sync(town, stamped(REPLACEMENT, 2))
-    await sync_change(town, stamped(REPLACED, 1))
+async def current_letters(town):
+    found, _ = await town.resources("DocumentReference", filters={"status": "current"})
+    return sorted(each["description"] for each in found if each.get("description", "").startswith("d"))
+
+
+SUBSTANCES = ("Heparin", "Latex", "Egg", "Peanut", "Iodine", "Shrimp")
+
+
+def expected_chart(documents):
+    """The current letters and the allergies of the documents that the EHR has for her. Even numbers are C-CDAs."""
+    own = {name: each for name, each in documents.items() if each["subject"] != MOVED["subject"]}
+    own = {name: each for name, each in own.items() if each["status"] != "entered-in-error"}
+
+    def later(name):
+        direct = {other for other, each in own.items() if f"/{name}" in str(each.get("relatesTo"))}
+        return direct.union(*map(later, direct))
+
+    converted = {name for name in own if int(name[1]) % 2 == 0}
+    letters = [name for name, each in own.items() if each["status"] == "current" and not later(name)]
+    return sorted(letters), sorted(SUBSTANCES[int(name[1])] for name in converted if not later(name) & converted)
+
+
+@pytest.mark.seeds(2)
+async def test_the_chart_equals_the_ehrs_however_documents_are_replaced_split_joined_moved_and_deleted(town, seed):
+    random = Random(seed)
+    await start_sync(town, patient("p2", "4800", given="Ole"))
+    documents = {}
+    history = []
+    for _ in range(12):
+        for number in random.sample(range(len(SUBSTANCES)), random.randint(1, 3)):
+            name = f"d{number}"
+            fate = random.choice([{}] * 5 + [SUPERSEDED, SUPERSEDED, IN_ERROR, MOVED, None])
+            replaced = [f"d{earlier}" for earlier in random.sample(range(number), min(number, random.randint(0, 2)))]
+            history.append((name, replaced, fate))
+            if fate is not None:
+                content = {} if number % 2 else letter(document(number, SUBSTANCES[number]))
+                documents[name] = plain(name, *replaced) | content | fate
+                town.town.ehr.put(documents[name])
+            elif documents.pop(name, None):
+                town.town.ehr.delete(f"DocumentReference/{name}")
+        await town.town.refresh()
+        await town.settle()
+
+        allergies = [found for found in await town.search(ALLERGY) if found != "gap"]
+        assert (await current_letters(town), allergies) == expected_chart(documents), str(history)
+        assert await town.town.problems() == []
+
+
+async def test_a_superseded_documents_allergies_stay_marked_until_a_converted_one_replaces_it(town):
+    await start_sync(town, REPLACED)
+
+    await sync_change(town, REPLACED | SUPERSEDED)
+
+    (allergy,), _ = await town.resources(ALLERGY)
+    assert allergy["note"][0]["text"].startswith("From a replaced document")
+    assert (await town.search(ALLERGY), await town.search("MedicationStatement")) == (["Heparin"], ["gap"])
+    await sync_change(town, in_ehr("d2", document(2, "Latex")) | replacing("d1"))
+    assert (await town.search(ALLERGY), await town.search("MedicationStatement")) == (
+        ["Latex"],
+        ["Methotrexate dose 2"],
+    )
+
+
+async def test_documents_that_replace_each_other_both_stay(town):
+    await start_sync(town, plain("d1", "d2"))
+
+    await sync_change(town, plain("d2", "d1"))
+
+    assert await current_letters(town) == ["d1", "d2"]
+
+
+@pytest.mark.parametrize("withdrawn_by", ["staff", "an export"])
+async def test_a_document_counts_again_when_its_replacement_is_withdrawn(town, withdrawn_by):
+    await import_export(town, stamped(REPLACED, 1), stamped(REPLACEMENT, 2))
     assert await town.search(ALLERGY) == ["Latex"]
 
-    await sync_change(town, "d2")
+    if withdrawn_by == "staff":
+        record = await town.town.record_of(REPLACEMENT)
+        entry = RECORDS.get(town.chain.kept.state, record)
+        await withdraw_record(town.north.ingest_components, record, entry, "Carla", is_misfiled=False)
+        await town.settle()
+    else:
+        await import_export(town, stamped(REPLACEMENT | IN_ERROR, 3))
 
-    assert await town.search(ALLERGY) == ["Heparin"]
-
-
-@pytest.mark.parametrize("documents", [(REPLACED, REPLACEMENT), (REPLACED, REPLACEMENT, LAST)], ids=len)
-async def test_a_withdrawal_by_staff_does_not_bring_back_what_the_ehr_has_replaced(town, documents):
-    await start_sync(town)
-    for month, each in enumerate(documents, 1):
-        await sync_change(town, stamped(each, month))
-    record = await town.town.record_of(REPLACEMENT)
-    entry = RECORDS.get(town.chain.kept.state, record)
-    await withdraw_record(town.north.ingest_components, record, entry, "Carla", is_misfiled=False)
-
-    await sync_change(town, stamped(documents[-2] | TOUCHED, 4))
-
-    assert await town.search(ALLERGY) == []
+    assert (await town.search(ALLERGY), await town.town.problems()) == (["Heparin"], [])
 
 
-@pytest.mark.parametrize(("moved", "left"), [(REPLACED, "Latex"), (REPLACEMENT, "Heparin")], ids=["d1", "d2"])
-async def test_a_document_that_moves_to_another_patient_is_closed_and_the_related_one_counts(town, moved, left):
-    await start_sync(town, stamped(REPLACED, 1), patient("p2", "4800", given="Ole"))
-    facts = {"Heparin": await town.record_of(ALLERGY, "Heparin")}
-    await sync_change(town, stamped(REPLACEMENT, 2))
-    facts["Latex"] = await town.record_of(ALLERGY, "Latex")
-    del facts[left]
+async def test_an_exclusion_covers_the_replacement_and_its_facts(town):
+    await start_sync(town, REPLACED)
+    town.exclude(records=(await town.town.record_of(REPLACED),))
 
-    await sync_change(town, stamped(moved | MOVED, 3))
-
-    assert await town.search(ALLERGY) == [left]
-    state = town.chain.kept.state
-    versions = load_versions(state, await town.town.record_of(REPLACED))
-    assert [await town.can_read(each) for each in versions] == [False, False, False, True]
-    for version in load_versions(state, *facts.values()):
-        assert not (await town.town.gateway.send("ito", "GET", f"/{ALLERGY}/{IdKind.RECORD.id(version)}")).is_success
-
-    content = (FIRST if moved is REPLACED else SECOND).replace(b"4711", b"4800")
-    town.town.ehr.put(stamped(moved | letter(content) | {"id": moved["id"]} | MOVED, 4))
-    ole = Actor("ole")
-    await town.town.link(ole, "4800")
-    town.town.grant(ole)
-    await town.town.settle()
-    await town.settle()
-    assert await town.town.problems() == []
-    assert await town.search(ALLERGY, ole.key) == [*facts]
-    assert await town.search(ALLERGY) == [left]
-
-
-async def test_confirming_a_move_late_spares_the_document_that_has_stayed(town):
-    await start_sync(town, REPLACED, patient("p2", "4800", given="Ole"))
     await sync_change(town, REPLACEMENT)
-    record = IdKind.RECORD.id(await town.town.record_of(REPLACED))
-    town.town.ehr.put(REPLACEMENT | in_ehr("d2", SECOND.replace(b"4711", b"4800")) | MOVED)
-    ole = Actor("ole")
-    await town.town.link(ole, "4800")
-    town.town.grant(ole)
-    await town.town.settle()
-    await town.town.source.request_sync(PIA.key, {})
-    await town.town.settle()
-    assert await town.town.problems() == [("DocumentReference/d2", "record.unclear")]
 
-    await town.town.source.request_sync(ole.key, {"DocumentReference/d2": record})
-    await town.town.settle()
-    await town.settle()
+    assert not await town.can_read(await town.town.record_of(REPLACEMENT))
+    assert (await town.search(ALLERGY), await town.town.problems()) == ([], [])
 
-    assert await town.search(ALLERGY, ole.key) == ["Latex"]
-    assert await town.search(ALLERGY) == ["Heparin"]
+
+async def keep_private(town, topic):
+    town.exclude(tags=((await town.north.label_tags.for_rule(PIA.key, topic)).tag,))
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_replacement_inherits_a_label_in_either_order(town, order):
+    first, second = (plain("d1", meta=HIV), plain("d2", "d1"))[::order]
+    await start_sync(town, first, plain("d3"))
+    await keep_private(town, "HIV")
+
+    await sync_change(town, second)
+
+    assert await current_letters(town) == ["d3"]
+
+
+async def test_an_inherited_guess_closes_the_replacement_but_not_its_allergy(town):
+    await start_sync(town)
+    await keep_private(town, "HIV")
+    town.town.ehr.put(in_ehr("d1", FIRST.replace(b"dose 1", b"for HIV infection")))
+
+    await sync_change(town, REPLACEMENT)
+
+    assert not await town.can_read(await town.town.record_of(REPLACEMENT))
+    assert await town.search(ALLERGY) == ["Latex"]
+
+
+async def test_an_erased_document_does_not_come_back_as_its_replacement(town):
+    await start_sync(town, plain("d1"))
+    await town.erase(await town.town.record_of(plain("d1")))
+
+    await sync_change(town, plain("d2", "d1"))
+
+    assert (await current_letters(town), await town.town.problems()) == ([], [])
+
+
+async def test_a_document_that_moves_to_another_patient_is_closed_and_its_replacement_stays(town):
+    await start_sync(town, REPLACED, REPLACEMENT, patient("p2", "4800", given="Ole"))
+
+    await sync_change(town, REPLACED | MOVED)
+
+    versions = load_versions(town.chain.kept.state, await town.town.record_of(REPLACED))
+    assert not any([await town.can_read(version) for version in versions])
+    assert await town.search(ALLERGY) == ["Latex"]
+
+
+async def share_one_record(town):
+    """Store a letter and its two replacements as versions of one record, as release 0.11.1 did. Return these."""
+    await start_sync(town, plain("d1"), patient("p2", "4800", given="Ole"))
+    with patch.object(record_identity, "DOCUMENT", "no type"):
+        await sync_change(town, plain("d2", "d1"))
+        await sync_change(town, plain("d3", "d1"))
+    progress = town.town.source.progress
+    await progress.store_copies(PIA.key, replace(await progress.copies(PIA.key), sharing_documents=None))
+    versions = load_versions(town.chain.kept.state, await town.town.record_of(plain("d1")))
+    assert len(versions) == 3
+    return versions
 
 
 @pytest.mark.parametrize(
-    ("state", "readable", "allergies"),
-    [("open", [3], {"Heparin"}), ("blocked", [], set()), ("blocked and corrected", [4], {"Egg"})],
+    ("before", "letters"),
+    [
+        ("nothing", ["d2", "d3"]),
+        ("deleted", ["d2"]),
+        ("excluded", []),
+        ("one version erased", ["d3"]),
+        ("withdrawn", []),
+    ],
 )
-async def test_confirming_the_move_of_a_deleted_document_only_closes_its_versions(town, state, readable, allergies):
-    await start_sync(town, REPLACED, patient("p2", "4800", given="Ole"))
-    await sync_change(town, REPLACEMENT)
-    await sync_change(town, "d2")
-    record = await town.town.record_of(REPLACED)
-    versions = load_versions(town.chain.kept.state, record)
-    if "blocked" in state:
-        await town.north.chart_holds.mark_misfiled(versions, len(versions), None)
-    if "corrected" in state:
-        await sync_change(town, in_ehr("d1", document(1, "Egg")))
-    ole = Actor("ole")
-    await town.town.link(ole, "4800")
-    town.town.grant(ole)
-    await town.town.settle()
-
-    town.town.ehr.put(REPLACEMENT | in_ehr("d2", SECOND.replace(b"4711", b"4800")) | MOVED)
-    await town.town.source.request_sync(ole.key, {"DocumentReference/d2": IdKind.RECORD.id(record)})
-    await town.town.settle()
-    await town.settle()
-
-    versions = load_versions(town.chain.kept.state, record)
-    assert [place for place, each in enumerate(versions) if await town.can_read(each)] == readable
-    assert {*await town.search(ALLERGY)} - {"gap"} == allergies
-
-
-@pytest.mark.parametrize("is_whole", [True, False], ids=["whole export", "export of changes"])
-@pytest.mark.parametrize("fate", ["deleted", "entered-in-error"])
-async def test_staff_decide_whether_an_exported_document_outlasts_its_replacement(town, fate, is_whole):
-    replaced = stamped(REPLACED, 1)
-    await import_export(town, replaced)
-    await import_export(town, replaced, stamped(REPLACEMENT, 2))
-
-    unchanged = [replaced] if is_whole else []
-    if fate == "deleted":
-        await town.town.source.exports.delete(["DocumentReference/d2"], "")
-        await import_export(town, *unchanged)
-    else:
-        await import_export(town, *unchanged, stamped(REPLACEMENT | IN_ERROR, 3))
-
-    assert await town.town.problems() == [("DocumentReference/d1", "record.unclear")]
-    assert await town.search(ALLERGY) == []
-    assert await is_a_document_reported_missing(town)
-    record = IdKind.RECORD.id(await town.town.record_of(REPLACED))
-    await town.town.source.request_sync(PIA.key, {"DocumentReference/d1": record})
-    await import_export(town, replaced)
-    assert await town.town.problems() == []
-    assert await town.search(ALLERGY) == ["Heparin"]
-    assert not await is_a_document_reported_missing(town)
-
-
-@pytest.mark.parametrize("fate", ["deleted", "entered-in-error", "superseded", "missing"])
-async def test_the_question_about_a_replaced_document_ends_when_an_export_ends_that_one_too(town, fate):
-    exports = town.town.source.exports
-    await import_export(town, stamped(REPLACED, 1))
-    await import_export(town, stamped(REPLACEMENT, 2))
-    await exports.delete(["DocumentReference/d2"], "")
-    assert await town.town.problems() == [("DocumentReference/d1", "record.unclear")]
-
-    if fate == "deleted":
-        await exports.delete(["DocumentReference/d1"], "")
-    elif fate == "missing":
-        await import_export(town, missing="withdraw")
-    else:
-        await import_export(town, stamped(REPLACED | {"status": fate}, 3))
-
-    assert await town.town.problems() == []
-
-
-@pytest.mark.parametrize("status", ["superseded", "entered-in-error"])
-async def test_the_question_about_a_document_that_is_current_again_outlasts_other_exports(town, status):
-    exports = ([REPLACED], [REPLACEMENT], [REPLACED | {"status": status}], [REPLACEMENT | IN_ERROR], [REPLACED], [])
-
-    for month, resources in enumerate(exports, 1):
-        await import_export(town, *(stamped(each, month) for each in resources))
-
-    assert await town.town.problems() == [("DocumentReference/d1", "record.unclear")]
-    assert await is_a_document_reported_missing(town)
-
-
-ANOTHER_REPLACEMENT = REPLACEMENT | in_ehr("d3", document(3, "Egg", replaces=1))
-CLEAR_EXPORTS = {
-    "it was superseded": ([[REPLACED | {"status": "superseded"}], [REPLACEMENT | IN_ERROR]], []),
-    "another replaces it at once": ([[REPLACEMENT | IN_ERROR, ANOTHER_REPLACEMENT]], ["Egg"]),
-    "another replaces it later": ([[REPLACEMENT | IN_ERROR], [ANOTHER_REPLACEMENT]], ["Egg"]),
-    "another follows a whole export": ([[REPLACED, REPLACEMENT | IN_ERROR], [ANOTHER_REPLACEMENT]], ["Egg"]),
-    "a whole export has another": ([[REPLACEMENT | IN_ERROR], [REPLACED, ANOTHER_REPLACEMENT]], ["Egg"]),
-}
-
-
-@pytest.mark.parametrize("case", CLEAR_EXPORTS)
-async def test_exports_leave_no_question_about_a_replaced_document_that_cannot_count(town, case):
-    exports, allergies = CLEAR_EXPORTS[case]
-
-    for month, resources in enumerate(([REPLACED], [REPLACEMENT], *exports), 1):
-        await import_export(town, *(stamped(each, month) for each in resources))
-
-    assert await town.town.problems() == []
-    assert await town.search(ALLERGY) == allergies
-
-
-async def test_a_search_counts_the_document_that_an_export_has_left_unclear(town):
-    await start_sync(town, REPLACED)
-    await sync_change(town, REPLACEMENT)
-    await town.town.source.exports.delete(["DocumentReference/d2"], "")
-    await import_export(town, REPLACED)
-
-    await sync_change(town, "d2")
-
-    assert await town.search(ALLERGY) == ["Heparin"]
-    assert await town.town.problems() == []
-
-
-async def test_withdrawals_do_not_each_scan_the_index_of_the_chart(town, monkeypatch):
-    results = [ehr_entry("Observation", f"o{number}", f"Test {number}") for number in range(10)]
-    await start_sync(town, *results)
-    scans = []
-    scan = SyncedResourceIndex.current_names_of
-    monkeypatch.setattr(SyncedResourceIndex, "current_names_of", lambda *given: scans.append(given[1]) or scan(*given))
-    town.town.ehr.put(*(each | IN_ERROR for each in results[:5]))
-    for each in results[5:]:
-        town.town.ehr.delete(f"Observation/{each['id']}")
+async def test_the_next_sync_separates_a_shared_record_and_keeps_what_people_have_decided(town, before, letters):
+    first, second, _ = await share_one_record(town)
+    if before == "deleted":
+        town.town.ehr.delete("DocumentReference/d3")
+    elif before == "excluded":
+        town.exclude(records=(first,))
+    elif before == "one version erased":
+        await town.erase(second)
+    elif before == "withdrawn":
+        entry = RECORDS.get(town.chain.kept.state, first)
+        await withdraw_record(town.north.ingest_components, first, entry, "Carla", is_misfiled=False)
 
     await town.town.refresh()
+    assert await current_letters(town) == letters
 
-    assert await town.search("Observation") == []
-    assert len(scans) == 2
+    await sync_change(town, plain("d2", "d1", docStatus="final"))
+    assert (await current_letters(town), await town.town.problems()) == (letters, [])
+
+
+@pytest.mark.parametrize("is_separated", [True, False])
+async def test_a_move_also_closes_a_documents_version_in_a_shared_record(town, is_separated):
+    versions = await share_one_record(town)
+    if is_separated:
+        await town.town.refresh()
+
+    await sync_change(town, plain("d1") | MOVED)
+
+    assert [await town.can_read(version) for version in versions] == [False, True, True]
+    assert await current_letters(town) == ["d2", "d3"]

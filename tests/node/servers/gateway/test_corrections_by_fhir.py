@@ -173,7 +173,7 @@ async def test_what_shares_a_number_but_not_its_time_or_type_stays_current(north
 
 @pytest.mark.parametrize("version", ["", "/_history/1"])
 @pytest.mark.parametrize("is_in_bundle", [False, True])
-async def test_a_document_replaces_the_one_that_it_names(
+async def test_two_documents_replace_the_one_that_they_name(
     north: Hospital, patient: str, is_in_bundle: bool, version: str
 ) -> None:
     letter = {"resourceType": "DocumentReference", "status": "current", "subject": {"reference": f"Patient/{patient}"}}
@@ -193,7 +193,7 @@ async def test_a_document_replaces_the_one_that_it_names(
         else:
             records.append((await north.ask(LABORATORY, "POST", "/DocumentReference", 201, json=sent))["id"])
 
-    assert await statuses(north, *records) == ["superseded", "superseded", "current"]
+    assert await statuses(north, *records) == ["superseded", "current", "current"]
 
 
 @pytest.mark.parametrize("updated", [{}, {"meta": {"lastUpdated": "2026-12-19T08:00:00Z"}}])
@@ -212,8 +212,7 @@ async def test_a_letter_that_its_source_marks_as_superseded_does_not_replace_the
     marked = old | {"status": "superseded"} | updated
     again = await north.ask(LABORATORY, "POST", "/DocumentReference", 200, json=marked)
 
-    assert again["id"] == records[0]
-    assert await statuses(north, *records) == ["superseded", "current"]
+    assert await statuses(north, again["id"], *records) == ["superseded", "superseded", "current"]
 
 
 async def test_a_withdrawal_that_the_ledger_refuses_leaves_no_mark_on_the_record_that_replaced_it(

@@ -17,7 +17,7 @@ from node.hospital.records.ingest.classification import classify_with_metadata
 from node.hospital.records.ingest.planner import IngestItem
 from node.hospital.records.ingest.request import EHR_SYSTEM
 from node.hospital.records.ingest.uploads import RecordMetadata
-from node.hospital.records.store.derivation_table import ConversionRoleFlags
+from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
 from node.hospital.vault.errors import DataKeyDamagedError
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.protocol import version_in_force
@@ -37,6 +37,7 @@ def find_stated_topics(workspace: PlanningWorkspace, content: bytes) -> None:
     )
     row = workspace.plan.converted
     unexplained -= row.labels_of_facts - workspace.cache.senders_labels
+    unexplained -= _inherited_guesses(workspace) - workspace.cache.senders_labels
     before = RECORDS.get(workspace.state, row.version) if row.frees_allergies else None
     now = RECORDS.get(workspace.state, workspace.newest)
     if before and now and {*now.tags} <= {*before.tags}:
@@ -45,6 +46,17 @@ def find_stated_topics(workspace: PlanningWorkspace, content: bytes) -> None:
     is_guessed = roles == {ConversionRoleFlags.ORIGINAL} and unexplained.isdisjoint(topics.labels)
     row.frees_allergies = is_guessed
     topics.stated = unexplained if is_guessed else unexplained | topics.labels
+
+
+def _inherited_guesses(workspace: PlanningWorkspace) -> set[str]:
+    """Return the labels that were only guessed for the documents which an original replaces."""
+    guessed = set[str]()
+    stated = set[str]()
+    for record in workspace.chart.label_sources(IdKind.RECORD.id(workspace.versions[0])):
+        row = read_row_unless_damaged(workspace.table.find_original, IdKind.RECORD.parse(record))
+        is_guessed = row and row.frees_allergies and row.version == workspace.chart.ids(record)[-1]
+        (guessed if is_guessed else stated).update(workspace.chart.topics(record).all)
+    return guessed - stated
 
 
 def _classify(workspace: PlanningWorkspace, resource: Json, denied: tuple[str, ...] = ()) -> tuple[set[str], set[str]]:
