@@ -236,16 +236,17 @@ def _ask(actors: TourActors) -> Iterator[TourEvent]:
         yield TourEvent("permitted", reading.permitted.height)
         signing = {"signers": len(reading.served.validators), "hospitals": len(actors.cluster.places)}
         yield TourEvent("served", reading.served.height, {"hospital": holder, **signing})
-        yield TourEvent("opened", facts={"content": _result_in(reading.content)})
+        yield TourEvent("opened", facts=_result_in(reading.content))
 
 
-def _result_in(content: bytes) -> str:
-    """Return a measurement as text. People may have added any other record, which gets only its size."""
+def _result_in(content: bytes) -> dict[str, str | int]:
+    """Return a measurement and its name. People may have added any other record, which gets only its size."""
     try:
         result = json.loads(content)
-        return "{} {value} {unit}".format(result["code"]["text"], **result["valueQuantity"])
+        test = result["code"]["text"]
+        return {"test": test, "content": "{} {value} {unit}".format(test, **result["valueQuantity"])}
     except (ValueError, KeyError, TypeError):
-        return f"{len(content)} bytes"
+        return {"content": f"{len(content)} bytes"}
 
 
 def _spare_hospital(actors: TourActors) -> tuple[ClusterNode, int]:

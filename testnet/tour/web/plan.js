@@ -81,9 +81,13 @@ export function screensAfter(tour, step, language) {
     return { phone, pharmacy: `${tour.doors.pharmacist}/door?language=${language}&spotlight=${lot}#recalls` };
   }
   const door = `${tour.doors.visitor}/door?language=${language}`;
+  if (step === 'read' || step === 'chart') {
+    const test = tour.steps[step]?.events.find(({ kind }) => kind === 'opened')?.facts.test ?? '';
+    return { phone, desktop: `${door}&summary&spotlight=${encodeURIComponent(test)}#${chartPage(tour)}` };
+  }
   // The chart can read records, so it is not shown between the consent and the read.
-  const showsChart = ['refusal', 'read', 'revocation', 'chart'].includes(step);
-  return { phone, desktop: showsChart ? `${door}#${chartPage(tour)}` : `${door}&spotlight=Dummett#patient` };
+  const isRefused = step === 'refusal' || step === 'revocation';
+  return { phone, desktop: isRefused ? `${door}#${chartPage(tour)}` : `${door}&spotlight=Dummett#patient` };
 }
 
 /**

@@ -1,5 +1,6 @@
-// Scrolls a page in the tour's frame to the first mention of a name, which the address gives as `?spotlight=NAME`.
-const wanted = new URLSearchParams(location.search).get('spotlight');
+// Runs in the tour's frames. `?summary` opens the chart, and `?spotlight=TEXT` marks and unfolds the first row with that text.
+const query = new URLSearchParams(location.search);
+const wanted = query.get('spotlight');
 const main = document.querySelector('main');
 
 /**
@@ -15,13 +16,29 @@ function firstWith(root, text) {
   return null;
 }
 
-if (wanted && main) {
+/** @param {HTMLElement} found */
+function highlight(found) {
+  const row = /** @type {HTMLElement} */ (found.closest('article, li, tr') ?? found);
+  found.closest('details')?.setAttribute('open', '');
+  Object.assign(row.style, { outline: '3px solid var(--accent)', borderRadius: '.85rem' });
+  // Not scrollIntoView, which would also move the tour's page.
+  scrollBy(0, found.getBoundingClientRect().top - innerHeight / 3);
+}
+
+if (main && parent !== window) {
+  let opensSummary = query.has('summary');
   const watching = new MutationObserver(() => {
-    const found = main.hasAttribute('aria-busy') ? null : firstWith(main, wanted);
-    if (!found) return;
-    watching.disconnect();
-    // Not scrollIntoView, which would also move the tour's page.
-    scrollBy(0, found.getBoundingClientRect().top - innerHeight / 4);
+    if (!main.childElementCount || main.hasAttribute('aria-busy')) return;
+    const button = opensSummary && document.getElementById('open-summary');
+    if (button) {
+      opensSummary = false;
+      button.click();
+    }
+    if (button || main.querySelector('#chart[aria-busy=true]')) return;
+    parent.postMessage('shown', '*');
+    const found = wanted && firstWith(main, wanted);
+    if (found || !wanted) watching.disconnect();
+    if (found) highlight(found);
   });
-  watching.observe(main, { childList: true, subtree: true });
+  watching.observe(main, { childList: true, subtree: true, attributeFilter: ['aria-busy'] });
 }

@@ -18,6 +18,8 @@ let stage = 'network';
 let current = '';
 /** @type {Record<string, HTMLIFrameElement>} */
 let screens = {};
+/** The windows of the screens that have drawn their page. */
+const shown = new WeakSet();
 const network = document.createElement('div');
 let hasBegunWeek = false;
 let asked = 0;
@@ -142,6 +144,18 @@ function step(now, name) {
 const uses = (now) => html`<div class="tour-uses">${Object.entries(USES).map(([use, steps]) => html`
   <h3>${words(`tour.use.${use}`)}</h3><ol class="tour-steps">${steps.map((name) => step(now, name))}</ol>`)}</div>`;
 
+/**
+ * @param {Tour} now
+ * @param {string} name
+ * @param {HTMLIFrameElement} frame
+ */
+function screen(now, name, frame) {
+  const isLoading = Boolean(now.running) || !frame.contentWindow || !shown.has(frame.contentWindow);
+  return html`<figure class=${name === 'phone' ? 'phone' : 'desktop'} aria-busy=${isLoading}>
+    <figcaption>${words(`tour.screen.${name}`)}</figcaption>
+    <div>${frame}<p class="loading" ?hidden=${!isLoading}>${words('app.loading')}</p></div></figure>`;
+}
+
 /** @param {Tour} now */
 function stagePart(now) {
   /** @param {string} name */
@@ -154,8 +168,7 @@ function stagePart(now) {
     ?disabled=${name === 'screens' && now.running === 'week'} @click=${choose(name)}>${words(`tour.stage.${name}`)}</button>`;
   return html`<section class="stage" aria-label=${words('tour.stage')}><div class="tabs">${['network', 'screens'].map(tab)}</div>
     <div ?hidden=${stage !== 'network'}>${network}</div>
-    <div class="screens" ?hidden=${stage !== 'screens'}>${Object.entries(screens).map(([name, frame]) => html`<figure class=${name === 'phone' ? 'phone' : 'desktop'}>
-      <figcaption>${words(`tour.screen.${name}`)}</figcaption><div>${frame}</div></figure>`)}</div></section>`;
+    <div class="screens" ?hidden=${stage !== 'screens'}>${Object.entries(screens).map(([name, frame]) => screen(now, name, frame))}</div></section>`;
 }
 
 /** @param {string} code */
@@ -178,6 +191,11 @@ function draw() {
       ${uses(now)}</section>${stagePart(now)}</div>`}</main>`, document.body);
 }
 
+addEventListener('message', ({ source, data }) => {
+  if (!source || data !== 'shown') return;
+  shown.add(source);
+  draw();
+});
 // A browser that has the session comes here at once, with the code still in the address.
 history.replaceState(null, '', '/');
 await loadWords();

@@ -78,7 +78,7 @@ export default {
   'tour.event.rule_ended': 'Ives hat ihre Regel beendet.',
   'tour.event.exported_again': 'Der letzte Export der Universität umfasste {before} Personen. Der neue umfasst {after}.',
   'tour.event.collected': { one: '{hospital} sendet {count} Eintrag zu Medikamenten oder Allergien.', other: '{hospital} sendet {count} Einträge zu Medikamenten und Allergien.' },
-  'tour.event.one_chart': 'Öffnen Sie die Übersicht auf ihrem Bildschirm: Es ist eine Akte, ob ein Eintrag als HL7 v2, C-CDA oder FHIR kam.',
+  'tour.event.one_chart': 'Ihr Bildschirm zeigt eine einzige Akte, ob ein Eintrag als HL7 v2, C-CDA oder FHIR kam.',
   'tour.event.made': '{hospital} hat die Charge {lot} eines Medikaments hergestellt.',
   'tour.event.dispensed': '{hospital} hat eine Packung geprüft und an Ives abgegeben.',
   'tour.event.counterfeit': 'Eine Packung mit gefälschter Seriennummer wird abgewiesen.',

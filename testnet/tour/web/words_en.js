@@ -78,7 +78,7 @@ export default {
   'tour.event.rule_ended': 'Ives has ended her rule.',
   'tour.event.exported_again': 'The university’s last export had {before} patients. The new one has {after}.',
   'tour.event.collected': { one: '{hospital} sends {count} record of medicines or allergies.', other: '{hospital} sends {count} records of medicines and allergies.' },
-  'tour.event.one_chart': 'Open the summary on her screen: it is one chart, whether a record came as HL7 v2, C-CDA or FHIR.',
+  'tour.event.one_chart': 'Her screen shows one chart, whether a record came as HL7 v2, C-CDA or FHIR.',
   'tour.event.made': '{hospital} has made lot {lot} of a medicine.',
   'tour.event.dispensed': '{hospital} has verified a pack, and given it to Ives.',
   'tour.event.counterfeit': 'A pack with a forged serial number is refused.',

@@ -79,9 +79,10 @@ def test_one_address_leads_to_a_consent_a_read_a_revocation_and_their_traces(
         with browser.inside(".desktop iframe"):
             browser.see("main", "No consent on file")
         assert "has signed a consent" in press_step(browser, "consent")
-        assert re.search(r"Dr Novak reads: \D+ [\d.]+ \S+", press_step(browser, "read"))
+        (test,) = re.findall(r"Dr Novak reads: (\D+) [\d.]+ \S+", press_step(browser, "read"))
+        browser.see(".desktop[aria-busy=false]")
         with browser.inside(".desktop iframe"):
-            browser.see("main", "Ives Dummett")
+            browser.see("#chart [style*=outline]", test)
         with browser.inside(".phone iframe"):
             browser.see("main", "Dr Lena Novak")
         block = browser.see("[data-event=served] a")
