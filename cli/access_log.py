@@ -41,6 +41,8 @@ from node.hospital.access_log.entries import (
     MARK,
     MISFILED_READ,
     OFFICES_SOURCE,
+    OPEN_BLOCKED,
+    OPEN_WITHOUT_ACCESS,
     OTHER_FILE,
     OWN_SOURCE,
     REPEAT,
@@ -566,6 +568,10 @@ def _who(session: Session, access_event: _AccessEvent, entry: Json) -> str:
     )
 
 
+_REFUSED_OPENINGS = {
+    OPEN_BLOCKED: "tried to read your records, and was refused",
+    OPEN_WITHOUT_ACCESS: "had no access, and saw no record",
+}
 _NOTICES = {
     MISFILED_READ: "read a record of yours while it was in another file",
     OTHER_FILE: "has a file without a key that may be yours; ask its desk",
@@ -587,6 +593,8 @@ def _describe_ehr_action(access_event: EhrLook) -> str:
     if access_event.action == MARK:
         return f"marked a line as mistaken: {access_event.what}"
     if access_event.source.endswith(OFFICES_SOURCE):
+        if refusal := _REFUSED_OPENINGS.get(access_event.action):
+            return f"{refusal} (staff of {access_event.purpose})"
         return _NOTICES.get(access_event.action) or (
             "saw you in a list" if access_event.what == LIST else f"saw your {access_event.what}"
         )

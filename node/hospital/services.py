@@ -21,6 +21,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, decode_transaction
 from node.hospital.access_log.checkpoints import AccessLog
 from node.hospital.access_log.patient_queries import PatientLogService
+from node.hospital.access_log.refused_openings import RefusedOpeningWorker
 from node.hospital.ehr.gaps import ChartGapExchange
 from node.hospital.ehr.wiring import EhrConnector
 from node.hospital.mail.mailer import Mailer
@@ -231,6 +232,7 @@ class NodeServices:
     research: ResearchComponents
     record_search: RecordSearchService
     listing_logger: ChartListingLogger
+    refused_openings: RefusedOpeningWorker
     chart_gaps: ChartGapExchange
     ehr: EhrConnector
     logins_folder: Path

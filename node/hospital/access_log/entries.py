@@ -34,6 +34,8 @@ PROGRAM = "program"
 MARK = "mark-mistaken"
 """The action of an officer's entry that marks another as mistaken. Its purpose has that entry's id, and the day."""
 MISFILED_READ = "read-misfiled"
+OPEN_BLOCKED = "open-blocked"
+OPEN_WITHOUT_ACCESS = "open-without-access"
 OTHER_FILE = "other-file"
 """The acts of the entries in ``node.hospital.access_log.notices``."""
 AHEAD_MAX_MS = 26 * 3_600_000

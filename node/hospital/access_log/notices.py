@@ -1,15 +1,25 @@
-"""Logs notices for a patient: reads in a wrong chart, a chart that may be theirs, and lookups of their name.
+"""Logs notices for a patient: reads in a wrong chart, a chart that may be theirs, lookups, and refused openings.
 
 They have the form of an access in a staff role, so that releases 0.5.0 and 0.6.0 show and verify them.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
 
+from msgspec.structs import replace
+
 from caretrace.keys.did import encode_did
 from caretrace.protocol.access import AccessServed
 from caretrace.protocol.block import single_events
 from node.hospital.access_log.checkpoints import AccessLog
-from node.hospital.access_log.entries import MISFILED_READ, OFFICES_SOURCE, OTHER_FILE, Access, Line
+from node.hospital.access_log.entries import (
+    MISFILED_READ,
+    OFFICES_SOURCE,
+    OPEN_BLOCKED,
+    OPEN_WITHOUT_ACCESS,
+    OTHER_FILE,
+    Access,
+    Line,
+)
 from node.hospital.member.context import MemberContext
 from node.hospital.people.staff import StaffListService
 from node.ledger.contracts.entries import PEOPLE, Practitioner
@@ -65,6 +75,17 @@ class PatientNoticeLogger:
         name = self._staff.of(member).hospital or member
         what = "name on a file without a key, which may be yours"
         self._add(patient, [(_line(self._context.wall_ms(), member, name, OTHER_FILE, what, ""), "")])
+
+    def log_refused_opening(self, patient: bytes, reader: bytes, time_ms: int, *, is_blocked: bool) -> None:
+        """Tell a patient that a practitioner has opened their chart, and got no record. A repetition adds nothing."""
+        person = PEOPLE.get(self._context.state, reader)
+        assert isinstance(person, Practitioner), "the caller has checked the reader"
+        name = self._staff.name_of(reader, person.member) or ""
+        act = OPEN_BLOCKED if is_blocked else OPEN_WITHOUT_ACCESS
+        # Releases up to 0.11 print this after "saw your".
+        what = "chart stay closed to them"
+        entry = _line(time_ms, encode_did(reader), name, act, what, person.member)
+        self._add(patient, [(replace(entry, outcome="failed"), person.role)])
 
     def log_misfiled_reads(self, patient: bytes, versions: Sequence[bytes]) -> None:
         """Tell a patient of each read of a record of theirs in another patient's chart. A repetition adds nothing."""

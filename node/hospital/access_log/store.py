@@ -52,6 +52,7 @@ from node.hospital.access_log.days import Zone, local_date
 from node.hospital.access_log.entries import (
     AHEAD_MAX_MS,
     MARK,
+    OPEN_WITHOUT_ACCESS,
     OWN_SOURCE,
     Access,
     Gap,
@@ -641,8 +642,9 @@ class LogReader:
             rows = connection.execute(_BY_SEAL, (wanted, scope.after_seal))
         for patient, time_ms, place, who, *stored in rows:
             act, what, _, outcome = details(*stored)
-            is_mark = act == MARK and not is_external_source(every[who].source)
-            if not is_mark and (patient, time_ms, place) not in mistaken:
+            # Everybody who requests access opens the chart without it first.
+            is_no_visit = act in (MARK, OPEN_WITHOUT_ACCESS) and not is_external_source(every[who].source)
+            if not is_no_visit and (patient, time_ms, place) not in mistaken:
                 yield patient, time_ms, every[who], act, what, outcome == "ok"
 
     def treatments(self, patients: Iterable[str]) -> list[EncounterPeriod]:

@@ -27,6 +27,7 @@ from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, AccessEntry, Patient, RecordEntry, is_member_or_successor
 from node.ledger.contracts.signers import active_member_or_successor, is_unclaimed_patient
 from node.ledger.network.peers import NO_SUCH_SERVICE
+from node.ledger.views.activations import is_activated_by
 
 log = logging.getLogger("caretrace.custody")
 
@@ -251,11 +252,12 @@ class UnclaimedChartMatchWorker(Worker[bytes]):
             if found and peer != self._context.member:
                 # Attack: a hospital looks up DIDs by name in this way, and the privacy officer does not see it.
                 await self._search.log_disclosure(peer, request.practitioner, query, found)
-            await in_thread(self._record_possible_match, [each.did for each in found if each.did], peer, request.file)
-            for did in (
-                each.did for each in found if each.did and not is_unclaimed_patient(self._context.state, each.did)
-            ):
-                if self.send_notice:
+            state = self._context.state
+            # Who has added that chart to her account needs no notice of it.
+            unaware = [each.did for each in found if each.did and not is_activated_by(state, request.file, each.did)]
+            await in_thread(self._record_possible_match, unaware, peer, request.file)
+            for did in unaware:
+                if self.send_notice and not is_unclaimed_patient(state, did):
                     await self.send_notice(did, peer)
         except VaultError as error:
             log.error("cannot answer the request of %s to match an unclaimed chart: %s", peer, error)

@@ -75,6 +75,7 @@ async def list_search_candidates(
         )
     rights = PractitionerChartRights(state, user.did, user.person, patient, services.wall_ms())
     if not rights.is_under_way:
+        services.refused_openings.report(patient, user.did)
         if day := await in_thread(find_lapsed_visit, services, user.did, patient, reads_only=True):
             detail = f"the patient's last visit here ended on {day}, and no longer permits reads"
             hint = "have a follow-up visit registered in the EHR"
@@ -182,6 +183,8 @@ async def _select_with_gaps(
     completeness, newer = followed
     selection = await search.without_unlisted(request, newer or first, listing)
     gaps, ehr_copies = await listing.select_news(completeness.gaps, completeness.ehr_copies)
+    if listing.is_closed:
+        services.refused_openings.report(patient, request.reader)
     return ChartCompleteness([*gaps, *listing.gaps], ehr_copies), selection
 
 

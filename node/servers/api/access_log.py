@@ -477,6 +477,8 @@ PatientSelector = Annotated[_PatientSelector, Depends(_select_patient)]
 
 
 _CONSENT_CHANGES = ("grant", "revoke")
+_EXCLUSION_CHANGES = ("exclude", "end-exclusion")
+_DECISIONS = (*_CONSENT_CHANGES, *_EXCLUSION_CHANGES, "delegate", "end-delegation")
 
 
 class _PatientIdentifiers(NamedTuple):
@@ -510,9 +512,9 @@ class AccessHistoryRoutes:
     def __init__(self, services: NodeServices, *, with_matches: bool = False, with_consents: bool = False) -> None:
         """``with_matches`` adds what this member may see of the patient's matched charts at other hospitals.
 
-        ``with_consents`` adds her grants and revocations.
+        ``with_consents`` adds the beginning and the end of her consents, exclusions and delegations.
         """
-        self._actions = (*ACTIONS_SEEN, *_CONSENT_CHANGES) if with_consents else ACTIONS_SEEN
+        self._actions = (*ACTIONS_SEEN, *_DECISIONS) if with_consents else ACTIONS_SEEN
         self._services = services
         self._with_matches = with_matches
         self._ledger = services.ledger
@@ -856,22 +858,25 @@ class AccessHistoryRoutes:
         for entry in entries:
             if isinstance(entry, LedgerLook):
                 names.add(entry)
-                if entry.action in _CONSENT_CHANGES:
+                if entry.action in (*_CONSENT_CHANGES, *_EXCLUSION_CHANGES):
                     self._add_terms(entry)
             elif isinstance(entry, RepeatLook):
                 entry.actor_name, entry.actor_role, entry.actor_member = reader(entry.actor)
                 entry.category = self._category(entry.record)
 
     def _add_terms(self, change: LedgerLook) -> None:
-        """Add for whom a consent is, and until when. Its exceptions could reveal a private topic, and stay out."""
-        consent = CONSENTS.get(self._ledger.state, IdKind.CONSENT.parse(change.consent)) if change.consent else None
-        if consent is None or consent.provision.effect != "permit" or change.outcome != "ok":
+        """Add whom a rule names, and until when. What it covers could reveal a private topic, and stays out."""
+        is_exclusion = change.action in _EXCLUSION_CHANGES
+        kind = IdKind.EXCLUSION if is_exclusion else IdKind.CONSENT
+        is_done = change.outcome == "ok"
+        consent = CONSENTS.get(self._ledger.state, kind.parse(change.consent)) if change.consent and is_done else None
+        if consent is None or not (is_exclusion or consent.provision.effect == "permit"):
             return
         terms = show_provision(consent.provision)
         people = [self._reader(did)[0] or did for did in terms.practitioners]
         hospitals = [self._services.staff_lists.of(member).hospital or member for member in terms.members]
         change.grantees = [*people, *hospitals, *terms.roles, *terms.care_teams, *terms.studies]
-        if change.action == "grant":
+        if change.action in ("grant", "exclude"):
             change.until = terms.period.end or UNSET
 
     def _reader(self, reader: str) -> tuple[str | None, str | None, str | None]:

@@ -8,6 +8,7 @@ from starlette.requests import Request
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did
+from caretrace.operations.record import LIST_RECORDS
 from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
 from node.hospital.access_log.officer import PrivacyOfficerIdentity
 from node.hospital.services import NodeServices
@@ -15,7 +16,7 @@ from node.ledger.contracts.entries import Practitioner
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.servers.api.authorization import enforce_view_policy, not_a_party_error, viewer_in_header
 from node.servers.api.middleware import Authenticator, read_whole_body
-from node.servers.api.responses import ProblemError
+from node.servers.api.responses import ProblemError, parse_did_param
 from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable
 from node.servers.api.rule_context import AuthorizationContext, Caller
 from node.servers.api.security_log import SecurityLog
@@ -58,6 +59,10 @@ class NodeAuthenticator(Authenticator):
             member=services.custodian.member,
         )
         if route.people is None or not route.people(context):
+            if route.name == LIST_RECORDS.name:
+                patient = parse_did_param(context.query["patient"], "patient")
+                if context.treatment(patient) is None:
+                    services.refused_openings.report(patient, caller.did)
             raise not_a_party_error()
 
 

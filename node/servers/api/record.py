@@ -29,6 +29,7 @@ from node.hospital.ehr.unserved import gaps_of_departed_members
 from node.hospital.member.batching import run_both
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
+from node.hospital.people.reader_rights import ReaderRights
 from node.hospital.records.release.delayed_release import DelayedReleaseError
 from node.hospital.records.search.conversion_status import ConversionStatus
 from node.hospital.records.search.unlisted import ListingFilter
@@ -141,6 +142,8 @@ class RecordRoutes:
         gaps, ehr_copies = await listing.select_news(
             [gap for each in charts for gap in each.gaps], [copy for each in charts for copy in each.ehr_copies]
         )
+        if not is_for_patient:
+            self._report_if_refused(did, reader or _stated_reader(for_reader, signed_pass), listing)
         select = _seen_by(request, self._services, did, listing)
         for each in with_gaps:
             gaps += await gaps_of_departed_members(self._ledger.state, each, partial(_is_selected, select))
@@ -178,6 +181,13 @@ class RecordRoutes:
             ):
                 shown.records = []
         return shown
+
+    def _report_if_refused(self, patient: bytes, reader: bytes | None, listing: ListingFilter) -> None:
+        services = self._services
+        if reader is None or not isinstance(PEOPLE.get(self._ledger.state, reader), Practitioner):
+            return
+        if listing.is_closed or not ReaderRights(services.context, reader, patient).may_read:
+            services.refused_openings.report(patient, reader)
 
     async def _ask_hospitals(
         self,

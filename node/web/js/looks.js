@@ -32,6 +32,17 @@ export function withMarks(lines) {
   return [...others, ...[...marks.values()].flat()];
 }
 
+/** Whether a practitioner has opened the chart and got no record. The line's `purpose` is their hospital. */
+export const isRefusedOpening = ({ action, source }) => ['open-blocked', 'open-without-access'].includes(action) && Boolean(source?.endsWith('caretrace-offices'));
+
+/** The reader's hospital and the patient's both log a refused opening. Keep that of the reader's, which answers a complaint. */
+export function withoutEchoes(lines) {
+  const keyOf = ({ time, action, purpose }) => `${Date.parse(time)} ${action} ${purpose}`;
+  const kept = new Map();
+  for (const line of lines.filter(isRefusedOpening)) if (!kept.has(keyOf(line)) || line.member === line.purpose) kept.set(keyOf(line), line.member);
+  return lines.filter((line) => !isRefusedOpening(line) || kept.get(keyOf(line)) === line.member);
+}
+
 /** Where a line is folded at the end of the list, if it is. */
 export function foldOf({ origin, actor_role: role, what }) {
   if (origin !== 'ehr') return null;

@@ -155,7 +155,9 @@ export function gapWarning(here, patient, first, onRecords) {
   function show(overview) {
     const gaps = overview.incomplete ?? [];
     const isHers = patient === here.me.did && hasGap(overview, 'linked');
-    const lines = gapLines(here, gaps.map((gap) => (isHers && gap.cause === 'linked' ? { ...gap, cause: 'ownChart' } : gap)));
+    const isProxy = Boolean(here.scopes) && !here.names.activated.has(patient);
+    const linkedCause = (isHers && 'ownChart') || (isProxy && 'notDelegated') || 'linked';
+    const lines = gapLines(here, gaps.map((gap) => (gap.cause === 'linked' ? { ...gap, cause: linkedCause } : gap)));
     if (isHers) lines.push(h('a', { class: 'no-print', href: '#elsewhere' }, words('page.elsewhere')));
     const text = lines.map((each) => each.textContent).join();
     // A screen reader repeats an alert after each change.

@@ -1,5 +1,5 @@
 // The lines that the node lists for Activity, which hospitals' own logs they cover, and the check of these logs.
-import { fetchLooks, whose, withMarks } from '../js/looks.js';
+import { fetchLooks, isRefusedOpening, whose, withMarks, withoutEchoes } from '../js/looks.js';
 import { day, hasWords, number, time, words } from '../words/words.js';
 import { checkLine } from './activity/folds.js';
 import { initials } from './names.js';
@@ -46,7 +46,7 @@ export class Looks {
     const roles = new Map(this.#listed.map(({ actor, actor_role: role }) => [actor, role]));
     const proved = [...this.#checked.values()].flatMap(({ lines = [] }) => lines)
       .map((line) => ({ actor_role: roles.get(line.actor), ...said.get(line.line), ...line }));
-    return withMarks([...this.#listed.filter((line) => !this.#checked.get(logOf(line))?.lines), ...proved]);
+    return withoutEchoes(withMarks([...this.#listed.filter((line) => !this.#checked.get(logOf(line))?.lines), ...proved]));
   }
 
   /** Compare each log with its seals. */
@@ -166,8 +166,8 @@ function inWords(text, source) {
 }
 
 /** Who has a line in a hospital's own system, as `Names.person` says it for somebody with a key. */
-export function staffMember(names, { member, actor, actor_name: name, actor_role: role, source }) {
-  const hospital = names.hospital(member);
+export function staffMember(names, { member, actor, actor_name: name, actor_role: role, source, action, purpose }) {
+  const hospital = names.hospital(isRefusedOpening({ action, source }) ? purpose : member);
   const roleKey = `role.${role?.toLowerCase()}`;
   const known = hasWords(roleKey) ? words(roleKey) : inWords(role, source);
   // `caretrace web` has no login, and notes this word instead of a name.
@@ -186,6 +186,7 @@ export function staffMember(names, { member, actor, actor_name: name, actor_role
 export function deedOf({ origin, action, what, purpose, outcome, source, mistaken }) {
   if (mistaken || action === 'mark-mistaken') return words('deed.mistaken', { reason: mistaken?.reason ?? what });
   if (origin === 'repeat') return words('deed.again');
+  if (isRefusedOpening({ action, source })) return words(`deed.${action}`);
   if (['read-misfiled', 'other-file'].includes(action) && source?.endsWith('caretrace-offices')) return words(`deed.${action}`);
   const deed = what === 'list of patients' ? [words('deed.list')] : [words(hasWords(`deed.${action}`) ? `deed.${action}` : 'deed.other'), inWords(what, source)];
   return [...deed, purpose, outcome !== 'ok' && words('deed.failed')].filter(Boolean).join(', ');

@@ -156,7 +156,7 @@ async function explainRefusal(me, patient, place) {
 
 /** Whether an overview has all that an emergency could open of a linked chart. A treatment does not open a protected one. */
 function isIncluded({ charts = [], incomplete = [] }, { patient, member }, cases) {
-  const isWithheld = incomplete.some((gap) => ['not_released', 'in_doubt'].includes(gap.cause) && gap.member === member);
+  const isWithheld = incomplete.some((gap) => gap.cause === 'not_released' && gap.member === member);
   const hasEmergency = cases.some((each) => each.patient === patient && each.permits);
   return charts.includes(patient) && (hasEmergency || !isWithheld);
 }

@@ -1,8 +1,10 @@
 // The titles of some of a patient's records. They are encrypted, so showing them reads the records.
 import { readable } from '../js/fhir.js';
 import { resourceShown } from '../js/fhir_xml.js';
+import { textOf } from '../js/note_text.js';
 import { loadWordsOf, stated, words } from '../words/words.js';
 import { entriesOf } from './summary/contents.js';
+import { excerptOf, isMessage } from './summary/derived.js';
 import { html } from './template.js';
 import { doing, h, present } from './view.js';
 
@@ -38,12 +40,30 @@ export function recordTitles(here, records) {
  * @param {any} here
  * @param {NamedRecord} named
  */
-function titleLine({ names, opened }, { record, category, custodian }) {
-  const resource = resourceShown(opened.get(record).content);
+function titleLine(here, named) {
+  const { title, about } = describeRecord(here, named);
+  return html`<li><span>${title}</span> <span class="soft">${about}</span></li>`;
+}
+
+/**
+ * The `title` of an open record, and its date and hospital.
+ * @param {any} here
+ * @param {NamedRecord} named
+ */
+export function describeRecord({ names, opened }, { record, category, custodian }) {
+  const { content } = opened.get(record);
+  const resource = resourceShown(content);
   // A letter's title may be in its attachment. Without any, `readable` gives the FHIR type.
   const entries = entriesOf([{ record, hospital: '', resource }], new Date().toISOString()).map((entry) => ({ type: entry.type, ...readable(entry.resource) }));
   const titled = entries.find(({ title, type }) => title && title !== type);
   const { moment } = titled ?? entries[0];
-  return html`<li><span>${titled?.title ?? words(`count.${category}`, { count: 1 })}</span>
-    <span class="soft">${[moment && stated(moment), names.hospital(custodian)].filter(Boolean).join(' · ')}</span></li>`;
+  const text = resource ? '' : textOf(content);
+  let untitled = words('untitled.other', { kind: words(`kind.${category}`) });
+  if (resource?.resourceType === 'Encounter') untitled = words('untitled.visit');
+  if (isMessage(/** @type {any} */ ({ text }))) untitled = words('untitled.message');
+  const title = titled?.title ?? untitled;
+  return {
+    title: resource && excerptOf(/** @type {any} */ ({ resource })) ? words('untitled.excerpt', { title }) : title,
+    about: [moment && stated(moment), names.hospital(custodian)].filter(Boolean).join(' · '),
+  };
 }

@@ -1,21 +1,20 @@
 // The forms in which a patient, or somebody who acts for them, asks a hospital: about a look, a correction, an erasure.
 import { LETTERS, parseDid, rawId, unhex } from '../js/bytes.js';
 import { list } from '../js/fhir.js';
-import { commit, provision } from '../js/ledger.js';
+import { commit } from '../js/ledger.js';
 import { newRequestId, sendRequest, WORDS_MAX } from '../js/messages.js';
 import { get, getAll, nowS } from '../js/node.js';
 import { sealWords } from '../js/seals.js';
 import { loadMoreWords, loadWordsOf, time, words } from '../words/words.js';
 import { askToErase, eraseRecords, mayErase } from './close_file.js';
-import { atChart, otherChartLines } from './own_charts.js';
+import { atChart } from './own_charts.js';
 import { loadStyle } from './styles.js';
 import { html, omitted } from './template.js';
-import { ask, choice, doing, h, say, troubleWords } from './view.js';
+import { ask, choice, closeDialogs, doing, say, troubleWords } from './view.js';
 
 /** @typedef {import('./whole_record.js').RecordFile} RecordFile */
 
 const CORRECTIONS_SINCE = 1;
-const PROVISION_RECORDS_MAX = 64;
 const ABOUT_MAX = 200;
 /** How long the erasure of an allergy, alert or implant waits if the hospital does not agree. */
 export const REVIEW_DAYS = 7;
@@ -31,8 +30,6 @@ const wordsField = (label, isRequired = true) => html`<label class="field">${lab
 
 /** @type {(form: HTMLFormElement, name: string) => string} */
 const typed = (form, name) => String(new FormData(form).get(name) ?? '').trim();
-
-const closeDialog = () => /** @type {HTMLDialogElement | null} */ (document.querySelector('dialog[open]'))?.close();
 
 /** @param {string} text */
 const shortened = (text) => [...text].slice(0, ABOUT_MAX).join('');
@@ -51,11 +48,11 @@ function showForm(here, title, fields, send, below = omitted) {
   const submit = doing(async (/** @type {HTMLFormElement} */ form) => {
     say(words('requesting.sending'));
     const { told, isWrong } = await send(form, id);
-    closeDialog();
+    closeDialogs();
     await here.go('messages');
     say(told, isWrong);
   });
-  closeDialog();
+  closeDialogs();
   ask(title, html`<form id="request" class="stack" @submit=${submit}>${fields}</form>${below}`);
   // If the words are the only question, typing needs no tap.
   /** @type {HTMLElement | null} */ (document.querySelector('dialog[open] #request:not(:has(fieldset)) textarea[required]'))?.focus();
@@ -167,29 +164,8 @@ export async function eraseVersions(here, record) {
   await eraseRecords(here, all.filter(({ erasure }) => !erasure).map((each) => each.record).reverse());
 }
 
-/**
- * Exclude a record and its repeats. Return what may still show the same fact, in sentences.
- * @param {RecordFile} file
- * @param {string} record
- */
-async function hideFact(file, record) {
-  const { me, network, patient } = file.here;
-  const { withRepeats } = await import('./summary/repeats.js');
-  const otherCharts = await otherChartLines(file.here);
-  // A repeat may be among the records that are not open yet.
-  const failed = await file.open(await file.list(file.listed.get(record).category), h('div'));
-  const repeats = withRepeats(record, file.contents(file.opened), new Date(nowS() * 1000).toISOString());
-  /** @type {(id: string) => string} */
-  const chartOf = (id) => file.listed.get(id)?.chart ?? patient;
-  for (const chart of new Set(repeats.map(chartOf))) {
-    const ids = repeats.filter((each) => chartOf(each) === chart).map((each) => rawId(LETTERS.record, each));
-    while (ids.length) {
-      const denied = provision({ effect: 'deny', records: ids.splice(0, PROVISION_RECORDS_MAX) });
-      await commit(me, network, 'consent.exclude', { provision: denied, emergency: false, patient: chart === me.did ? null : parseDid(chart), dated: null });
-    }
-  }
-  return failed.length ? [words('requesting.hiddenPartly'), ...otherCharts] : otherCharts;
-}
+/** @type {(here: any, record: string, title: string, file: RecordFile) => Promise<void>} It needs the whole summary, which complaints do not. */
+export const askToHide = async (_here, record, _title, file) => (await import('./hiding.js')).askToHide(file, record);
 
 /**
  * Most people who want to erase an allergy, alert or implant want it corrected or unseen. Neither can harm them in an emergency.
@@ -201,16 +177,10 @@ async function hideFact(file, record) {
 function offerAlternatives(file, hospital, record, title) {
   const { here } = file;
   const { names } = here;
-  const hide = doing(async () => {
-    say(words('app.signing'));
-    const warnings = await hideFact(file, record);
-    closeDialog();
-    await here.go('allowed');
-    say([words('requesting.hidden'), ...warnings].join(' '), warnings.length > 0);
-  });
+  const hide = doing(() => askToHide(here, record, title, file));
   const review = () => askHospitalToErase(atChart(here, file.listed.get(record).chart), hospital, record, title,
     words('requesting.review', { hospital: names.hospital(hospital), days: REVIEW_DAYS }));
-  closeDialog();
+  closeDialogs();
   ask(words('requesting.safety'), html`<p class="subject">${title}</p><p>${words('requesting.safetyWhy')}</p>
     <p><button class="main wide" id="correct-instead" @click=${doing(() => askForCorrection(here, record, title))}>${words('requesting.correction')}</button></p>
     <p><button class="wide" id="hide-instead" @click=${hide}>${words('requesting.hide')}</button></p>

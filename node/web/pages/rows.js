@@ -42,7 +42,7 @@ export const linkRow = (attributes, row) => h('a', attributes, rowFace(row));
 export function rowList(rows, { heading, id, isAlarm } = {}) {
   const items = rows.filter(Boolean).map((row) => h('li', {}, row));
   if (!items.length) return null;
-  return h('div', { id, class: 'group' }, heading && h('h2', {}, heading), h('ul', { class: isAlarm ? 'card rows alarm' : 'card rows' }, items));
+  return h('div', { id, class: 'apart' }, heading && h('h2', {}, heading), h('ul', { class: isAlarm ? 'card rows alarm' : 'card rows' }, items));
 }
 
 /**

@@ -109,12 +109,13 @@ export function printedRecord(file, record, labels) {
 function requestButtons(file, record, title) {
   const { here, patient } = file;
   if (!here.offers?.('records') || patient !== here.patient) return [];
-  const opening = (/** @type {'askForCorrection' | 'askForErasure'} */ form) => doing(async () => {
+  const opening = (/** @type {'askForCorrection' | 'askForErasure' | 'askToHide'} */ form) => doing(async () => {
     const forms = await import('./request_forms.js');
     await forms.prepare();
     await forms[form](here, record, title, file);
   });
-  return [h('button', { class: 'correct wide', onclick: opening('askForCorrection') }, words('records.correct')),
+  return [here.offers('allowed') && h('button', { class: 'hide wide', onclick: opening('askToHide') }, words('app.hide')),
+    h('button', { class: 'correct wide', onclick: opening('askForCorrection') }, words('records.correct')),
     h('button', { class: 'erase wide', onclick: opening('askForErasure') }, words('records.erase'))];
 }
 

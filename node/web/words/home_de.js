@@ -42,6 +42,7 @@ export default {
   'activity.refused': 'abgewiesen',
   'activity.withoutName': 'Ohne Ihren Namen',
   'activity.ownAndPatients': 'Zugriffe der vertretenen Person oder von Ihnen ({count})',
+  'activity.fromLog': 'Aus dem Protokoll von {hospital}, nicht aus dem geprüften CareTrace-Protokoll',
   'home.news.answer': '{hospital} hat eine Anfrage beantwortet.',
   'home.news.recall': 'Rückruf: Ein Arzneimittel oder Medizinprodukt von {hospital} ist betroffen. Lesen Sie, was zu tun ist.',
   'home.news.unjustified': '{hospital} hat festgestellt, dass ein Zugriff nicht berechtigt war.',
@@ -71,7 +72,7 @@ export default {
   'about.review': 'Prüfung',
   'brief.read': 'Hat Ihre {what} gelesen',
   'brief.inEmergency': 'Hat im Notfall Ihre {what} gelesen',
-  'brief.permitted': 'Hat einige angefragte Einträge nicht gelesen',
+  'brief.permitted': 'Hat einige angefragte Einträge nicht erhalten',
   'brief.refused': 'Wollte lesen und wurde {refused}',
   'brief.failed': 'Wollte lesen und hat nichts gesehen',
   'brief.noEmergency': 'Meldete einen Notfall und wurde {refused}',
@@ -89,4 +90,6 @@ export default {
   'brief.misfiled': 'Hat falsch abgelegte Einträge gelesen',
   'brief.otherFile': 'Hat eine Akte, die Ihre sein könnte',
   'brief.office': 'Hat Sie nachgeschlagen, ohne Ihre Akte zu öffnen',
+  'brief.turnedAway': 'Wollte lesen und wurde {refused}',
+  'brief.noAccess': 'Hatte keinen Zugang und sah keinen Eintrag',
 };

@@ -42,6 +42,7 @@ export default {
   'activity.refused': 'refused',
   'activity.withoutName': 'Without your name',
   'activity.ownAndPatients': 'Reads by the patient or by you ({count})',
+  'activity.fromLog': 'From the log of {hospital}, not from the verified CareTrace log',
   'home.news.answer': '{hospital} has answered a request.',
   'home.news.recall': 'Recall: a medicine or device from {hospital} is affected. See what to do.',
   'home.news.unjustified': '{hospital} has found that an access was not justified.',
@@ -71,7 +72,7 @@ export default {
   'about.review': 'Review',
   'brief.read': 'Read your {what}',
   'brief.inEmergency': 'Read your {what} in an emergency',
-  'brief.permitted': 'Asked for some records, but did not read those',
+  'brief.permitted': 'Did not get some records that they asked for',
   'brief.refused': 'Tried to read, and was {refused}',
   'brief.failed': 'Tried to read, and saw nothing',
   'brief.noEmergency': 'Claimed an emergency, and was {refused}',
@@ -89,4 +90,6 @@ export default {
   'brief.misfiled': 'Read misfiled records of yours',
   'brief.otherFile': 'Has a record that may be yours',
   'brief.office': 'Looked you up, without opening your records',
+  'brief.turnedAway': 'Tried to read, and was {refused}',
+  'brief.noAccess': 'Had no access, and saw no record',
 };

@@ -208,6 +208,10 @@ export default {
   'entry.export-for-study': 'Hat Daten ohne Namen für eine Studie erhalten',
   'entry.declare-treatment': 'Hat eine Behandlung erklärt',
   'entry.end-treatment': 'Hat eine Behandlung beendet',
+  'entry.exclude': 'Sperre gesetzt',
+  'entry.end-exclusion': 'Sperre aufgehoben',
+  'entry.delegate': 'Vertretung eingerichtet',
+  'entry.end-delegation': 'Vertretung beendet',
 
   'people.show': 'Zugriffe zeigen',
   'people.looked': 'Angesehen',
@@ -278,6 +282,7 @@ export default {
   'readings.consent': 'Einwilligung',
   'readings.self': 'Eigene Unterlagen',
   'readings.delegation': 'Vertretung',
+  'readings.exclusion': 'Sperre',
   'asked.oneRecord': 'Ein Eintrag',
   'asked.wholeFile': 'Die ganze Akte',
   'asked.noWords': 'Kein Grund angegeben.',

@@ -208,6 +208,10 @@ export default {
   'entry.export-for-study': 'Got records for a study, without names',
   'entry.declare-treatment': 'Declared a treatment',
   'entry.end-treatment': 'Ended a treatment',
+  'entry.exclude': 'Made an exclusion',
+  'entry.end-exclusion': 'Ended an exclusion',
+  'entry.delegate': 'Gave proxy access',
+  'entry.end-delegation': 'Ended proxy access',
 
   'people.show': 'Show their accesses',
   'people.looked': 'Viewed',
@@ -278,6 +282,7 @@ export default {
   'readings.consent': 'Consent',
   'readings.self': 'Own records',
   'readings.delegation': 'Acts for the patient',
+  'readings.exclusion': 'Exclusion',
   'asked.oneRecord': 'One record',
   'asked.wholeFile': 'The whole chart',
   'asked.noWords': 'No reason given.',

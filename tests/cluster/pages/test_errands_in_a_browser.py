@@ -118,6 +118,7 @@ def hide_an_allergy(phone: Browser) -> None:
     check_both_sizes(phone, {"#hide-instead": "Hide", "dialog": "Ask for a correction"})
     assert "Erase permanently" not in phone.see("dialog")
     phone.press("#hide-instead")
+    phone.press("#hiding button")
     phone.see("#said", "hidden, except in emergencies")
 
 

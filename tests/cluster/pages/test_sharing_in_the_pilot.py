@@ -124,6 +124,35 @@ def test_the_specialist_has_one_line_for_her_and_she_sees_which_letter_was_read(
         pc.see("main", "Difficult airway")  # It is in her other chart.
 
 
+@pytest.mark.parametrize(
+    ("section", "title", "ticked", "hidden"),
+    [
+        ("problems", "Essential hypertension", [], {"letter", "diagnosis"}),
+        ("notes", "Discharge summary", [], {"letter"}),  # South has the diagnosis too.
+        ("notes", "Discharge summary", ["apixaban"], {"letter", "medicine"}),
+    ],
+)
+def test_she_hides_an_entry_or_a_letter_keeps_her_allergy_and_undoes_it(pilot, phone, section, title, ticked, hidden):
+    share(phone, "All my records")
+    phone.press("nav a", "Records")
+    phone.press(f"#chart[aria-busy=false] [data-section={section}] h2")
+    phone.press(f"[data-section={section}] button.record", title)
+    phone.press("dialog .hide")
+    assert ("ceftriaxone" in phone.see("#hiding")) == (section == "notes")
+    for fact in ticked:
+        phone.press("#hiding .choice", fact)
+    check(phone)
+    phone.press("#hiding button")
+    rows = phone.see("#hidden").count("hidden record")
+    without = read_by_specialist(pilot)
+    for _ in range(rows):
+        phone.press("#hidden a")
+        phone.press(".unhide-now")
+        phone.see("#said", "Unhidden")
+
+    assert (without, read_by_specialist(pilot)) == (set(TEXTS) - hidden, set(TEXTS))
+
+
 def test_she_shares_for_a_day_and_stops_in_german(pilot):
     with browsing() as phone:
         sign_in(phone, pilot.place("north").web, pilot, "rosa")

@@ -103,6 +103,19 @@ test('a grant and its revocation are rows, and each read names its ground', asyn
     ['Consent c-abcdefghij', 'Consent c-abcdefghij', 'Emergency', 'Consent c-abcdefghij']);
 });
 
+test('each decision is one row: a consent with its copy in an added chart, a block, and a delegation', async () => {
+  const decision = { ...READ, actor: READ.patient, actor_name: null, actor_role: null, record: null, consent: null };
+  const grant = { ...decision, action: 'grant', consent: 'c-first', grantees: ['Dr Ben Osei'] };
+  const page = await logOf([
+    { ...grant, patient: 'did:key:added', consent: 'c-copy' }, grant,
+    { ...decision, action: 'exclude', consent: 'x-1', grantees: ['Ana Costa'] }, { ...decision, action: 'delegate', delegate: 'did:key:eva' },
+  ], { known: [{ patient: 'did:key:eva', name: 'Eva Weiss' }] });
+
+  assert.deepEqual(page.all('td[data-title=What]').map((cell) => cell.wording),
+    ['Gave a consent · for Dr Ben Osei', 'Made an exclusion · for Ana Costa', 'Gave proxy access · for Eva Weiss']);
+  assert.equal(page.all('td[data-title=Basis]')[0].wording, 'Consent c-first, c-copy');
+});
+
 test('the reads of one day under two consents are two rows', async () => {
   const page = await logOf([{ ...READ, access: 'a-2', consent: 'c-new' }, { ...READ, access: 'a-1', consent: 'c-old' }]);
 

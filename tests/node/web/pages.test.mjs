@@ -216,6 +216,25 @@ test('a patient can stop those who may read now, and sees since when others may 
   assert.doesNotMatch(erased, /You had not allowed it/);
 });
 
+test('a refused opening that two hospitals have logged is one row, and only a blocked reader gets a red one', async () => {
+  const attempt = { ...LINE, origin: 'ehr', source: 'caretrace-offices', action: 'open-blocked', outcome: 'failed', purpose: 'south', line: 'a', seal: null };
+  const lines = [attempt, { ...attempt, member: 'south' }, { ...attempt, action: 'open-without-access', purpose: 'east' }];
+  const rows = (await page('seen', { ...own, '/v1/status': status, ...listing(...lines) })).all('article');
+  assert.deepEqual(rows.map((row) => row.all('.red').length), [1, 0]);
+  assert.match(rows[0].wording, /Tried to read, and was refused.*From the log of South Hospital/);
+  assert.match(rows[1].wording, /Had no access, and saw no record East Hospital, physician/);
+});
+
+test('the patient is no stranger to her carer', async () => {
+  const read = { ...LINE, origin: 'ledger', actor: PIA, actor_name: null };
+  const summary = { groups: [{ newest: read, count: 1, records: {} }], complete: true, patients: [PIA], logs: [] };
+  for (const [name, said] of [['seen', /Reads by the patient or by you/], ['home', /Nobody is listed/]]) {
+    const { wording } = await page(name, { ...own, '/v1/status': status, ...listing(read), '/v1/looks/summary': summary }, { me: { kind: 'staff', did: 'did:key:eva' } });
+    assert.match(wording, said);
+    assert.doesNotMatch(wording, /Person …/);
+  }
+});
+
 const home = (answers) => page('home', {
   ...nobody, ...own, '/v1/status': status, '/v1/records': { records: [] }, [`/v1/people/${PIA}/represented`]: { patients: [] },
   '/v1/looks/summary': { groups: [], complete: true, patients: [PIA], logs: [] },

@@ -119,7 +119,7 @@ test('a patient sees everybody who read, looked or was refused, and that nothing
   const said = cards(withRowsOpen(page)).join('\n');
   for (const sentence of [
     /Dr Ben Osei opened your records without asking you.*North Hospital has found that it was no emergency/,
-    /Dr Ben Osei read your laboratory results\./, /Dr Ben Osei was allowed to read your laboratory results, and has not/,
+    /Dr Ben Osei read your laboratory results\./, /Dr Ben Osei asked for some of your laboratory results, and has not/,
     /Dr Ben Osei wanted to read your scans with their reports\. You had not allowed it/, /A clerk at East Hospital looked at the list of your records/,
     /Dr Ben Osei wanted to open your records in an emergency/, /A clerk at East Hospital was refused very often.* 64 times/,
   ]) assert.match(said, sentence);

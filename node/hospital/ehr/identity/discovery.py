@@ -64,6 +64,7 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.signers import DELEGATES, is_unclaimed_patient
 from node.ledger.contracts.treatment import other_treating_members
 from node.ledger.network.peers import NO_SUCH_SERVICE
+from node.ledger.views.activations import is_activated_by
 from node.settings.config import Config
 
 DESK_WAIT_S = 8.0
@@ -343,7 +344,8 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
             notify(link.chart)
         if link.grade in ("match", "possible") and not link.is_suspected_duplicate:
             for own, other in ((chart, link.chart), (link.chart, chart)):
-                if sponsor_of_chart(state, own) == member and is_unclaimed_patient(state, other):
+                is_outside_account = is_unclaimed_patient(state, other) and not is_activated_by(state, other, own)
+                if sponsor_of_chart(state, own) == member and is_outside_account:
                     await self._notices.notify_patient(own, sponsor_of_chart(state, other))
 
     def needs_desk(self, chart: bytes) -> bool:

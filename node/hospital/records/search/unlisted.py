@@ -221,6 +221,11 @@ class ListingFilter:
         return {member for member, scope in self._scopes.items() if scope == "none"}
 
     @property
+    def is_closed(self) -> bool:
+        """Whether the patient's blocks, or all hospitals with data, leave the reader nothing."""
+        return self._is_blocked or (bool(self._with_data) and self._with_data <= self.closed_custodians)
+
+    @property
     def decides_each(self) -> bool:
         """Whether a custodian lists only some records."""
         return "some" in self._scopes.values()

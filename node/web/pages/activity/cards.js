@@ -1,5 +1,6 @@
 // The rows of the page Activity: one for a person and day, and one for the team of a stay.
 import { LETTERS, typedId } from '../../js/bytes.js';
+import { isRefusedOpening } from '../../js/looks.js';
 import { hasWords, locale, number, time, words, wordsWith } from '../../words/words.js';
 import { deedOf, staffMember } from '../looks.js';
 import { endOf, initials, isStanding, kindsAmong, together } from '../names.js';
@@ -102,6 +103,7 @@ function standingOf(here, visit) {
   const notes = [
     ...grounds.map((ground) => words(`ground.${ground}`)),
     ...new Set(lines.filter((line) => came === 'read' && !line.ground && !isEmergencyRead(visit)).map(({ purpose }) => `readFor.${purpose}`).filter(hasWords).map((key) => words(key))),
+    isRefusedOpening(/** @type {any} */ (first)) && words('activity.fromLog', { hospital: names.hospital(first.member) }),
     isEmergencyRead(visit) && words('seen.byEmergency'),
     ...came === 'mistaken' ? new Set(lines.map((line) => deedOf(/** @type {any} */ (line)))) : [],
     isExcluded && words('seen.excluded'), ended && words('seen.ended', { time: time(ended) }), wasRefused && isLetIn && words('seen.letIn'),

@@ -20,8 +20,8 @@ const SENTENCES = {
   'list-records': 'listed', 'hold-record': 'copied', 'refused-often': 'often', 'declare-treatment': 'treats', 'end-treatment': 'treated',
   'export-for-study': 'exported',
 };
-/** @type {Record<string, string>} The sentences for what a hospital says about other files. */
-const NOTICES = { 'read-misfiled': 'misfiled', 'other-file': 'otherFile' };
+/** @type {Record<string, string>} The sentences for what a hospital says about other files, and about refused openings. */
+const NOTICES = { 'read-misfiled': 'misfiled', 'other-file': 'otherFile', 'open-blocked': 'turnedAway', 'open-without-access': 'noAccess' };
 /** What counts as a look at a patient's data, from the most to the least that it shows. */
 const LOOKS = ['read', 'misfiled', 'copied', 'exported', 'ehr', 'opened', 'listed', 'office'];
 const BOOKKEEPING = ['treats', 'treated', 'listed', 'otherFile'];

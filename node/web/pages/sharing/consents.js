@@ -66,7 +66,7 @@ export function consentsPart(here, list, recipient) {
     isIdle ? summary(words('recipient.shared'), facts) : facts,
     leftOutReaders(here, list, recipient),
     isStopping(here, list, recipient)
-      ? h('p', { class: 'group taken-back' }, h('strong', {}, words('allowed.notYet')))
+      ? h('p', { class: 'apart taken-back' }, h('strong', {}, words('allowed.notYet')))
       : [change, stopping(here, list, recipient, isIdle)]);
 }
 
@@ -117,7 +117,7 @@ function leftOutReaders({ names }, list, recipient) {
   return [...new Set(exceptionsOf(consents).flatMap(peopleOf))]
     .filter((did) => consents.some(({ provision }) => names.isLeftOut(did, provision)))
     .filter((did) => !list.blocksOf(did).length && names.allowing(did, list.consents).length)
-    .map((did) => h('p', { class: 'group' }, words('allowed.stillReads', { who: names.person(did).name }), ' ', h('a', { href: addressOf(did) }, words('seen.stop'))));
+    .map((did) => h('p', { class: 'apart' }, words('allowed.stillReads', { who: names.person(did).name }), ' ', h('a', { href: addressOf(did) }, words('seen.stop'))));
 }
 
 /**

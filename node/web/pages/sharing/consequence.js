@@ -13,7 +13,7 @@ export function consequence(verb, sentences, act) {
     return act();
   });
   const isGrave = verb === 'stop' || verb === 'block';
-  return h('div', { class: 'group consequence' },
+  return h('div', { class: 'apart consequence' },
     h('h2', {}, words(`if.${verb}`)),
     sentences.filter(Boolean).map((sentence) => h('p', {}, sentence)),
     h('button', { class: `${verb}-now${isGrave ? ' grave' : ''}`, onclick }, words(`now.${verb}`)));

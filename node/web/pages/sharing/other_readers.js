@@ -26,7 +26,7 @@ export async function show(here) {
       [words('about.stay'), isTreatmentGround && words('stays.rule')],
       [words('about.ownSystems'), words('others.ownSystems')],
     ]),
-    isTreatmentGround && h('div', { class: 'stack group' }, standingExceptions.map((exception, place) => exceptionCard(here, exception, place))),
+    isTreatmentGround && h('div', { class: 'stack apart' }, standingExceptions.map((exception, place) => exceptionCard(here, exception, place))),
   ];
 }
 

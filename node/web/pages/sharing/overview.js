@@ -38,7 +38,7 @@ export function accessLists(here, list, researchRow) {
   const row = (party) => partyRow(here, list, party);
   return [
     rowList(list.unblockedEmergencies.map((emergency) => emergencyRow(here, emergency)), { isAlarm: true }),
-    rowList([...readers.map(row), researchRow], { id: 'can-read', heading: words('about.canRead') }) ?? h('div', { class: 'group' }, nothing(words('allowed.none'))),
+    rowList([...readers.map(row), researchRow], { id: 'can-read', heading: words('about.canRead') }) ?? h('div', { class: 'apart' }, nothing(words('allowed.none'))),
     rowList([...others.map(row), ...blocks.map((block) => blockRow(here, list, block))], { id: 'cannot-read', heading: words('about.cannotRead') }),
     hiddenList(here, list, hidden),
   ];

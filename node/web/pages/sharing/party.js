@@ -28,7 +28,7 @@ export async function partyPage(here, list, party) {
   const elsewhere = await unreachedCharts(here, list);
   const hasRow = list.parties.includes(party) || list.blocksOf(party).length > 0;
   const content = hasRow || list.mayRead(party) ? presentAccess(here, list, party, hasRow) : await noAccess(here, list, party, elsewhere.length > 0);
-  return [content, elsewhere.map((line) => h('p', { class: 'group soft' }, line))];
+  return [content, elsewhere.map((line) => h('p', { class: 'apart soft' }, line))];
 }
 
 /**
@@ -60,7 +60,7 @@ function presentAccess(here, list, party, hasRow) {
     grounds.filter(({ kind }) => kind === 'emergency').map(({ entry }) => emergencyNote(here, entry)),
     standing === 'delegate' ? delegatePart(here, list, party) : list.blocksOf(party).map((block) => exclusionPart(here, list, block)),
     list.treatmentAt(party) && treatmentPart(here, list, party),
-    study && h('div', { class: 'group' }, studyCard(names, study, list.consents)),
+    study && h('div', { class: 'apart' }, studyCard(names, study, list.consents)),
     list.consentsTo(party).length > 0 && consentsPart(here, list, party),
     rowList([...holders].map((holder) => partyRow(here, list, holder)), { id: 'through', heading: words('stop.through') }),
     blocking(here, list, party),
@@ -86,7 +86,7 @@ function blocking(here, list, party) {
  * @param {any} here
  * @param {any} emergency
  */
-const emergencyNote = (here, { practitioner, until }) => h('div', { class: 'card alarm tight group open-emergency' },
+const emergencyNote = (here, { practitioner, until }) => h('div', { class: 'card alarm tight apart open-emergency' },
   h('p', {}, words('ways.inEmergency', { who: nameOf(here, practitioner), time: time(until) })),
   h('p', {}, h('a', { href: '#seen' }, words('ways.emergency'))));
 
@@ -97,7 +97,7 @@ const emergencyNote = (here, { practitioner, until }) => h('div', { class: 'card
  */
 function treatmentPart(here, list, member) {
   const { reason, start, end } = list.treatmentAt(member);
-  if (list.standingOf(member) === 'blocked') return h('p', { class: 'group soft' }, words('treatment.excluded', { hospital: here.names.hospital(member) }));
+  if (list.standingOf(member) === 'blocked') return h('p', { class: 'apart soft' }, words('treatment.excluded', { hospital: here.names.hospital(member) }));
   const excepted = exceptedFor(here, list, member);
   const exceptions = list.standingExceptions.length > 0 && h('a', { href: '#other-readers' }, words('stays.exceptions'));
   return h('article', { 'data-treatment': member },

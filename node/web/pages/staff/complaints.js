@@ -7,7 +7,7 @@ import { counted, hasRead } from '../names.js';
 import { doing, h, nothing, say, several } from '../view.js';
 import { named } from './case_words.js';
 import { lacksOf } from './coverage.js';
-import { consentChange, groundWithId, isConsentChange } from './grounds.js';
+import { consentChange, groundWithId, isConsentChange, withoutCopies } from './grounds.js';
 import { lineMarks } from './mistakes.js';
 import { askNode, field, patientWords, printButton, showIn } from './officer.js';
 import { blockLink, exportButton, table, timeSpan } from './table.js';
@@ -81,6 +81,7 @@ function sealsOf(here, patient, { logs, looks }) {
 async function namesOfDelegates({ me, names }, looks) {
   const reads = looks.filter((line) => line.origin === 'ledger' && (line.action === 'read' || isConsentChange(line)) && line.actor !== line.patient);
   const unnamed = reads.filter((line) => line.actor.startsWith('did:') && !line.actor_role && !line.actor_name).map(({ actor }) => actor);
+  unnamed.push(...looks.flatMap(({ delegate }) => delegate ?? []));
   await names.lookPatients(unnamed, me);
   return new Map(unnamed.filter((did) => names.hasPatient(did)).map((did) => [did, names.patient(did)]));
 }
@@ -93,7 +94,7 @@ function actorOf(names, line, delegates) {
   return { name: delegates.get(line.actor) ?? name, about };
 }
 
-/** One row for each person and day, and for each grant and revocation, the newest first. Ward lists and programs come last. */
+/** One row for each person and day, and for each of her decisions, the newest first. Ward lists and programs come last. */
 function rowsOf({ names }, looks, delegates) {
   const own = looks.filter(({ origin }) => origin !== 'ehr');
   names.learn(own.map((line) => ({ ...line, member: line.origin === 'repeat' ? line.actor_member : line.member })));
@@ -102,9 +103,10 @@ function rowsOf({ names }, looks, delegates) {
   const permits = new Map(reads.filter(({ access }) => access).map((line) => [line.access, line]));
   // A record that is opened again rests on the permit of its first read.
   const ground = (line) => (line.origin === 'ehr' ? '' : groundWithId(line.origin === 'repeat' ? permits.get(line.access) ?? {} : line));
+  const withDelegate = (line) => (line.delegate ? { ...line, grantees: [delegates.get(line.delegate) ?? names.person(line.delegate).name] } : line);
   const groups = new Map();
   const newestConsents = new Map();
-  for (const line of withSameReads(looks, reads, (did) => readers.get(did)).filter((each) => !each.same && deed(each))) {
+  for (const line of withSameReads(withoutCopies(looks).map(withDelegate), reads, (did) => readers.get(did)).filter((each) => !each.same && deed(each))) {
     const who = line.origin === 'ehr' && line.actor_name ? personKey(line.member, line.actor_name) : line.actor;
     const personAndDay = [new Date(line.time).toDateString(), foldOf(line), who].join(' ');
     const { consent } = permits.get(line.access) ?? {};

@@ -304,7 +304,7 @@ NOT_ASKED = {
         custody.namesake-moved, custody.namesakes, custody.standing_denials, custody.tombstones, custody.wholes,
         custody.withdrawn-corrections, identity.count, identity.desk_discover, identity.discover, identity.mrn,
         identity.traits, staff, trade.cancel, trade.delivery, trade.hand-in, trade.key, trade.list, trade.pay,
-        trade.report, trade.implant_notes, trade.implants, identity.name_matches
+        trade.report, trade.implant_notes, trade.implants, identity.name_matches, custody.refused_opening
     """,
 }
 """The other ways, by the reason why the table does not need them."""

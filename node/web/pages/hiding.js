@@ -1,0 +1,153 @@
+// Hides one entry or one letter from staff. A hospital withholds an original and its texts along with any of its facts,
+// and all its facts along with the original. So a letter is hidden by those of its facts that need not stay.
+import { LETTERS, rawId } from '../js/bytes.js';
+import { list } from '../js/fhir.js';
+import { provision } from '../js/ledger.js';
+import { nowS } from '../js/node.js';
+import { words } from '../words/words.js';
+import { atChart, otherChartLines } from './own_charts.js';
+import { describeRecord } from './record_titles.js';
+import { exclude } from './sharing/actions.js';
+import { isDerived, isMessage, originalOf } from './summary/derived.js';
+import { withRepeats } from './summary/repeats.js';
+import { isSafetyCritical, summarise } from './summary/summary.js';
+import { ask, closeDialogs, doing, h, say, several } from './view.js';
+
+/**
+ * @typedef {import('./whole_record.js').RecordFile} RecordFile
+ * @typedef {{ title: string, section: string, records: string[] }} Fact
+ * @typedef {{ hidden: string[], spared: string[] }} Choice `spared` are the exceptions of the exclusion
+ * @typedef {{ staying: Fact[], notes: string[], choose: (selected: Fact[]) => Choice }} Plan
+ */
+
+const PROVISION_RECORDS_MAX = 64;
+const STAYING_SECTIONS = ['allergies', 'alerts', 'devices', 'medicines'];
+const STAYING_TYPES = /^(AllergyIntolerance|Flag|Device|Medication)/;
+
+const now = () => new Date(nowS() * 1000).toISOString();
+
+/** @type {(record: any) => string} */
+const sourceOf = ({ resource }) => (resource && isDerived(resource) ? originalOf({ resource }) : '');
+
+/** @type {(record: any) => boolean} */
+const isText = ({ resource }) => !resource || ['DocumentReference', 'Composition', 'Binary'].includes(resource.resourceType);
+
+/** @type {(record: any) => boolean} Only her own hospital says which originals it has converted. */
+const mayBeConverted = ({ unconverted, resource, text }) => Boolean(unconverted) || isMessage(/** @type {any} */ ({ text }))
+  || resource?.resourceType === 'Composition'
+  || [resource, ...list(resource?.content).map(({ attachment }) => attachment)].some((file) => /xml|hl7/i.test(file?.contentType ?? ''));
+
+/** @type {(record: any) => boolean} */
+const mustStay = (record) => !isText(record) && (STAYING_TYPES.test(record.resource.resourceType) || isSafetyCritical(record, now()));
+
+/** @param {Fact} fact */
+const kindOf = ({ section }) => words(`hiding.${STAYING_SECTIONS.includes(section) ? section : 'alerts'}`);
+
+/**
+ * An entry is hidden with the records that repeat it.
+ * @param {any} entry
+ * @param {any[]} records
+ * @returns {Plan}
+ */
+export function planForEntry(entry, records) {
+  // The chart also joins the results of one test, and those are other facts.
+  const isLasting = mustStay(entry) || entry.resource?.resourceType === 'Condition';
+  const hidden = isLasting ? withRepeats(entry.record, records, now()) : [entry.record];
+  const hasTexts = records.some((record) => hidden.includes(record.record) && sourceOf(record));
+  const notes = [hasTexts && 'hiding.alsoTexts', isText(entry) && 'hiding.onlyInText', mustStay(entry) && 'hiding.mayHarm']
+    .flatMap((key) => (key ? words(key) : []));
+  return { staying: [], notes, choose: () => ({ hidden, spared: [] }) };
+}
+
+/**
+ * @param {any} letter a converted original, or a text that was derived from one
+ * @param {any[]} records all of its chart
+ * @returns {Plan}
+ */
+export function planForLetter(letter, records) {
+  const original = records.find(({ versions }) => versions.includes(sourceOf(letter) || letter.record));
+  const versions = original?.versions ?? [sourceOf(letter)];
+  const derived = records.filter((record) => versions.includes(sourceOf(record)));
+  const others = derived.filter((record) => !mustStay(record)).map(({ record }) => record);
+  /** @type {Fact[]} */
+  const staying = summarise(derived.filter(mustStay), now()).sections
+    .flatMap(({ id, lines }) => lines.map((/** @type {any} */ line) => ({ ...line, section: id })))
+    .filter((line) => line.records.length && (STAYING_SECTIONS.includes(line.section) || line.isWarning));
+  /** @param {Fact[]} selected */
+  function choose(selected) {
+    const hidden = [...new Set([...others, ...selected.flatMap((fact) => withRepeats(fact.records[0], records, now()))])];
+    if (hidden.length) return { hidden, spared: [] };
+    // It has no fact to hide it by. It may restate those of earlier letters, so all of them are spared.
+    return { hidden: [letter.record], spared: records.filter((record) => sourceOf(record) && mustStay(record)).map(({ record }) => record) };
+  }
+  return { staying, notes: [words('hiding.alsoFacts'), words('hiding.onlyInText')], choose };
+}
+
+/**
+ * Open the records that the plan needs. A letter has none unless all are open, because a fact of it could be missed.
+ * @param {RecordFile} file
+ * @param {string} record
+ * @returns {Promise<Plan>}
+ */
+async function loadPlan(file, record) {
+  const listed = file.listed.get(record);
+  const [content] = file.contents([listed]);
+  const isConvertedLetter = isText(content) && (Boolean(sourceOf(content)) || mayBeConverted(content));
+  if (!isConvertedLetter) {
+    const failed = isText(content) ? [] : await file.open(await file.list(listed.category), h('div'));
+    const plan = planForEntry(content, file.contents(file.opened));
+    return { ...plan, notes: failed.length ? [...plan.notes, words('requesting.hiddenPartly')] : plan.notes };
+  }
+  const all = [];
+  for (const { category } of file.kinds) all.push(...await file.list(category));
+  const beside = all.filter(({ chart, custodian }) => chart === listed.chart && custodian === listed.custodian);
+  const [failure] = await file.open(beside, h('div'));
+  if (failure) throw failure.error;
+  return planForLetter(content, file.contents(beside));
+}
+
+/** @param {string[]} records */
+function inProvisions(records) {
+  const ids = records.map((record) => rawId(LETTERS.record, record));
+  const lists = [];
+  while (ids.length) lists.push(ids.splice(0, PROVISION_RECORDS_MAX));
+  return lists;
+}
+
+/**
+ * @param {RecordFile} file
+ * @param {Choice} choice
+ */
+async function hide({ here, listed }, { hidden, spared }) {
+  /** @type {(id: string) => string} */
+  const chartOf = (id) => listed.get(id)?.chart ?? here.patient;
+  const provisions = inProvisions(spared).map((records) => provision({ records }));
+  for (const chart of new Set(hidden.map(chartOf))) {
+    for (const records of inProvisions(hidden.filter((id) => chartOf(id) === chart))) await exclude(atChart(here, chart), { records, provisions });
+  }
+}
+
+/**
+ * @param {RecordFile} file
+ * @param {string} record
+ */
+export async function askToHide(file, record) {
+  const { here } = file;
+  const { title, about } = describeRecord(here, file.listed.get(record));
+  const [{ staying, notes, choose }, otherCharts] = await Promise.all([loadPlan(file, record), otherChartLines(here)]);
+  const onsubmit = doing(async (/** @type {HTMLFormElement} */ form) => {
+    say(words('app.signing'));
+    await hide(file, choose(new FormData(form).getAll('facts').map((place) => staying[Number(place)])));
+    closeDialogs();
+    await here.go('allowed');
+    say([words('requesting.hidden'), ...otherCharts].join(' '), otherCharts.length > 0);
+  });
+  closeDialogs();
+  ask(words('hiding.title'), h('form', { class: 'stack', id: 'hiding', onsubmit },
+    h('p', { class: 'subject' }, title, h('br'), about),
+    [words('hiding.from'), ...notes].map((note) => h('p', {}, note)),
+    staying.length > 0 && h('fieldset', {}, h('legend', {}, words('hiding.staying')),
+      staying.map((fact, place) => several('facts', place, [fact.title, h('small', {}, kindOf(fact))])),
+      h('p', { class: 'soft' }, words('hiding.mayHarm'))),
+    h('button', { class: 'grave wide' }, words('stays.closeSure'))));
+}
