@@ -313,6 +313,28 @@ class CounterVerdict(Struct, kw_only=True):
     may_give_unverified: Omittable[bool] = UNSET
 
 
+class DeviceVerdict(Struct, kw_only=True):
+    """Whether a device may be implanted, and the ``wards`` that have it or, without a serial number, its lot.
+
+    ``answer`` is ``genuine`` or ``not-covered`` if nothing speaks against it, ``implanted`` if it is recorded for a
+    patient, and else as in ``CounterVerdict``.
+    """
+
+    answer: str
+    gtin: str
+    lot: str | None
+    serial: str | None
+    expiry: str | None
+    product: Product | None
+    wards: list[str]
+
+
+class WardList(Struct, kw_only=True):
+    """The wards that have got goods from this member's pharmacy."""
+
+    wards: list[str]
+
+
 class CustodyStep(Struct, kw_only=True):
     """A member that has ``made`` or ``received`` a pack, or to which it is ``on-its-way``. It may be unknown."""
 
@@ -506,6 +528,19 @@ class ImplantedDevice(Struct, kw_only=True):
     hospital: str
     implanted: Time
     unverified: Omittable[bool] = UNSET
+    product: Omittable[Product] = UNSET
+
+
+class PatientImplants(Struct, kw_only=True):
+    """A patient's implants that one ``hospital`` knows of, and whether it ``may_record`` more.
+
+    They are ``withheld`` from a frozen chart, and from a delegate from whom anything is hidden.
+    """
+
+    hospital: str
+    implants: list[ImplantedDevice]
+    may_record: bool
+    withheld: bool
 
 
 class ImplantList(Struct, kw_only=True):

@@ -14,6 +14,7 @@ import click
 import msgspec
 
 from caretrace.answers.gaps import RecordGap
+from caretrace.answers.product import PatientImplants
 from caretrace.answers.record import Record
 from caretrace.answers.worklist import OwnChart
 from caretrace.client import trail_lines
@@ -49,6 +50,7 @@ from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.private_file import private_writer, write_private
 from caretrace.operations.consent import CONSENT, CONSENT_AS_FHIR
+from caretrace.operations.product import PATIENT_IMPLANTS
 from caretrace.operations.trail import PATIENT_TRAIL
 from caretrace.protocol.codec import encode
 from caretrace.protocol.receipt import ReceiptError
@@ -238,6 +240,21 @@ class ChartExporter:
             self._session.open(self._key)
             self._write_json("research.json", fetch_research_status(self._session, parse_did(self._patient)))
 
+    def write_implants(self) -> CareTraceError | None:
+        """Write the implants that this node's hospital lists, if any. Return why some may be missing."""
+        try:
+            found = self._session.node.get(PATIENT_IMPLANTS.path(), PatientImplants, patient=self._patient)
+        except CareTraceError as error:
+            return error
+        name = f"implants/{quote(found.hospital, safe='')}.json"
+        (self._folder / name).unlink(missing_ok=True)
+        if self.is_withheld:
+            return None
+        if found.implants:
+            (self._folder / "implants").mkdir(mode=0o700, exist_ok=True)
+            self._write_json(name, msgspec.to_builtins(found.implants))
+        return CareTraceError("http.not_yours", "the hospital withholds its list") if found.withheld else None
+
     def write_gaps(self, account: PatientAccount) -> list[RecordGap]:
         """Have the hospitals sync the chart from their EHRs. Write and return the remaining gaps."""
         gaps = wait_for_ehr_sync(
@@ -402,6 +419,7 @@ def _export(
     looks, unchecked = _write_access_history(exporter, trail.lines)
     exporter.write_consents(trail.lines)
     exporter.write_research()
+    implants_failure = exporter.write_implants()
     receipts = exporter.write_receipts(trail.lines)
     _write_offline(session, did, folder)
     missing = [record for record in records if not record["file"]]
@@ -425,6 +443,7 @@ def _export(
     erased = sum(record["why"].startswith("record.erased:") for record in missing)
     notes = _notes_on_missing(len(missing), erased, is_later=is_later)
     failures = {"this hospital's repeated openings are missing": failure, "a hospital's log is not checked": unchecked}
+    failures["implants may be missing"] = implants_failure
     notes += [f"{what}: {error}" for what, error in failures.items() if error and error.code != WITHHELD]
     notes += [*_notes_on_scope(exporter), *map(printable, format_gap_warnings(gaps))]
     notes += _notes_on_account(account, linked)

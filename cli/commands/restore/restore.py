@@ -30,12 +30,12 @@ from node.settings.home import Home, load_config
 _UNLISTED_LOSSES = """\
 Enter these again before staff use the node:
   local recalls: until then, their lots can be dispensed
-  implants and unverified packs: until then, recalls miss their patients
+  who got which pack or implant, with --past: until then, recalls miss them
   patients' names and MRNs, and the desk's decisions about them
   opt-outs and protections: until then, these charts may be shared
   withdrawals of records
   changes to settings: a sender or program that was removed has access again
-Also lost: who got which pack, goods that have arrived, access log entries and reviews, \
+Also lost: labels of new containers, terms of sales, access log entries and reviews, \
 patients' messages and changes of e-mail addresses, and new keys of labels and of staff."""
 _LOST_RESTRICTIONS = """\
 A reopening also drops the restrictions after its block. Repeat yours before staff use the node:

@@ -13,14 +13,14 @@ from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import STRICTER_VERDICT_SINCE, EmergencyReviewed
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.product import LotRecalled, UnitDispensed, UnusableDispensed
+from caretrace.protocol.product import LotRecalled, UnitDispensed, UnitsRestored, UnusableDispensed
 from caretrace.protocol.study import StudyApproved
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import CommittedBlock, SingleJobWorker, Worker
 from node.hospital.messages.store import MessageStore, PrivateMessageDetails, StoredMessage
+from node.hospital.supply_chain.labels import normalise_lot
 from node.hospital.supply_chain.recall_work import RecallNews
-from node.hospital.supply_chain.unverified_store import normalise_lot
 from node.ledger.contracts.emergency import CASE_COUNTS, CASE_PLACES, CASES
 from node.ledger.contracts.entries import MEMBERS, STUDIES, StudyEntry
 from node.ledger.contracts.protocol import version_in_force
@@ -32,7 +32,11 @@ from node.ledger.views.rendering import format_time_ms
 ListRecalls = Callable[[], RecallNews]
 ListLapsed = Callable[[StateReader, bytes, StudyEntry], Iterable[tuple[bytes, int]]]
 _AMENDMENT_NEWS_MS = 30 * 86_400_000
-_RECALL_UNDONE = "recall-undone"
+# Older pages do not know these kinds, and show only the words.
+_RETRACTIONS = {
+    "recall-undone": "The notice that {}, batch {}, is recalled was a mistake.",
+    "recall-misdirected": "The recall notice about {}, batch {}, was not for you. It was recorded for you by mistake.",
+}
 # An older verdict is no news. The patient still sees it on the emergency's card.
 _VERDICT_NEWS_MS = 30 * 86_400_000
 
@@ -174,17 +178,17 @@ class RecallNoticeWorker(SingleJobWorker):
 
     @override
     def jobs_in_block(self, block: CommittedBlock) -> list[None]:
-        """Schedule a run after a recall, and after a pack that was dispensed during an outage."""
+        """Schedule a run after a recall or an undo, and after a pack that was dispensed during an outage."""
         return [
             None
             for payload, event in block.events("product.")
-            if isinstance(event, LotRecalled | UnusableDispensed)
+            if isinstance(event, LotRecalled | UnitsRestored | UnusableDispensed)
             or (isinstance(event, UnitDispensed) and payload.method.name == "product.dispense/2")
         ]
 
     @override
     async def do(self) -> bool:
-        """Write the missing notices, and retract those of recalls that were entered by mistake."""
+        """Write the missing notices, and retract those whose recall or patient was a mistake."""
         news = await in_thread(self._list_recalls, reads_only=True)
         in_force = defaultdict[tuple[bytes, str], set[bytes]](set)
         for recall in news.recalls:
@@ -202,11 +206,12 @@ class RecallNoticeWorker(SingleJobWorker):
                 notice = build_notice("recall", details, self._context.wall_ms(), *subject)
                 in_force[parse_did(did), normalise_lot(recall.lot)].add(notice.id)
                 await self._store.change(parse_did(did), partial(_with_recall, notice))
-        for patient, lot in news.undone:
-            await self._store.change(patient, partial(self._retract, lot, in_force[patient, lot]))
+        for kind, patients in (("recall-undone", news.undone), ("recall-misdirected", news.misdirected)):
+            for patient, lot in patients:
+                await self._store.change(patient, partial(self._retract, kind, lot, in_force[patient, lot]))
         return True
 
-    def _retract(self, lot: str, in_force: set[bytes], messages: list[StoredMessage]) -> list[StoredMessage]:
+    def _retract(self, kind: str, lot: str, in_force: set[bytes], messages: list[StoredMessage]) -> list[StoredMessage]:
         """Remove the notices about a lot, except some. If none stays, tell the patient of the mistake."""
         wrong = [each for each in messages if _is_about(each, "recall", lot) and each.id not in in_force]
         kept = [each for each in messages if each not in wrong]
@@ -214,10 +219,9 @@ class RecallNoticeWorker(SingleJobWorker):
             return kept
         product = wrong[-1].details.about
         batch = wrong[-1].details.reference
-        # The pages of release 0.8.0 do not know this kind, and show only these words.
-        words = f"The notice that {product}, batch {batch}, is recalled was a mistake."
+        words = _RETRACTIONS[kind].format(product, batch)
         details = PrivateMessageDetails(about=product, reference=batch, words=words)
-        return [*kept, build_notice(_RECALL_UNDONE, details, self._context.wall_ms(), wrong[-1].id)]
+        return [*kept, build_notice(kind, details, self._context.wall_ms(), wrong[-1].id)]
 
 
 def _with_recall(notice: StoredMessage, messages: list[StoredMessage]) -> list[StoredMessage]:
@@ -225,7 +229,7 @@ def _with_recall(notice: StoredMessage, messages: list[StoredMessage]) -> list[S
     if any(each.id == notice.id for each in messages):
         return messages
     lot = normalise_lot(notice.details.reference)
-    return [*(each for each in messages if not _is_about(each, _RECALL_UNDONE, lot)), notice]
+    return [*(each for each in messages if not any(_is_about(each, kind, lot) for kind in _RETRACTIONS)), notice]
 
 
 def _is_about(message: StoredMessage, kind: str, lot: str) -> bool:

@@ -201,16 +201,18 @@ class MessageStore:
         only one's own requests.
         """
         messages = await self.of(patient) if reader in self.readers(patient) else []
-        freezes = await in_thread(self._chart_holds.freezes, patient, reads_only=True)
-        if freezes or not messages:
+        if not (messages and await self.shows_notices(reader, patient)):
             return [each for each in messages if each.author == reader]
+        return [each for each in messages if reader in (patient, each.author) or not each.author]
+
+    async def shows_notices(self, reader: bytes, patient: bytes) -> bool:
+        """Tell whether one of a patient's ``readers`` may see what has no labels, such as the name of a product."""
+        if await in_thread(self._chart_holds.freezes, patient, reads_only=True):
+            return False
         if reader == patient:
-            return messages
-        is_excluded = (
-            find_delegate_restrictions(self._context.state, patient, reader, self._context.now_s()) is not None
-        )
-        is_limited = is_excluded or await self._limits.hidden_from(reader, patient) != NOTHING_CLOSED
-        return [each for each in messages if each.author == reader or not (each.author or is_limited)]
+            return True
+        restrictions = find_delegate_restrictions(self._context.state, patient, reader, self._context.now_s())
+        return restrictions is None and await self._limits.hidden_from(reader, patient) == NOTHING_CLOSED
 
 
 async def _adopt_messages(merger: Merger) -> None:

@@ -26,7 +26,7 @@
 | ``stock_store`` | stores keys, labels and terms |
 | ``shipment_terms`` | the terms of a shipment, and their commitment |
 | ``serials`` | stores and fetches the lists of serial numbers |
-| ``lost_goods`` | recovers commissioned packs that a restored backup lacks |
+| ``lost_goods``, ``lost_arrivals`` | recovers the commissioned and the received packs that a restored backup lacks |
 | ``epcis`` | reads and stores the events of trading partners |
 
 The sentences and the advice for a verdict are in ``cli/commands/product``, and for the pages in ``node/web/words``.

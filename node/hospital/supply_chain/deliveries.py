@@ -80,7 +80,7 @@ class PartnerMessageWorker(Worker[bytes]):
     async def on_key_request(self, peer: str, _payload: bytes) -> bytes:
         """Send a new key to a member that wants to ship goods to this one. The key will hold the goods."""
         log.info("%s asks for a key to ship to", peer)
-        return await trio.to_thread.run_sync(self._stock_store.keys.new_key)
+        return await trio.to_thread.run_sync(self._stock_store.keys.new_key, self._context.now_s())
 
     @DELIVERY_SERVICE.handler
     async def on_delivery(self, peer: str, delivery: ShipmentNotice) -> bytes:

@@ -221,9 +221,18 @@ class DispensingService:
         Raises:
             SupplyChainError: this member has not dispensed it.
         """
-        unit = self._stock.unit(pack)
-        holder = self.dispensed_by(pack)
+        return await self._take_back(self._stock.unit(pack), self.dispensed_by(pack))
 
+    async def take_back_items(self, items: Sequence[GivenItem]) -> list[Submission]:
+        """Take back the items of some entries. Only those that the ledger has as dispensed need a transaction."""
+        await in_thread(self._recipients.end, [each for each in items if not each.commitment], "returned")
+        return [
+            await self._take_back(each.unit, dispensed.holder)
+            for each in items
+            if each.commitment and (dispensed := UNITS.get(self._ledger.state, unit_id(*each.unit)).dispensed)
+        ]
+
+    async def _take_back(self, unit: LedgerUnitId, holder: bytes) -> Submission:
         async def note(tx_id: bytes) -> None:
             self._stock_store.holdings.record_holding(derived_id(tx_id), [unit.series])
             await in_thread(self._recipients.end_units, [unit], "returned")

@@ -48,15 +48,20 @@ class ImplantRegistry:
         self._recipients = recipients
         self._finder = finder
 
+    def may_record(self, patient: bytes) -> bool:
+        """Tell whether this member may record a device that it has implanted in a patient."""
+        if is_unclaimed_patient(self._context.state, patient):
+            return self._may_name(patient)
+        return self.may_know(patient, self._context.member)
+
     def require_permission_to_record(self, patient: bytes) -> None:
-        """Raise ``SupplyChainError`` unless this member may record a device that it has implanted in a patient."""
-        if not is_unclaimed_patient(self._context.state, patient):
-            self.require_consent(patient)
-        elif not self._may_name(patient):
-            hint = (
-                "a patient without a key cannot consent. If the law lets you keep this list, set implants_without_key"
-            )
-            raise SupplyChainError("product.no_consent", NO_CONSENT.format(self._context.member), "patient", hint)
+        """Raise ``SupplyChainError`` unless this member ``may_record``."""
+        if self.may_record(patient):
+            return
+        error = SupplyChainError("product.no_consent", NO_CONSENT.format(self._context.member), "patient")
+        if not self.tracks_without_key and is_unclaimed_patient(self._context.state, patient):
+            error.hint = "a patient without a key cannot consent, and the setting implants_without_key is off"
+        raise error
 
     def require_consent(self, patient: bytes) -> None:
         """Raise ``SupplyChainError`` unless a patient's consent lets this member know her devices."""

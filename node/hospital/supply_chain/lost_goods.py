@@ -1,6 +1,6 @@
 """Recovers packs that this member has commissioned but its stock store lacks, such as after a restore.
 
-The ledger does not show who has received a shipment, so goods that have arrived since cannot be found this way.
+``lost_arrivals`` recovers the goods that have arrived since.
 """
 
 from collections.abc import Container

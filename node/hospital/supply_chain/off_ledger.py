@@ -19,7 +19,7 @@ from node.hospital.supply_chain.labels import PackLabel, normalise_lot
 from node.hospital.supply_chain.recall_finder import RecallFinder
 from node.hospital.supply_chain.recipient_store import ID_BYTES, GivenItem
 from node.hospital.supply_chain.recipients import RecipientRegister
-from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainError, check_expiry_matches_lot
+from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainError
 from node.hospital.supply_chain.verification import is_made_by_a_member
 from node.ledger.contracts.product import UNDO_DAYS
 
@@ -30,6 +30,8 @@ _REFUSALS = {
     "dispensed": ("product.already_dispensed", "was dispensed here before"),
     "expired": ("product.expired", "has expired"),
     "quarantined": ("product.quarantined", "is in quarantine"),
+    "wrong-lot": ("product.wrong_lot", "was issued with another lot"),
+    "wrong-expiry": ("product.wrong_expiry", "was issued with another expiry"),
     "lot-needed": ("request.invalid", "needs its lot, or no recall would find it"),
 }
 
@@ -82,23 +84,24 @@ class OffLedgerRecorder:
         return next((each for each in ("recalled", "possibly") if each in found), "")
 
     def require_usable(self, label: PackLabel, item: GivenItem) -> None:
-        """Raise ``SupplyChainError`` if an item that has left the pharmacy must not go on to a patient."""
+        """Raise ``SupplyChainError`` if there is an ``obstacle_on_ward``."""
+        if obstacle := self.obstacle_on_ward(label, item):
+            raise _refusal(label, obstacle)
+
+    def obstacle_on_ward(self, label: PackLabel, item: GivenItem) -> str:
+        """Return why an item that has left the pharmacy must not go on to a patient; empty if it may."""
         if label.lot and normalise_lot(label.lot) != normalise_lot(item.lot):
-            raise SupplyChainError("product.wrong_lot", f"{label.describe()} was issued with lot {item.lot}", "lot")
+            return "wrong-lot"
         if not item.series:
-            obstacle = self.obstacle(label._replace(lot=item.lot, expiry=label.expiry or item.expiry), None)
-        else:
-            series, lot = self._stock.series_and_lot(item.series)
-            if label.expiry:
-                check_expiry_matches_lot(lot, label.expiry)
-            faults = {
-                "recalled": self._involvement(item),
-                "quarantined": holds(series.quarantined, item.number),
-                "expired": lot.expiry_s < self._context.now_s(),
-            }
-            obstacle = next(filter(faults.get, faults), "")
-        if obstacle:
-            raise refusal(label, obstacle)
+            return self.obstacle(label._replace(lot=item.lot, expiry=label.expiry or item.expiry), None)
+        series, lot = self._stock.series_and_lot(item.series)
+        faults = {
+            "wrong-expiry": label.expiry and not gs1.is_expiry(label.expiry, lot.expiry_s),
+            "recalled": self._involvement(item),
+            "quarantined": holds(series.quarantined, item.number),
+            "expired": lot.expiry_s < self._context.now_s(),
+        }
+        return next(filter(faults.get, faults), "")
 
     def may_undo(self, label: PackLabel, given: GivenItem) -> bool:
         """Tell whether this very pack is an implant or was dispensed lately. With another lot, it is a copy."""
@@ -114,7 +117,7 @@ class OffLedgerRecorder:
         with self._recipients.store.changing:
             for label in labels:
                 if obstacle := self.obstacle(label, self._recipients.with_serial(label)):
-                    raise refusal(label, obstacle)
+                    raise _refusal(label, obstacle)
             return self._recipients.add(*(self._new(each, recipient) for each in labels))
 
     def record_fact(self, label: PackLabel, recipient: GivenItem) -> GivenItem:
@@ -125,7 +128,7 @@ class OffLedgerRecorder:
         """
         with self._recipients.store.changing:
             if (given := self._recipients.with_serial(label)) and not given.is_returned:
-                raise refusal(label, "dispensed")
+                raise _refusal(label, "dispensed")
             for unit in self._stock.commissioned(Pack(label.gtin, label.serial)) if label.serial else ():
                 _, lot = self._stock.series_and_lot(unit.series)
                 if normalise_lot(label.lot or lot.lot) == normalise_lot(lot.lot):
@@ -136,7 +139,7 @@ class OffLedgerRecorder:
 
     def _new(self, label: PackLabel, recipient: GivenItem) -> GivenItem:
         if not label.lot:
-            raise refusal(label, "lot-needed")
+            raise _refusal(label, "lot-needed")
         self.expiry_s(label)  # Refuses what is no date.
         return replace(
             recipient, id=random(ID_BYTES), gtin=label.gtin, lot=label.lot, serial=label.serial, expiry=label.expiry
@@ -158,7 +161,7 @@ class OffLedgerRecorder:
                 self._recipients.pass_on(each, GivenItem(ward=each.from_ward))
 
 
-def refusal(label: PackLabel, obstacle: str) -> SupplyChainError:
+def _refusal(label: PackLabel, obstacle: str) -> SupplyChainError:
     """Return the error for an ``obstacle``."""
     code, why = _REFUSALS[obstacle]
     return SupplyChainError(code, f"{label.describe()} {why}", "serial" if label.lot else "lot")

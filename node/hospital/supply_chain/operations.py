@@ -75,7 +75,6 @@ from node.hospital.supply_chain.serials import (
 )
 from node.hospital.supply_chain.shipment_terms import (
     DELIVERY_BYTES_MAX,
-    LINEAGE_MAX,
     EarlierShipment,
     ShipmentNotice,
     ShipmentPrice,
@@ -307,7 +306,10 @@ class ShippingService:
             self._stock_store.shipments.record_terms([EarlierShipment(shipment, terms)])
             inside = [holding for holding, _ in self._stock.inside(selection.goods.holdings)]
             delivery = ShipmentNotice(
-                shipment, terms, self._stock_store.holdings.labels(inside), self._earlier(self._lineage_of(selection))
+                shipment,
+                terms,
+                self._stock_store.holdings.labels(inside),
+                self._stock_store.shipments.without_prices(self._lineage_of(selection)),
             )
             payload = encode(delivery)
             if len(payload) > DELIVERY_BYTES_MAX:
@@ -327,7 +329,7 @@ class ShippingService:
             SupplyChainError: the network has no such member, or its node does not answer.
         """
         if member == self._context.member:
-            return self._stock_store.keys.new_key()
+            return self._stock_store.keys.new_key(self._context.now_s())
         if member not in MEMBER_NAMES.get(self._context.state):
             raise SupplyChainError("member.unknown", f"the network has no member {member}", "to")
         try:
@@ -337,11 +339,6 @@ class ShippingService:
         if not is_sound_signing_key(key):
             raise SupplyChainError("receiver.unreachable", f"{member} did not send a public key for the shipment", "to")
         return key
-
-    def _earlier(self, shipments: Iterable[bytes]) -> tuple[EarlierShipment, ...]:
-        known = ((shipment, self._stock_store.shipments.terms_of(shipment)) for shipment in sorted(shipments))
-        found = (EarlierShipment(shipment, terms.without_price()) for shipment, terms in known if terms is not None)
-        return tuple(found)[:LINEAGE_MAX]
 
     async def receive(self, shipment: bytes, *, accept: bool) -> Submission:
         """Accept a shipment, or send it back.

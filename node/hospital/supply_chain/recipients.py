@@ -15,7 +15,7 @@ from node.hospital.people.mrn_index import MrnIndex
 from node.hospital.supply_chain.labels import PackLabel
 from node.hospital.supply_chain.recipient_store import GivenItem, ItemGroup, RecipientStore, series_group
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
-from node.hospital.supply_chain.stock import Pack, StockLocator
+from node.hospital.supply_chain.stock import Pack, StockLocator, SupplyChainError
 from node.hospital.supply_chain.stock_store.store import StockStore
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import is_member_or_successor
@@ -122,10 +122,22 @@ class RecipientRegister:
         items = self._own_packs(current(self.resolved(self.stored_of_lot(label.gtin, label.lot or ""))))
         return sorted((each for each in items if each.id and not each.serial), key=lambda each: each.time_ms)[::-1]
 
-    def given_to(self, label: PackLabel, *, patient: bytes = b"", ward: str = "") -> list[GivenItem]:
-        """Return those items of ``without_serial`` that one patient or ward has."""
+    def last_given(self, label: PackLabel, quantity: int, patient: bytes, ward: str = "") -> list[GivenItem]:
+        """Return the newest items of ``without_serial`` that a patient or else a ward has.
+
+        Raises:
+            SupplyChainError: there are too few.
+        """
         charts = self.charts_of(patient) if patient else [b""]
-        return [each for each in self.without_serial(label) if each.patient in charts and each.ward == ward]
+        items = [each for each in self.without_serial(label) if each.patient in charts and each.ward == ward]
+        if len(items) >= quantity:
+            return items[:quantity]
+        if any(map(self._stock.has_serials, self.series_of_lot(label.gtin, label.lot or ""))):
+            raise SupplyChainError(
+                "product.serial_needed", f"the packs of lot {label.lot} have serial numbers", "serial"
+            )
+        detail = f"this patient or ward has {len(items)} packs of lot {label.lot} from here, not {quantity}"
+        raise SupplyChainError("product.not_dispensed", detail, "patient")
 
     def implants_of(self, patient: bytes | None) -> list[GivenItem]:
         """Return the devices that one patient has, also from before her MRNs have moved, or those of all patients."""

@@ -15,6 +15,7 @@ from node.hospital.supply_chain.implant_sharing import ImplantSharing
 from node.hospital.supply_chain.implants import ImplantRegistry
 from node.hospital.supply_chain.inventory import InventoryQueries, QuarantineQueries
 from node.hospital.supply_chain.local_recalls import LocalRecallStore
+from node.hospital.supply_chain.lost_arrivals import LostArrivalWorker
 from node.hospital.supply_chain.lot_stock import LotStockLocator
 from node.hospital.supply_chain.off_ledger import OffLedgerRecorder
 from node.hospital.supply_chain.operations import (
@@ -94,8 +95,11 @@ class SupplyChainComponents:
         self.reports = RecallReportWorker(context, self.stock_store, self.stock, self.deliveries, recipients)
         self.implants = ImplantRegistry(context, recipients, finder)
         self.implant_sharing = ImplantSharing(context, recipients, self.implants)
+        self.lost_arrivals = LostArrivalWorker(
+            context, self.stock_store, self.stock, recipients, self.deliveries, self.reports.rescan
+        )
         self.services = collect_peer_handlers(
-            self.lists, submitter, self.deliveries, self.partial_shipments, self.implant_sharing
+            self.lists, submitter, self.deliveries, self.partial_shipments, self.implant_sharing, self.lost_arrivals
         )
         self.sales = SalesHistory(context, self.stock_store, self.lot_stock)
         self.trace = PackTracer(ledger, self.stock_store, self.stock, self.sales)
@@ -136,6 +140,7 @@ class SupplyChainComponents:
             self.recalls,
             self.packaging_recalls,
             self.handovers,
+            self.lost_arrivals,
             self.outbox,
         )
 

@@ -46,6 +46,7 @@ from node.servers.api.epcis import EpcisRoutes
 from node.servers.api.examples import INTRODUCTION
 from node.servers.api.fhir import FhirRoutes
 from node.servers.api.hl7_inbox import Hl7InboxRoutes
+from node.servers.api.implant_pages import ImplantRecordingRoutes, PatientImplantRoutes
 from node.servers.api.ledger import BlockStreamRoutes, LedgerLookupRoutes, TransactionRoutes, VerificationRoutes
 from node.servers.api.logins import LoginProofRoutes
 from node.servers.api.mail import MailSubscriptionRoutes
@@ -112,7 +113,15 @@ PEOPLES_REQUESTS_MAX = 64
 _PROVEN_WRITES = re.compile(
     rf"/v1/(records(/[^/]+/(refile|withdraw))?|accesses|mixed-up-records)|{ACTS}/(?!recall$)[^/]+"
 )
-_OF_GOODS = (ProductRoutes, DispensingRoutes, GoodsReceivingRoutes, PharmacyNoticeRoutes, ImplantRoutes)
+_OF_GOODS = (
+    ProductRoutes,
+    DispensingRoutes,
+    GoodsReceivingRoutes,
+    PharmacyNoticeRoutes,
+    ImplantRoutes,
+    ImplantRecordingRoutes,
+    PatientImplantRoutes,
+)
 ROUTE_GROUPS = (
     *(TransactionRoutes, LedgerLookupRoutes, BlockStreamRoutes, VerificationRoutes),
     *(IngestRoutes, ClassificationReviewRoutes, RecordMixupRoutes),

@@ -95,6 +95,12 @@ def allow_own_pharmacists(context: AuthorizationContext) -> bool:
     return isinstance(who, Practitioner) and who.role == "pharmacist" and context.is_own_staff
 
 
+def allow_own_nurses_and_pharmacists(context: AuthorizationContext) -> bool:
+    """The nurses and pharmacists of this node's member."""
+    who = context.caller.person
+    return isinstance(who, Practitioner) and who.role in ("nurse", "pharmacist") and context.is_own_staff
+
+
 def _is_named(context: AuthorizationContext, scope: str) -> bool:
     return context.acts_for_patient(parse_did_param(context.query.get("patient", ""), "patient"), scope)
 

@@ -20,7 +20,9 @@ from caretrace.answers.product import (
     EnteredRecall,
     RecallMatches,
     RecallNotice,
+    StockList,
     UnreportedPack,
+    WardList,
 )
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.goods import Loss, Receive, Unpack
@@ -45,15 +47,20 @@ from node.hospital.supply_chain.verification import (
 )
 from node.hospital.supply_chain.wiring import SupplyChainComponents
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import Patient
 from node.ledger.contracts.product import UNDO_DAYS
-from node.ledger.contracts.signers import load_key_owner
 from node.ledger.views.rendering import format_time_s
 from node.servers.api import authorization
 from node.servers.api.product_operations import submit_operation
-from node.servers.api.responses import ProblemError, decode_json, hint_for_code, message_for_code, parse_did_param
+from node.servers.api.responses import ProblemError, decode_json, hint_for_code, message_for_code
 from node.servers.api.routes import JSON, DisclosureLevel, route
-from node.servers.api.scanning import BarcodeReader, InQuery, PackFactCollector, Scanned, translate_supply_chain_errors
+from node.servers.api.scanning import (
+    BarcodeReader,
+    InQuery,
+    PackFactCollector,
+    Scanned,
+    read_patient_code,
+    translate_supply_chain_errors,
+)
 from node.servers.api.unverified_counter import UnverifiedCounter
 
 log = logging.getLogger("caretrace.trade")
@@ -221,7 +228,7 @@ class DispensingRoutes:
         """
         body = decode_json(await request.body(), CounterPack)
         pharmacist = _pharmacist(request)
-        patient = None if body.patient is None else self._patient(body.patient)
+        patient = None if body.patient is None else read_patient_code(self._services.ledger, body.patient)
 
         async def work() -> CounterVerdict:
             named = body.normalised()
@@ -244,11 +251,15 @@ class DispensingRoutes:
 
         return await translate_supply_chain_errors(work())
 
-    def _patient(self, did: str) -> bytes:
-        found = load_key_owner(self._services.ledger.state, parse_did_param(did, "patient"))
-        if found is None or not isinstance(found[1], Patient):
-            raise ProblemError(400, "request.invalid", "this is not the code of a patient", field="patient")
-        return found[0]
+    @route("GET /v1/counter/wards", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
+    async def wards(self) -> WardList:
+        """The wards that have got goods before."""
+        return WardList(wards=[each for each in self._trade.stock_store.dispensings.wards() if each != WARD])
+
+    @route("GET /v1/counter/stock", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
+    async def counter_stock(self) -> StockList:
+        """The packs that this member holds, by lot, the first to expire first."""
+        return await trio.to_thread.run_sync(self._trade.inventory.held)
 
     @route(
         "POST /v1/counter/undo",

@@ -92,7 +92,7 @@ async def _give_to_patient(operation: ToPatient, trade: SupplyChainComponents, b
 def _pass_on(operation: ToPatient, label: PackLabel, recipient: GivenItem, trade: SupplyChainComponents) -> bool:
     """Give the patient an item that is recorded for a ward or for the wrong person. Return whether there is one."""
     with trade.recipients.store.changing:
-        source = find_source(operation, label, recipient, trade)
+        source = _find_source(operation, label, recipient, trade)
         if source is None:
             return False
         if source.is_implant:
@@ -108,7 +108,7 @@ def _pass_on(operation: ToPatient, label: PackLabel, recipient: GivenItem, trade
         return True
 
 
-def find_source(
+def _find_source(
     operation: ToPatient, label: PackLabel, recipient: GivenItem, trade: SupplyChainComponents
 ) -> GivenItem | None:
     """Return the entry that an operation replaces. This blocks.
@@ -202,11 +202,8 @@ async def _take_back(operation: goods.TakeBack, trade: SupplyChainComponents) ->
         items = await in_thread(_last_given, label, operation.patient, None, 1, trade)
     else:
         items = await in_thread(_with_serials, [label], trade)
-    if items and not items[0].commitment:
-        await in_thread(trade.recipients.end, items, "returned")
-        return []
-    if items and not label.serial:
-        return [await trade.dispensing.take_back(_pack_of(items[0], trade))]
+    if items and not (label.serial and items[0].commitment):
+        return await trade.dispensing.take_back_items(items)
     return await submit_operation(operation, trade)
 
 
@@ -243,13 +240,9 @@ def _last_given(
 ) -> list[GivenItem]:
     """Return the last items without serial numbers that a patient or a ward got, or raise ``SupplyChainError``."""
     patient = parse_did_param(did, "patient") if did else b""
-    items = trade.recipients.given_to(label, patient=patient, ward=ward or "")
-    if len(items) >= quantity:
-        return items[:quantity]
-    if not items and trade.lot_stock.has_serials(label.gtin, label.lot or ""):
-        raise SupplyChainError("product.serial_needed", f"the packs of lot {label.lot} have serial numbers", "serial")
-    detail = f"this patient or ward has {len(items)} packs of lot {label.lot} from here, not {quantity}"
-    raise SupplyChainError("product.not_dispensed", detail, "patient")
+    if not trade.recipients.stored_of_lot(label.gtin, label.lot or ""):
+        trade.lot_stock.entry(label.gtin, label.lot or "")  # Names a mistyped lot.
+    return trade.recipients.last_given(label, quantity, patient, ward or "")
 
 
 def _pack_of(item: GivenItem, trade: SupplyChainComponents) -> Pack:

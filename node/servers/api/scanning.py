@@ -26,7 +26,9 @@ from node.hospital.services import NodeServices
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
 from node.hospital.supply_chain.verification import PackVerificationFacts, is_made_by_a_member
 from node.hospital.supply_chain.wiring import SupplyChainComponents
-from node.servers.api.responses import ProblemError, hint_for_code, message_for_code
+from node.ledger.contracts.entries import Patient
+from node.ledger.contracts.signers import load_key_owner
+from node.servers.api.responses import ProblemError, hint_for_code, message_for_code, parse_did_param
 from storage.ledger import Ledger
 
 T = TypeVar("T")
@@ -62,6 +64,14 @@ async def translate_supply_chain_errors(work: Awaitable[T]) -> T:
         raise ProblemError(
             status, error.code, str(error), field=error.field, hint=error.hint or hint_for_code(error.code)
         ) from None
+
+
+def read_patient_code(ledger: Ledger, code: str) -> bytes:
+    """Return the DID of the patient whose code was scanned, or raise ``ProblemError``."""
+    found = load_key_owner(ledger.state, parse_did_param(code, "patient"))
+    if found is None or not isinstance(found[1], Patient):
+        raise ProblemError(400, "request.invalid", "this is not the code of a patient", field="patient")
+    return found[0]
 
 
 class PackFactCollector:

@@ -2,6 +2,7 @@
 import { words } from '../words/words.js';
 import { Chart } from './chart/chart.js';
 import { arrivingRecords, overviewOf } from './gaps.js';
+import { ownImplants } from './my_implants.js';
 import { RecordFile } from './record_list.js';
 import { doing, h, nothing } from './view.js';
 
@@ -17,6 +18,7 @@ export async function show(here) {
       h('a', { class: 'button no-print', id: 'download', href: '#take' }, words('records.download'))),
     names.hasPatient(patient) && h('p', { id: 'whose', 'data-on-each-sheet': true }, names.patient(patient)),
     ...arrivingRecords(here, patient, overview, (current) => records(here, current)),
+    ownImplants(here),
   ];
 }
 

@@ -5,6 +5,7 @@ import { Trouble } from '../js/errors.js';
 import { getAll } from '../js/node.js';
 import { words } from '../words/words.js';
 import { gapLines, gapWarning, overviewOf } from './gaps.js';
+import { ownImplants } from './my_implants.js';
 import { ownPurpose } from './my_records.js';
 import { failures, openRecords } from './record_list.js';
 import { otherChartsNote } from './own_charts.js';
@@ -34,7 +35,7 @@ export async function show(here) {
   const isWarned = first.incomplete?.some(({ cause }) => cause === 'linked');
   return [h('h1', {}, words('page.take')), lead(words('take.lead')), !isWarned && await otherChartsNote(here), ...warning, h('div', { class: 'stack' },
     h('section', { class: 'card stack' }, h('h2', {}, words('take.readable')), h('p', {}, words('take.document')),
-      h('p', {}, h('a', { class: 'button main', id: 'to-document', href: '#document/make' }, words('take.pdf')))), place)];
+      h('p', {}, h('a', { class: 'button main', id: 'to-document', href: '#document/make' }, words('take.pdf')))), place, ownImplants(here))];
 }
 
 function offer(here, records, told) {

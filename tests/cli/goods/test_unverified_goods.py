@@ -222,3 +222,15 @@ def test_a_device_with_a_hibc_code_is_recorded_followed_and_recalled(network):
     for node in network.nodes:
         product(network, "recall --local --gtin e260ppauxemo19 --lot 7 --reference D-1 --yes", node=node)
         assert product(network, "lot --gtin E260PPAUXEMO19 --lot 7", node=node)["here"]["patients"] == [DID]
+
+
+def test_a_patient_who_was_recorded_by_mistake_is_told_that_the_notice_was_not_for_her(network):
+    right = register_without_key(network)
+    product(network, f"dispense {TO_PIA} --serial 1")
+    product(network, f"{RECALL} --yes")
+    assert notices(network) == [("recall", f"GTIN {GTIN}", LOT)]
+
+    product(network, f"dispense {OF_LOT} --serial 1 --patient {right} --instead-of {DID}")
+
+    assert notices(network) == [("recall-misdirected", f"GTIN {GTIN}", LOT)]
+    assert product(network, f"lot {OF_LOT}")["here"]["patients"] == [right]

@@ -101,7 +101,7 @@ def give_out_only_what_waits(pc: Browser) -> None:
     pc.see("#give-all", "3 packs")
     check(pc)
     pc.see("#verdict", "Unnamed product")
-    press(pc, TAB * 7 + ENTER)  # Past the camera, "Dispense all", the patient search and "Dispense", to "Put back".
+    press(pc, TAB * 9 + ENTER)  # Past the camera, "Dispense all", patient, ward and "Dispense", to "Put back".
     pc.see("#packs li", "0003 in stock")
     press(pc, ENTER)
     pc.see("#verdict", "2 packs were dispensed")

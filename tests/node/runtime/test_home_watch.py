@@ -103,7 +103,7 @@ def use(folder: Path, number: int) -> None:
     patient = bytes([number]) * 32
     with parts_of(folder) as parts:
         parts.hospital.data_keys.put_value(patient, b"a name")
-        parts.hospital.supply_chain.stock_store.keys.new_key()
+        parts.hospital.supply_chain.stock_store.keys.new_key(0)
         WrappedKeyBackupStore(home.key_boxes_file, parts.hospital.store).keep(patient, "", b"boxes", [patient], b"")
         mailbox = NotificationAddress(
             id="1", address="a@example.org", language="en", names=False, key=b"", code="1", asked_ms=0
@@ -263,8 +263,8 @@ async def test_an_old_copy_stays_named_when_it_has_grown_again_until_its_loss_is
 ) -> None:
     set_back(home / "trade" / "book.db", homes / "older" / "trade" / "book.db")
     async with watched(home) as (parts, _):
-        parts.hospital.supply_chain.stock_store.keys.new_key()
-        parts.hospital.supply_chain.stock_store.keys.new_key()
+        parts.hospital.supply_chain.stock_store.keys.new_key(0)
+        parts.hospital.supply_chain.stock_store.keys.new_key(0)
 
     grown = await complaints(home)
     shutil.copyfile(home / MISSING, home / ACCEPTED)
@@ -301,7 +301,7 @@ async def test_a_changed_key_of_goods_is_named(home: Path) -> None:
 async def test_keys_of_goods_are_checked_at_a_fixed_pace_across_restarts(home: Path, count: int) -> None:
     with parts_of(home) as parts, patch.object(home_watch, "KEYS_PER_TURN", 4):
         goods = parts.hospital.supply_chain.stock_store
-        keys = [goods.keys.new_key() for _ in range(count)]
+        keys = [goods.keys.new_key(0) for _ in range(count)]
         intact = goods._file.rows("SELECT * FROM keys")
         goods._file.write("UPDATE keys SET sealed = x'00' WHERE public = ?", [(key,) for key in keys])
         for left in range(len(intact), 0, -4):

@@ -21,6 +21,7 @@ from caretrace.protocol.barcodes import digital_link
 from caretrace.protocol.gs1 import Gs1Error
 from caretrace.protocol.product import Ending, Level, Reason, lot_id
 from caretrace.protocol.product_state import LOTS
+from node.hospital.member.threads import in_thread
 from node.hospital.supply_chain.epcis.comparison import (
     ANNOUNCEMENT_PAUSE_S,
     ANNOUNCEMENT_TRIES,
@@ -61,6 +62,7 @@ from node.hospital.supply_chain.epcis.parsing import (
     read_lot_and_expiry,
 )
 from node.hospital.supply_chain.epcis.quantities import PackCounts, QuantityEventExecutor, pack_counts_by_lot
+from node.hospital.supply_chain.labels import PackLabel
 from node.hospital.supply_chain.operations import ShippingAgreement
 from node.hospital.supply_chain.sending import Submission
 from node.hospital.supply_chain.stock import Pack, SupplyChainError
@@ -273,11 +275,15 @@ class EventExecutor:
         done: list[Submission] = []
         if step in RECEIVING:
             if "returned" in dispositions.current and isinstance(patient := fields.get(OWN_NAMESPACE + "patient"), str):
-                given_to = self._supply_chain.lot_stock.given_to
-                packs = [pack for lot, count in counts.items() for pack in given_to(*lot, parse_did(patient), count)]
-                return [await self._supply_chain.dispensing.take_back(pack) for pack in packs]
+                return await self._take_back_counted(counts, parse_did(patient))
             done = await quantities.receive_or_cancel(event, counts)
         return await self._counted_aside(done, counts, dispositions.reason) if dispositions.reason else done
+
+    async def _take_back_counted(self, counts: PackCounts, patient: bytes) -> list[Submission]:
+        items = []
+        for lot, count in counts.items():
+            items += await in_thread(self._supply_chain.recipients.last_given, PackLabel(*lot), count, patient)
+        return await self._supply_chain.dispensing.take_back_items(items)
 
     async def _pack_counted(self, event: AggregationEvent, counts: PackCounts) -> list[Submission] | None:
         """Put packs without serial numbers into a container, or take them out."""

@@ -2,15 +2,17 @@
 
 import hmac
 from collections.abc import Iterable, Sequence
-
-from nacl.utils import random
+from functools import lru_cache
+from threading import Lock
 
 from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
 from caretrace.protocol.signatures import public_key_of
 from node.hospital.member.custodian import Custodian
 from node.hospital.supply_chain.stock_store.file import StockFile
 
-SEED_BYTES = 32
+KEYS_PER_MINUTE = 32
+SEARCHED_MINUTES = 12
+"""A shipment is committed within ten minutes of its key. In a busy minute, keys are taken from the next ones."""
 _SEALED_KEYS = "SELECT CAST(public AS BLOB) AS id, CAST(coalesce(sealed, '') AS BLOB) FROM keys"
 
 
@@ -21,10 +23,37 @@ class HolderKeyStore:
         """Use ``StockStore.keys``."""
         self._file = file
         self._custodian = custodian
+        self._next_number = 0
+        self._numbering = Lock()
+        self._keys_of_minute = lru_cache(4 * SEARCHED_MINUTES)(self._derive_minute)
 
-    def new_key(self) -> bytes:
-        """Make and store a key that will hold goods. Return its public half."""
-        return self._keep(random(SEED_BYTES))
+    def new_key(self, now_s: int) -> bytes:
+        """Make and store a key that will hold a shipment. Return its public half.
+
+        It is derived from the time. A counter would go back with a restore, and two shipments would share a key.
+        """
+        with self._numbering:
+            self._next_number = max(self._next_number, now_s // 60 * KEYS_PER_MINUTE)
+            while True:
+                seed = self._shipment_seeds(self._next_number)[0]
+                self._next_number += 1
+                if not self.is_own(public_key_of(seed)):
+                    return self._keep(seed)
+
+    def regain_shipment_key(self, receiver: bytes, shipped_s: int) -> bool:
+        """Store a shipment's key again if ``new_key`` has made it. Return whether it has."""
+        for offset in range(-SEARCHED_MINUTES, SEARCHED_MINUTES + 1):
+            if seed := self._keys_of_minute(shipped_s // 60 + offset).get(receiver):
+                self._keep(seed)
+                return True
+        return False
+
+    def _derive_minute(self, minute: int) -> dict[bytes, bytes]:
+        numbers = range(minute * KEYS_PER_MINUTE, (minute + 1) * KEYS_PER_MINUTE)
+        return {public_key_of(seed): seed for number in numbers for seed in self._shipment_seeds(number)}
+
+    def _shipment_seeds(self, number: int) -> list[bytes]:
+        return self._derive(b"caretrace/shipment-key", number.to_bytes(8))
 
     def key_for(self, series: bytes) -> bytes:
         """Store the key that will hold a new series. It is derived, so that a restored home can make it again."""
@@ -35,7 +64,10 @@ class HolderKeyStore:
         return any(self._keep(seed) for seed in self._seeds_for(series) if public_key_of(seed) == holder)
 
     def _seeds_for(self, series: bytes) -> list[bytes]:
-        subject = b"caretrace/series-key" + self._custodian.chain_id + series
+        return self._derive(b"caretrace/series-key", series)
+
+    def _derive(self, purpose: bytes, name: bytes) -> list[bytes]:
+        subject = purpose + self._custodian.chain_id + name
         return [hmac.digest(secret, subject, "sha256") for secret in self._custodian.encryption_secrets]
 
     def _keep(self, seed: bytes) -> bytes:

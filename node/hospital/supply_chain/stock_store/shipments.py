@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 
 from caretrace.protocol.codec import encode
-from node.hospital.supply_chain.shipment_terms import TERMS, EarlierShipment, ShipmentTerms
+from node.hospital.supply_chain.shipment_terms import LINEAGE_MAX, TERMS, EarlierShipment, ShipmentTerms
 from node.hospital.supply_chain.stock_store.file import StockFile
 
 
@@ -23,6 +23,21 @@ class ShipmentStore:
         """Return the terms of a shipment, if this member knows them."""
         rows = self._file.rows("SELECT terms FROM shipments WHERE shipment = ?", shipment)
         return TERMS.decode(rows[0][0]) if rows else None
+
+    def without_prices(self, shipments: Iterable[bytes]) -> tuple[EarlierShipment, ...]:
+        """Return the terms of earlier shipments, as the next receiver of their goods may see them."""
+        known = ((shipment, self.terms_of(shipment)) for shipment in sorted(shipments))
+        found = (EarlierShipment(shipment, terms.without_price()) for shipment, terms in known if terms is not None)
+        return tuple(found)[:LINEAGE_MAX]
+
+    @property
+    def compared_ms(self) -> int | None:
+        """The block time up to which this file has been compared with the ledger."""
+        return self.arrived_ms(b"")
+
+    def mark_compared(self, time_ms: int) -> None:
+        """Store ``compared_ms`` as the arrival of the empty id. A new table would break a merger in older releases."""
+        self._file.write("REPLACE INTO arrivals VALUES (x'', ?)", [(time_ms,)])
 
     def record_arrival(self, shipment: bytes, time_ms: int) -> None:
         """Record when a shipment, or the first part of it, arrived here."""

@@ -9,7 +9,7 @@ import { custodyPart } from './custody.js';
 import { feedOf, framed } from './frame.js';
 import { noticeList } from './notices.js';
 import { nextStep, packList } from './pack_list.js';
-import { recipientSearch } from './recipient.js';
+import { recipientSearch, wardChoice } from './recipient.js';
 import { camera, scannerSetup } from './scanners.js';
 import { Till } from './till.js';
 import { verdict } from './verdict.js';
@@ -78,6 +78,8 @@ export async function show(here) {
   const notices = await feedOf(here, '/v1/counter/notices', noticeList, () => till.refresh());
   await till.restore(kept.read()).then(() => { isRestored = true; }, (error) => till.tell({ colour: 'amber', error }));
   draw();
+  const focus = () => field.focus({ preventScroll: true });
+  const ward = await wardChoice(here, till, focus);
   listen(field, {
     scanned: (/** @type {string} */ text, /** @type {boolean} */ sure) => till.scanned({ text, sure }),
     entered: () => till.giveAll(),
@@ -92,6 +94,6 @@ export async function show(here) {
         <div class="scan"><label class="field">${words('counter.field')}${field}</label>${button}</div>
         ${video}${answer}${custody.place}
       </div>
-      <div>${recipientSearch(here, till, () => field.focus({ preventScroll: true }))}${list}${await scannerSetup()}</div>
+      <div>${recipientSearch(here, till, focus)}${ward}${list}${await scannerSetup()}</div>
     </div>`);
 }

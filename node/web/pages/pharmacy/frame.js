@@ -6,7 +6,7 @@ import { html, omitted, render } from '../template.js';
 import { doing, say } from '../view.js';
 import { why } from './goods.js';
 
-const PAGES = ['counter', 'receiving', 'recalls'];
+const PAGES = ['counter', 'stock', 'receiving', 'recalls'];
 const EVERY_S = 10;
 
 /**
@@ -17,9 +17,9 @@ export const framed = (shown, content) => html`
   <div class="pharmacy">
     <header>
       <h1>${words(`page.${shown}`)}</h1>
-      <nav aria-label=${words('goods.pages')}>
+      ${PAGES.includes(shown) ? html`<nav aria-label=${words('goods.pages')}>
         ${PAGES.map((page) => html`<a href="#${page}" aria-current=${page === shown ? 'page' : omitted}>${words(`page.${page}`)}</a>`)}
-      </nav>
+      </nav>` : omitted}
     </header>
     ${content}
   </div>`;

@@ -43,7 +43,7 @@ function line(here, till, row) {
         ${productName(found)}
         <small><b>${found.serial ?? words('goods.ofLot', { lot: found.lot })}</b> ${statusOf(here, row)}</small>
         ${'may_give_unverified' in found ? html`<small>${words('counter.unverified')}</small>` : omitted}
-        ${row.recipient === undefined ? omitted : html`<small class="recipient">${row.recipient ? here.names.patient(row.recipient) : words('counter.toNobody')}</small>`}
+        ${row.recipient === undefined ? omitted : html`<small class="recipient">${row.recipient ? here.names.patient(row.recipient) : row.ward ?? words('counter.toNobody')}</small>`}
       </div>
       <span class="row">
         ${isWaiting(row) ? [
@@ -73,7 +73,9 @@ export function nextStep(here, till) {
         <p id="recipient" class="row">
           <strong>${words('counter.for', { who: here.names.patient(till.patient) })}</strong>
           ${button('nobody', () => till.removePatient())}
-        </p>` : count ? html`<p class="soft" id="no-recipient">${words('counter.notChosen')}</p>` : omitted}
+        </p>` : omitted}
+      ${till.ward && !till.patient ? html`<p id="to-ward"><strong>${words('counter.for', { who: till.ward })}</strong></p>` : omitted}
+      ${count && !till.ward && !till.patient ? html`<p class="soft" id="no-recipient">${words('counter.notChosen')}</p>` : omitted}
     </div>`;
 }
 

@@ -1,6 +1,6 @@
-// Chooses the patient at the counter by MRN, or by name and birth date.
+// Chooses the patient at the counter by MRN, or by name and birth date. Or chooses a ward.
 import { mrnValue } from '../../js/mrn.js';
-import { post } from '../../js/node.js';
+import { get, post } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { nameAndBirth } from '../names.js';
 import { plainField } from '../search.js';
@@ -11,7 +11,7 @@ import { doing, say } from '../view.js';
 
 /**
  * @param {import('./goods.js').Here} here
- * @param {import('./till.js').Till} till
+ * @param {Pick<import('./till.js').Till, 'scanned' | 'removePatient'>} till
  * @param {() => void} onChosen
  */
 export function recipientSearch({ me }, till, onChosen) {
@@ -41,4 +41,27 @@ export function recipientSearch({ me }, till, onChosen) {
       found.length ? html`<ul class="lines" id="recipients">${found.map(line)}</ul>` : omitted}`;
   });
   return place;
+}
+
+/**
+ * @param {import('./goods.js').Here} here
+ * @param {import('./till.js').Till} till
+ * @param {() => void} onChosen
+ */
+export async function wardChoice({ me }, till, onChosen) {
+  // These are only suggestions, so the counter opens without them.
+  /** @type {{ wards: string[] }} */
+  const { wards } = await get(me, '/v1/counter/wards').catch(() => ({ wards: [] }));
+  const choose = doing(async (/** @type {HTMLFormElement} */ form) => {
+    const typed = String(new FormData(form).get('ward')).trim();
+    till.chooseWard(wards.find((ward) => ward.toLowerCase() === typed.toLowerCase()) ?? typed);
+    form.reset();
+    onChosen();
+  });
+  return html`
+    <form id="choose-ward" class="scan" @submit=${choose}>
+      <label class="field">${words('counter.ward')}<input name="ward" list="wards" maxlength="128" autocomplete="off"></label>
+      <datalist id="wards">${wards.map((ward) => html`<option value=${ward}></option>`)}</datalist>
+      <button>${words('counter.choose')}</button>
+    </form>`;
 }

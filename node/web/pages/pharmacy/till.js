@@ -21,7 +21,7 @@
  * @property {string} [handover]
  * @property {boolean} [unconfirmed]
  * @property {string | null} [fault]
- * @typedef {{ code: Code, found: Verdict, isInHand?: boolean, isBusy?: boolean, isUnsure?: boolean, recipient?: string | null, scannedMs?: number }} Row
+ * @typedef {{ code: Code, found: Verdict, isInHand?: boolean, isBusy?: boolean, isUnsure?: boolean, recipient?: string | null, ward?: string, scannedMs?: number }} Row
  * @typedef {object} Display
  * @property {string} colour
  * @property {string} [sentence] the key of its words; without it or an `error`, it is the verdict on `found`
@@ -59,6 +59,8 @@ export class Till {
   display = READY;
   /** @type {string | null} */
   patient = null;
+  /** Gets the packs if no patient is chosen. */
+  ward = '';
   #link;
   #scans = Promise.resolve();
   #unanswered = 0;
@@ -118,11 +120,18 @@ export class Till {
     if (ready.length && !this.#unanswered) await this.give(ready);
   }
 
-  /** Begin with the next person: no pack waits, and no patient is chosen. */
+  /** Begin with the next person: no pack waits, and no patient or ward is chosen. */
   clear() {
+    this.ward = '';
     this.patient = null;
     this.putBack(this.rows.filter(isWaiting));
     this.tell(READY);
+  }
+
+  /** @param {string} ward */
+  chooseWard(ward) {
+    this.ward = ward;
+    this.removePatient();
   }
 
   removePatient() {
@@ -156,11 +165,13 @@ export class Till {
   /** @param {Row[]} rows */
   async give(rows, unchecked = false) {
     const { patient, display } = this;
-    const giving = rows.map((row) => this.#change(row, 'give', { patient, unchecked, unverified: row.found.may_give_unverified }));
+    const ward = this.ward && !patient ? { ward: this.ward } : {};
+    const giving = rows.map((row) => this.#change(row, 'give', { patient, ...ward, unchecked, unverified: row.found.may_give_unverified }));
     // The next pack may be for the next person in the queue.
     if (!this.rows.some(isWaiting)) this.patient = null;
     if ((await Promise.all(giving)).every(Boolean)) {
       const sentence = rows[0].found.reported === false ? 'counter.doneUnchecked' : 'counter.done';
+      if (this.ward === ward.ward && !this.rows.some(isWaiting)) this.ward = '';
       // A verdict on a later scan stays.
       if (display === this.display) this.display = { colour: '', sentence, given: rows };
     } else if (this.patient && this.patient !== patient) this.putBack(rows);
@@ -196,6 +207,7 @@ export class Till {
       this.patient = null; // If this code is damaged, the packs must not go to the previous patient.
       this.#link.checkPatient(text);
       this.patient = text;
+      this.ward = '';
       this.tell({ colour: '', sentence: 'counter.chosen' });
       return;
     }
@@ -242,7 +254,7 @@ export class Till {
    * Returns whether it worked. After a failure the pack is checked again: it may have been recalled since its scan.
    * @param {Row} row
    * @param {string} act
-   * @param {{ patient?: string | null, unchecked?: boolean, unverified?: boolean }} more
+   * @param {{ patient?: string | null, ward?: string, unchecked?: boolean, unverified?: boolean }} more
    */
   async #change(row, act, more = {}) {
     const { gtin, serial, lot, expiry, handover, answer } = row.found;
@@ -250,7 +262,7 @@ export class Till {
     this.#link.draw();
     try {
       row.found = await this.#link.change(act, { gtin, serial, lot, expiry, handover, ...more });
-      Object.assign(row, { isInHand: false, isBusy: false, recipient: more.patient, code: { ...row.code, handover: row.found.handover } });
+      Object.assign(row, { isInHand: false, isBusy: false, recipient: more.patient, ward: more.ward, code: { ...row.code, handover: row.found.handover } });
       return true;
     } catch (/** @type {any} */ error) {
       const found = await this.#link.ask(row.code).catch(() => null);

@@ -26,10 +26,10 @@ export function sentenceOf({ me, names }, found) {
 }
 
 /**
- * @param {Verdict} found
+ * @param {Partial<Omit<Verdict, 'serial'>> & { serial?: string | null }} found
  * @param {number} waiting how many packs with this code wait
  */
-function packFacts(found, waiting) {
+export function packFacts(found, waiting) {
   const facts = [
     [words('goods.expires'), found.expires && expiryDay(found.expires)],
     [words('goods.lot'), found.lot],
@@ -50,13 +50,20 @@ export function verdict(here, { display, rows }) {
   const text = error ? why(error) : (sentence && words(sentence, { count: given.length })) || (found && sentenceOf(here, found));
   const waiting = rows.filter((each) => isWaiting(each) && each.code.text === row?.code.text).length;
   const names = given.map(({ found: pack }) => pack.serial ?? words('goods.ofLot', { lot: pack.lot }));
+  return verdictBox(colour, text, html`
+    ${found?.gtin ? packFacts(found, waiting) : omitted}
+    ${given.length ? html`<small>${someOf([...new Set(names)])}</small>` : omitted}`);
+}
+
+/**
+ * @param {string} colour
+ * @param {unknown} text
+ * @param {unknown} details
+ */
+export function verdictBox(colour, text, details = omitted) {
   return html`
     <div id="verdict" class="verdict ${colour}" role="status" aria-live="assertive">
       ${colour ? html`<svg class="icon" aria-hidden="true">${svg`<use href="/icons.svg#${colour === 'green' ? 'check' : 'alert'}"></use>`}</svg>` : omitted}
-      <div>
-        <strong>${text}</strong>
-        ${found?.gtin ? packFacts(found, waiting) : omitted}
-        ${given.length ? html`<small>${someOf([...new Set(names)])}</small>` : omitted}
-      </div>
+      <div><strong>${text}</strong> ${details}</div>
     </div>`;
 }

@@ -204,7 +204,7 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     merger.old.logins_folder.mkdir(exist_ok=True)
     for name, content in (("a" * 64, b"a kept key"), ("journal-2027-01.jsonl", b"one\ntwo\n")):
         (merger.old.logins_folder / name).write_bytes(content)
-    goods = north.supply_chain.stock_store.keys.new_key()
+    goods = north.supply_chain.stock_store.keys.new_key(0)
     await trio.to_thread.run_sync(merger.back_up)
     merger.vote()
 

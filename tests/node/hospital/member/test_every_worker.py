@@ -54,7 +54,7 @@ from tests.support.research_ledger import rule
 from tests.support.small_ledger import Actor, service
 from tests.support.source_tree import python_files
 from tests.support.story import DAY_S
-from tests.support.trading_members import Traders
+from tests.support.trading_members import Traders, packs
 
 CASES = {}
 OWN_TESTS = {
@@ -411,6 +411,16 @@ async def message_announcements(world, trial):
     await trial.begin(world.south, lambda node: [node.messaging.announcements])
     await trial.node.messaging.store.add(PIA.key, build_notice("recall", PrivateMessageDetails(), 1))
     return lambda: (world.north.data_keys.rows("senders").get(PIA.key) or b"").count(b"south")
+
+
+@case(traders)
+async def lost_arrivals(world, trial):
+    await trial.begin(world.nodes["north"], lambda node: [node.supply_chain.lost_arrivals])
+    house = trial.node.supply_chain
+    await house.shipping.commission(GTIN, LOT, world.expiry_s, ["1"])
+    await house.dispensing.dispense(*packs(["1"]), PIA.key)
+    house.recipient_store.change(remove=house.recipients.stored_of_lot(GTIN, LOT))
+    return lambda: len(trial.node.supply_chain.recipients.stored_of_lot(GTIN, LOT))
 
 
 @case(traders)

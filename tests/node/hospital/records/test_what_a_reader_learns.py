@@ -293,7 +293,7 @@ NOT_ASKED = {
         GET /v1/corrections, GET /v1/records/{record}/correction, GET /v1/records/{record}/erasure,
         GET /v1/sensitive-records, POST /v1/messages/list, custody.closed_to_guardian, custody.key-box-inventory,
         custody.key-boxes, custody.log, custody.message-waits, custody.message-watermark, custody.messages,
-        custody.request, identity.activate
+        custody.request, GET /v1/products/patient-implants, identity.activate
     """,
     "it serves a study": """
         POST /v1/accesses/{access}/view, POST /v1/studies/{study}/export, custody.research, custody.study-export,
@@ -304,7 +304,7 @@ NOT_ASKED = {
         custody.namesake-moved, custody.namesakes, custody.standing_denials, custody.tombstones, custody.wholes,
         custody.withdrawn-corrections, identity.count, identity.desk_discover, identity.discover, identity.mrn,
         identity.traits, staff, trade.cancel, trade.delivery, trade.hand-in, trade.key, trade.list, trade.pay,
-        trade.report, trade.implant_notes, trade.implants, identity.name_matches, custody.refused_opening
+        trade.report, trade.repeat, trade.implant_notes, trade.implants, identity.name_matches, custody.refused_opening
     """,
 }
 """The other ways, by the reason why the table does not need them."""

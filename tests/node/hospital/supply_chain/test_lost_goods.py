@@ -1,5 +1,6 @@
 """A member whose book is older than the ledger gets back the packs that it has commissioned since, or names them."""
 
+import shutil
 from collections.abc import Container, Iterator
 from contextlib import closing
 from pathlib import Path
@@ -7,12 +8,18 @@ from pathlib import Path
 import pytest
 import trio
 
+from caretrace.keys.did import encode_did
+from caretrace.operations.goods import Dispense
+from caretrace.protocol.product import lot_id
 from node.hospital.supply_chain.lost_goods import LostStockRecovery
 from node.hospital.supply_chain.stock_store.keys import HolderKeyStore
 from node.hospital.vault.inventory import DataLoss
 from node.ledger.views.index import LedgerIndex
+from node.servers.api.recipient_operations import record_or_submit
+from tests.support.api_server import until
 from tests.support.product_ledger import GTIN, LOT
-from tests.support.trading_members import Traders, packs
+from tests.support.small_ledger import Actor
+from tests.support.trading_members import SSCC, Traders, packs
 
 
 @pytest.fixture
@@ -55,7 +62,7 @@ def test_a_commission_that_packs_have_left_is_named_and_returns_once_that_is_acc
 def test_packs_with_the_random_key_of_an_earlier_release_are_named_at_their_maker_only(
     traders: Traders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(HolderKeyStore, "key_for", lambda book, _: book.new_key())
+    monkeypatch.setattr(HolderKeyStore, "key_for", lambda book, _: book.new_key(0))
     traders.run(lambda: traders.commission(["0001", "0002"]))
     lose_book(traders)
 
@@ -88,3 +95,49 @@ def test_a_restored_node_fetches_the_serial_numbers_of_all_products(traders: Tra
     trio.run(start)
 
     assert sorted(map(south.serials.serials_of, south.serials.series())) == [("0001",), ("0002",), ("0003",)]
+
+
+def test_a_restored_hospital_regains_its_arrivals_and_counts_the_patients_that_it_has_lost(traders: Traders) -> None:
+    north = traders.houses["north"]
+    west = traders.houses["west"]
+    pia = Actor("pia").key
+    traders.run(lambda: traders.commission(["1", "2", "3", "4"]))
+    traders.run(lambda: north.shipping.pack(packs(["2", "3"]), [], SSCC))
+    traders.run(lambda: traders.deliver("north", "west", packs(["1"]), []))
+    shutil.copytree(traders.folder / "west/trade", traders.folder / "backup")
+    traders.run(lambda: traders.deliver("north", "west", [], [SSCC]))
+    in_transit = traders.run(lambda: traders.ship("north", "west", packs(["4"]), []))
+    traders.run(lambda: west.dispensing.dispense(*packs(["1"]), pia))
+    west.recipient_store.change(remove=west.recipients.stored_of_lot(GTIN, LOT))
+    traders.leave("west")
+    shutil.rmtree(traders.folder / "west/trade")
+    (traders.folder / "backup").rename(traders.folder / "west/trade")
+    traders.come_back("west")
+    west = traders.houses["west"]
+
+    async def carry_on() -> None:
+        await until(lambda: len(west.inventory.shipments()) == 3)
+        await traders.settled(west.shipping.receive(in_transit, accept=True))
+        await traders.settled(west.shipping.unpack(SSCC))
+        await traders.settled(west.dispensing.dispense(*packs(["2"]), pia))
+        await north.dispensing.recall(GTIN, LOT, [], 1)
+        await until(lambda: north.inventory.of_lot(lot_id(GTIN, LOT)).holders)
+
+    traders.run(carry_on)
+
+    (report,) = north.inventory.of_lot(lot_id(GTIN, LOT)).holders
+    assert (report.held, report.dispensed, west.recall_work.listed()[0].unnamed) == (2, 2, 1)
+    trio.run(record_or_submit, Dispense(gtin=GTIN, serial="1", patient=encode_did(pia), past=True), west)
+    assert not west.recall_work.listed()[0].unnamed
+
+
+def test_each_shipment_has_its_own_key_which_only_its_receiver_recognises(traders: Traders) -> None:
+    now_s = traders.chain.time_s
+    keys = {traders.houses["north"].stock_store.keys.new_key(now_s) for _ in range(100)}
+    lose_book(traders)
+
+    def count_regained(member: str) -> int:
+        return sum(traders.houses[member].stock_store.keys.regain_shipment_key(key, now_s + 590) for key in keys)
+
+    assert (count_regained("north"), count_regained("south")) == (100, 0)
+    assert traders.houses["north"].stock_store.keys.new_key(now_s) not in keys

@@ -57,7 +57,7 @@ def test_a_maker_does_not_approve_a_return_to_the_key_of_another(traders):
         await north.dispensing.recall(GTIN, LOT, [], 1)
         agreed = ShippingAgreement((), "", traders.chain.time_s + DAY_S)
         selling = south.shipping.send(
-            south.stock.select([], [SSCC]), "north", agreed, west.stock_store.keys.new_key(), back=True
+            south.stock.select([], [SSCC]), "north", agreed, west.stock_store.keys.new_key(0), back=True
         )
         assert await refusal(selling) == "receiver.unreachable"
 

@@ -391,3 +391,46 @@ def test_the_pack_that_has_not_arrived_is_reported_missing(tmp_path: Path) -> No
         assert [(await pharmacy.scan(each))["answer"] for each in ("0004", "0005")] == ["genuine", "quarantined"]
 
     at_the_counter(tmp_path, work, RELEASED)
+
+
+def test_a_nurse_records_and_corrects_implants_which_only_their_patient_sees(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        chain = pharmacy.traders.chain
+        nina = Actor("nina")
+        quinn = Actor("quinn")
+        chain.enrol(nina, "west", "nurse")
+        chain.register(quinn)
+        for patient in (PIA, quinn):
+            chain.grant(patient, provision(members=("west",), actions=("share",), purposes=("PATSFTY",)))
+        for_quinn = {"patient": encode_did(quinn.key)}
+
+        async def pias_implants(reader: Actor) -> dict:
+            return (await pharmacy.client.get("/v1/products/patient-implants", params=FOR_PIA, auth=By(reader))).json()
+
+        await pharmacy.act("give", "0001", ward="Theatre")
+        await pharmacy.act("give", "0002", **for_quinn)
+        assert await pharmacy.ask("wards") == {"wards": ["Theatre"]}
+        pharmacy.client.auth = By(nina)
+
+        assert await pharmacy.act("implants", "0001", **for_quinn) == "implanted"
+        assert await pharmacy.act("implants/undo", "0001", **for_quinn) == "genuine"
+        await pharmacy.recall("0001")
+        assert await pharmacy.act("implants", "0001", **for_quinn) == "product.recalled"
+        assert await pharmacy.act("implants", "0001", **for_quinn, past=True) == "implanted"
+        assert await pharmacy.act("implants", "0001", **FOR_PIA, past=True) == "product.already_dispensed"
+        assert await pharmacy.act("implants", "0001", **FOR_PIA, corrects=True) == "implanted"
+        assert [(each["serial"], each["recalled"]) for each in (await pias_implants(PIA))["implants"]] == [
+            ("0001", True)
+        ]
+
+        assert await pharmacy.act("implants", "0002", **FOR_PIA, corrects=True) == "product.not_dispensed"
+        assert await pharmacy.act("implants/undo", "0002", **for_quinn) == "product.not_dispensed"
+        refused = {await pharmacy.act(act, "0003") for act in ("give", "undo", "receive", "recalls", "tasks")}
+        refused |= {(await pharmacy.ask(route))["code"] for route in ("notices", "stock", "wards", "arrivals")}
+        refused |= {(await pias_implants(reader))["code"] for reader in (nina, quinn, PAULA)}
+        for other in (SAM, PIA):
+            pharmacy.client.auth = By(other)
+            refused.add(await pharmacy.act("implants", "0003", **FOR_PIA))
+        assert refused == {"http.not_yours"}
+
+    at_the_counter(tmp_path, work)

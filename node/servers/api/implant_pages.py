@@ -1,0 +1,218 @@
+"""The routes with which a nurse records an implant, and with which its patient sees it."""
+
+from dataclasses import replace
+from itertools import compress
+
+import msgspec
+from fastapi import Request
+
+from caretrace.answers.product import DeviceVerdict, ImplantedDevice, PatientImplants
+from caretrace.keys.did import encode_did
+from caretrace.operations import goods
+from caretrace.operations.product import PATIENT_IMPLANTS
+from node.hospital.member.threads import in_thread
+from node.hospital.people.person import Person
+from node.hospital.services import NodeServices
+from node.hospital.supply_chain.dispensing import WARD
+from node.hospital.supply_chain.labels import PackLabel
+from node.hospital.supply_chain.recipient_store import GivenItem
+from node.hospital.supply_chain.stock import Pack, SupplyChainError
+from node.hospital.supply_chain.verification import decide_verdict
+from node.servers.api import authorization
+from node.servers.api.own_charts import find_activated_charts
+from node.servers.api.recipient_operations import record_or_submit
+from node.servers.api.responses import PatientDid, decode_json, parse_did_param
+from node.servers.api.routes import JSON, OWN_DATA, DisclosureLevel, route
+from node.servers.api.scanning import (
+    BarcodeReader,
+    InQuery,
+    PackFactCollector,
+    Scanned,
+    read_patient_code,
+    translate_supply_chain_errors,
+)
+
+_STAFF = authorization.allow_own_nurses_and_pharmacists
+
+
+class CounterImplant(goods.Single, frozen=True, kw_only=True):
+    """A device and its patient. With ``corrects``, its serial number was recorded for another patient by mistake.
+
+    ``past`` and ``from_ward`` are as in the operation ``implant``.
+    """
+
+    patient: str
+    past: bool = False
+    from_ward: str | None = None
+    corrects: bool = False
+
+    @property
+    def label(self) -> PackLabel:
+        """What is printed on the device."""
+        return PackLabel(self.gtin, self.lot, self.serial, self.expiry).normalised()
+
+
+class ImplantRecordingRoutes:
+    """The routes of the page for implants. They name no patient, and change no entry about a medicine."""
+
+    def __init__(self, services: NodeServices) -> None:
+        self._ledger = services.ledger
+        self._trade = services.supply_chain
+        self._barcodes = BarcodeReader(services.ledger, services.supply_chain)
+        self._verdicts = PackFactCollector(services)
+
+    @route("GET /v1/counter/device", reveals=DisclosureLevel.GOODS, people=_STAFF)
+    async def device(self, text: Scanned, lot: InQuery = "", serial: InQuery = "") -> DeviceVerdict:
+        """The verdict on a device. ``text`` is its barcode or, with ``lot`` or ``serial``, its product number."""
+
+        async def work() -> DeviceVerdict:
+            if lot or serial:
+                return await self._verdict(PackLabel(text, lot or None, serial or None).normalised())
+            read, fault = await self._barcodes.read(text)
+            if fault not in (None, "scan.separators"):
+                raise SupplyChainError(str(fault), "the scanner has changed the barcode", "text")
+            return await self._verdict(PackLabel(read["01"], read.get("10"), read.get("21"), read.get("17")))
+
+        return await translate_supply_chain_errors(work())
+
+    async def _verdict(self, label: PackLabel) -> DeviceVerdict:
+        entries = await in_thread(self._entries, label, reads_only=True)
+        on_wards = [each for each in entries if each.ward not in ("", WARD)]
+        if label.serial and entries and entries[0].is_implant:
+            answer = "implanted"
+        elif on_wards:
+            answer = await self._answer_on_ward(label, on_wards[0])
+        elif label.serial and entries:
+            answer = "dispensed"
+        else:
+            answer = await self._answer_in_stock(label)
+        return DeviceVerdict(
+            **label._asdict(),
+            answer=answer,
+            product=self._trade.stock_store.catalog.product(label.gtin),
+            wards=sorted({each.ward for each in on_wards}),
+        )
+
+    def _entries(self, label: PackLabel) -> list[GivenItem]:
+        if not label.serial:
+            return self._trade.recipients.without_serial(label)
+        item = self._trade.recipients.with_serial(label)
+        return [item] if item and not item.is_returned else []
+
+    async def _answer_on_ward(self, label: PackLabel, item: GivenItem) -> str:
+        if obstacle := await in_thread(self._trade.off_ledger.obstacle_on_ward, label, item, reads_only=True):
+            return obstacle
+        if not item.is_verified:
+            return "not-covered"
+        facts = replace(self._verdicts.request_facts(), block_s=self._ledger.head.header.time_ms // 1000)
+        return "genuine" if facts.is_fresh else "cannot-say"
+
+    async def _answer_in_stock(self, label: PackLabel) -> str:
+        trade = self._trade
+        if trade.off_ledger.is_unverifiable(label):
+            with_lot = label._replace(lot=label.lot or label.serial)
+            returned = await in_thread(trade.recipients.with_serial, label, reads_only=True)
+            return await in_thread(trade.off_ledger.obstacle, with_lot, returned, reads_only=True) or "not-covered"
+        if label.serial:
+            facts = await self._verdicts.facts(Pack(label.gtin, label.serial, label.lot, label.expiry))
+        else:
+            facts = await trade.verification.lot_facts(
+                label.gtin, label.lot or "", label.expiry, self._verdicts.request_facts()
+            )
+        return decide_verdict(facts).code
+
+    @route(
+        "POST /v1/counter/implants",
+        reveals=DisclosureLevel.GOODS,
+        people=_STAFF,
+        with_login="pages",
+        body=JSON.of(CounterImplant),
+    )
+    async def record_implant(self, request: Request) -> DeviceVerdict:
+        """Record that a patient has a device. The response is that of a new scan."""
+        body = decode_json(await request.body(), CounterImplant)
+        patient = read_patient_code(self._ledger, body.patient)
+
+        async def work() -> DeviceVerdict:
+            wrong = await in_thread(self._implant, body.label, None, reads_only=True) if body.corrects else None
+            operation = goods.Implant(
+                **body.label._asdict(),
+                patient=encode_did(patient),
+                unverified=True,
+                past=body.past,
+                from_ward=body.from_ward,
+                instead_of=encode_did(wrong.patient) if wrong else None,
+            )
+            return await self._run(operation, body.label, request)
+
+        return await translate_supply_chain_errors(work())
+
+    @route(
+        "POST /v1/counter/implants/undo",
+        reveals=DisclosureLevel.GOODS,
+        people=_STAFF,
+        with_login="pages",
+        body=JSON.of(CounterImplant),
+    )
+    async def undo_implant(self, request: Request) -> DeviceVerdict:
+        """Cancel an implant that was recorded by mistake. The response is that of a new scan."""
+        body = decode_json(await request.body(), CounterImplant)
+        patient = read_patient_code(self._ledger, body.patient)
+
+        async def work() -> DeviceVerdict:
+            item = await in_thread(self._implant, body.label, patient, reads_only=True)
+            if item.serial:
+                operation = goods.Undo(gtin=item.gtin, serials=[item.serial])
+            else:
+                operation = goods.Undo(gtin=item.gtin, lot=item.lot, quantity=1, patient=encode_did(patient))
+            return await self._run(operation, body.label, request)
+
+        return await translate_supply_chain_errors(work())
+
+    def _implant(self, label: PackLabel, patient: bytes | None) -> GivenItem:
+        """Return a patient's newest entry about a device, or without a patient the one with its serial number."""
+        charts = self._trade.recipients.charts_of(patient) if patient else None
+        entries = [each for each in self._entries(label) if (each.patient in charts if charts else each.serial)]
+        if not (entries and entries[0].is_implant):
+            raise SupplyChainError("product.not_dispensed", f"{label.describe()} is not recorded as such an implant")
+        return entries[0]
+
+    async def _run(self, operation: goods.Form, label: PackLabel, request: Request) -> DeviceVerdict:
+        for submitted in await record_or_submit(operation, self._trade, authorization.caller_did(request) or b""):
+            await self._trade.commit_waiter.wait_for(submitted.transaction)
+        return await self._verdict(label)
+
+
+class PatientImplantRoutes:
+    """The route for a patient's pages and her export."""
+
+    def __init__(self, services: NodeServices) -> None:
+        self._services = services
+        self._trade = services.supply_chain
+
+    @route(
+        PATIENT_IMPLANTS.name,
+        reveals=DisclosureLevel.RECORDS,
+        people=authorization.allow_patient_or_read_delegates,
+        view=OWN_DATA,
+    )
+    async def patient_implants(self, request: Request, patient: PatientDid) -> PatientImplants:
+        """The implants that this hospital has recorded or follows for a patient. They are no records on the ledger."""
+        did = parse_did_param(patient, "patient")
+        reader = authorization.caller_did(request) or did
+        store = self._services.messaging.store
+        charts = [did, *(await find_activated_charts(self._services, Person(chart=did)) if reader == did else ())]
+        is_shown = [await store.shows_notices(reader, chart) for chart in charts]
+        shown = [*compress(charts, is_shown)] if is_shown[0] else []
+        return PatientImplants(
+            hospital=self._trade.member,
+            implants=await in_thread(self._with_names, shown, reads_only=True),
+            may_record=self._trade.implants.may_record(did),
+            withheld=not all(is_shown),
+        )
+
+    def _with_names(self, charts: list[bytes]) -> list[ImplantedDevice]:
+        implants = [each for chart in charts for each in self._trade.implants.listed(chart)]
+        for each in implants:
+            each.product = self._trade.stock_store.catalog.product(each.gtin) or msgspec.UNSET
+        return implants

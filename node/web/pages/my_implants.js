@@ -1,0 +1,81 @@
+// A patient's implants. They are no records: this hospital keeps the list, so that a recall reaches her.
+import { parseDid, utf8 } from '../js/bytes.js';
+import { grant } from '../js/ledger.js';
+import { get } from '../js/node.js';
+import { stated, words } from '../words/words.js';
+import { html, omitted, render } from './template.js';
+import { doing, save } from './view.js';
+
+/**
+ * @typedef {{ gtin: string, product?: { name: string, strength: string | null }, lot: string, serial: string | null,
+ *   scanned: boolean, recalled: boolean, possibly: boolean, hospital: string, implanted: string }} Implant
+ * @typedef {{ hospital: string, implants: Implant[], may_record: boolean, withheld: boolean }} Implants
+ */
+
+/**
+ * @param {any} here
+ * @param {Implant} implant
+ */
+function line({ names }, implant) {
+  const { product, gtin, lot, serial } = implant;
+  const hospital = names.hospital(implant.hospital);
+  return html`
+    <li><div>
+      <b>${product ? [product.name, product.strength].join(' ') : words('implants.unnamed')}</b>
+      ${implant.recalled ? html`<p><strong>${words(implant.possibly ? 'implants.possibly' : 'implants.recalled', { hospital })}</strong></p>` : omitted}
+      <p>${words('implants.recorded', { hospital, day: stated(implant.implanted.slice(0, 10)) })}</p>
+      <p class="soft">${words(implant.scanned ? 'implants.withSerial' : 'implants.label', { gtin, lot, serial })}</p>
+    </div></li>`;
+}
+
+/**
+ * @param {any} here
+ * @param {Implants} found
+ * @param {() => Promise<void>} reload
+ */
+function permission({ me, network, patient, names, scopes }, found, reload) {
+  const hospital = names.hospital(found.hospital);
+  if (found.may_record) return html`<p class="soft" id="implants-allowed">${words('implants.allowed', { hospital })}</p>`;
+  if (scopes && !scopes.includes('consent')) return omitted;
+  const allow = doing(async () => {
+    const forOther = patient === me.did ? null : parseDid(patient);
+    await grant(me, network, { members: [found.hospital], actions: ['share'], purposes: ['PATSFTY'], categories: ['device'], patient: forOther });
+    await reload();
+  });
+  return html`
+    <p>${words('implants.why', { hospital })}</p>
+    <p class="no-print"><button id="allow-implants" @click=${allow}>${words('implants.allow', { hospital })}</button></p>`;
+}
+
+/**
+ * @param {any} here
+ * @param {Implants} found
+ * @param {() => Promise<void>} reload
+ */
+function card(here, found, reload) {
+  const { implants, withheld } = found;
+  const download = () => save(utf8(JSON.stringify(found, null, 1)), 'implants.json', 'application/json');
+  return html`
+    <details id="implants" class=${implants.length ? 'card' : 'no-print'} ?open=${implants.length > 0}>
+      <summary>${words('implants.title', { hospital: here.names.hospital(found.hospital) })}</summary>
+      <div class="stack">
+        ${implants.length ? html`<ul class="lines">${implants.map((each) => line(here, each))}</ul>` : omitted}
+        ${withheld || !implants.length ? html`<p>${words(withheld ? 'implants.withheld' : 'implants.none')}</p>` : omitted}
+        ${permission(here, found, reload)}
+        ${implants.length ? html`<p class="row no-print"><button @click=${download}>${words('implants.save')}</button> ${words('implants.apart')}</p>` : omitted}
+      </div>
+    </details>`;
+}
+
+/**
+ * Return a place that fills itself. No record waits for it.
+ * @param {any} here
+ */
+export function ownImplants(here) {
+  const place = document.createElement('div');
+  async function load() {
+    render(card(here, await get(here.me, '/v1/products/patient-implants', { patient: here.patient }), load), place);
+  }
+  load().catch(() => render(html`<p class="soft">${words('implants.failed')}</p>`, place));
+  return place;
+}

@@ -1,0 +1,67 @@
+"""A pharmacist issues a device to the theatre, a nurse records it, and its patient sees it."""
+
+import json
+
+import pytest
+
+from benchmarks.cluster.measure_dispensing import code_of, open_counter
+from tests.support.browser import browsing
+from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
+from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, check
+from tests.support.product_ledger import GTIN
+from tests.support.running_network import running_network
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+ENTER = "\ue007"
+
+
+def test_a_device_goes_from_the_pharmacy_through_the_theatre_to_its_patient(tmp_path):
+    with running_network(tmp_path / "net", "--no-people") as network, browsing() as staff, browsing() as phone:
+        pages = network.ask("testnet", "status")["nodes"][0]["pages"]
+        (tmp_path / "names.csv").write_text(f"GTIN,Name\n{GTIN},Hip stem\n")
+        network.ask("product", "import", str(tmp_path / "names.csv"), "--node", "north")
+        pia = network.ask("key", "new", "pia", "--no-passphrase")["did"]
+        network.ask("patient", "register", "--as", "pia", "--node", "north")
+        network.ask("key", "new", "nina", "--kind", "practitioner", "--no-passphrase")
+        network.ask("practitioner", "enrol", "nina", "--role", "nurse", "--node", "north")
+        issue_to_the_theatre(network)
+
+        sign_in(staff, pages, network, "nina")
+        staff.resize(*DESKTOP)
+        staff.press("nav a[href='#implant']", "Implants")
+        staff.write("#scan", pia + ENTER)
+        staff.write("#scan", code_of("0001") + ENTER)
+        staff.see("#verdict.green", "Hip stem")
+        staff.press("#record")
+        staff.see("#said", "has not allowed")
+        check(staff, "403")
+
+        sign_in(phone, pages, network, "pia")
+        phone.press("nav a[href^='#records']")
+        phone.press("#implants summary")
+        phone.press("#allow-implants")
+        phone.see("#implants-allowed")
+        staff.press("#record")
+        staff.see("#verdict", "The implant is recorded")
+        check(staff)
+        phone.run("location.reload()")
+        phone.see("#implants li", "Hip stem")
+        check(phone)
+
+        network.ask("patient", "export", "--as", "pia", "--out", str(tmp_path / "file"), "--node", "north")
+        assert json.loads((tmp_path / "file/implants/north.json").read_text())[0]["serial"] == "0001"
+
+
+def issue_to_the_theatre(network):
+    with browsing() as pc:
+        open_counter(pc, network, ["0001", "0002"])
+        pc.write("#choose-ward input", "Theatre" + ENTER)
+        pc.write("#scan", code_of("0001") + ENTER)
+        pc.press("#give-all")
+        pc.see("#packs .recipient", "Theatre")
+        check(pc)
+        pc.press("a[href='#stock']")
+        pc.write("#stock-search", "hip")
+        pc.see("#stock li", "1 pack")
+        check(pc)
