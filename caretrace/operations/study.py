@@ -28,6 +28,14 @@ class StudyDescription(Struct, forbid_unknown_fields=True, frozen=True, omit_def
     contact: OneLine | None = None
 
 
+class NewObjection(Struct, forbid_unknown_fields=True, frozen=True):
+    """An ethics board's reason against a version of a study."""
+
+    board: str
+    version: int
+    reason: OneLine
+
+
 class OneReader(Struct, frozen=True):
     """The DIDs of a patient, and of somebody who may decrypt their research choices."""
 
@@ -44,6 +52,8 @@ TICKET = Operation("GET /v1/studies/{study}/tickets/{did}", OneParticipant, answ
 COHORT = Operation("GET /v1/studies/{study}/cohort", OneStudy, answers.SealedCohort)
 RESULTS = Operation("GET /v1/studies/{study}/results", OneStudy, answers.StudyResultPage, Pages("results"))
 DESCRIBE_STUDY = Operation("POST /v1/studies/{study}/description", StudyDescription, answers.Study)
+OBJECT_TO_STUDY = Operation("POST /v1/studies/{study}/objections", NewObjection, answers.Study)
+RESULT_RECIPIENTS = Operation("GET /v1/studies/{study}/result-recipients", OneStudy, answers.ResultRecipients)
 SECRETS = Operation("GET /v1/research/{did}/secrets/{reader}", OneReader, answers.ChoiceSecrets)
 SEALED_CHOICES = Endpoint("GET /v1/research/{did}/file")
 EXPORTING_HOSPITALS = Endpoint("GET /v1/studies/{study}/export")

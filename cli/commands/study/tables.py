@@ -19,6 +19,7 @@ from caretrace.keys.private_file import write_private
 from cli.layout import printable
 from node.hospital.research.code_names import code_display_name, code_table_credits
 from node.hospital.research.deidentify import (
+    DOSAGES,
     TYPES,
     UNIT_PREFIX,
     Resource,
@@ -54,15 +55,22 @@ MEANINGS = {
     "low": "the lower end of the normal range, in the same unit",
     "high": "the upper end of the normal range, in the same unit",
     "flag": "HL7's interpretation, such as H or L",
+    "dose": "the amount that is taken at once. Empty for a range, a rate or several steps: see the NDJSON file",
+    "dose_unit": "in UCUM; empty for a count",
+    "frequency": "how often in each period, such as 2 or 2..3",
+    "period": "such as 1 d, or 4..6 h. Days of the week and times of the day are only in the NDJSON file",
+    "as_needed": "true if it is taken only when needed",
     "name": "the code's name; empty if none is known",
     "name_from": "the table that the name is from (see credits in manifest.json), or `hospital`",
     "since": "the first export that no longer had this patient. Remove their rows from your copies",
     "reason": "withdrawn, or other: no longer meets the criteria, has changed hospital, or must consent again",
 }
 _COMMON = ("patient", "id", "hospital", "visit", "date", "end", "status", "code", "other_codes")
+_DOSE = ("dose", "dose_unit", "frequency", "period", "as_needed")
 COLUMNS = {
     "Patient": ("patient", "age", "sex"),
     **dict.fromkeys(TYPES, _COMMON),
+    **{kind: (*_COMMON, *_DOSE) for kind in TYPES if kind.startswith("Medication")},
     "DiagnosticReport": (*_COMMON, "value_code"),
     "Observation": (*_COMMON, "comparator", "value", "unit", "value_code", "low", "high", "flag"),
     "codes": ("code", "name", "name_from"),
@@ -331,7 +339,26 @@ def _rows(view: Resource, patient: str, hospital: str) -> Iterator[Json]:
         results = codes_at_paths(each, "valueCodeableConcept", "conclusionCode")
         row = common | {"code": code, "other_codes": "|".join(others), "value_code": "|".join(results)}
         row["codes"] = [term for term in (*codes, *results) if ":" in term]
-        yield row | _result(each) if view["resourceType"] == "Observation" else row
+        yield row | _result(each) if view["resourceType"] == "Observation" else row | _dose(view)
+
+
+def _dose(view: Resource) -> Json:
+    steps = list(values_at_paths(view, *DOSAGES))
+    if len(steps) != 1:
+        return dict.fromkeys(_DOSE, "")
+    dose = _first(steps[0], "doseAndRate.doseQuantity", "dose") or {}
+    repeat = _first(steps[0], "timing.repeat") or {}
+
+    def span(name: str) -> str:
+        return "..".join(str(repeat[each]) for each in (name, f"{name}Max") if each in repeat)
+
+    return {
+        "dose": f"{dose.get('comparator', '')}{dose.get('value', '')}",
+        "dose_unit": dose.get("code", ""),
+        "frequency": span("frequency"),
+        "period": f"{span('period')} {repeat.get('periodUnit', '')}".strip(),
+        "as_needed": "true" if steps[0].get("asNeededBoolean") else "",
+    }
 
 
 def _result(result: Resource) -> Json:

@@ -32,6 +32,7 @@ from node.ledger.contracts.entries import (
     PEOPLE,
     STUDIES,
     Practitioner,
+    StudyEntry,
     is_member_or_successor,
     latest_successor_or_self,
 )
@@ -195,6 +196,22 @@ class StaffListService(Worker[str]):
             raise StaffListError("study.not_yours", "only the node of the member that leads a study can describe it")
         await self._store(None, None, {_study_key(study, name): text for name, text in texts.items()})
 
+    def objection(self, study: bytes, entry: StudyEntry, board: bytes) -> str | None:
+        """Return why a board has not approved a version of a study, or has stopped it. Its hospital's list has that."""
+        person = PEOPLE.get(self._context.state, board)
+        return self.name_of(_objection_key(study, entry, board), person.member) if person else None
+
+    async def object_to_study(self, study: bytes, entry: StudyEntry, board: bytes, reason: str) -> None:
+        """Publish the reason of one of this member's ethics boards.
+
+        Raises:
+            StaffListError: another member has enrolled the board, or the list is too long.
+        """
+        person = PEOPLE.get(self._context.state, board)
+        if person is None or not is_member_or_successor(self._custodian.member, person.member, self._context.state):
+            raise StaffListError("identity.other_member", "only the node of the board's hospital publishes its reasons")
+        await self._store(None, None, {_objection_key(study, entry, board): reason})
+
     async def _store(self, hospital: str | None, contact: str | None, names: Mapping[bytes, str]) -> StaffList:
         member = self._custodian.member
         async with self._changing:
@@ -277,6 +294,12 @@ class StaffListService(Worker[str]):
 def _study_key(study: bytes, text: str) -> bytes:
     """Return the place of a study's text among the names. Earlier releases pass such entries by, as nobody's names."""
     return sha256(b"CARETRACE/study-text/1" + study + text.encode()).digest()
+
+
+def _objection_key(study: bytes, entry: StudyEntry, board: bytes) -> bytes:
+    """An approval changes the place, so that an earlier refusal never seems to explain a stop."""
+    stage = "proposed" if entry.approved_ms is None else "approved"
+    return _study_key(study, f"objection/{entry.version}/{stage}/{board.hex()}")
 
 
 def _preimage(content: bytes) -> bytes:

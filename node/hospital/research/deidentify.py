@@ -54,17 +54,25 @@ _LIST = {
     "AllergyIntolerance": f"{_STATES} type category criticality code onsetDateTime recordedDate",
     "Procedure": "status code performedDateTime performedPeriod",
     "Immunization": "status vaccineCode occurrenceDateTime",
-    "MedicationRequest": "status intent doNotPerform medicationCodeableConcept authoredOn",
-    "MedicationStatement": f"status medicationCodeableConcept {_WHEN}",
-    "MedicationAdministration": f"status medicationCodeableConcept {_WHEN}",
+    "MedicationRequest": "status intent doNotPerform medicationCodeableConcept authoredOn dosageInstruction",
+    "MedicationStatement": f"status medicationCodeableConcept {_WHEN} dosage",
+    "MedicationAdministration": f"status medicationCodeableConcept {_WHEN} dosage",
+    "MedicationAdministration.dosage": "dose rateRatio rateQuantity",
     "Encounter": "status class type period",
+    "Dosage": "sequence timing asNeededBoolean doseAndRate maxDosePerPeriod",
+    "Dosage.doseAndRate": "doseRange doseQuantity rateRatio rateRange rateQuantity",
+    "Timing": "repeat",
+    "Timing.repeat": "boundsPeriod count frequency frequencyMax period periodMax periodUnit dayOfWeek when",
     "Period": "start end",
     "Ratio": "numerator denominator",
     "Range": "low high",
 }
 ALLOWED = {name: tuple(elements.split()) for name, elements in _LIST.items()}
-TYPES = tuple(name for name in ALLOWED if "." not in name and name not in ("Period", "Ratio", "Range"))
+TYPES = tuple(
+    name for name in ALLOWED if "." not in name and name not in ("Dosage", "Timing", "Period", "Ratio", "Range")
+)
 CODED_BY = ("code", "vaccineCode", "medicationCodeableConcept", "type")
+DOSAGES = ("dosageInstruction", "dosage")
 # Without one of these, a refuted diagnosis would read like a true one.
 _MODIFIERS = ("status", "verificationStatus", "doNotPerform")
 
@@ -158,6 +166,9 @@ class Deidentifier:
         if not codes_of(extract) and kind != "Encounter":
             self.left_out["records without a code of a known system"] += 1
             return None
+        if not _has_whole_dosage(source, extract):
+            self.left_out["doses in words, or with a part that cannot be passed on"] += 1
+            extract = {name: value for name, value in extract.items() if name not in DOSAGES}
         # An Encounter and the references to it get the same id.
         is_visit = kind == "Encounter" and "id" in source
         own = self._id(b"visit", str(source["id"])) if is_visit else self._id(b"record", record.hex())
@@ -199,6 +210,8 @@ class Deidentifier:
         source = _with_coded_result(_with_number(source)) if has_result else source
         if "effectiveInstant" in source:
             source = {"effectiveDateTime": source["effectiveInstant"]} | source
+        if "asNeededCodeableConcept" in source:
+            source = source | {"asNeededBoolean": True}  # The reason is a diagnosis.
         for name in filter(source.__contains__, ALLOWED[kind]):
             element = defined.elements[name]
             found = (self._value(each, element.type, element.codes) for each in values_at(source, name))
@@ -221,7 +234,9 @@ class Deidentifier:
                 return value if isinstance(value, str) and value in words else None
             case "boolean":
                 return {"true": True, "false": False}.get(str(value).lower())
-            case "integer":
+            case "decimal":
+                return _number(value, "")
+            case "integer" | "positiveInt":
                 number = _number(value, "")
                 return None if number is None else int(number)
             case "dateTime":
@@ -309,6 +324,23 @@ def _is_modified(source: Resource) -> bool:
     return any(values_at_paths(source, "modifierExtension", "component.modifierExtension"))
 
 
+def _has_whole_dosage(source: Resource, extract: Resource) -> bool:
+    """Tell whether each step of a dosage has passed with all its numbers. A part of it would state another dose."""
+    stated = list(values_at_paths(source, *DOSAGES))
+    kept = list(values_at_paths(extract, *DOSAGES))
+    paths = [
+        *("modifierExtension", "timing.modifierExtension", "asNeededBoolean", "maxDosePerPeriod"),
+        *ALLOWED["MedicationAdministration.dosage"],
+        *(f"doseAndRate.{name}" for name in ALLOWED["Dosage.doseAndRate"]),
+        *(f"timing.repeat.{name}" for name in ALLOWED["Timing.repeat"]),
+    ]
+    return len(stated) == len(kept) and all(
+        len([*values_at(before, path)]) <= len([*values_at(after, path)])
+        for before, after in zip(stated, kept, strict=True)
+        for path in paths
+    )
+
+
 def _stated_parts(source: Resource, kind: str) -> int:
     """Return how many numbers a ratio or a range must keep. With one less, it would say something else."""
     return 2 if kind == "Ratio" else len(source.keys() & {"low", "high"})
@@ -363,8 +395,14 @@ def medication_reference(source: Resource) -> str:
 
 
 def with_medication_code(source: Resource, medicine: Resource | None) -> Resource:
-    """Put the code of a Medication in the place of the reference to it."""
-    return source | {"medicationCodeableConcept": medicine.get("code")} if medicine else source
+    """Put the code of a Medication in the place of the reference to it; without one, its only ingredient's."""
+    if not medicine:
+        return source
+    code = medicine.get("code")
+    is_coded = any(canonical_code_system(str(each)) for each in values_at(medicine, "code.coding.system"))
+    if not is_coded and len([*values_at(medicine, "ingredient")]) == 1:
+        code = next(values_at(medicine, "ingredient.itemCodeableConcept"), code)
+    return source | {"medicationCodeableConcept": code}
 
 
 def with_start_as_date(source: Resource) -> Resource:

@@ -16,7 +16,9 @@ _ATOM = re.compile(
     r"|[fpnumcdkM]?(g|[Ll]|m|s|mol|eq|osm|U|\[[iI]U\]|kat|Pa|Hz|V|Gy|Bq|cal|J)-?[123]?",
     re.ASCII,
 )
-_NOTES = frozenset({"{1.73_m2}", "{score}", "{#}", "{creat}", "{INR}", "{ratio}", "{titer}", "{copies}", "{cells}"})
+_NOTES = frozenset(
+    {"{1.73_m2}", "{score}", "{#}", "{creat}", "{INR}", "{ratio}", "{titer}", "{copies}", "{cells}", "{tbl}"}
+)
 _NOTE = re.compile(r"\{[^{}]*\}")
 _WORDS_OF = {
     "h": "hr|hrs|hour|hours|std",
@@ -47,6 +49,7 @@ _WORDS_OF = {
     "{ratio}": "ratio",
     "{INR}": "inr",
     "{score}": "score|points|punkte",
+    "{tbl}": "tab|tabs|tbl|tablet|tablets|tablette|tabletten",
     "%": "percent",
     # Older systems write everything in capitals. ``G`` and ``ML`` alone would be giga and mega, so they are left out.
     "dL": "dl",

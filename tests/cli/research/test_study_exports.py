@@ -392,6 +392,13 @@ def test_rows_keep_panels_coded_results_medicines_and_mapped_codes_and_the_rest_
             "status": "active",
             "intent": "order",
             "medicationReference": {"reference": "Medication/m"},
+            "dosageInstruction": [
+                {
+                    "doseAndRate": [{"doseQuantity": {"value": 500, "unit": "mg"}}],
+                    "timing": {"repeat": {"frequency": 2, "period": 1, "periodUnit": "d"}},
+                    "asNeededCodeableConcept": {"text": "pain"},
+                }
+            ],
         },
     )
     (tmp_path / "map.csv").write_text("system,code,loinc\nurn:lab,NIT,5802-4\n")
@@ -410,7 +417,8 @@ def test_rows_keep_panels_coded_results_medicines_and_mapped_codes_and_the_rest_
         "loinc:5802-4": ("", "", "sct:260385009"),
         "loinc:5048-4": ("", "", "1:160"),
     }
-    assert [row["code"] for row in own.rows("MedicationRequest")] == ["atc:A10BA02"]
+    (medicine,) = own.rows("MedicationRequest")
+    assert [*medicine.values()][-7:] == ["atc:A10BA02", "", "500", "mg", "2", "1 d", "true"]
     assert {row["code"]: row["name"] for row in own.rows("codes")}["sct:260385009"] == "negative"
     assert answer["left_out"] == {
         "records with an unknown status or modifier": 1,

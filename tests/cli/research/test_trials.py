@@ -158,6 +158,36 @@ def test_a_revocation_names_the_studies_and_a_reinstatement_needs_a_confirmation
     assert trial.export()["patients"] == 5
 
 
+def test_the_researcher_reads_why_the_board_refuses_or_pauses_until_it_approves(trial):
+    def reasons():
+        return [each["reason"] for each in trial.operate(f"study show {trial.study}").get("objections", [])]
+
+    refuse = f"study refuse {trial.study} --reason too-long"
+    assert trial.do(refuse, "board", exit_code=1)["code"] == "study.other_version"
+    trial.do(f"study amend {trial.study} --until 900d")
+    assert trial.do(refuse, "ren", exit_code=4)["code"] == "study.not_board"
+    trial.do(refuse, "board")
+    assert "objects to version 2: too-long" in on_screen(trial.network, f"study show {trial.study} --node south")
+
+    trial.do(f"study stop {trial.study} --reason safety", "board")
+    assert reasons() == ["safety"]
+    trial.amend()
+    assert reasons() == []
+
+
+def test_results_reach_former_participants_who_have_not_withdrawn(trial):
+    trial.join("ada")
+    trial.join("bea")
+    trial.export()
+    trial.do(f"study stop {trial.study}")
+    trial.do(f"study withdraw {trial.study}", "bea")
+
+    returned = trial.do(f"study return-results {trial.study} {trial.protocol} --place here")["patients"]
+
+    assert (len(returned), trial.dids["bea"] in returned) == (6, False)
+    assert trial.do(f"study results {trial.study}", "ada")["place"] == "here"
+
+
 @dataclass
 class Model:
     """Who takes part, by what people have done. It uses nothing of the product."""

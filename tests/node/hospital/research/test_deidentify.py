@@ -305,3 +305,33 @@ def test_a_rare_flag_reaches_a_study_from_fhir_and_from_hl7_v2(flag):
 
     for resource in (converted, *(result("r", interpretation=[concept(each, flag)]) for each in systems)):
         assert codes_at_paths(view_of(resource), "interpretation") == [flag]
+
+
+METFORMIN = concept("http://www.whocc.no/atc", "A10BA02")
+PRESCRIBED = {"resourceType": "MedicationRequest", "status": "active", "medicationCodeableConcept": METFORMIN}
+TWICE_A_DAY = {"timing": {"repeat": {"frequency": 2, "period": 1, "periodUnit": "d"}}}
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        {"text": "then half of it"},
+        TWICE_A_DAY | {"doseAndRate": [{"doseQuantity": {"value": 1, "unit": "Marwitz"}}]},
+        TWICE_A_DAY | {"modifierExtension": [{"url": "urn:paused", "valueBoolean": True}]},
+        {"timing": {"repeat": {"frequency": 1, "period": 1, "periodUnit": "fortnight"}}},
+    ],
+)
+def test_a_dosage_passes_whole_or_is_counted_as_left_out(step):
+    by = deidentifier()
+    assert view_of(PRESCRIBED | {"dosageInstruction": [TWICE_A_DAY]}, by)["dosageInstruction"] == [TWICE_A_DAY]
+
+    view = view_of(PRESCRIBED | {"dosageInstruction": [TWICE_A_DAY, step]}, by)
+
+    assert ("dosageInstruction" in view, codes_of(view), by.left_out.total()) == (False, ["atc:A10BA02"], 1)
+
+
+def test_a_medicine_without_a_known_code_keeps_that_of_its_only_ingredient():
+    medicine = {"resourceType": "Medication", "id": "m", "ingredient": [{"itemCodeableConcept": METFORMIN}]}
+    order = {"resourceType": "MedicationRequest", "contained": [medicine], "medicationReference": {"reference": "#m"}}
+
+    assert codes_of(view_of(order)) == ["atc:A10BA02"]

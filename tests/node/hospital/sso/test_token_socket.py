@@ -13,7 +13,9 @@ import trio
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.encryption import decrypt_stream
 from caretrace.protocol.codec import parse_typed_id, typed_id
-from caretrace.protocol.people import RevokePractitioner
+from caretrace.protocol.consent import Exclude, Provision
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import ReinstatePractitioner, RevokePractitioner
 from node.hospital.access_log.login_journal import find_login_proof
 from node.hospital.member.transaction_outbox import TransactionOutbox
 from node.hospital.sso import users
@@ -453,6 +455,23 @@ async def test_whom_the_hospital_has_revoked_does_not_come_back_by_logging_in(ho
         ]
 
     assert [told(answer) for answer in answers] == [(403, "identity.revoked")] * 2
+
+
+@pytest.mark.parametrize("protocol_version", [7])
+async def test_a_login_that_was_revoked_and_reinstated_stays_excluded(hospital: Hospital) -> None:
+    shared, hidden = await hospital.records(2)
+    hospital.grant()
+    async with hospital.client() as client:
+        did = parse_did((await client.post(ENROLMENT, headers=hospital.as_("ito"))).json()["did"])
+        denial = Provision(effect="deny", practitioners=(did,), records=(IdKind.RECORD.parse(hidden),))
+        hospital.chain.do("consent.exclude", Exclude(denial, False), [PIA])
+        hospital.chain.do("identity.revoke_practitioner", RevokePractitioner(did), [service("south")], "south")
+        assert told(await client.post(ENROLMENT, headers=hospital.as_("ito"))) == (403, "identity.revoked")
+
+        hospital.chain.do("identity.reinstate_practitioner", ReinstatePractitioner(did), [service("south")], "south")
+        found = await permits_for(client, hospital.as_("ito"), shared, hidden)
+
+    assert ([each.record for each in found.permits], len(found.refused)) == ([shared], 1)
 
 
 async def test_keys_are_kept_over_a_restart_and_many_new_people_raise_an_alarm(hospital: Hospital) -> None:
