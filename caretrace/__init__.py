@@ -25,6 +25,7 @@ __all__ = [
     "RefusedError",
     "Registration",
     "RevokedConsents",
+    "StudyExport",
     "Trail",
     "UnreachableError",
     "UsageError",
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     from caretrace.client.receipts import Receipt
     from caretrace.client.recipients import RevokedConsents
     from caretrace.client.records import NewRecord
+    from caretrace.client.study_export import StudyExport
     from caretrace.client.trail import Trail
     from caretrace.client.wallet import Wallet
 

@@ -4,9 +4,8 @@ A request names a patient together with a study only if the command needs that, 
 """
 
 import sys
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 import msgspec
@@ -14,7 +13,8 @@ import msgspec
 from caretrace.answers.study import StudyTicket
 from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.http import Json, from_hex, response_field
-from caretrace.client.lookup import call_operation, fetch_state_receipt, resolve_id_prefix, stale_proof_warning
+from caretrace.client.lookup import call_operation, resolve_id_prefix, stale_proof_warning
+from caretrace.client.proven_state import EntryStart, ProvenState, reporting_decryption_errors
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Key
@@ -36,31 +36,12 @@ if TYPE_CHECKING:
     )
 
 
-E = TypeVar("E")
-
-
-class _EntryStart(msgspec.Struct, array_like=True):
-    """The first fields of an entry of the state (docs/reference/state.md)."""
-
-
-class _Person(_EntryStart):
+class _Person(EntryStart):
     kind: str
     member: str
 
 
-class _Member(_EntryStart):
-    name: str
-    organisation_key: bytes
-    node_key: bytes
-    service_key: bytes
-    encryption_key: Bytes32
-
-
-class _Successor(_EntryStart):
-    member: str
-
-
-class _OpenStudy(_EntryStart):
+class _OpenStudy(EntryStart):
     study: Bytes32
 
 
@@ -72,19 +53,6 @@ class _Proven(NamedTuple):
 def supports_encrypted_rules(session: Session) -> bool:
     """Tell whether the network's protocol version has encrypted research rules ("sealed" in JSON)."""
     return session.status.protocol.version >= SEALED_SINCE
-
-
-@contextmanager
-def reporting_decryption_errors() -> Iterator[None]:
-    """Turn a failed decryption, or malformed content, into the error of a command."""
-    from caretrace.keys.encryption import SealError
-
-    try:
-        yield
-    except (SealError, DecodeError) as error:
-        raise CareTraceError(
-            error.code, f"the node's response cannot be used: {error}", exit_code=Exit.UNVERIFIED
-        ) from None
 
 
 def _fetch_choices(session: Session, patient: bytes, study: str | None = None) -> "PatientResearchProfile":
@@ -208,44 +176,13 @@ def _encrypt(
         return encrypt_research_choice(said, session.genesis.chain_id, key.did, readers, verdicts, earlier)
 
 
-class _ProvenState:
-    """Reads entries of the ledger's state with their proofs, and keeps the times of these."""
-
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        self.times_ms = list[int]()
-
-    def entry(self, state_key: bytes, form: type[E]) -> E | None:
-        proven = fetch_state_receipt(self._session, state_key)[1]
-        self.times_ms.append(proven.header.time_ms)
-        return None if proven.value is None else msgspec.msgpack.decode(proven.value, type=form)
-
-    def member(self, name: str) -> _Member | None:
-        """Return the member with this name, or its latest successor."""
-        while successor := self.entry(b"successor/" + name.encode(), _Successor):
-            name = successor.member
-        return self.entry(b"member/" + name.encode(), _Member)
-
-
-def fetch_proven_service_key(session: Session, member: str) -> bytes:
-    """Return the key with which a member, or its successor, signs de-identified views.
-
-    Raises:
-        CareTraceError: the ledger has no such member.
-    """
-    found = _ProvenState(session).member(member)
-    if found is None:
-        raise CareTraceError("node.bad_answer", f"{member} is not a member", exit_code=Exit.UNVERIFIED)
-    return found.service_key
-
-
 def _prove(session: Session, key: Key) -> _Proven:
     """Fetch the key of a patient's hospital and the open studies, with proofs.
 
     Attack: a node supplies a key of its own, to read the choice. Or the hospital's node hides a study, so that no lock
     stops its ticket.
     """
-    state = _ProvenState(session)
+    state = ProvenState(session)
     person = state.entry(b"person/" + key.did, _Person)
     hospital = None if person is None else state.member(person.member)
     if hospital is None:

@@ -3,7 +3,8 @@
 ``caretrace.api`` and the commands both use these modules.
 
 Subjects: ``people``, ``consents`` (with ``provisions`` and ``recipients``), ``records``, ``reading`` (with ``fetching``
-and ``many_reads``), ``emergencies``, ``trail`` (with ``trail_lines`` and ``passes``), ``receipts``, ``events``.
+and ``many_reads``), ``emergencies``, ``trail`` (with ``trail_lines`` and ``passes``), ``receipts``, ``events``,
+``study_export`` (with ``study_tables`` and ``proven_state``).
 
 A ``session`` has a node (``locator``, ``http``), a ``wallet``, and the network that both belong to. A long-lived client
 gets one for each operation from ``sessions``. ``writing`` commits a ``PreparedTransaction``: ``sending`` signs it, the

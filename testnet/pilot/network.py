@@ -87,7 +87,9 @@ def complete_pilot(cluster: Cluster, report_progress: Callable[[str], None]) -> 
         with ThreadPoolExecutor() as pool:
             list(pool.map(partial(send_history, cluster), histories))
         report_progress("opening a study")
-        SampleStudies(cluster).open(UNIVERSITY_STUDY)
+        studies = SampleStudies(cluster)
+        studies.open(UNIVERSITY_STUDY)
+        studies.recruit_volunteers()
     await_backlogs(cluster)
     _pending_file(cluster).unlink()
 

@@ -12,20 +12,22 @@ from caretrace.answers.access import StudyView
 from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.fetching import retry_on_transient_errors
 from caretrace.client.http import Json, from_hex
+from caretrace.client.proven_state import fetch_proven_service_key, reporting_decryption_errors
 from caretrace.client.reading import ContentDigest, StudyReadResult, Writable, decrypt_and_verify_record
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.client.writing import await_commit
+from caretrace.clinical.encrypted_extracts import DeidentifiedRecord, decrypt_signed_study_message
+from caretrace.clinical.extracts import values_at_paths
 from caretrace.keys.encryption import BlobError, decrypt_stream
 from caretrace.keys.private_file import write_private
 from caretrace.operations.access import STUDY_VIEW
 from caretrace.protocol.access import AccessPermitted, AccessServed
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_SINCE, Ticket
-from cli.encrypted_research import fetch_proven_service_key, fetch_study_ticket_for_read, reporting_decryption_errors
-from node.hospital.research.deidentify import RECORD_BYTES_MAX, Deidentifier, parse_source_resource, values_at_paths
-from node.hospital.research.encrypted_extracts import DeidentifiedRecord, decrypt_signed_study_message
+from cli.encrypted_research import fetch_study_ticket_for_read
+from node.hospital.research.deidentify import RECORD_BYTES_MAX, Deidentifier, parse_source_resource
 
 _BUILT_HERE = (
     "warning: the custodian runs CareTrace 0.5.0 or older, and sent the whole record. This command has removed names, "

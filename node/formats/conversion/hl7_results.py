@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import pairwise
 
+from caretrace.clinical.interpretations import INTERPRETATION_CODES
 from node.formats.analysis.classification import category_of_code, find_context_topics, names_imaging_study
 from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.conversion.addenda import ORDER_KEY_LENGTH, begins_with_addendum, build_report_key
@@ -36,7 +37,6 @@ from node.formats.conversion.hl7_values import (
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.conversion.stays import refer_to_stay
 from node.formats.fhir.extensions import ISOLATE
-from node.formats.fhir.interpretations import INTERPRETATION_CODES
 from node.formats.hl7v2.parser import decode_encapsulated_data
 from node.formats.text_extraction import PDF
 

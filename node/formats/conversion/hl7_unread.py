@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import MAXYEAR
 from typing import Any, NamedTuple
 
+from caretrace.clinical.interpretations import INTERPRETATION_CODES
 from node.formats.analysis.classification import (
     category_of_code,
     classify_resource,
@@ -20,7 +21,6 @@ from node.formats.conversion.excerpts import build_also_sent_excerpt
 from node.formats.conversion.facts import ClinicalFact, Conversion
 from node.formats.conversion.hl7_values import PERSONAL_TYPES, Hl7Segment, find_test_labels
 from node.formats.conversion.settings import ConversionSettings
-from node.formats.fhir.interpretations import INTERPRETATION_CODES
 
 ALLERGEN_TYPES = {"DA": "medication", "DRUG": "medication", "FA": "food", "FOOD": "food", "EA": "environment"}
 

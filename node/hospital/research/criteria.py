@@ -7,9 +7,10 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 from datetime import date
 
+from caretrace.clinical.codes import NEWER_SYSTEMS, SYSTEMS, normalise_code
+from caretrace.clinical.extracts import Resource, codes_at_paths, codes_of
 from node.formats.fhir.patient_matching import SEXES
-from node.hospital.research.codes import NEWER_SYSTEMS, SYSTEMS, normalise_code
-from node.hospital.research.deidentify import AGE_MAX, Resource, codes_at_paths, codes_of
+from node.hospital.research.deidentify import AGE_MAX
 
 AGE_BANDS = (0, 1, 5, 10, 15, 18, *range(25, AGE_MAX + 2, 5))
 """The first age of each band."""

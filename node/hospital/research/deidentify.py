@@ -4,38 +4,44 @@ No text of the source is copied. Each value is a code of a known system, a word 
 number or a date. This module does no I/O, so wallets use it too.
 """
 
-import hmac
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from datetime import date, timedelta
 from decimal import Context, Decimal
 from typing import Any
 
-import msgspec
-
-from caretrace.protocol.study import Dates
-from node.formats.analysis.classification import is_entered_in_error
-from node.formats.fhir.elements import FhirError, parse_span_ms, type_definition_of, values_at
-from node.formats.fhir.extensions import DISPUTED_VALUE
-from node.formats.fhir.file_formats import convert_to_r4, read_file_as_resource
-from node.formats.fhir.mrn import Mrn
-from node.hospital.research.codes import (
+from caretrace.clinical.codes import (
     LOINC,
-    NEWER_SYSTEMS,
     SNOMED,
     SYSTEMS,
     canonical_code_system,
     normalise_code,
     snomed_code_for_result,
 )
+from caretrace.clinical.extracts import (
+    DOSAGES,
+    TYPES,
+    UNIT_PREFIX,
+    Resource,
+    codes_of,
+    derive_from_secret,
+    is_disputed,
+    pseudonym_of,
+    to_json,
+    values_at_paths,
+)
+from caretrace.protocol.study import Dates
+from node.formats.analysis.classification import is_entered_in_error
+from node.formats.fhir.elements import FhirError, parse_span_ms, type_definition_of, values_at
+from node.formats.fhir.extensions import DISPUTED_VALUE
+from node.formats.fhir.file_formats import convert_to_r4, read_file_as_resource
+from node.formats.fhir.mrn import Mrn
 from node.hospital.research.units import PER_YEAR, UCUM, strip_ucum_annotations, to_ucum
 
-Resource = dict[str, Any]
 LocalCodes = Mapping[tuple[str, str], str]
 """A hospital's LOINC codes for its own codes, by system and code. An empty system means any."""
 
-to_json = msgspec.json.Encoder(decimal_format="number").encode
 
 # --- The allow list ---------------------------------------------------------------------------------------------------
 # An element's type in R4 decides how it is rewritten. There is no way to rewrite a string, a name or an attachment, so
@@ -68,11 +74,6 @@ _LIST = {
     "Range": "low high",
 }
 ALLOWED = {name: tuple(elements.split()) for name, elements in _LIST.items()}
-TYPES = tuple(
-    name for name in ALLOWED if "." not in name and name not in ("Dosage", "Timing", "Period", "Ratio", "Range")
-)
-CODED_BY = ("code", "vaccineCode", "medicationCodeableConcept", "type")
-DOSAGES = ("dosageInstruction", "dosage")
 # Without one of these, a refuted diagnosis would read like a true one.
 _MODIFIERS = ("status", "verificationStatus", "doNotPerform")
 
@@ -91,22 +92,10 @@ _NUMBER_IN_WORDS = re.compile(r"\s*([<>]=?|[≤≥])?\s*(-?\d{1,9}(?:\.\d{1,9}|,
 _AGE_CODES = frozenset({"30525-0", "21612-7", "29553-5", "21611-9", "63932-8", "397669002", "424144002"})
 _AGE_WORD = re.compile(r"\b(?:age|alter|lebensalter)\b", re.IGNORECASE)
 
-UNIT_PREFIX = "unit:"
-"""Marks a unit that did not pass, among the ``names``."""
 NO_VIEW = "records of a type without a view, such as letters and pictures"
 
 
 # --- Extracts ---------------------------------------------------------------------------------------------------------
-
-
-def derive_from_secret(secret: bytes, *parts: bytes) -> bytes:
-    """Derive a value from the secret that a patient has for one study."""
-    return hmac.digest(secret, b"CARETRACE/study-view/1" + b"\0".join(parts), "sha256")
-
-
-def pseudonym_of(secret: bytes) -> str:
-    """Return a pseudonym for one study. It begins with a letter, so that no program reads it as a number."""
-    return "p" + derive_from_secret(secret, b"pseudonym")[:8].hex()
 
 
 def parse_source_resource(content: bytes) -> Resource:
@@ -424,44 +413,3 @@ def with_visit_reference(source: Resource) -> Resource:
 def reference_id(reference: str) -> str:
     """Return the id in a reference such as ``Encounter/7/_history/2`` or ``urn:uuid:…``."""
     return re.split("[/:]", reference.partition("/_history/")[0])[-1]
-
-
-# --- Reading extracts -------------------------------------------------------------------------------------------------
-
-
-def values_at_paths(resource: Resource, *paths: str) -> Iterator[Any]:
-    """Yield the values at several paths, in their order."""
-    return (each for path in paths if path.partition(".")[0] in resource for each in values_at(resource, path))
-
-
-def codes_at_paths(extract: Resource, *paths: str) -> list[str]:
-    """Return the codes at some paths of an extract, such as ``loinc:4548-4``."""
-    concepts = (each for each in values_at_paths(extract, *paths) if isinstance(each, dict))
-    codings = (coding for each in concepts for coding in each.get("coding", [each]))
-    return [SYSTEMS[each["system"]].prefix + each["code"] for each in codings]
-
-
-def is_disputed(resource: Resource) -> bool:
-    """Tell whether the sender of a result has reported another value too, and has corrected neither."""
-    return DISPUTED_VALUE in values_at_paths(resource, "extension.url")
-
-
-def codes_of(extract: Resource) -> list[str]:
-    """Return the codes that say what an extract is about."""
-    return codes_at_paths(extract, *CODED_BY)
-
-
-def without_newer_code_systems(extract: Resource) -> Resource | None:
-    """Return an extract without the codes of ``NEWER_SYSTEMS``; None if it then says nothing."""
-
-    def older(value: Any) -> Any:
-        if isinstance(value, list):
-            return [kept for kept in map(older, value) if kept is not None] or None
-        if not isinstance(value, dict):
-            return value
-        if value.get("system") in NEWER_SYSTEMS:
-            return None
-        return {name: kept for name, each in value.items() if (kept := older(each)) is not None} or None
-
-    kept: Resource = older(extract)
-    return kept if codes_of(kept) or kept["resourceType"] == "Encounter" else None

@@ -10,10 +10,10 @@ from io import BytesIO
 from pathlib import Path
 from typing import Any
 
+from caretrace.clinical.codes import LOINC, canonical_code_system, normalise_code
 from node.formats.fhir.elements import values_at
 from node.formats.fhir.file_formats import as_utf8
 from node.formats.xlsx import WorkbookError, is_workbook, read_single_sheet, visible_files
-from node.hospital.research.codes import LOINC, canonical_code_system, normalise_code
 from node.hospital.research.deidentify import LocalCodes
 
 log = logging.getLogger("caretrace.custody")

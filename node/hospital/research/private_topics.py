@@ -6,11 +6,12 @@ researcher can look it up. This module does no I/O.
 
 from typing import Any
 
+from caretrace.clinical.code_names import code_display_name
+from caretrace.clinical.codes import SYSTEMS, canonical_code_system, normalise_code
+from caretrace.clinical.extracts import CODED_BY, Resource, values_at_paths
 from node.formats.analysis.sensitive_topics import find_sensitive_topics
 from node.formats.fhir.elements import values_at
-from node.hospital.research.code_names import code_display_name
-from node.hospital.research.codes import SYSTEMS, canonical_code_system, normalise_code
-from node.hospital.research.deidentify import CODED_BY, Resource, values_at_paths, with_contained_medication_code
+from node.hospital.research.deidentify import with_contained_medication_code
 
 _CONCEPTS = (*CODED_BY, "valueCodeableConcept", "conclusionCode", "component.code", "component.valueCodeableConcept")
 

@@ -4,8 +4,8 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterator, Sequence
 from typing import NamedTuple
 
+from caretrace.clinical.extracts import Resource, codes_at_paths, codes_of, is_disputed, values_at_paths
 from node.formats.fhir.elements import FhirError, parse_span_ms
-from node.hospital.research.deidentify import Resource, codes_at_paths, codes_of, is_disputed, values_at_paths
 
 _TIMES = (
     *("effectiveDateTime", "effectiveInstant", "effectivePeriod.start", "onsetDateTime", "onsetPeriod.start"),

@@ -4,6 +4,11 @@ from typing import Annotated
 
 import msgspec
 
+from caretrace.clinical.encrypted_extracts import (
+    SEALED_BYTES_MAX,
+    DeidentifiedRecord,
+    sign_and_encrypt_study_message,
+)
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.study import Dates
@@ -13,11 +18,6 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.records.release.fetcher import RecordFetcher
 from node.hospital.records.release.key_release import KeyReleaseService
 from node.hospital.records.release.read_messages import KEY_REQUEST, KEY_TIMEOUT_S, RecordKeyRequest
-from node.hospital.research.encrypted_extracts import (
-    SEALED_BYTES_MAX,
-    DeidentifiedRecord,
-    sign_and_encrypt_study_message,
-)
 from node.hospital.research.study_records import StudyRecordReader
 from node.hospital.vault.errors import VaultUnreachableError
 from node.ledger.contracts.entries import PEOPLE, STUDIES, AccessEntry, RecordEntry

@@ -3,16 +3,10 @@
 from collections import defaultdict
 from collections.abc import Hashable, Iterable
 
+from caretrace.clinical.extracts import Resource, codes_of, is_disputed, values_at_paths
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.classification import is_entered_in_error
-from node.hospital.research.deidentify import (
-    Deidentifier,
-    Resource,
-    codes_of,
-    is_disputed,
-    reference_id,
-    values_at_paths,
-)
+from node.hospital.research.deidentify import Deidentifier, reference_id
 from node.hospital.research.repeats import exact_time
 
 

@@ -5,6 +5,7 @@ import json
 import pytest
 import trio
 
+from caretrace.clinical.encrypted_extracts import sign_and_encrypt_study_message
 from caretrace.keys.did import encode_did
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.versions import RELEASED
@@ -12,7 +13,6 @@ from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.records.release.permit_checks import PermitChecker
 from node.hospital.records.release.read_messages import RecordKeyRequest, RecordKeysRequest
 from node.hospital.research import single_extracts
-from node.hospital.research.encrypted_extracts import sign_and_encrypt_study_message
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
 from tests.support.small_ledger import service

@@ -6,12 +6,12 @@ from datetime import datetime
 
 import pytest
 
+from caretrace.clinical.extracts import TYPES
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from node.hospital.records.store.derivation_table import SourceConversionState
-from node.hospital.research.deidentify import TYPES
 from testnet.histories import codes
 from testnet.histories.ccda import summary_document
 from testnet.histories.fhir import transaction_bundle, visit_updates

@@ -7,12 +7,12 @@ from hashlib import sha256
 import pytest
 
 from caretrace.answers.gaps import RecordGap
+from caretrace.client import study_export
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.study import SetResearchRule, add_names_clause
-from cli.commands.study import export as study_export
 from node.formats.fhir.elements import find_validation_errors
 from node.hospital.research import export_chunks, export_participants, exports
 from node.hospital.research.loinc_map import LoincMap

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 import trio
 
+from caretrace import Client
 from caretrace.keys.did import parse_did
 from caretrace.protocol.study import EnrolPortion
 from node.ledger.contracts.study import ENROLLING
@@ -186,6 +187,16 @@ def test_results_reach_former_participants_who_have_not_withdrawn(trial):
 
     assert (len(returned), trial.dids["bea"] in returned) == (6, False)
     assert trial.do(f"study results {trial.study}", "ada")["place"] == "here"
+
+
+def test_the_library_joins_and_exports(trial, monkeypatch):
+    monkeypatch.setattr("time.time", lambda: trial.chain.time_ms / 1000)
+    client = Client(trial.network.folder / "south", trial.network.folder / "wallet")
+    client.signed_by("ada").consents.grant(to=trial.study, purposes="HRESCH", take_part=True)
+
+    export = client.signed_by("ren").studies.export(trial.study[:12], trial.out)
+
+    assert (export.patients, export.gaps, trial.values()) == (6, [], [*BY_RULE, RESULTS["ada"]])
 
 
 @dataclass

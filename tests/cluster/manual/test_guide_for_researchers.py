@@ -15,9 +15,10 @@ PARTS = commands_of(FOLDER / "researcher.md")
 @pytest.fixture(scope="module")
 def reader(tmp_path_factory):
     # A short name for the folder: the path of a Unix socket has 107 bytes.
-    with running_network(tmp_path_factory.mktemp("g") / "caretrace-testnet") as network:
+    with running_network(tmp_path_factory.mktemp("g") / "caretrace-testnet", "--pilot", has_people=True) as network:
         reader = reader_of(network, "researcher.md")
-        read(reader, commands_of(FOLDER / "README.md")["The cast"])
+        # Each command has a shell of its own, so the guide's `export` does not last.
+        reader.environment["CARETRACE_WALLET"] = "caretrace-testnet/research/wallet"
         yield reader
 
 
@@ -35,6 +36,6 @@ def test_every_command_does_in_its_order_what_the_guide_says(reader, part):
 
     if part == "Plot":
         assert (reader.folder / "hba1c.png").read_bytes().startswith(b"\x89PNG")
-        assert "female,7." in (reader.folder / "means.csv").read_text()
+        assert "count,6" in (reader.folder / "summary.csv").read_text()
     if part == "When a patient withdraws":
         assert len((reader.folder / "data" / "withdrawn.csv").read_text().splitlines()) == 1 + 1

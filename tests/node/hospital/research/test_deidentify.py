@@ -6,17 +6,11 @@ from datetime import date
 
 import pytest
 
+from caretrace.clinical.encrypted_extracts import PatientExtracts
+from caretrace.clinical.extracts import TYPES, codes_at_paths, codes_of, to_json
 from node.formats.conversion.originals import convert_cda_or_hl7v2
 from node.formats.fhir.elements import find_validation_errors, type_definition_of
-from node.hospital.research.deidentify import (
-    TYPES,
-    Deidentifier,
-    codes_at_paths,
-    codes_of,
-    parse_source_resource,
-    to_json,
-)
-from node.hospital.research.encrypted_extracts import PatientExtracts
+from node.hospital.research.deidentify import Deidentifier, parse_source_resource
 from node.hospital.research.private_topics import has_unclassifiable_code
 from tests.support.clinical_files import hl7_message
 from tests.support.source_tree import ROOT

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from node.hospital.research.codes import RESULT_NAMES
+from caretrace.clinical.codes import RESULT_NAMES
 
 
 class _Table(msgspec.Struct):

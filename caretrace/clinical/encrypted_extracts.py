@@ -17,10 +17,10 @@ from nacl.exceptions import CryptoError
 from nacl.secret import Aead
 
 from caretrace.answers.gaps import RecordGap
+from caretrace.clinical.extracts import derive_from_secret, pseudonym_of, to_json, without_newer_code_systems
 from caretrace.keys.encryption import open_research, seal_research
 from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
-from node.hospital.research.deidentify import derive_from_secret, pseudonym_of, to_json, without_newer_code_systems
 
 T = TypeVar("T", bound=Value)
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import NamedTuple
 
-from node.formats.fhir.interpretations import INTERPRETATION_CODES
+from caretrace.clinical.interpretations import INTERPRETATION_CODES
 
 # --- Code systems -----------------------------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""``caretrace study export``: fetches a study's data set from the hospitals, and keeps a folder up to date.
+"""Fetches a study's data set from the hospitals, and keeps a folder up to date.
 
 The chunks stay encrypted in the folder until all are there, so an interrupted export continues and changes no table.
 """
@@ -11,6 +11,7 @@ from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from functools import cache, partial
 from heapq import merge
 from itertools import chain, groupby, islice
@@ -23,25 +24,18 @@ import msgspec
 from caretrace.answers.gaps import RecordGap
 from caretrace.answers.study import ExportHospitals, SealedExportStep
 from caretrace.client.errors import CareTraceError, Exit, hint_for
+from caretrace.client.feedback import Feedback
 from caretrace.client.fetching import retry_on_transient_errors
 from caretrace.client.http import Json, from_hex
 from caretrace.client.lookup import call_operation
+from caretrace.client.proven_state import fetch_proven_service_key, reporting_decryption_errors
 from caretrace.client.sending import require_protocol
 from caretrace.client.session import Session
+from caretrace.client.study_tables import StudyExportFolder
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Key
 from caretrace.client.writing import commit
-from caretrace.keys.private_file import write_private
-from caretrace.operations.study import EXPORT_STEP, EXPORTING_HOSPITALS, STUDY, OneStudy
-from caretrace.protocol.ids import IdKind
-from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
-from cli.command import CommandResult
-from cli.commands.study.tables import NOTICE, StudyExportFolder
-from cli.encrypted_research import fetch_proven_service_key, reporting_decryption_errors
-from cli.layout import format_fields, printable, short_id
-from cli.progress import Progress
-from cli.summary import StatusMark, format_count
-from node.hospital.research.encrypted_extracts import (
+from caretrace.clinical.encrypted_extracts import (
     EncryptedExtracts,
     ExportAuditProgress,
     ExportChunk,
@@ -50,6 +44,10 @@ from node.hospital.research.encrypted_extracts import (
     decrypt_extracts,
     decrypt_signed_study_message,
 )
+from caretrace.keys.private_file import write_private
+from caretrace.operations.study import EXPORT_STEP, EXPORTING_HOSPITALS, STUDY, OneStudy
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
 
 T = TypeVar("T")
 M = TypeVar("M", ExportAuditProgress, ParticipantRoster, ExportChunk)
@@ -57,6 +55,17 @@ M = TypeVar("M", ExportAuditProgress, ParticipantRoster, ExportChunk)
 RESUME_MS = 11 * 3600 * 1000
 """Older chunks are fetched again, because patients get new trail entries after 12 hours."""
 _STEPS = {ExportAuditProgress: "lines", ParticipantRoster: "roll", ExportChunk: "part"}
+
+
+@dataclass(frozen=True)
+class StudyExport:
+    """The tables in a ``folder``. ``gaps`` say what they lack, and ``manifest`` has the fields of manifest.json."""
+
+    folder: Path
+    patients: int
+    records: int
+    gaps: list[str]
+    manifest: Json
 
 
 class _Run(msgspec.Struct):
@@ -151,9 +160,9 @@ class _ChunkStore:
         """Remove the chunks, so that the next export begins again."""
         shutil.rmtree(self._folder)
 
-    def fetch(self, custodians: list[str], pseudonyms: list[str]) -> None:
+    def fetch(self, custodians: list[str], pseudonyms: list[str], feedback: Feedback) -> None:
         """Fetch the chunks that are not here yet."""
-        with Progress("fetched", "patients") as progress:
+        with feedback.progress("fetched", "patients") as progress:
             for number, member in enumerate(custodians):
                 for part in self._of(member, self.counts):
                     done = bisect_right(pseudonyms, part.next) if part.next else len(pseudonyms)
@@ -196,7 +205,7 @@ class _ChunkStore:
             after = part.next
 
 
-def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, only_withdrawals: bool) -> CommandResult:
+def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, only_withdrawals: bool) -> StudyExport:
     """Export a study's data set to a folder, or update an earlier export there.
 
     Raises:
@@ -217,20 +226,11 @@ def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, o
             except CareTraceError as error:
                 if error.code in ("study.not_open", "study.too_few") and data.has_tables:
                     error.hint = "you can still remove the patients who have left: add --only-withdrawals"
+                    raise error.with_library_message(hint="use only_withdrawals=True") from None
                 raise
-    shown = ("study", "permitting", "patients", "records", "withdrawn_now")
     left_out = [f"Left out: {count} {reason}." for reason, count in fields["left_out"].items()]
     gaps = [*_format_gaps(fields.get("incomplete", [])), *left_out]
-    note = "\n".join([*gaps, NOTICE])
-    sentence = (
-        f"{out} has {format_count(fields['records'], 'record')} of {format_count(fields['patients'], 'patient')}."
-    )
-    details = [short_id(study), f"permitting: {fields['permitting']}", f"withdrawn now: {fields['withdrawn_now']}"]
-    if others := fields["removed_now"] - fields["withdrawn_now"]:
-        details.append(f"removed for other reasons: {others}")
-    return CommandResult(
-        fields | {"folder": str(out)}, format_fields((name, fields[name]) for name in shown), note
-    ).with_sentence(sentence, *details, mark=StatusMark.WARNING if gaps else StatusMark.GOOD)
+    return StudyExport(out, fields["patients"], fields["records"], gaps, fields)
 
 
 def _fetch(
@@ -243,7 +243,7 @@ def _fetch(
         raise _changed("the study has a new version")
     hospitals = members.hospitals(is_new=True)
     for hospital in hospitals:
-        with Progress(f"{hospital} has checked", "patients") as progress:
+        with session.feedback.progress(f"{hospital} has checked", "patients") as progress:
             for page in members.pages(hospital, ExportAuditProgress):
                 progress.tell(page.next or page.count, page.count)
     roll, custodians = members.roll(hospitals)
@@ -255,7 +255,7 @@ def _fetch(
     if len(first) < least:
         raise CareTraceError("study.too_few", f"fewer than {least} patients take part", hint=hint_for("study.too_few"))
     parts = _ChunkStore(members, data.begin(newest.version) / "parts", first, asked.proven.header.time_ms)
-    parts.fetch(custodians, sorted(first))
+    parts.fetch(custodians, sorted(first), session.feedback)
     # Ask last who still takes part, because a chunk may be hours old.
     roll, _ = members.roll(hospitals)
     last = {name: time_ms for name, time_ms in roll.items() if name in first and time_ms is not None}
@@ -268,7 +268,7 @@ def _fetch(
         "incomplete": parts.incomplete,
     }
     criteria = len((newest.plan or PLAIN_PLAN).include)
-    patients = _unlocked(parts.patients(custodians), set(last), criteria)
+    patients = _unlocked(parts.patients(custodians), set(last), criteria, session.feedback)
     if criteria:
         patients = _at_least(least, patients, parts)
     fields = data.replace(patients, parts.names, about | {"transactionTime": rfc3339_from_ms(parts.time_ms)}, roll)
@@ -276,11 +276,11 @@ def _fetch(
 
 
 def _unlocked(
-    patients: Iterator[tuple[str, dict[str, EncryptedExtracts]]], awaited: set[str], criteria: int
+    patients: Iterator[tuple[str, dict[str, EncryptedExtracts]]], awaited: set[str], criteria: int, feedback: Feedback
 ) -> Iterator[tuple[str, dict[str, PatientExtracts]]]:
     """Yield the participants who meet the criteria. Fail at the end if a participant was in no chunk."""
     count = len(awaited)
-    with Progress("written", "patients") as progress:
+    with feedback.progress("written", "patients") as progress:
         for pseudonym, locked in patients:
             if pseudonym in awaited:
                 awaited.remove(pseudonym)
@@ -305,7 +305,7 @@ def _at_least(least: int, patients: Iterator[T], parts: _ChunkStore) -> Iterator
 
 def _format_gaps(incomplete: list[Json]) -> list[str]:
     gaps = ((each["patients"], msgspec.convert(each, RecordGap)) for each in incomplete)
-    return [printable(f"Incomplete for {count} of the participants: {gap.words()}.") for count, gap in gaps]
+    return [f"Incomplete for {count} of the participants: {gap.words()}." for count, gap in gaps]
 
 
 def _changed(what: str = "a participant has changed their choices") -> CareTraceError:

@@ -15,10 +15,9 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json
-from caretrace.keys.private_file import write_private
-from cli.layout import printable
-from node.hospital.research.code_names import code_display_name, code_table_credits
-from node.hospital.research.deidentify import (
+from caretrace.clinical.code_names import code_display_name, code_table_credits
+from caretrace.clinical.encrypted_extracts import PatientExtracts
+from caretrace.clinical.extracts import (
     DOSAGES,
     TYPES,
     UNIT_PREFIX,
@@ -29,7 +28,7 @@ from node.hospital.research.deidentify import (
     to_json,
     values_at_paths,
 )
-from node.hospital.research.encrypted_extracts import PatientExtracts
+from caretrace.keys.private_file import write_private
 
 NOTICE = (
     "These are personal data under pseudonyms. Somebody who knows a patient's history, or who can read the ledger, "
@@ -227,8 +226,9 @@ class StudyExportFolder:
 
 
 def _hospitals_name(name: str | None) -> tuple[str, str]:
+    line = "".join(each if each.isprintable() else "?" for each in " ".join((name or "").split()))
     # A spreadsheet would run a text that begins like a formula.
-    return (printable(" ".join(name.split())).lstrip("=+-@ "), "hospital") if name else ("", "")
+    return (line.lstrip("=+-@ "), "hospital") if name else ("", "")
 
 
 def _private(path: str, flags: int) -> int:
