@@ -34,6 +34,8 @@ class Progress:
 
     def tell(self, count: int, of: int | None = None) -> None:
         """Show how much is done, and of how much if that is known, at most several times a second."""
+        if not (count or of):
+            return  # Such as a file of less than one MiB.
         now = time.monotonic()
         # For several things at once, the line shows how many are done.
         is_alone = threading.current_thread() is threading.main_thread()

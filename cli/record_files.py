@@ -1,8 +1,8 @@
 """Writes a fetched record into the folder of an export."""
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.many_reads import Result
@@ -13,7 +13,8 @@ _SUFFIXES = {b"{": ".json", b"%PDF-": ".pdf", b"\x89PNG": ".png", b"\xff\xd8\xff
 _EXITS_TO_RETRY = {Exit.UNREACHABLE, Exit.NOT_COMMITTED}
 
 
-class RecordFile(NamedTuple):
+@dataclass(frozen=True, kw_only=True)
+class RecordFile:
     """A record that was written to a ``file``, which has its id. ``name`` is what its sender has called it."""
 
     file: str
@@ -25,7 +26,8 @@ class RecordFile(NamedTuple):
     withdrawn: bool | None
 
 
-class FailedRecordFetch(NamedTuple):
+@dataclass(frozen=True)
+class FailedRecordFetch:
     """A record that was not read."""
 
     file: None
@@ -47,15 +49,13 @@ def add_file_extensions(
         stated = suffix_of_media_type(result.media_type)
         name = record + next((suffix for start, suffix in _SUFFIXES.items() if beginning.startswith(start)), stated)
         (folder / record).rename(folder / name)
-        yield (
-            record,
-            RecordFile(
-                name,
-                result.size_bytes,
-                result.sha256,
-                result.commitment_key.hex(),
-                result.name,
-                result.media_type,
-                result.entered_in_error,
-            ),
+        written = RecordFile(
+            file=name,
+            bytes=result.size_bytes,
+            sha256=result.sha256,
+            commitment_key=result.commitment_key.hex(),
+            name=result.name,
+            media_type=result.media_type,
+            withdrawn=result.entered_in_error,
         )
+        yield record, written

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+from dataclasses import asdict
 from datetime import UTC, datetime
 from hashlib import sha256
 from pathlib import Path
@@ -286,7 +287,7 @@ class ChartExporter:
             ):
                 registered = {"transaction": added[record].transaction, "registered": added[record].transaction}
                 name = {"file": f"records/{came.file}"} if came.file else {}
-                records.add(shown[record] | registered | came._asdict() | name)
+                records.add(shown[record] | registered | asdict(came) | name)
                 progress.tell(count, len(added))
         return records.write()
 

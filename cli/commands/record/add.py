@@ -43,7 +43,9 @@ from cli.summary import Summary, format_count
 from cli.times import CLINICAL_DATE
 from cli.writing import await_commit_result, with_summary_sentence
 from node.formats.analysis.classification import (
+    DEFAULT_CATEGORY,
     NOT_COMPARED,
+    UNDATED,
     UNREAD,
     Classification,
     ClassificationHints,
@@ -57,6 +59,7 @@ from node.formats.analysis.sensitive_topics import GENETICS
 from node.formats.fhir.elements import FhirError
 
 _STANDARD_INPUT = Path("-")
+_PLAIN_FILE = DEFAULT_CATEGORY.format("Binary", "document")
 
 
 class _Upload(NamedTuple):
@@ -212,7 +215,7 @@ def _add_one(session: Session, upload: _Upload, patient: str, query: Json) -> Co
         time.monotonic(),
         lambda receipt: {"record": new_record_from_receipt(receipt, made).id},
     )
-    notes = [*missing_attachment_notes(upload.title, filed), *(f"guessed: {guess}" for guess in filed.guesses)]
+    notes = [*missing_attachment_notes(upload.title, filed), *_describe_guesses(filed)]
     if NOT_COMPARED in made.guesses:
         notes.append(NOT_COMPARED)
     if made.duplicate_of:
@@ -232,6 +235,12 @@ def _add_one(session: Session, upload: _Upload, patient: str, query: Json) -> Co
         fields=added.fields | conversion_fields(converted),
         note="\n".join([*notes, *conversion_notes(converted)]),
     )
+
+
+def _describe_guesses(filed: Classification) -> list[str]:
+    """That a plain file is an undated document is this command's default, and no news."""
+    usual = (_PLAIN_FILE, UNDATED.guess) if _PLAIN_FILE in filed.guesses else ()
+    return [f"guessed: {guess}" for guess in filed.guesses if guess not in usual]
 
 
 def _add_several(session: Session, uploads: Sequence[_Upload], patient: str, query: Json) -> CommandResult:

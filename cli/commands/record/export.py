@@ -1,5 +1,6 @@
 """``caretrace record export``: writes a patient's records to a folder."""
 
+from dataclasses import asdict
 from pathlib import Path
 
 import click
@@ -113,7 +114,7 @@ def _export_result(
     listed = selection.listed
     withdrawn = [record for record, read in results.items() if isinstance(read, RecordFile) and read.withdrawn]
     notes = "\n".join([*selection.notes(), *(f"{record} is withdrawn as entered in error." for record in withdrawn)])
-    came = [{"record": record} | read._asdict() for record, read in results.items()]
+    came = [{"record": record} | asdict(read) for record, read in results.items()]
     unread = {record: read for record, read in results.items() if isinstance(read, FailedRecordFetch)}
     # A withdrawn record has its row, so that a program can remove its copy. But the export does not lack it.
     missing = {record: read for record, read in unread.items() if not read.why.startswith("record.misfiled:")}

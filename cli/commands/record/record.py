@@ -1,5 +1,6 @@
 """``caretrace record``: lists, corrects, copies and releases clinical records."""
 
+import shlex
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
@@ -393,9 +394,10 @@ def withdraw_record(session: Session, record_id: str, wrong_patient: bool, by: s
     await_conversions(session, [record])
     if wrong_patient:
         return result
+    command = ["caretrace", "record", "withdraw", record, "--wrong-patient", "--node", session.node.name]
     note = (
         "A record that is only withdrawn stays readable for the patient and those whom they permit. "
-        f"If it is about another person, close it: caretrace record withdraw {record} --wrong-patient"
+        f"If it is about another person, close it: {shlex.join(command)}"
     )
     return replace(result, note=note)
 

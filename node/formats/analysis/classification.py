@@ -59,6 +59,7 @@ LABEL_GUESSES = {
     for code, (_, meaning) in SENSITIVITIES.items()
 }
 """The message about a guessed label."""
+DEFAULT_CATEGORY = "{} without a known category counts as {}"
 UNREAD = "not all of it is text that can be read, as in a scan: label it yourself if it is sensitive"
 UNREADABLE_DOCUMENT = "a document in it cannot be read ({}), so it is filed so that every exclusion applies"
 NOT_COMPARED = (
@@ -637,7 +638,7 @@ def _by_codings(resource: dict[str, Any]) -> tuple[set[str], str]:
         found = stated | measured | (set() if default in _MAY_BE_ANYTHING else {default})
     if found or (kind in _SAID_BY_TYPE and kind not in _SAID_BY_CODING):
         return found or {default}, ""
-    return {default}, f"{kind} without a known category counts as {default}"
+    return {default}, DEFAULT_CATEGORY.format(kind, default)
 
 
 def sort_strictest_first(names: Iterable[str]) -> tuple[str, ...]:

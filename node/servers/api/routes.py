@@ -60,7 +60,7 @@ class DisclosureLevel(Enum):
     CONSENTS = "a patient's consents, exclusions, care teams or treatments", "consents"
     RESEARCH = "a patient's part in research", "research"
     RECORDS = "which records or implants a patient has", "list of records"
-    FILE_NAMES = "the file names of a patient's records", "file names of records"
+    FILE_NAMES = "the file names of a patient's records", "file names"
     TRAIL = "who has accessed a patient's data", "list of accesses"
     CONTENT = "the content of records, or their keys", "records"
 

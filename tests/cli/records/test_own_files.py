@@ -158,7 +158,7 @@ def test_the_patient_sees_that_an_operator_has_listed_her_file_names(shared, cha
     (listed,) = shared.ask("record", "list", "--names", *chart.options)["records"]
 
     assert listed["name"] == "scan.jpg"
-    assert "file names of records" in shared.run("audit", "patient", chart.patient, "--node", "north", "--json").stdout
+    assert "file names" in shared.run("audit", "patient", chart.patient, "--node", "north", "--json").stdout
 
 
 def test_a_name_labels_its_record_until_a_person_says_otherwise_and_stays_with_the_correction(shared, chart):
