@@ -530,7 +530,9 @@ def accesses_beside_trail(session: Session, report: PatientAccessReport, trail: 
 def format_report_coverage(session: Session, report: PatientAccessReport) -> str:
     """Say which accesses are only counted, and what the report covers."""
     counts = Counter(row.folded for row in report.rows if row.folded for _ in row.entries)
-    return "\n".join([*(_folded_line(folded, count) for folded, count in counts.items()), *_coverage(session, report)])
+    return "\n".join(
+        [*(_folded_line(folded, count) for folded, count in counts.items()), *_coverage(session, report, is_short=True)]
+    )
 
 
 def _folded_line(folded: str, count: int) -> str:
@@ -621,12 +623,12 @@ def _proof_of(access_event: _AccessEvent) -> str:
     return f"line {access_event.line}{' (not sealed)' if access_event.seal is None else ''}"
 
 
-def _coverage(session: Session, found: PatientAccessReport) -> Iterator[str]:
+def _coverage(session: Session, found: PatientAccessReport, *, is_short: bool = False) -> Iterator[str]:
     """Say which trails and logs the list covers, and what was checked of the logs."""
-    if found.patients:
-        yield f"Covered: accesses through CareTrace for {', '.join(map(session.wallet.shown, found.patients))}."
-    else:
+    if not found.patients:
         yield "This number has no key, so nobody can read its records through CareTrace."
+    elif len(found.patients) > 1 or not is_short:
+        yield f"Covered: accesses through CareTrace for {', '.join(map(session.wallet.shown, found.patients))}."
     if charts := ", ".join(map(session.wallet.shown, found.unproved_charts)):
         yield f"Not verified: those for {charts}. They are listed as the node reports them."
     if found.is_withheld:
@@ -642,7 +644,8 @@ def _coverage(session: Session, found: PatientAccessReport) -> Iterator[str]:
             yield f"Covered: the own system of {hospital}{whose}{has_gaps}. Its log has lines {period}."
             yield from (f"  {format_log_source_coverage(source)}" for source in each.sources)
         else:
-            yield f"Not covered: the own system of {hospital}{whose}, because {_NOT_COVERED.get(each.state)}."
+            why = "it sends no log" if is_short and each.state == "no-log" else _NOT_COVERED.get(each.state)
+            yield f"Not covered: the own system of {hospital}{whose}, because {why}."
         if each.state == "listed" and each.names != "name":
             withheld = "names" if each.names == "role" else "names and roles"
             yield f"  It withholds {withheld}. Its reason: {each.reason or 'none given'}"

@@ -49,13 +49,21 @@ from cli.access_log import (
     show_permit_reuse,
 )
 from cli.command import CommandGroup, CommandResult
-from cli.layout import format_action_or_status, format_refusal, format_table, format_timestamp, is_brief, short_id
+from cli.layout import (
+    format_action_or_status,
+    format_field_name,
+    format_refusal,
+    format_table,
+    format_timestamp,
+    is_brief,
+    short_id,
+)
 from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, with_local_times
 from cli.lookup import format_actor
 from cli.lost_periods import noting_lost_periods
 from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session
 from cli.practitioner_names import find_practitioner
-from cli.summary import StatusMark, Summary, format_count, format_local_time
+from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
 from cli.times import SINCE, UP_TO
 from cli.trail_formats import (
     NAMED,
@@ -794,6 +802,13 @@ def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool)
 # --- Showing a proved trail -------------------------------------------------------------------------------------------
 
 
+_UNCHECKED_WORDS = {
+    "actor_name": "names",
+    "hospital": "names",
+    "actor_role": "roles",
+    "ask": "contacts",
+    "detail": "explanations",
+}
 _SINGLY = "Each {}entry has a valid receipt, but entries may be missing."
 
 
@@ -830,7 +845,7 @@ def _proved_trail(
     if gaps:
         said.append("So entries of this person may be missing.")
     if trail.unchecked:
-        said.append(f"Not checked, because the signed outcomes do not always have them: {', '.join(trail.unchecked)}.")
+        said.append(_format_unchecked(trail.unchecked))
     columns = OF_PATIENT if len(trails) == 1 else (*OF_PATIENT[:1], "PATIENT", *OF_PATIENT[1:])
     shown = replace(
         build_trail_output(session, fields, form, columns, accesses=accesses),
@@ -847,6 +862,13 @@ def _proved_trail(
     return shown.followed_by(f"\n\n{words}").with_heading(
         f"Verified {format_count(len(lines), 'entry', 'entries')} of the trail. {verdict}.", mark
     )
+
+
+def _format_unchecked(fields: Sequence[str]) -> str:
+    if not is_brief():
+        return f"Not checked, because the signed outcomes do not always have them: {', '.join(fields)}."
+    words = dict.fromkeys(_UNCHECKED_WORDS.get(name) or format_field_name(name) for name in fields)
+    return f"Not proved: the entries' {format_list([*words])}."
 
 
 def _statement(who: str, trail: VerifiedTrail) -> str:

@@ -234,10 +234,11 @@ def test_who_excludes_something_is_told_what_that_leaves_open(network: Operated)
     exclude = ("consent", "exclude", "--patient", "pia", "--node", "north")
 
     assert "--emergency" in network.run(*exclude, "--category", "genetics").stderr
-    before, after = network.run(*exclude, "--sensitivity", "HIV", "--emergency").stderr.splitlines()
+    before, _, after = network.run(*exclude, "--sensitivity", "HIV", "--emergency").stderr.splitlines()
     assert before.endswith("sensitive records, also the diagnoses and medicines of other topics, in emergencies too")
     assert "labelled HIV" in after
-    assert network.run(*exclude, "--category", "genetics", "--emergency").stderr == ""
+    (sentence,) = network.run(*exclude, "--category", "genetics", "--emergency").stderr.splitlines()
+    assert sentence.startswith("nobody may read")
 
 
 def test_an_exclusion_without_an_action_keeps_other_hospitals_from_copies_too(network: Operated) -> None:
