@@ -35,6 +35,9 @@ export function withMarks(lines) {
 /** Whether a practitioner has opened the chart and got no record. The line's `purpose` is their hospital. */
 export const isRefusedOpening = ({ action, source }) => ['open-blocked', 'open-without-access'].includes(action) && Boolean(source?.endsWith('caretrace-offices'));
 
+/** The hospital of the person in a line of a hospital's own log. */
+export const employerOf = (line) => (isRefusedOpening(line) ? line.purpose : line.member);
+
 /** The reader's hospital and the patient's both log a refused opening. Keep that of the reader's, which answers a complaint. */
 export function withoutEchoes(lines) {
   const keyOf = ({ time, action, purpose }) => `${Date.parse(time)} ${action} ${purpose}`;

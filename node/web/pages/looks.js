@@ -1,5 +1,5 @@
 // The lines that the node lists for Activity, which hospitals' own logs they cover, and the check of these logs.
-import { fetchLooks, isRefusedOpening, whose, withMarks, withoutEchoes } from '../js/looks.js';
+import { employerOf, fetchLooks, isRefusedOpening, whose, withMarks, withoutEchoes } from '../js/looks.js';
 import { day, hasWords, number, time, words } from '../words/words.js';
 import { checkLine } from './activity/folds.js';
 import { initials } from './names.js';
@@ -167,7 +167,7 @@ function inWords(text, source) {
 
 /** Who has a line in a hospital's own system, as `Names.person` says it for somebody with a key. */
 export function staffMember(names, { member, actor, actor_name: name, actor_role: role, source, action, purpose }) {
-  const hospital = names.hospital(isRefusedOpening({ action, source }) ? purpose : member);
+  const hospital = names.hospital(employerOf({ member, action, source, purpose }));
   const roleKey = `role.${role?.toLowerCase()}`;
   const known = hasWords(roleKey) ? words(roleKey) : inWords(role, source);
   // `caretrace web` has no login, and notes this word instead of a name.

@@ -1,5 +1,5 @@
 // Turns the lines of a patient's list into people and days. Nothing here draws or asks the node.
-import { foldOf, personKey } from '../../js/looks.js';
+import { employerOf, foldOf, personKey } from '../../js/looks.js';
 import { hasRead } from '../names.js';
 
 /**
@@ -84,7 +84,7 @@ export function isBookkeeping(line) {
  * @param {Line} line
  * @returns {string}
  */
-const whoOf = ({ origin, member, actor, actor_name: name }) => (origin === 'ehr' && name ? personKey(member, name) : actor);
+const whoOf = (line) => (line.origin === 'ehr' && line.actor_name ? personKey(employerOf(line), line.actor_name) : line.actor);
 
 /**
  * @template T

@@ -1,5 +1,5 @@
 // Finds a patient by number, name or complaint, shows their one list of accesses, and notes a complaint.
-import { foldOf, personKey, withMarks, withSameReads } from '../../js/looks.js';
+import { employerOf, foldOf, personKey, withMarks, withSameReads } from '../../js/looks.js';
 import { ask, get } from '../../js/node.js';
 import { day, hasWords, time, words } from '../../words/words.js';
 import { checkLogs, deedOf, findings, forgedCard, staffMember } from '../looks.js';
@@ -107,7 +107,7 @@ function rowsOf({ names }, looks, delegates) {
   const groups = new Map();
   const newestConsents = new Map();
   for (const line of withSameReads(withoutCopies(looks).map(withDelegate), reads, (did) => readers.get(did)).filter((each) => !each.same && deed(each))) {
-    const who = line.origin === 'ehr' && line.actor_name ? personKey(line.member, line.actor_name) : line.actor;
+    const who = line.origin === 'ehr' && line.actor_name ? personKey(employerOf(line), line.actor_name) : line.actor;
     const personAndDay = [new Date(line.time).toDateString(), foldOf(line), who].join(' ');
     const { consent } = permits.get(line.access) ?? {};
     if (consent && !newestConsents.has(personAndDay)) newestConsents.set(personAndDay, consent);
