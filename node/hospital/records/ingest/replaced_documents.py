@@ -50,9 +50,13 @@ def _has_wrong_status(chart: IngestRecordLookup, record: str) -> bool:
     document = chart.document(record)
     if document is None or not chart.current(record) or document.newest.superseded_by == "sender":
         return False
-    # A circle of replacements would leave no document.
-    is_replaced = any(record not in reach_documents(later, chart.successors) for later in chart.successors(record))
-    return is_replaced != bool(document.newest.superseded_by)
+    return is_replaced(chart, record) != bool(document.newest.superseded_by)
+
+
+def is_replaced(chart: IngestRecordLookup, record: str, counts: Callable[[str], bool] = lambda _: True) -> bool:
+    """Tell whether a document has a later one that ``counts``. A circle does not, because it would leave none."""
+    later = filter(counts, reach_documents(record, chart.successors))
+    return any(record not in reach_documents(successor, chart.successors) for successor in later)
 
 
 def as_superseded(content: bytes) -> bytes:

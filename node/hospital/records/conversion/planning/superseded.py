@@ -9,7 +9,7 @@ from node.formats.conversion.facts import ClinicalFact, ClinicalFactStatus, Conv
 from node.formats.fhir.elements import values_at
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
-from node.hospital.records.ingest.replaced_documents import reach_documents
+from node.hospital.records.ingest.replaced_documents import is_replaced, reach_documents
 from node.hospital.records.ingest.request import IngestComponents
 from node.hospital.records.store.derivation_table import DOCUMENT_HISTORY, ConversionRoleFlags, read_row_unless_damaged
 from node.ledger.contracts.entries import RECORDS
@@ -27,9 +27,10 @@ def limit_superseded(workspace: PlanningWorkspace, conversions: list[Conversion]
     row = workspace.plan.converted
     if row.is_replaced:
         return []
-    if not any(conversion.is_superseded for conversion in conversions):
-        return conversions
     mark = _expected_mark(workspace.components, workspace.chart, IdKind.RECORD.id(workspace.versions[0]))
+    # One that comes with its successor gets its status a block later. Its facts must not appear meanwhile.
+    if not any(conversion.is_superseded or mark == _WITH_SUCCESSOR for conversion in conversions):
+        return conversions
     row.outdated.add(mark)
     return [] if mark == _WITH_SUCCESSOR else [*map(_with_allergies_only, conversions)]
 
@@ -65,9 +66,8 @@ def _is_converted(components: IngestComponents, chart: IngestRecordLookup, recor
 
 
 def _expected_mark(components: IngestComponents, chart: IngestRecordLookup, record: str) -> str:
-    later = filter(partial(_is_converted, components, chart), reach_documents(record, chart.successors))
-    is_replaced = any(record not in reach_documents(successor, chart.successors) for successor in later)
-    return _WITH_SUCCESSOR if is_replaced else _WITHOUT_SUCCESSOR
+    has_successor = is_replaced(chart, record, partial(_is_converted, components, chart))
+    return _WITH_SUCCESSOR if has_successor else _WITHOUT_SUCCESSOR
 
 
 def _with_allergies_only(conversion: Conversion) -> Conversion:
