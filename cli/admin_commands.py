@@ -1,10 +1,10 @@
 """Decides which commands are administrative changes. Each name also covers the commands below it."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 import click
 
-from cli.command import CommandResult
+from cli.command import CommandResult, is_among
 
 ALWAYS_A_CHANGE = (
     *("ledger prune", "restore", "vault adopt", "vault seal", "vault unpack"),
@@ -31,8 +31,3 @@ def run_command(ctx: click.Context, name: str, run: Callable[[], CommandResult])
     from cli.admin_events import run_and_record
 
     return run_and_record(ctx, name, run, is_always_a_change=is_always_a_change)
-
-
-def is_among(command: str, names: Sequence[str]) -> bool:
-    """Tell whether a command is one of these, or below one."""
-    return any(f"{command} ".startswith(f"{name} ") for name in names)

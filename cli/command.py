@@ -419,6 +419,11 @@ def command_names(ctx: click.Context) -> list[str]:
     return names
 
 
+def is_among(command: str, names: Iterable[str]) -> bool:
+    """Tell whether a command is one of these, or below one."""
+    return any(f"{command} ".startswith(f"{name} ") for name in names)
+
+
 def _repeated(option: click.Parameter, joined: str) -> str:
     return "repeat the option: " + " ".join(f"{option.opts[0]} {each.strip()}" for each in joined.split(","))
 

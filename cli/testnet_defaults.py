@@ -14,8 +14,7 @@ from caretrace.client.wallet import Wallet
 from caretrace.keys.did import DidError, encode_did, is_did
 from caretrace.keys.keyfile import KeyFileError, Kind
 from caretrace.operations.people import PERSON
-from cli.admin_commands import is_among
-from cli.command import TerminalFeedback, command_names
+from cli.command import TerminalFeedback, command_names, is_among
 from cli.patient_spellings import PATIENT_METAVARS
 from cli.session import CliNodeLocator
 
