@@ -12,7 +12,7 @@ from testnet.cluster import stop_node
 from tests.support.past_release import RELEASE_0_11, past_release
 from tests.support.product_commands import Trade
 from tests.support.product_ledger import GTIN, LOT, PREFIX
-from tests.support.running_network import installed_program, running_network
+from tests.support.running_network import installed_program, running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -89,4 +89,9 @@ def test_the_recall_lists_outlast_the_upgrade_and_the_restore_of_an_older_stock_
             shutil.rmtree(north.home / "trade")
             shutil.copytree(tmp_path / "trade", north.home / "trade")
 
-        assert "newer release" in old.run("start", "--home", str(north.home)).stderr
+        rolled_back = old.begin("start", "--home", str(north.home))
+        try:
+            until(lambda: "Install the newer release" in old.run("status", "--node", "north").stdout)
+        finally:
+            rolled_back.kill()
+            rolled_back.communicate()

@@ -18,7 +18,7 @@ def mark_store(data_keys: DataKeyStore, row: str) -> None:
 
 _STORE_MARKS = Table(
     "derived",
-    Key[bytes]("`00` to `08`"),
+    Key[bytes]("the number of a mark"),
     bytes,
     content="says that the store has had data that an older release would misread",
     on_damage="rebuild",
