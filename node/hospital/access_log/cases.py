@@ -4,6 +4,9 @@ An access here is all that one user did with one patient's data on one day; fiel
 
 Nothing is unusual by itself. An access is compared with those of the person's peers, and a shared name or street with
 how many patients have it. A case needs accesses that chance and the department's habits do not explain.
+
+Rarity is the share of patients with that name or street, times the share of the peers' accesses that are like this one.
+An access to a former patient of the own department is less rare than one to a stranger.
 """
 
 from collections import Counter, defaultdict

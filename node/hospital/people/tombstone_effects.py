@@ -1,6 +1,9 @@
 """Applies tombstones of objections, protections, matches and MRN moves to a store, and derives them from its rows.
 
 Each call reads only the rows of the MRNs and charts that it is given. All calls block on the disk.
+
+A move is repeated only if the former chart still has the MRN. A registration links chart and MRN again if the store
+knows neither. The MRN is then held for the desk, unless the DID fits the next reported given name and birth date.
 """
 
 from collections import defaultdict

@@ -2,6 +2,9 @@
 
 A checkpoint in the file says how far the file is applied, and the store's metadata names that checkpoint. If the store
 names none that the file has, one of them was restored, repaired or lost, and everything is compared again.
+
+Thus the position rolls back together with its effects. If the store alone is rolled back, the replay continues from its
+checkpoint, as long as the file still has that one.
 """
 
 import logging

@@ -2,6 +2,9 @@
 
 Their chart is *unclaimed* until they come to the registration desk with a key. The key that signs the registration can
 sign nothing else (docs/spec/unclaimed.md).
+
+That key is derived from the MRN, the birth date and the first given name, by HMAC under a secret of the store. It signs
+together with the service key, and is removed after the commit. The chart's encryption key is the member's.
 """
 
 import hmac

@@ -2,6 +2,10 @@
 
 A home has those of all members in one file, and a folder of backups has a copy that all its sets share.
 All calls block on the disk.
+
+Three tables are derived, never copied, and ignored by older releases. ``checkpoints`` has the last applied row and the
+unfinished ids. ``history`` groups the member's own ids by a keyed hash of their MRN or pair of charts, so it shows
+which belong together, but not to whom. ``totals`` has each member's size and bucket digests up to a row.
 """
 
 import os

@@ -1,6 +1,9 @@
 """The state of a visit, and how a message changes it.
 
 Messages with different event times (EVN-2) give the same state in any order. Others count as they arrive.
+
+An admission or a discharge overrides a plan. A plan overrides the patient class in other messages, except in a
+transfer.
 """
 
 from enum import IntEnum
