@@ -25,6 +25,8 @@ NAMED_MATCH_MARK = "derived-08"
 """The store has had named matches at hospitals that are no partners. Release 0.10.0 would ignore their exclusions."""
 RECIPIENT_MARK = "derived-0a"
 """The store has had corrected recipients or those of members' goods. Release 0.11.1 would tell the wrong patients."""
+NAMED_FORM_MARK = "derived-0e"
+"""The store has had opt-outs on a hospital's own forms. Release 0.11.1 would end one when it is sent again."""
 INBOX = "inbox"
 """The kind of the waiting HL7 v2 messages. Release 0.8.0 would ignore their protections and their gaps."""
 
@@ -41,6 +43,7 @@ _VERSION_BY_ROW = {
     OPT_OUT_MARK: 4,
     NAMED_MATCH_MARK: 4,
     RECIPIENT_MARK: 5,
+    NAMED_FORM_MARK: 5,
 }
 _VERSION_BY_KIND = {INBOX: 2}
 
