@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.keys.keyfile import load_key_file
-from tests.support.clinical_files import ccd, cda_allergy
+from tests.support.clinical_files import ccd, cda_allergy, letter
 from tests.support.operated_nodes import Operated
 from tests.support.program import PROGRAM, caretrace, environment
 from tests.support.terminal import terminal
@@ -188,3 +188,26 @@ def test_a_script_erases_an_original_only_with_the_option(network: Operated) -> 
 
     assert network.ask(*command)["originals"] == [original]
     assert [each["record"] for each in network.ask(*command, "--with-originals")["records"]] == [original]
+
+
+def test_erasing_a_letter_offers_to_erase_the_one_that_it_replaces(network: Operated) -> None:
+    replaces = {"relatesTo": [{"code": "replaces", "target": {"reference": "DocumentReference/draft"}}]}
+    letters = [
+        letter(name.encode(), contentType="text/plain") | {"id": name, "subject": {"reference": "Patient/p"}}
+        for name in ("draft", "final")
+    ]
+    path = network.folder / "letters.json"
+    entries = [
+        {"resource": each} for each in ({"resourceType": "Patient", "id": "p"}, letters[0], letters[1] | replaces)
+    ]
+    path.write_text(json.dumps({"resourceType": "Bundle", "type": "collection", "entry": entries}))
+    imported = network.ask("record", "import", str(path), "--patient", "pia", "--node", "north")
+    draft, final = (row["record"] for row in imported["records"])
+    places = {"CARETRACE_TESTNET": str(network.folder), "CARETRACE_WALLET": str(network.folder / "wallet")}
+
+    with terminal("record", "erase", final, "--as", "pia", "--node", "north", folder=network.folder, more=places) as it:
+        it.wait_for("[y/N]")
+        it.type("y\n")
+        assert it.end() == 0
+
+    assert network.ask("record", "erasure", draft, "--node", "north")["requested"]

@@ -30,6 +30,7 @@ from node.hospital.member.batching import run_both
 from node.hospital.member.priorities import Priority, at_priority
 from node.hospital.member.threads import in_thread
 from node.hospital.people.reader_rights import ReaderRights
+from node.hospital.records.ingest.replaced_documents import find_related_documents
 from node.hospital.records.release.delayed_release import DelayedReleaseError
 from node.hospital.records.search.conversion_status import ConversionStatus
 from node.hospital.records.search.unlisted import ListingFilter
@@ -280,6 +281,13 @@ class RecordRoutes:
         if await is_record_hidden_from_delegate(request, self._services, raw):
             raise hidden_from_delegate_error()
         await add_custodian_fields(self._services, [shown])
+        related = await in_thread(find_related_documents, self._services.fact_store, IdKind.RECORD.parse(shown.newest))
+        registered = [each for each in map(IdKind.RECORD.parse, related) if RECORDS.get(self._ledger.state, each)]
+        shown.related_documents = [
+            IdKind.RECORD.id(each)
+            for each in (await select_visible(registered) if registered else ())
+            if not await is_record_hidden_from_delegate(request, self._services, each)
+        ] or UNSET
         shown.transaction = await find_creating_transaction(self._services, raw, shown.height)
         return shown
 

@@ -279,6 +279,7 @@ export default {
   'chart.printed': 'Gedruckt am {time} · Stand {listed}',
   'chart.unsatisfactory': 'Probe ungeeignet',
   'chart.left.equipment': 'Geräte ohne Patientenbezug',
+  'chart.inReplaced': 'Ein ersetztes Dokument hatte hier Einträge. Suchen Sie die neue Fassung bei den Briefen.',
   'chart.outdated': 'durch eine spätere Nachricht korrigiert',
   'chart.message': 'HL7-Nachricht',
   'chart.recalled': 'Rückruf: {product}, Charge {lot}',

@@ -279,6 +279,7 @@ export default {
   'chart.printed': 'Printed {time} · Records as of {listed}',
   'chart.unsatisfactory': 'unsatisfactory specimen',
   'chart.left.equipment': 'equipment not linked to the patient',
+  'chart.inReplaced': 'A replaced document had entries here. Look for its replacement in the letters.',
   'chart.outdated': 'a later message corrects this',
   'chart.message': 'HL7 message',
   'chart.recalled': 'Recalled: {product}, batch {lot}',

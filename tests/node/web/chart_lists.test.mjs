@@ -328,3 +328,11 @@ test('only the section of a C-CDA that has a gap is in sight, and the results of
   const { lines, narratives } = summarise(records, VECTORS.now).sections.find(({ id }) => id === 'results');
   assert.deepEqual([lines.map(({ title }) => title), narratives.flatMap(({ blocks }) => blocks)], [['Vital signs'], ['X-ray']]);
 });
+
+test('a superseded document without a converted successor is a gap in the sections that it had', () => {
+  const resource = { resourceType: 'DocumentReference', status: 'superseded' };
+  const medicinesWith = (unconverted) => summarise([{ record: 'r-1', hospital: 'North', category: 'document', resource, unconverted }], VECTORS.now)
+    .sections.find(({ id }) => id === 'medicines').lines.map(({ title }) => title).join();
+  assert.match(medicinesWith(['MedicationStatement']), /replaced document/);
+  assert.equal(medicinesWith([]), '');
+});

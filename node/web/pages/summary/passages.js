@@ -104,5 +104,7 @@ export function passages(id, entries, find) {
       const stressed = isOutdated ? [words('chart.outdated')] : [];
       return line(same, { title, passage, blocks, codes, mark: 'check', stressed, notes: [...stressed, words('chart.passage')] });
     });
+  const replaced = entries.filter(({ resource, unconverted }) => resource.status === 'superseded' && resourceTypes.some((type) => unconverted?.includes(type)));
+  if (replaced.length) lines.push(line(replaced, { title: words('chart.inReplaced'), mark: 'check' }));
   return { inSight: lines.filter(({ isCoded }) => !isCoded), folded: lines.filter(({ isCoded }) => isCoded) };
 }
