@@ -93,5 +93,5 @@ def test_the_recall_lists_outlast_the_upgrade_and_the_restore_of_an_older_stock_
         try:
             until(lambda: "Install the newer release" in old.run("status", "--node", "north").stdout)
         finally:
-            rolled_back.kill()
+            rolled_back.terminate()
             rolled_back.communicate()

@@ -53,6 +53,7 @@ SET_SCHEMA_BY_STORE_VERSION = {
     2: "caretrace.backup-set/4",
     3: "caretrace.backup-set/5",
     4: "caretrace.backup-set/6",
+    5: "caretrace.backup-set/7",
 }
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
 _DESCRIPTION = re.compile(r"\A([0-9]{8}T[0-9]{6}Z)\.json\Z")
@@ -119,6 +120,7 @@ class BackupSetManifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True,
         "caretrace.backup-set/4",
         "caretrace.backup-set/5",
         "caretrace.backup-set/6",
+        "caretrace.backup-set/7",
     ] = "caretrace.backup-set/1"
     member: MemberName
     chain_id: _Digest

@@ -54,7 +54,7 @@ function permission({ me, network, patient, names, scopes }, found, reload) {
  */
 function card(here, found, reload) {
   const { implants, withheld } = found;
-  const download = () => save(utf8(JSON.stringify(found, null, 1)), 'implants.json', 'application/json');
+  const download = () => save(utf8(JSON.stringify(found, null, 1)), 'my-implants.json', 'application/json');
   return html`
     <details id="implants" class=${implants.length ? 'card' : 'no-print'} ?open=${implants.length > 0}>
       <summary>${words('implants.title', { hospital: here.names.hospital(found.hospital) })}</summary>
