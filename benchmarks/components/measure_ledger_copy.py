@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from benchmarks.components.measure_archive import cost_of, home_with
+from node.hospital.backup.ledger.segments import list_segments
 from node.runtime.ledger_rebuild import rebuild_ledger
 from node.settings.membership import load_genesis
 from storage.files import LEDGER_FOLDER
@@ -20,19 +21,20 @@ from storage.files import LEDGER_FOLDER
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--blocks", type=int, default=8000)
-    blocks = parser.parse_args().blocks
-    copied_height = blocks * 99 // 100
-
-    def stop_early(height: int, _last: int) -> None:
-        if height == copied_height:
-            raise InterruptedError
-
+    arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="caretrace-ledger-copy-") as scratch:
         folder = Path(scratch)
-        home = home_with(folder / "home", blocks, 1)
+        home = home_with(folder / "home", arguments.blocks, 1)
         genesis = load_genesis(home)
         archive = folder / "archive"
         cost_of("ledger", "export", "--blocks", archive, "--data", home.path / "data")
+        blocks = list_segments(archive)[-1].last
+        copied_height = blocks * 99 // 100
+
+        def stop_early(height: int, _last: int) -> None:
+            if height == copied_height:
+                raise InterruptedError
+
         with suppress(InterruptedError):
             rebuild_ledger(folder / "copy", genesis, archive, [], stop_early)
         seconds = {}

@@ -83,30 +83,27 @@ def describe_next_step(case: RestoreCase, member: str, home: Home) -> str:
     place = format_home_option(home.path)
     card = shlex.quote(str(home.next_card_file))
     rebuild = "run this command with --ledger in place of --organisation-key"
-    match case:
-        case RestoreCase.OWN_KEYS_REPLACED:
-            lines = [
-                f"send {card} to another member, which submits your new keys. None of these files is secret:",
-                "  they: caretrace members rekey --card new-card.json --out keys.json",
-                f"  you:  caretrace members sign keys.json --card {card} --key {member}-organisation.key",
-                "  they: caretrace members send keys.json",
-                f"  they: caretrace receipt state member {member} --out {member}.receipt",
-                "  they: caretrace ledger export --epochs --out epochs.bin",
-                f"  you:  caretrace members rekey --appointed {member}.receipt --epochs epochs.bin {place}",
-                "Then run this command again.",
-            ]
-        case RestoreCase.OTHER_KEYS_REPLACED:
-            lines = [
-                "ask another member for an invite, which has the current keys:",
-                f"  they: caretrace members invite {member}",
-                f"  you:  caretrace join {member}.invite --no-start {place}",
-                "Then run this command again.",
-            ]
-        case RestoreCase.QUORUM_LOST:
-            lines = [f"{rebuild}: docs/operating/reopen.md"]
-        case RestoreCase.MEMBERS_UNREACHABLE:
-            lines = [
-                "telephone their operators. If their nodes run, check this machine's address and firewall.",
-                f"Only if they are lost for good too, {rebuild}.",
-            ]
-    return "\n".join(lines)
+    steps = {
+        RestoreCase.OWN_KEYS_REPLACED: [
+            f"send {card} to another member, which submits your new keys. None of these files is secret:",
+            "  they: caretrace members rekey --card new-card.json --out keys.json",
+            f"  you:  caretrace members sign keys.json --card {card} --key {member}-organisation.key",
+            "  they: caretrace members send keys.json",
+            f"  they: caretrace receipt state member {member} --out {member}.receipt",
+            "  they: caretrace ledger export --epochs --out epochs.bin",
+            f"  you:  caretrace members rekey --appointed {member}.receipt --epochs epochs.bin {place}",
+            "Then run this command again.",
+        ],
+        RestoreCase.OTHER_KEYS_REPLACED: [
+            "ask another member for an invite, which has the current keys:",
+            f"  they: caretrace members invite {member}",
+            f"  you:  caretrace join {member}.invite --no-start {place}",
+            "Then run this command again.",
+        ],
+        RestoreCase.QUORUM_LOST: [f"{rebuild}: docs/operating/reopen.md"],
+        RestoreCase.MEMBERS_UNREACHABLE: [
+            "telephone their operators. If their nodes run, check this machine's address and firewall.",
+            f"Only if they are lost for good too, {rebuild}.",
+        ],
+    }
+    return "\n".join(steps[case])
