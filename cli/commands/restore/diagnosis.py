@@ -62,7 +62,7 @@ def _diagnose_keys(absent: list[Peer]) -> RestoreDiagnosis | None:
     if 2 * (len(refusing) + len(rekeyed)) <= len(absent):
         return None
     if refusing:
-        evidence = f"the backup is older than this node's keys: its keys are refused by {_names(refusing)}"
+        evidence = f"the backup is older than this node's keys, unless its member was removed: it is refused by {_names(refusing)}"
         return RestoreDiagnosis(RestoreCase.OWN_KEYS_REPLACED, evidence)
     evidence = f"the backup is older than the keys of {_names(rekeyed)}, so this node does not recognise them"
     return RestoreDiagnosis(RestoreCase.OTHER_KEYS_REPLACED, evidence)

@@ -109,7 +109,9 @@ def _signed_reopening(home: Home, genesis: Genesis) -> Epochs | None:
         return None
 
 
-def describe_next_steps(rebuilt: "RebuiltLedger", set_height: int, card: Path | None, start: str) -> str:
+def describe_next_steps(
+    rebuilt: "RebuiltLedger", set_height: int, card: Path | None, start: str, *, is_restored: bool
+) -> str:
     """Say how far the ledger reaches, and what the operator does now."""
     height = rebuilt.head.height
     if height:
@@ -122,8 +124,11 @@ def describe_next_steps(rebuilt: "RebuiltLedger", set_height: int, card: Path | 
     if set_height > height:
         lines.append(f"The records are newer: they were backed up at block {set_height:,}. Another member may have it.")
     if card:
+        usual = (
+            "run this command with --organisation-key in place of --ledger" if is_restored else "only start the node"
+        )
         lines += [
-            "If the other members still have a quorum, run this command with --organisation-key in place of --ledger.",
+            f"If the other members still have a quorum, {usual}.",
             f"If it is lost for good, start the node: {start}",
             f"Then send {shlex.quote(str(card))} to the member that drafts the reopening: docs/operating/reopen.md",
         ]
