@@ -11,6 +11,10 @@ LOSSES = ("records_missing", "files_damaged", "mrns_lost")
 """The kinds of operator alerts that say that data is lost."""
 STORAGE_FAULTS = ("disk_missing", "disk_unwritable", "vault_down")
 """The codes of the conditions that say that a folder or the vault cannot be used."""
+REFUSED = "refused by the peer"
+"""The ``why`` of a peer that was reached, but does not know this node's key."""
+WRONG_IDENTITY = "wrong identity"
+"""The ``why`` of a peer at whose address a node has another key than this node expects."""
 NO_QUORUM_HINT = "if care cannot wait, telephone the hospital that has the records; tell your node's operator"
 MAY_YET_OPEN = "the emergency may yet open; if you try again, no second one is opened"
 

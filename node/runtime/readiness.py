@@ -8,6 +8,8 @@ import shutil
 from collections.abc import Iterator
 
 from caretrace.answers.status import (
+    REFUSED,
+    WRONG_IDENTITY,
     NodeCondition,
 )
 from caretrace.protocol.refusals import refusal_of
@@ -15,7 +17,6 @@ from caretrace.protocol.versions import how_to_support
 from node.conditions import remedy_for_member, report_condition
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.contracts.protocol import version_at
-from node.ledger.network.peers import REFUSED, WRONG_IDENTITY
 from node.runtime.wiring import BEHIND_BLOCKS_MAX, NodeComponents, wall_ms
 from node.servers.api.server import KEYS_REPLACED
 from node.settings.home import Home

@@ -5,9 +5,8 @@ from collections.abc import Iterable
 from enum import StrEnum, auto
 from typing import NamedTuple
 
-from caretrace.answers.status import Peer, Status
+from caretrace.answers.status import REFUSED, WRONG_IDENTITY, Peer, Status
 from cli.home import format_home_option
-from node.ledger.network.peers import REFUSED, WRONG_IDENTITY
 from node.settings.home import Home
 
 
@@ -62,7 +61,8 @@ def _diagnose_keys(absent: list[Peer]) -> RestoreDiagnosis | None:
     if 2 * (len(refusing) + len(rekeyed)) <= len(absent):
         return None
     if refusing:
-        evidence = f"the backup is older than this node's keys, unless its member was removed: it is refused by {_names(refusing)}"
+        names = _names(refusing)
+        evidence = f"the backup is older than this node's keys, or its member was removed: it is refused by {names}"
         return RestoreDiagnosis(RestoreCase.OWN_KEYS_REPLACED, evidence)
     evidence = f"the backup is older than the keys of {_names(rekeyed)}, so this node does not recognise them"
     return RestoreDiagnosis(RestoreCase.OTHER_KEYS_REPLACED, evidence)

@@ -218,7 +218,9 @@ def _restore_with_ledger(
         "card": str(card) if card else None,
         "next": {"start": start},
     }
-    steps = ledger.describe_next_steps(rebuilt, backups.ledger_height(name), card, start)
+    steps = ledger.describe_next_steps(
+        rebuilt, backups.ledger_height(name), card, start, is_restored=ledger.has_keys_of_backup(home)
+    )
     if card:
         steps = f"{_LOST_RESTRICTIONS}\n\n{steps}"
     if begun:

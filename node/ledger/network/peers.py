@@ -13,10 +13,6 @@ import trio
 
 _NAME = re.compile(r"[a-z0-9-]{1,32}")
 _NODE_KEY_BYTES = 32
-REFUSED = "refused by the peer"
-"""The reason if a peer was reached but does not know this node's key."""
-WRONG_IDENTITY = "wrong identity"
-"""The reason if the node at a peer's address has another key than this node expects."""
 NO_SUCH_SERVICE = "no such service"
 """The refusal for a service that this release does not have; all releases use the same message."""
 ASKED_TOO_OFTEN = "asked too often"

@@ -43,7 +43,8 @@ from libp2p.utils import encode_delim
 from multiaddr import Multiaddr
 from typing_extensions import override
 
-from node.ledger.network.peers import REFUSED, WRONG_IDENTITY, PeerFaultError
+from caretrace.answers.status import REFUSED, WRONG_IDENTITY
+from node.ledger.network.peers import PeerFaultError
 from node.ledger.network.tcp import ConnectError, TcpStream
 from node.ledger.network.yamux import YAMUX_PROTOCOL, Muxer, MuxerStream
 

@@ -4,9 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from caretrace.answers.status import Peer, Quorum
+from caretrace.answers.status import REFUSED, WRONG_IDENTITY, Peer, Quorum
 from cli.commands.restore.diagnosis import diagnose
-from node.ledger.network.peers import REFUSED, WRONG_IDENTITY
 
 PEERS = {
     "votes": {"connected": True, "height": 9},

@@ -11,11 +11,12 @@ import msgspec
 import pytest
 import trio
 
+from caretrace.answers.status import REFUSED
 from cli.commands import doctor
 from cli.conditions import conditions_of
 from node.hospital.backup.sets import LastBackupStatus
 from node.hospital.vault.inventory import DataLoss
-from node.ledger.network.peers import REFUSED, PeerStatus
+from node.ledger.network.peers import PeerStatus
 from node.ledger.views.reopenings import LedgerCut
 from node.runtime import conditions, readiness
 from node.runtime.gauges import GaugeCollector
