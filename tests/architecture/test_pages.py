@@ -79,7 +79,7 @@ def test_only_the_pages_about_upgrading_name_an_older_release() -> None:
 
     assert newest == tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["project"]["version"]
     # A measurement names the release that was measured.
-    naming -= {"docs/performance.md"}
+    naming -= {"docs/performance.md", "docs/scaling.md", "docs/tested.md"}
     assert naming == {"CHANGELOG.md", "docs/upgrading.md", "docs/older-releases.md", "docs/compatibility.md"}
 
 
