@@ -1,6 +1,11 @@
 """Maps the entries of a C-CDA document to FHIR R4.
 
 It goes by section code and structure, because vendors' template ids are unreliable.
+
+A negated entry is ``refuted``, ``not-taken``, ``doNotPerform`` or ``not-done``. A negated allergy without a substance
+is "no known allergy" of its type. An allergy without a status is active, because R4 requires one.
+
+A medicine is completed only if it ended before the document was written. One on an admission list is never active.
 """
 
 import re

@@ -1,4 +1,8 @@
-"""Splits the narrative of a CDA section into passages, and finds the passages that each entry is about."""
+"""Splits the narrative of a CDA section into passages, and finds the passages that each entry is about.
+
+A passage that only one entry has names that entry's bare code. Position never decides, because rows and entries may
+differ in order.
+"""
 
 import re
 from collections import Counter, defaultdict

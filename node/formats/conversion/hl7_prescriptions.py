@@ -1,4 +1,8 @@
-"""Maps the orders of an RDE message to MedicationRequests, and to changes of their status."""
+"""Maps the orders of an RDE message to MedicationRequests, and to changes of their status.
+
+The total daily dose (RXE-19) is part of the dosage's text, and is not read as a maximum. A single dose gets
+``timing.repeat.count`` 1, but keeps its status and gets no end.
+"""
 
 import re
 from collections.abc import Iterator, Sequence

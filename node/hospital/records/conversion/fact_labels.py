@@ -1,4 +1,7 @@
-"""Decides which labels and categories a derived record gets from its context, beside those of its own content."""
+"""Decides which labels and categories a derived record gets from its context, beside those of its own content.
+
+``genetics`` or ``imaging`` that an original's content does not explain covers all its facts but allergies.
+"""
 
 from collections.abc import Iterable
 from dataclasses import dataclass

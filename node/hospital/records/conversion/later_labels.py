@@ -1,4 +1,7 @@
-"""Finds the labels that a derived record got after its conversion. Its originals say the same, so they need them."""
+"""Finds the labels that a derived record got after its conversion. Its originals say the same, so they need them.
+
+In an original, such a label counts as guessed: it covers the letter and the hospital course, but no other named fact.
+"""
 
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
