@@ -5,8 +5,9 @@ A choice can only restrict, or end such a restriction. Nothing here grants acces
 
 import re
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from datetime import date, timedelta
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal
 
 from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms, meaning_of_value
 from node.formats.fhir.elements import values_at
@@ -41,7 +42,8 @@ _RELEASE_OF_INFORMATION = "001"
 """In HL7's table 0496, whose other codes are about treatments and notices."""
 
 
-class PrivacyChoice(NamedTuple):
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PrivacyChoice:
     """What one ``source`` says now, such as ``Consent/17``. ``terms`` differ if the patient has changed it.
 
     Attributes:

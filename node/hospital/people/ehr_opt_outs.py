@@ -2,9 +2,10 @@
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 
-from msgspec.structs import replace
+from msgspec import structs
 
 from node.formats.fhir.consent_forms import ConsentForms
 from node.formats.fhir.privacy_choices import PrivacyChoice, Reading, opt_out_flags
@@ -58,7 +59,8 @@ class EhrOptOuts:
         def ended(stored: Sequence[StoredChoice]) -> list[StoredChoice]:
             now_ms = self._wall_ms()
             return [
-                replace(old, is_ended_by_desk=True, seen_ms=now_ms) if old.source in sources else old for old in stored
+                structs.replace(old, is_ended_by_desk=True, seen_ms=now_ms) if old.source in sources else old
+                for old in stored
             ]
 
         await self._change(mrns, (), ended)
@@ -102,7 +104,7 @@ class EhrOptOuts:
                     # A source is one task: under the first MRN that it closes, or else under the first.
                     elsewhere = with_task | (closing.keys() - flagged_ms.keys())
                     tasks = [*self._tasks(after, choices, flagged_ms)]
-                    own = [task._replace(reading="ended") if task.source in elsewhere else task for task in tasks]
+                    own = [replace(task, reading="ended") if task.source in elsewhere else task for task in tasks]
                     self.tasks.record(mrn, own)
                     with_task.update(task.source for task in own if task.reading == "task")
             return has_changed
@@ -116,9 +118,11 @@ class EhrOptOuts:
         ended = {refusal.source for refusal in old} - {refusal.source for refusal in new}
         changed = {refusal.source for refusal in old ^ new}
         begun = [
-            PrivacyChoice(each.source, "opt-out", last_day=each.last_day) for each in new if each.source in changed
+            PrivacyChoice(source=each.source, reading="opt-out", last_day=each.last_day)
+            for each in new
+            if each.source in changed
         ]
-        return opt_out_flags(begun + [PrivacyChoice(source, "ended") for source in ended])
+        return opt_out_flags(begun + [PrivacyChoice(source=source, reading="ended") for source in ended])
 
     def _tasks(
         self, stored: Sequence[StoredChoice], choices: Sequence[PrivacyChoice], flagged: Collection[str]
@@ -127,15 +131,15 @@ class EhrOptOuts:
         in_force = refusals_in_force(stored, self.forms)
         closing = {refusal.source for refusal in in_force}
         ended = {*flagged} - closing
-        yield from (PrivacyChoice(source, "ended") for source in ended)
+        yield from (PrivacyChoice(source=source, reading="ended") for source in ended)
         for choice in choices:
             if choice.source in closing and choice.reading in ("unknown", "unrelated", "missing"):
-                yield choice._replace(reading="task")
+                yield replace(choice, reading="task")
             else:
                 yield choice
         for refusal in in_force:
             if standing_of(refusal, stored, self.forms) == "unclear":
-                yield PrivacyChoice(refusal.source, "task", UNCLEAR_ORDER)
+                yield PrivacyChoice(source=refusal.source, reading="task", terms=UNCLEAR_ORDER)
 
 
 _CHOICES = Table(

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 
 import trio
@@ -141,7 +142,9 @@ class EhrOptOutReader(Worker[Mrns]):
             # Such a Consent can never be withdrawn, as after a change of the EHR. It stays in force, and is a task.
             missing = sources.keys() - {choice.source for choice in choices}
             choices += [
-                PrivacyChoice(source, "missing", "missing") for source in missing if resource_type_of(source) == CONSENT
+                PrivacyChoice(source=source, reading="missing", terms="missing")
+                for source in missing
+                if resource_type_of(source) == CONSENT
             ]
         await self._opt_outs.record(mrns, choices)
         return not has_failed
@@ -176,11 +179,11 @@ class EhrOptOutReader(Worker[Mrns]):
             if resource_type_of(name) != CONSENT:
                 continue
             if content is None or is_another_patients(person, content):
-                yield PrivacyChoice(name, "ended")
+                yield PrivacyChoice(source=name, reading="ended")
                 continue
             try:
                 choice = choice_in_consent(parse_resource(content), today, self._opt_outs.forms)
             except (FhirError, ValueError, RecursionError):
-                choice = PrivacyChoice(name, "task")
+                choice = PrivacyChoice(source=name, reading="task")
             if choice:
-                yield choice._replace(source=name)
+                yield replace(choice, source=name)
