@@ -187,7 +187,7 @@ class RowGroup(Enum):
         return self in (RowGroup.CURRENT, RowGroup.ORDERED_ONCE)
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, kw_only=True)
 class SummaryRow:
     """Entries that say the same. The first stands for all.
 

@@ -70,7 +70,7 @@ def _find_discharge_lists(
 
 def _build_row(same: Sequence[MedicineEntry], comparison: "_MedicineComparison") -> SummaryRow:
     newest = same[0]
-    row = SummaryRow([each.entry for each in same], date=newest.row_date.text)
+    row = SummaryRow(entries=[each.entry for each in same], date=newest.row_date.text)
     if newest.state in (MedicineState.CURRENT, MedicineState.SINGLE):
         row.group = RowGroup.ORDERED_ONCE if newest.state is MedicineState.SINGLE else RowGroup.CURRENT
         row.remarks = ["Ward order"] if newest.is_inpatient else []

@@ -37,7 +37,7 @@ def merge_repeats(entries: Sequence[SummaryEntry]) -> list[SummaryRow]:
         if may_repeat and row and _adds_nothing(entry, row.entries[0]):
             row.entries.append(entry)
         else:
-            rows.append(SummaryRow([entry]))
+            rows.append(SummaryRow(entries=[entry]))
             known[content, date.first_ms] = known[content, date.day] = rows[-1]
     return sorted(rows, key=lambda row: -row.entries[0].date.first_ms)
 
