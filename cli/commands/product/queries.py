@@ -513,6 +513,8 @@ def write_dscsa_statement(
         raise usage_error(f"--address {bad!r} must begin with MEMBER=", "--address 'MEMBER=NAME, STREET, CITY'")
     shown = session.node.get(pack.path, answers.PackVerdict, proof=False, exp=pack.expiry)
     steps = call_operation(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))[0].history
+    if shown.verdict == "not-here":  # This member has sold it, which casts no doubt on the pack.
+        shown = session.node.get(pack.path, answers.PackVerdict, proof=False, exp=pack.expiry, in_hand="false")
     # Goods that were sent back, or not accepted in time, have not changed hands.
     changed = [step for step in steps if step.action == "shipped" and not step.came_back]
     transfers = [

@@ -24,6 +24,7 @@ from caretrace.operations.product import (
     OneRecall,
     PublishedRecall,
 )
+from caretrace.protocol import gs1
 from caretrace.protocol.product import Level, RecallReason
 from cli.command import CliCommand, CommandResult, read_file_bounded
 from cli.commands.product.operations import run_operation
@@ -33,6 +34,7 @@ from cli.options import with_read_only_session, with_transaction_session
 from cli.prompts import confirm, print_status, should_confirm
 from cli.summary import format_count
 
+_PACKAGING_INDICATORS = "12345678"
 _PERMANENT = "A recall is permanent. To stop packs while you investigate: caretrace product quarantine"
 
 
@@ -156,10 +158,12 @@ def _recall_on_ledger(session: Session, recall: Recall, *, asks: bool) -> Comman
         preview = _fetch_preview(session, recall)
     except CareTraceError as error:
         return dataclasses.replace(result, note=f"the node did not say whether these are cases of other packs: {error}")
-    if preview is None or recall.with_contents or not preview.contents:
+    if preview is None or recall.with_contents:
         return result
-    fields = result.fields | {"contents": to_builtins(preview.contents)}
-    return dataclasses.replace(result, fields=fields, note="\n".join(_describe_reach(recall, preview)))
+    fields = result.fields | ({"contents": to_builtins(preview.contents)} if preview.contents else {})
+    return dataclasses.replace(
+        result, fields=fields, note="\n".join(filter(None, (result.note, *_describe_reach(recall, preview))))
+    )
 
 
 def _confirm_recall(recall: Recall, preview: RecallPreview | None) -> Recall:
@@ -188,6 +192,8 @@ def _describe_reach(recall: Recall, preview: RecallPreview) -> list[str]:
         lines.append(
             f"The contents stay in use: {_format_lots(preview.contents)}. To recall them, add --with-contents."
         )
+    elif gs1.gtin(recall.gtin)[0] in _PACKAGING_INDICATORS:
+        lines.append("This may be the GTIN of a case. This node knows of no packs in use in it: check their GTIN too.")
     return lines
 
 

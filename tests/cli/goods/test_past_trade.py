@@ -88,5 +88,13 @@ def test_a_sellers_history_ends_with_its_sale(network):
     product(network, f"issue {OF_LOT} --serial 1 --ward ICU", node="south")
 
     assert history(network, 1) == ["commissioned", "packed", "shipped", "received"]
-    assert product(network, f"statement {OF_LOT} --serial 1")["information"]["to"] == "south"
+    information = product(network, f"statement {OF_LOT} --serial 2")["information"]
+    assert (information["to"], information["verdict"]) == ("south", "genuine")
     assert product(network, f"lot {OF_LOT}")["sold_to"] == {"south": 2}
+
+
+def test_a_recall_of_cases_without_their_packing_events_says_so(network):
+    cases = "--gtin 10614141123459 --lot C"
+    product(network, f"commission {cases} --expiry 2060-01-31 --serial 1")
+
+    assert "GTIN of a case" in network.run(*f"product recall {cases} --node north".split()).stderr
