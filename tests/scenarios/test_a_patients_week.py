@@ -193,7 +193,9 @@ def see_the_page(phone: Browser, days: list[str]) -> None:
     assert SEALED.search(phone.see("#covered", "name no entry that is missing"))
     phone.see("main", "Looked you up, without opening")
     assert [name for name in texts(phone, "[data-came] strong") if name in PEOPLE] == PEOPLE
-    assert [day for each in texts(phone, "main h2") for day in days if each.endswith(day)] == days
+    today = phone.run("return new Date().toLocaleDateString('en', { dateStyle: 'long' })")
+    headings = [heading.replace("Today", today) for heading in texts(phone, "main h2")]
+    assert [day for heading in headings for day in days if heading.endswith(day)] == days
     assert SAID in open_row(phone, ".emergency", "has found that it was an emergency")
     assert "treatment that the hospital has declared" in open_row(phone, "[data-came=read]", WIM)
     assert "accessed your record 2 times" in open_row(phone, "[data-came=ehr]", NURSE)
@@ -215,11 +217,11 @@ def printed(phone: Browser) -> str:
 def see_the_printout(phone: Browser) -> None:
     paper = printed(phone)
 
-    shown = (*PEOPLE, SAID, "The list of", "refused", "Excluded somebody", "hospital has declared")
+    shown = (*PEOPLE, SAID, "The list of", "refused", "Blocked somebody", "hospital has declared")
     times = ("11:50 PM", "12:10 AM", "12:20 AM", "Lab results")
     assert [each for each in (*shown, *times) if each not in paper] == [], paper
     assert SEALED.search(paper)
-    assert "Print the list" not in paper
+    assert "This seems wrong" not in paper
 
 
 def see_the_officers_pages(desk: Browser) -> None:

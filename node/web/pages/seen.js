@@ -225,12 +225,13 @@ class ActivityPage {
   #byDays(visits) {
     /** @param {Visit | Team} visit */
     const row = (visit) => ('people' in visit ? teamRow(this.#here, visit, this.#isPrinted) : personRow(this.#here, visit, this.#isPrinted));
-    return groupsOf(visits, daysInWords).map((ofDay) => rowList(ofDay.map(row), { heading: daysInWords(ofDay[0]) }));
+    /** @param {Visit | Team} visit */
+    const heading = (visit) => (visit.dayMs === dayOf(nowS() * 1000) && !this.#isPrinted ? words('activity.today') : daysInWords(visit));
+    return groupsOf(visits, heading).map((ofDay) => rowList(ofDay.map(row), { heading: heading(ofDay[0]) }));
   }
 }
 
 /** @param {Visit | Team} visit */
 function daysInWords(visit) {
-  if (visit.dayMs === dayOf(nowS() * 1000)) return words('activity.today');
   return new Intl.DateTimeFormat(locale(), { dateStyle: 'long' }).formatRange(visit.dayMs, 'people' in visit ? visit.lastDayMs : visit.dayMs);
 }

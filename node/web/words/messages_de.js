@@ -53,7 +53,7 @@ export default {
   'messages.kind.recall-misdirected': 'Ein Rückruf betrifft Sie nicht',
   'recall.undone': 'Die Mitteilung, dass {product}, Charge {lot}, zurückgerufen ist, war ein Irrtum.',
   'notice.unjustified': '{hospital} hat einen Zugriff auf Ihre Daten vom {time} geprüft. Er war nicht berechtigt.',
-  'notice.otherFile': '{hospital} hat eine Akte mit Ihrem Namen und Geburtsdatum, die nicht mit Ihrem Konto verbunden ist. Fragen Sie dort am Empfang, ob es Ihre ist, und bringen Sie einen Ausweis mit. Dort können Sie sie übernehmen oder ihrer Weitergabe widersprechen.',
+  'notice.otherFile': '{hospital} hat eine Akte mit Ihrem Namen und Geburtsdatum. Falls Sie sie seitdem nicht Ihrem Konto hinzugefügt haben, fragen Sie dort am Empfang, ob es Ihre ist, und bringen Sie einen Ausweis mit. Dort können Sie sie übernehmen oder ihrer Weitergabe widersprechen.',
 
   'erasure.title': 'Kopien in CareTrace',
   'erasure.notErased': 'Dieser Eintrag ist in CareTrace nicht gelöscht.',

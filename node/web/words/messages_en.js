@@ -53,7 +53,7 @@ export default {
   'messages.kind.recall-misdirected': 'A recall notice was not for you',
   'recall.undone': 'The notice that {product}, batch {lot}, is recalled was a mistake.',
   'notice.unjustified': '{hospital} has checked an access to your data on {time}, and found that it was not justified.',
-  'notice.otherFile': '{hospital} has a health record with your name and birth date that is not joined to your account. Ask at its desk whether it is yours, and bring an identity document. There you can take it over, or object to its sharing.',
+  'notice.otherFile': '{hospital} has a health record with your name and birth date. Unless you have added it to your account since, ask at its desk whether it is yours, and bring an identity document. There you can take it over, or object to its sharing.',
 
   'erasure.title': 'Copies in CareTrace',
   'erasure.notErased': 'This record is not erased in CareTrace.',

@@ -43,6 +43,7 @@ def test_a_care_team_reads_what_the_patient_allows_until_somebody_is_taken_out(n
         check(phone)
         assert decision() == "permit"
 
+        phone.press("#all-sharing")
         phone.press("a", "My care team")
         phone.see("[data-team]", "may read your records with all letters and notes")
         check(phone)

@@ -177,4 +177,4 @@ def hide_from_him(phone: Browser, network: RunningNetwork, her_page: str, record
     assert phone.run("return document.querySelectorAll('[data-came=read], [data-came=ehr], .alarm').length") == 0
 
     phone.open(her_page)
-    phone.see(".exclusion-ended", "acted for you and ended an exclusion")
+    phone.see(".exclusion-ended", "acted for you and unblocked or unhid")
