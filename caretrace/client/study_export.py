@@ -243,7 +243,7 @@ def _fetch(
         raise _changed("the study has a new version")
     hospitals = members.hospitals(is_new=True)
     for hospital in hospitals:
-        with session.feedback.progress(f"{hospital} has checked", "patients") as progress:
+        with session.feedback.progress(f"{hospital} has checked", "entries") as progress:
             for page in members.pages(hospital, ExportAuditProgress):
                 progress.tell(page.next or page.count, page.count)
     roll, custodians = members.roll(hospitals)

@@ -356,6 +356,10 @@ def _emergency_summary(session: Session, case: Emergency, opener: str) -> Summar
         "reading": f"permitted until {format_local_time(case.until)}" if case.permits else "has ended",
         "review": f"{case.status}, by {case.reviewer} on {format_local_time(case.reviewed)}" if case.reviewed else due,
     }
+    if case.may_overrule:
+        about["if that is wrong"] = (
+            f"{format_list(case.may_overrule, 'or')} can run: access review --verdict unjustified"
+        )
     sentence = (
         f"{opener} ({case.hospital or case.member}) opened an emergency for {session.wallet.shown(case.patient)}."
     )

@@ -2,8 +2,11 @@
 
 from collections.abc import Collection
 
+from msgspec import UNSET
+
 from caretrace.answers.emergency import Emergency, EmergencyPage
 from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.emergency import STRICTER_VERDICT_SINCE
 from node.ledger.contracts.emergency import (
     CASE_COUNTS,
     CASE_PLACES,
@@ -15,6 +18,7 @@ from node.ledger.contracts.emergency import (
     reviewers_of,
 )
 from node.ledger.contracts.entries import MEMBERS
+from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.treatment import has_other_treating_member
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import PAGE_LENGTH_MAX, EntryFilter, format_id, format_time_ms, numbered_page
@@ -29,6 +33,7 @@ def show_emergency(state: StateReader, emergency_id: bytes, time_ms: int) -> Eme
 
 def _shown(state: StateReader, emergency_id: bytes, entry: EmergencyEntry, time_ms: int) -> Emergency:
     has_consequences = has_other_treating_member(state, entry.member)
+    can_be_overruled = entry.verdict == "justified" and version_in_force(state) >= STRICTER_VERDICT_SINCE
     return Emergency(
         case=format_id("case", emergency_id),
         status=entry.verdict or "open",
@@ -44,6 +49,7 @@ def _shown(state: StateReader, emergency_id: bytes, entry: EmergencyEntry, time_
         review_by=format_time_ms(entry.review_by_ms),
         overdue=entry.verdict is None and time_ms > entry.review_by_ms,
         reviewers=[] if entry.verdict else list(reviewers_of(entry, state)),
+        may_overrule=list(reviewers_of(entry, state)) if can_be_overruled else UNSET,
         reviewer=entry.reviewer,
         reviewed=None if entry.reviewed_ms is None else format_time_ms(entry.reviewed_ms),
         verdict_has_consequences=has_consequences and entry.verdict is None,

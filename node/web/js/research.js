@@ -18,7 +18,8 @@ import { hmac, openSeal, seal } from './seals.js';
  *   permission: string, diseases: string[], modifiers: string[], categories: string[], endS: number, approvedMs: number }} Study
  * @typedef {[Uint8Array, Uint8Array, Uint8Array[], unknown]} SealedChoice
  * @typedef {{ secret: Uint8Array, content: Uint8Array }} OpenedChoice
- * @typedef {{ studies: Study[], count: number, rule: Rule | null, height: number, setMs: number, withdrawals: OpenedChoice[] }} ResearchFile
+ * @typedef {{ studies: Study[], count: number, rule: Rule | null, height: number, setMs: number,
+ *   refused: Uint8Array[], withdrawals: OpenedChoice[] }} ResearchFile
  */
 
 export const [UNRESTRICTED, GENERAL, MEDICAL, NO_PROFIT] = ['DUO:0000004', 'DUO:0000042', 'DUO:0000006', 'DUO:0000018'];
@@ -38,6 +39,9 @@ const commitmentOf = (secret, network, me, content) =>
   hmac(secret, join(utf8('CARETRACE/choice-commitment/1'), network.chainId, parseDid(me.did), content));
 /** @type {(secret: Uint8Array, nonce: Uint8Array) => Promise<any>} */
 const cipherOf = async (secret, nonce) => xchacha20poly1305(await hmac(secret, utf8('CARETRACE/choice-content/1')), nonce);
+/** @type {(secret: Uint8Array, study: Uint8Array, me: Patient) => Promise<Uint8Array>} */
+const lockOf = async (secret, study, me) =>
+  sha256(join(utf8('CARETRACE/study-lock/1'), await hmac(secret, join(utf8('CARETRACE/study-key/1'), study, parseDid(me.did)))));
 
 /**
  * Whether a study has committed itself to serve no profit.
@@ -69,7 +73,8 @@ export function permits(rule, study) {
  * The open studies that an opened rule permits, apart from those that the patient has left.
  * @param {ResearchFile} file
  */
-export const joinedIn = ({ rule, height, setMs, studies, withdrawals }) => studies.filter((study) => rule && !study.hasLeft && permits(rule, study)
+export const joinedIn = ({ rule, height, setMs, refused, studies, withdrawals }) => studies.filter((study) => rule && !study.hasLeft && permits(rule, study)
+  && !refused.some((id) => same(id, study.id))
   // An amended study has the height 0. A rule that names it must be newer than its approval.
   && !(study.height === 0 && rule.studies.length && setMs <= study.approvedMs)
   && (study.version === 1 || height > study.height) && !withdrawals.some(({ content }) => same(content, study.id)));
@@ -91,7 +96,12 @@ export async function fetchFile(me, network, study = '') {
   const [choices = [], [setMs = 0] = [], height = 0, endedMs = null] = sealed ?? [];
   const [first, ...others] = await openChoices(me, network, choices);
   const rule = first && endedMs === null ? ruleIn(first.content).rule : null;
-  return { studies, count: choices.length, rule, height, setMs, withdrawals: others.filter((each) => each !== null) };
+  // No amendment opens the lock of a study that the rule did not permit when it was set.
+  const refused = [];
+  if (first) {
+    for (const [id, lock] of choices[0][3]) if (!same(lock, await lockOf(first.secret, id, me))) refused.push(id);
+  }
+  return { studies, refused, count: choices.length, rule, height, setMs, withdrawals: others.filter((each) => each !== null) };
 }
 
 /**
@@ -186,10 +196,8 @@ async function sealChoice(me, network, { hospitalKey, open }, content, isPermitt
   padded.set(join(content, Uint8Array.of(END)));
   const sealed = join(nonce, (await cipherOf(secret, nonce)).encrypt(padded));
   const secrets = await Promise.all([me.sealingPublic, hospitalKey].map((reader) => seal(reader, secret, aboutSecret(commitment))));
-  const locks = await Promise.all([...open].sort((a, b) => (hex(a) < hex(b) ? -1 : 1)).map(async (id) => {
-    const key = await hmac(secret, join(utf8('CARETRACE/study-key/1'), id, parseDid(me.did)));
-    return [id, isPermitted(id) ? await sha256(join(utf8('CARETRACE/study-lock/1'), key)) : random(32)];
-  }));
+  const locks = await Promise.all([...open].sort((a, b) => (hex(a) < hex(b) ? -1 : 1)).map(async (id) =>
+    [id, isPermitted(id) ? await lockOf(secret, id, me) : random(32)]));
   return [commitment, sealed, secrets, locks];
 }
 
@@ -208,7 +216,7 @@ export async function setRule(me, network, answers) {
   // The file is newer than the proof, so it lacks only studies that are closed now.
   const proven = await prove(me, network);
   const file = await fetchFile(me, network);
-  const joined = joinedIn({ ...file, rule: ruleIn(pack(fields)).rule, height: Infinity, setMs: Infinity });
+  const joined = joinedIn({ ...file, rule: ruleIn(pack(fields)).rule, height: Infinity, setMs: Infinity, refused: [] });
   const content = pack(file.withdrawals.length ? [fields, file.withdrawals.map(({ secret }) => secret)] : fields);
   const choice = await sealChoice(me, network, proven, content, (id) => joined.some((study) => same(study.id, id)));
   return commit(me, network, 'consent.set_research_rule/2', { choice });

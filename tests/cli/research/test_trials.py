@@ -123,6 +123,19 @@ def test_she_gets_one_message_when_an_amendment_asks_again(trial):
     assert notices() == notices() == [1, 0]
 
 
+@pytest.mark.parametrize("limit", ["--study {}", "--modifier NPUNCU"], ids=["names the study", "has refused it"])
+def test_after_an_amendment_she_is_not_shown_in_a_study_that_her_rule_must_agree_to_again(trial, limit):
+    setting = f"consent research set --permission HMB {limit.format(trial.study)}"
+    trial.do(setting, "bea")
+    trial.amend("--modifier NPUNCU")
+
+    assert trial.study not in [each["study"] for each in trial.do("consent research show", "bea")["studies"]]
+    assert trial.export()["patients"] == 5
+    trial.do(setting, "bea")
+    assert trial.export()["patients"] == 6
+    trial.do("consent research end", "bea")
+
+
 def test_a_leader_gets_data_as_a_physician_and_as_a_clerk_only_withdrawals(trial):
     trial.join("ada")
     trial.operate("practitioner enrol ren --role physician")

@@ -11,7 +11,7 @@ import pytest
 from caretrace.protocol.emergency import OpenEmergency, ReviewCase, SealedWords
 from caretrace.protocol.record import AmendRecord, RefuseCorrection, RequestCorrection
 from node.hospital.messages.notices import UnjustifiedAccessNoticeWorker
-from node.ledger.views.emergency import count_due_reviews, list_emergencies, list_unreviewed
+from node.ledger.views.emergency import count_due_reviews, list_emergencies, list_unreviewed, show_emergency
 from node.ledger.views.member_removal import show_removal_effect
 from node.ledger.views.record import list_requested_corrections, list_uncorrected
 from storage.database import Database
@@ -95,6 +95,17 @@ async def test_a_late_verdict_on_an_old_access_causes_a_notice(story: Story) -> 
     review(story, old, "unjustified")
 
     assert await due_notices(story) == [old]
+
+
+@pytest.mark.parametrize("protocol_version", [7])
+async def test_a_verdict_that_overrules_a_settled_one_causes_a_notice(story: Story) -> None:
+    case = break_glass(story, "justified")
+    assert await due_notices(story) == []
+    assert show_emergency(kept(story).state, case, story.time_ms).may_overrule == ["north"]
+
+    review(story, case, "unjustified")
+
+    assert await due_notices(story) == [case]
 
 
 def test_a_refused_correction_is_open_when_it_is_requested_again(story: Story) -> None:
