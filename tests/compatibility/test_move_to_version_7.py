@@ -17,7 +17,7 @@ from tests.support.workload import Workload
 pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
 
 
-@pytest.mark.parametrize("is_new", [False, pytest.param(True, marks=pytest.mark.intermediate_release)])
+@pytest.mark.parametrize("is_new", [False, True], ids=["upgraded", "founded_now"])
 def test_nobody_joins_or_leaves_by_the_vote_and_older_programs_keep_working(tmp_path_factory, tmp_path, is_new):
     old_program = past_release(RELEASE_0_11).program
     founder = installed_program() if is_new else old_program

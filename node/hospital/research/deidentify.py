@@ -158,6 +158,8 @@ class Deidentifier:
         if not _has_whole_dosage(source, extract):
             self.left_out["doses in words, or with a part that cannot be passed on"] += 1
             extract = {name: value for name, value in extract.items() if name not in DOSAGES}
+        elif not all("timing" in step for step in extract.get("dosageInstruction", ())):
+            self.left_out["frequencies of prescriptions that are not stated in numbers"] += 1
         # An Encounter and the references to it get the same id.
         is_visit = kind == "Encounter" and "id" in source
         own = self._id(b"visit", str(source["id"])) if is_visit else self._id(b"record", record.hex())

@@ -104,10 +104,23 @@ def comparable_rows(study, hospital):
     """Return the rows without their pseudonyms. A visit is named by its date."""
     dates = {"": ""} | {row["id"]: row["date"] for row in study.rows(hospital, "Encounter")}
     return [
-        row | {"type": kind, "patient": "", "id": "", "hospital": "", "visit": dates[row["visit"]]}
+        row
+        | {"type": kind, "patient": "", "id": "", "hospital": "", "visit": dates[row["visit"]]}
+        | comparable_dose(row)
         for kind in TYPES
         for row in study.rows(hospital, kind)
     ]
+
+
+def comparable_dose(row):
+    """One format says "1, twice a day", and another "1 tablet every 12 hours". HL7 v2 orders say how often in words."""
+    if "dose" not in row:
+        return {}
+    hours = None
+    if row["period"] and not row["visit"]:
+        length, unit = row["period"].split()
+        hours = float(length) * {"h": 1, "d": 24, "wk": 168}[unit] / int(row["frequency"] or 1)
+    return {"dose_unit": row["dose_unit"].removesuffix("{tbl}"), "frequency": None, "period": hours}
 
 
 def spelled_out(resources):

@@ -151,7 +151,7 @@ class Site:
         """Do what ``process.run`` does, within the simulation's trio."""
         speaker.set(self.name)
         home = self.home
-        config = load_config(self.home, {})
+        config = load_config(self.home, {"CARETRACE_DRAFT_PROTOCOL": "true"})  # The stories follow the newest version.
         secrets = self.secrets()
         older = [load_key_file(path).open_secrets(None)["encryption"] for path in home.retired_key_files]
         genesis_file = home.genesis_file.read_bytes()
