@@ -31,7 +31,7 @@ const KINDS = new Map(Object.entries({
 /** @typedef {{ member: string, as_of: Record<string, string> }} EhrCopy */
 /** @typedef {{ kinds: { category: string, count: number }[], newest?: string, incomplete?: Gap[], ehr_copies?: EhrCopy[], asked_nobody?: boolean,
  *   not_asked?: string[] }} Overview */
-/** @typedef {{ me: { did: string }, names: { hospital: (member: string) => string } }} Here */
+/** @typedef {{ me: { did: string }, scopes?: string[], names: { hospital: (member: string) => string, activated: Map<string, string> } }} Here */
 
 /**
  * Ask how many records a file has, and what it lacks. A patient's own question makes her hospital copy her file.

@@ -151,6 +151,7 @@ def test_what_a_parent_presses_lands_on_the_child_once_after_reloads_and_outages
 
         # The other window carries out the take-back of the closed one.
         phone.press("[data-party=south]")
+        phone.see(".stop-now")
         press_offline_and_close(phone, ".stop-now", AS_THE_OLD_RELEASE)
         until(lambda: statuses("mia") == ["revoked"])
 

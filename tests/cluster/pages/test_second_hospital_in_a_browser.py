@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.browser import browsing
-from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, break_the_glass, check, read, sign_in
+from tests.support.fixtures.pages_in_a_browser_fixtures import SAID, break_the_glass, check, open_row, read, sign_in
 from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import RunningNetwork, running_network
 from tests.support.second_chart import CLOSED_MATCH, add_second_chart
@@ -36,7 +36,7 @@ def test_the_physician_is_told_whom_to_call_and_the_patient_who_agreed(tmp_path:
         read(browser, "laboratory", "Glucose", CLOSED_MATCH)
 
         sign_in(browser, pages["north"], "patient")
-        browser.see(".emergency .agreed", "East Hospital")
+        assert "East Hospital, of another hospital, agreed" in open_row(browser, ".emergency")
 
 
 def test_the_patient_sees_what_a_stay_opens_and_changes_it(tmp_path: Path) -> None:

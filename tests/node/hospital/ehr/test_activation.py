@@ -1,5 +1,7 @@
 """A patient adds her chart at another hospital to her account with a code. A wrong match gives nobody a chart."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 from msgspec.structs import replace
 
@@ -73,6 +75,17 @@ async def with_copied_consent(north, south, shared=SHARED):
     await north.region.settle()
     assert not is_revoked(south, copy)
     return ada, original, copy
+
+
+@in_region
+async def test_she_gets_no_notice_of_a_chart_that_she_has_added(north, south):
+    ada, *_ = await with_copied_consent(north, south)
+    north.node.chart_matcher.send_notice = send_notice = AsyncMock()
+    (link,) = north.node.relation_store.relations(ada.key).graded
+
+    await north.node.ehr.discovery.store_link(ada.key, link)
+
+    send_notice.assert_not_called()
 
 
 def allergy_at(south):
