@@ -78,6 +78,13 @@ def test_the_reference_names_no_command_that_does_not_exist() -> None:
 def test_whatever_the_program_tells_somebody_to_type_exists() -> None:
     known = {path for path, _ in EVERY}
     groups = {path for path, command in EVERY if isinstance(command, click.Group)}
+    # The help hides the commands of a draft protocol version.
+    known |= {
+        f"{path} {name}"
+        for path, command in EVERY
+        if isinstance(command, click.Group)
+        for name in command.list_commands(click.Context(command))
+    }
     unknown = []
     for file in python_files(*PACKAGES):
         for told in re.findall(r"(?<![/\w])caretrace((?: [a-z][a-z-]*)+)", file.read_text()):
