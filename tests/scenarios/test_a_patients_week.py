@@ -193,9 +193,7 @@ def see_the_page(phone: Browser, days: list[str]) -> None:
     assert SEALED.search(phone.see("#covered", "name no entry that is missing"))
     phone.see("main", "Looked you up, without opening")
     assert [name for name in texts(phone, "[data-came] strong") if name in PEOPLE] == PEOPLE
-    today = phone.run("return new Date().toLocaleDateString('en', { dateStyle: 'long' })")
-    headings = [heading.replace("Today", today) for heading in texts(phone, "main h2")]
-    assert [day for heading in headings for day in days if heading.endswith(day)] == days
+    assert [day for each in texts(phone, "main h2") for day in days if each.endswith(day)] == days
     assert SAID in open_row(phone, ".emergency", "has found that it was an emergency")
     assert "treatment that the hospital has declared" in open_row(phone, "[data-came=read]", WIM)
     assert "accessed your record 2 times" in open_row(phone, "[data-came=ehr]", NURSE)

@@ -27,9 +27,8 @@ const REFUSALS = ['refused', 'turnedAway', 'noEmergency', 'often'];
  */
 export function personOf(names, line) {
   if (line.origin === 'ehr') return staffMember(names, /** @type {any} */ (line));
-  const person = names.person(line.actor);
-  const title = line.action === 'export-for-study' && names.study(studyOf(line))?.title;
-  return title ? { name: title, about: words('activity.withoutName') } : person;
+  const study = line.action === 'export-for-study' && names.study(studyOf(line));
+  return study ? { name: study.title ?? words('who.study'), about: words('activity.withoutName') } : names.person(line.actor);
 }
 
 /**
