@@ -65,7 +65,7 @@ OWN_TESTS = {
     # This one owes no work that a node could miss.
     "last_hour": "test_the_node_looks_each_second_and_first_after_the_other_tasks_have_started",
     # This one needs an emergency's search.
-    "namesakes": "test_sensitive_records_stay_closed_until_every_hospital_has_answered_once",
+    "namesakes": "test_an_emergency_waits_for_no_hospital_and_keeps_the_exclusions_of_those_that_answer",
     # This one needs a long file.
     "search_index": "test_a_home_without_an_index_gets_it_in_the_background_once",
     # This one needs a document to convert.
