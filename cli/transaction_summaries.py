@@ -41,7 +41,7 @@ SENTENCES = {
     "identity.link": "The files are linked.",
     "identity.object_to_recovery": "The key recovery for {patient} is stopped.",
     "identity.register_patient": "{patient} is registered as a patient.",
-    "identity.reinstate_practitioner": "{practitioner} is reinstated as {role} until {valid_until_s}.",
+    "identity.reinstate_practitioner": "{practitioner} is reinstated.",
     "identity.revoke_practitioner": "The enrolment of {practitioner} has ended.",
     "identity.rotate_key": "The keys are replaced.",
     "identity.set_recovery": "{patient}'s choice of who may recover the key is saved.",
