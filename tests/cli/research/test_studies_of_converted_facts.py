@@ -176,6 +176,30 @@ def test_a_study_with_names_gets_facts_but_no_original_narrative_or_segments(net
     assert sum("cannot be de-identified" in each for each in refusals) >= 6, refusals
 
 
+def test_a_study_gets_an_allergy_but_not_its_redacted_copy(network, tmp_path):
+    studies = Studies(network)
+    for number in range(4):
+        studies.file(studies.patient(f"other {number}"), result("r"))
+    patient = studies.patient("allergic")
+    allergy = {
+        "resourceType": "AllergyIntolerance",
+        "id": "a",
+        "code": concept("http://www.whocc.no/atc", "J01CE01", display="Penicillin"),
+        "note": [{"text": "Began with her HIV therapy"}],
+    }
+    whole = studies.file(patient, allergy)[-1]
+    network.ask("record", "review", "--convert", "--node", "north")
+    listed = network.ask("record", "list", "--patient", encode_did(patient.key), "--node", "north")["records"]
+    (copy,) = {each["record"] for each in listed if each["category"] == "allergy"} - {whole}
+    study = studies.approved("--category allergy")
+
+    refusal = studies.do(f"record get {copy} --study {study} --out {tmp_path / 'copy'}", exit_code=4)
+    manifest = studies.do(f"study export {study} --out {tmp_path / 'out'}")
+
+    assert (refusal["code"], manifest["incomplete"]) == ("study.no_view", [])
+    assert (tmp_path / "out" / "AllergyIntolerance.ndjson").read_text().count("J01CE01") == 1
+
+
 def test_converted_facts_meet_criteria_and_obey_an_exclusion_of_their_original(network):
     study = TwoRoutes(network, 1)
     with_creatinine = f"--include loinc:{codes.CREATININE.test.code}"
