@@ -253,5 +253,7 @@ export async function breakGlass(me, network, patient, reason, said) {
   const about = parseDid(known.did);
   const readers = [known.sealing_key, ...keys].slice(0, WORDS_READERS_MAX).map(unhex);
   const words = await sealWords(network, about, me.inception, readers, said);
-  return commit(me, network, 'access.emergency', { patient: about, reason, categories: [], words });
+  return commit(me, network, 'access.emergency', { patient: about, reason, categories: [], words }).catch((error) => {
+    throw error.code === 'tx.no_quorum' ? new Trouble('emergency.may_yet_open', error.message) : error;
+  });
 }

@@ -15,7 +15,7 @@ globalThis.setTimeout = (act) => soon(act, 0);
 
 const load = (name) => import(new URL(`../../../node/web/js/${name}.js`, import.meta.url));
 const bytesOf = (name) => readFileSync(new URL(`../../vectors/${name}`, import.meta.url));
-const { base64 } = await load('bytes');
+const { base64, hex } = await load('bytes');
 const { personWith } = await load('keys');
 const { pack, unpack } = await load('msgpack');
 const { change, forget, isStored, keep, left, whenChanged } = await load('outbox');
@@ -278,6 +278,19 @@ test('another try at an emergency reuses the pending one, unless that has expire
     await assert.rejects(commit(me, network, 'access.emergency', { ...EMERGENCY[1], reason: 'OVRPJ' }), { code: 'tx.no_quorum' });
     assert.equal(left(me).length, count);
   }
+});
+
+test('an emergency that was sent before the outage was known may yet open', async () => {
+  const { breakGlass } = await load('records');
+  kept.clear();
+  const sent = answering({
+    '/receipt': [504, { no_quorum: true }],
+    '/transactions': ACCEPTED,
+    '/people/': [200, { kind: 'patient', did: me.did, sealing_key: hex(me.sealingPublic) }],
+    '/v1/': [200, { members: [], next: null }],
+  });
+  await assert.rejects(breakGlass(me, network, me.did, 'OVRER', 'unconscious'), { code: 'emergency.may_yet_open' });
+  assert.deepEqual(sent(), ['access.emergency']);
 });
 
 test('in a known outage, neither a read nor an emergency is signed', async () => {
