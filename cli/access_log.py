@@ -18,6 +18,7 @@ from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.trail import Query
 from caretrace.client.wallet import Key
+from caretrace.keys.did import is_did
 from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from cli.command import CommandResult
@@ -515,13 +516,16 @@ def format_access_report(session: Session, report: PatientAccessReport, *, is_un
 
 def accesses_beside_trail(session: Session, report: PatientAccessReport, trail: Sequence[Json]) -> Iterator[BriefRow]:
     """Yield what a trail lacks, as one row for each person and day: from hospitals' logs, and from linked charts."""
-    in_trail = {each.transaction for each in map(parse_trail_entry, trail)}
+    entries = list(map(parse_trail_entry, trail))
+    in_trail = {each.transaction for each in entries}
+    hospital_names = {each.member: each.hospital for each in entries if each.hospital}
     for row in report.rows:
         others = [each for each in row.entries if "same_as" not in each and each.get("transaction") not in in_trail]
         if others and not row.folded:
             ((_, who, hospital, what),) = _cells(
                 session, PersonDayAccesses(row.day, None, others), report.zone, is_unfolded=False
             )
+            hospital = hospital_names.get(str(hospital), hospital)
             first = min(map(parse_access_event, others), key=lambda each: each.time)
             transaction = short_id(first.transaction) if isinstance(first, AnnotatedTrailEntry) else ""
             yield BriefRow(first.time, ", ".join(dict.fromkeys((str(who), str(hospital)))), str(what), transaction)
@@ -544,8 +548,7 @@ def _cells(session: Session, row: PersonDayAccesses, zone: Zone, *, is_unfolded:
     head, fields = min(looks, key=lambda each: not isinstance(each[0], AnnotatedTrailEntry))
     deeds = Counter(_describe_action(access_event, each) for access_event, each in looks if "same_as" not in each)
     said = "; ".join(deed if count == 1 else f"{deed} ({count} times)" for deed, count in deeds.items())
-    employer = head.actor_member if isinstance(head, RepeatLook) else None
-    yield [row.day, _who(session, head, fields), employer or head.hospital or head.member, said]
+    yield [row.day, _who(session, head, fields), _employer(head) or head.hospital or head.member, said]
     if not is_unfolded:
         return
     for access_event, each in looks:
@@ -559,9 +562,19 @@ def _cells(session: Session, row: PersonDayAccesses, zone: Zone, *, is_unfolded:
         yield [f"  {local_time(access_event.time, zone)[11:]}", " ", " ", ", ".join(filter(None, about))]
 
 
+def _employer(access_event: _AccessEvent) -> str | None:
+    """Return the actor's member, for the entries that a hospital also logs about the staff of others."""
+    if isinstance(access_event, RepeatLook):
+        return access_event.actor_member
+    is_notice = isinstance(access_event, EhrLook) and access_event.source.endswith(OFFICES_SOURCE)
+    return access_event.purpose if is_notice and access_event.action in _REFUSED_OPENINGS else None
+
+
 def _who(session: Session, access_event: _AccessEvent, entry: Json) -> str:
     if not isinstance(access_event, EhrLook):
         return format_entry_actor(session.wallet, entry)
+    if _employer(access_event) and is_did(name := access_event.actor_name or ""):
+        return session.wallet.shown(name)
     return format_actor(
         session.wallet,
         "",
@@ -596,7 +609,7 @@ def _describe_ehr_action(access_event: EhrLook) -> str:
         return f"marked a line as mistaken: {access_event.what}"
     if access_event.source.endswith(OFFICES_SOURCE):
         if refusal := _REFUSED_OPENINGS.get(access_event.action):
-            return f"{refusal} (staff of {access_event.purpose})"
+            return refusal
         return _NOTICES.get(access_event.action) or (
             "saw you in a list" if access_event.what == LIST else f"saw your {access_event.what}"
         )
@@ -650,6 +663,8 @@ def _coverage(session: Session, found: PatientAccessReport, *, is_short: bool = 
             withheld = "names" if each.names == "role" else "names and roles"
             yield f"  It withholds {withheld}. Its reason: {each.reason or 'none given'}"
         if each.logs:
+            if is_short and each.state != "listed":
+                yield f"The entries without a TX that {hospital} reports are from its node's log."
             yield from (f"  {sentence}" for sentence in _list_findings(session, each.checked))
     yield "Only this hospital, your own, and those that have added records of yours are asked."
 

@@ -20,6 +20,7 @@ BLOCKS = {language: text for _, language, text in BLOCK.findall(README.read_text
 WRITE_THE_NOTE, *COMMANDS = BLOCKS["sh"].splitlines()
 COMMANDS_WITH_OUTPUT = 5
 EXIT_CODES = [0, 0, 0, 0, 4, 0, 0, 0, 0]
+TRAIL_ROW = re.compile(r"^\d{4}-.*\n(?: .*\n)*", re.MULTILINE)
 VARYING = (
     r"\b[a-z]-[a-z2-7]{10}\b",
     r"\b[0-9a-f]{12}\b",
@@ -28,6 +29,7 @@ VARYING = (
     r"\d\d:\d\d(:\d\d)?",
     r"block \d+",
     r"signed by \d",
+    r"(?<=seals: )\d|(?<=not checked: )\d",
 )
 
 
@@ -62,8 +64,10 @@ def type_in_a_pipe(network, command):
     return done
 
 
-def without_ids_and_times(text):
-    return re.sub("|".join(VARYING), "…", text).splitlines()
+def without_what_varies(text):
+    """A listing and a refused opening are logged in the background, so the trail's rows have no fixed order."""
+    rows = sorted(re.sub("|".join(VARYING), "…", row) for row in TRAIL_ROW.findall(text))
+    return re.sub("|".join(VARYING), "…", TRAIL_ROW.sub("", text)).splitlines(), rows
 
 
 def test_a_terminal_shows_what_the_readme_shows_and_its_program_then_reads_the_note(network):
@@ -80,7 +84,7 @@ def test_a_terminal_shows_what_the_readme_shows_and_its_program_then_reads_the_n
         renewed = README.read_text("utf-8").replace(f"```console\n{BLOCKS['console']}", f"```console\n{shown}")
         README.write_text(renewed, "utf-8")
     else:
-        assert without_ids_and_times(shown) == without_ids_and_times(BLOCKS["console"])
+        assert without_what_varies(shown) == without_what_varies(BLOCKS["console"])
     program = [sys.executable, "-c", BLOCKS["python"]]
     assert subprocess.check_output(program, cwd=folder, env=variables(network), text=True) == f"{note}\nTrue\n"
 
