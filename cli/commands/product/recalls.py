@@ -11,7 +11,7 @@ from msgspec import to_builtins
 from msgspec.structs import replace
 
 from caretrace.answers.product import PacksOfLot, RecallMatches, RecallPreview
-from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.errors import CareTraceError, UnreachableError, usage_error
 from caretrace.client.http import Json
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
@@ -130,10 +130,17 @@ def recall_lot_or_packs(
 
 
 def _dry_run(session: Session, recall: Recall, list_preview: Json) -> CommandResult:
-    preview = _fetch_preview(session, recall)
+    def uncounted(why: str) -> CommandResult:
+        listed = dry_run_result({**list_preview, "packs": list_preview["packs"] or None})
+        return dataclasses.replace(listed, note=f"the lot and its packs were not checked: {why}\n{_PERMANENT}")
+
+    try:
+        preview = _fetch_preview(session, recall)
+    except UnreachableError as error:
+        # As with the other commands, a list of packs can be tried out without a node.
+        return uncounted(str(error))
     if preview is None:
-        uncounted = dry_run_result({**list_preview, "packs": len(recall.serials) or None})
-        return dataclasses.replace(uncounted, note=f"this node's release cannot count the packs. {_PERMANENT}")
+        return uncounted("this node's release cannot count them")
     result = dry_run_result({**list_preview, "packs": preview.packs})
     note = "\n".join([*_describe_reach(recall, preview), _PERMANENT])
     return dataclasses.replace(result, fields=result.fields | to_builtins(preview), note=note)

@@ -45,6 +45,15 @@ def test_a_dry_run_counts_the_packs_and_refuses_what_the_recall_would(network):
     assert not product(network, f"lot {OF_LOT}")["recalled"]
 
 
+def test_a_dry_run_without_a_node_reads_the_list_and_says_what_is_unchecked(network, tmp_path):
+    (tmp_path / "config.toml").touch()
+
+    shown = network.run(*f"product recall {OF_LOT} --serial 1 --dry-run --home {tmp_path}".split())
+
+    assert "nothing was changed" in shown.stdout
+    assert "the lot and its packs were not checked" in shown.stderr
+
+
 def test_a_terminal_asks_before_a_recall_and_offers_a_quarantine(network, monkeypatch):
     monkeypatch.setattr(recalls, "should_confirm", lambda yes: not yes)
 
