@@ -53,7 +53,7 @@ class CounterImplant(goods.Single, frozen=True, kw_only=True):
 
 
 class ImplantRecordingRoutes:
-    """The routes of the page for implants. They name no patient, and change no entry about a medicine."""
+    """The routes of the page for implants. They name no patient. The node cannot tell a device from a medicine."""
 
     def __init__(self, services: NodeServices) -> None:
         self._ledger = services.ledger

@@ -12,9 +12,12 @@ import trio
 
 from caretrace.answers.product import Product
 from caretrace.keys.did import encode_did
+from caretrace.protocol.consent import Exclude
+from caretrace.protocol.people import Delegate
 from caretrace.protocol.versions import RELEASED
 from node.formats.fhir.patient_matching import demographics_of
 from node.hospital.access_log.store import AccessLogStorageError
+from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.supply_chain.serials import placeholder_serials
 from testnet.openid_provider import OpenIdProvider
 from tests.support.api_server import services_of
@@ -432,5 +435,29 @@ def test_a_nurse_records_and_corrects_implants_which_only_their_patient_sees(tmp
             pharmacy.client.auth = By(other)
             refused.add(await pharmacy.act("implants", "0003", **FOR_PIA))
         assert refused == {"http.not_yours"}
+
+    at_the_counter(tmp_path, work)
+
+
+def test_implants_are_withheld_from_a_restricted_delegate_and_from_a_frozen_chart(tmp_path: Path) -> None:
+    async def work(pharmacy: Pharmacy) -> None:
+        chain = pharmacy.traders.chain
+        chain.register(OLGA)
+        assert chain.do("identity.delegate", Delegate(OLGA.key, ("read",), chain.time_s + DAY_S), [PIA]).code == "ok"
+        chain.grant(PIA, provision(members=("west",), actions=("share",), purposes=("PATSFTY",)))
+        assert await pharmacy.act("implants", "0001", **FOR_PIA) == "implanted"
+
+        async def is_shown(reader: Actor) -> bool:
+            found = (await pharmacy.client.get("/v1/products/patient-implants", params=FOR_PIA, auth=By(reader))).json()
+            assert found["withheld"] != bool(found["implants"])
+            return not found["withheld"]
+
+        assert await is_shown(OLGA)
+        exclusion = Exclude(provision("deny", practitioners=(OLGA.key,), categories=("device",)), emergency=False)
+        assert chain.do("consent.exclude", exclusion, [PIA]).code == "ok"
+        assert not await is_shown(OLGA)
+        assert await is_shown(PIA)
+        await pharmacy.services.release_policies.holds.freeze(PIA.key, ChangeAttribution(0, "desk", "claim in doubt"))
+        assert not await is_shown(PIA)
 
     at_the_counter(tmp_path, work)
