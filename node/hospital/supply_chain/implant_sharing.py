@@ -53,7 +53,10 @@ class LotOnlyImplant(Value, frozen=True):
 
 
 class OffLedgerImplantDetails(Value, frozen=True):
-    """What the ledger cannot show: the commitments whose serial number was scanned, and devices known by lot."""
+    """What the ledger cannot show: the commitments whose serial number was scanned, and devices known by lot.
+
+    A ``scanned`` commitment without an opening was recorded for this patient by mistake. Older releases ignore it.
+    """
 
     scanned: Annotated[tuple[Bytes32, ...], _AT_MOST]
     by_lot: Annotated[tuple[LotOnlyImplant, ...], _AT_MOST]
@@ -120,7 +123,10 @@ class ImplantSharing:
     def _follow(
         self, patient: bytes, hospital: str, opened: list[GivenItem], notes: OffLedgerImplantDetails | None
     ) -> None:
-        """Replace what a hospital has told before. Without ``notes`` its list is incomplete, so nothing is removed."""
+        """Replace what a hospital has told before. Without ``notes`` its list is incomplete, so nothing is removed.
+
+        A device that the ledger proves stays unless it is called a mistake: the hospital may have lost it in a restore.
+        """
         told = opened
         if notes:
             told = [replace(each, is_unconfirmed=each.commitment not in notes.scanned) for each in opened]
@@ -132,11 +138,16 @@ class ImplantSharing:
         store = self._recipients.store
         with store.changing:
             stored = store.implants(patient)
-            outdated = [each for each in stored if notes and each.followed_from == hospital]
+            earlier = [each for each in stored if notes and each.followed_from == hospital]
+            told_ids = {each.id for each in told}
+            outdated = [each for each in earlier if each.id in told_ids or not each.series]
+            mistakes = {*(notes.scanned if notes else ())} - {each.commitment for each in opened}
+            wrong = [each for each in earlier if each.commitment in mistakes]
             kept = {each.id for each in stored} - {each.id for each in outdated}
             new = [each for each in told if each.id not in kept]
             store.change(
                 remove=outdated,
+                update=[replace(each, commitment=b"", is_cancelled=True) for each in wrong],
                 add=[replace(each, patient=patient, followed_from=hospital, is_implant=True) for each in new],
             )
 
@@ -154,10 +165,18 @@ class ImplantSharing:
         if not await self._may_tell(peer, patient):
             return None
         committed, others = await in_thread(self._own, patient, reads_only=True)
+        scanned = [each.commitment for each in committed if each.serial and not each.is_unconfirmed]
+        cancelled = await in_thread(self._cancelled_commitments, patient, reads_only=True)
+        mistakes = sorted(cancelled - {each.commitment for each in committed})
         return OffLedgerImplantDetails(
-            tuple(each.commitment for each in committed if each.serial and not each.is_unconfirmed),
+            (*scanned, *mistakes)[:IMPLANTS_MAX],
             tuple(LotOnlyImplant(each.gtin, each.lot, each.time_ms) for each in others),
         )
+
+    def _cancelled_commitments(self, patient: bytes) -> set[bytes]:
+        own = [each for each in self._recipients.store.implants(patient) if each.salt and self._recipients.is_own(each)]
+        salts = {each.salt for each in own} - {each.salt for each in own if not each.is_cancelled}
+        return {patient_commitment(patient, salt) for salt in salts}
 
     def _own(self, patient: bytes) -> tuple[list[GivenItem], list[GivenItem]]:
         """Return the devices that a patient got here: those whose commitment is to her, and the others."""

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from caretrace.keys.did import encode_did
-from caretrace.operations.goods import TakeBack
+from caretrace.operations.goods import Implant, TakeBack
 from caretrace.protocol.codec import encode
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.versions import RELEASED
@@ -222,6 +222,34 @@ def test_a_removed_device_leaves_the_list_of_a_hospital_that_follows_again(hospi
     hospitals.run(story)
 
     assert as_json(west.implants.listed()) == as_json(south.implants.listed()) == []
+
+
+@pytest.mark.parametrize("is_corrected", [True, False], ids=["corrected", "lost"])
+def test_a_followed_device_leaves_a_recall_if_it_was_a_mistake_but_not_if_its_hospital_has_lost_it(
+    hospitals: Hospitals, is_corrected: bool
+) -> None:
+    north, south, west = (hospitals.houses[name] for name in ("north", "south", "west"))
+    for patient, member in ((PIA, "west"), (PIA, "south"), (QUINN, "west")):
+        hospitals.let(patient, member)
+    correction = Implant(gtin=GTIN, serial=SERIALS[10], patient=encode_did(QUINN.key), instead_of=encode_did(PIA.key))
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(implant(west, device(10), PIA.key))
+        for _ in range(2):
+            await south.implant_sharing.import_from_hospital(PIA.key, "west")
+        await north.dispensing.recall(GTIN, LOT, [], 1)
+        if is_corrected:
+            await record_or_submit(correction, west)
+        else:
+            west.recipient_store.change(remove=west.recipient_store.implants(PIA.key))
+        for _ in range(2):
+            await south.implant_sharing.import_from_hospital(PIA.key, "west")
+
+    hospitals.run(story)
+
+    assert hospitals.recalled().get("south") == (None if is_corrected else [encode_did(PIA.key)])
+    assert [patient for patient, _ in south.recall_news().misdirected] == ([PIA.key] if is_corrected else [])
 
 
 def test_each_recall_in_its_lot_lists_an_implant_whose_number_an_earlier_release_may_have_chosen(
