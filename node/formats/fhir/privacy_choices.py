@@ -168,12 +168,13 @@ def _is_about_privacy(consent: dict[str, Any]) -> bool:
 def _covers_all(consent: dict[str, Any], today: date, ignores_actors: bool) -> bool:
     """Tell whether a Consent has begun, and is about all sharing for treatment."""
     limits = _LIMITS if ignores_actors else ("actor", *_LIMITS)
-    # Without a base rule, only the nested provisions say what she has decided.
-    has_base_rule = _codes(consent, "provision.type") or _codes(consent, "policyRule.coding.code")
+    # Without a base rule, only the nested provisions say what she has decided. A nested permission narrows a policy.
+    is_narrowed = "permit" in _codes(consent, "provision.provision.type")
+    has_base_rule = _codes(consent, "provision.type") or (_codes(consent, "policyRule.coding.code") and not is_narrowed)
     deciding = [*values_at(consent, "provision")] if has_base_rule else [*_provisions(consent)]
     has_limit = any(any(values_at(provision, limit)) for provision in deciding for limit in limits)
-    purposes = _codes(consent, "provision.purpose.code")
-    actions = _codes(consent, "provision.action.coding.code")
+    purposes = _codes({"provision": deciding}, "provision.purpose.code")
+    actions = _codes({"provision": deciding}, "provision.action.coding.code")
     covers_treatment = not purposes or "TREAT" in purposes
     covers_sharing = not actions or bool(actions & {"access", "disclose"})
     has_begun = _has_begun(min(_codes(consent, "provision.period.start"), default=""), today)

@@ -133,10 +133,12 @@ class EhrOptOuts:
         ended = {*flagged} - closing
         yield from (PrivacyChoice(source=source, reading="ended") for source in ended)
         for choice in choices:
-            if choice.source in closing and choice.reading in ("unknown", "unrelated", "missing"):
-                yield replace(choice, reading="task")
+            if choice.source in closing:
+                is_task = choice.reading in ("unknown", "unrelated", "missing")
             else:
-                yield choice
+                # Without a date or a number, a new refusal looks like a resend of the one that has ended.
+                is_task = choice.reading == "opt-out" and not choice.signature.strip()
+            yield replace(choice, reading="task") if is_task else choice
         for refusal in in_force:
             if standing_of(refusal, stored, self.forms) == "unclear":
                 yield PrivacyChoice(source=refusal.source, reading="task", terms=UNCLEAR_ORDER)

@@ -17,6 +17,10 @@ def denying(**limits):
     return {"provision": {"type": "deny", **limits}}
 
 
+def permitting_only(**limits):
+    return {"policyRule": coded("OPTIN"), "provision": {"provision": [{"type": "permit", **limits}]}}
+
+
 @pytest.mark.parametrize(
     ("changes", "refusal"),
     [
@@ -40,6 +44,9 @@ def denying(**limits):
         ({"policyRule": coded("OPTIN"), "provision": None, "status": "rejected"}, "task"),
         ({"scope": "privacy"}, "task"),
         ({"policyRule": coded("OPTIN"), "provision": {"type": "permit"}}, "opt-in"),
+        (permitting_only(purpose=[{"code": "TREAT"}]), "opt-in"),
+        (permitting_only(purpose=[{"code": "HRESCH"}]), "ended"),
+        (permitting_only(actor=[{"role": {"text": "insurer"}}]), "ended"),
         (denying(period={"end": "2027-05"}), "ended"),
         ({"status": "inactive"}, "ended"),
         ({"status": "draft"}, None),

@@ -293,6 +293,19 @@ async def test_the_desk_sees_and_ends_an_opt_out_which_only_a_new_refusal_brings
 
 
 @in_region
+async def test_an_undated_refusal_that_the_desk_has_ended_is_one_task_when_it_comes_again(north, south):
+    connect(north, south)
+    await state_in_turn(north, "101", con("HIE", "R"))
+    await north.desk(OBJECTIONS, number="101", withdraw=True, by="Kim")
+
+    await state_in_turn(north, "101", con("HIE", "R"))
+
+    await north.decide("refusal", "done")
+    await state_in_turn(north, "101", con("HIE", "R"))
+    assert (is_closed(north, "101"), await north.tasks()) == (False, [])
+
+
+@in_region
 async def test_an_opt_out_that_release_0_11_has_stored_outlasts_the_setting_but_not_the_desk(north, south):
     connect(north, south, forms=FORMS)
     await north.node.protections.learn([f"{north.system}|101"], {"opt-out CON/001/INSURER": True})
