@@ -20,6 +20,8 @@ from node.hospital.records.store.derivation_table import (
     resource_type_of_fact,
 )
 from node.hospital.records.store.held_records import OffLedgerRecordFactsReader, explicitly_denied_record_ids
+from node.hospital.records.store.identity_index import FACTS
+from node.hospital.records.store.record_identity import is_sent_document
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.policy import RecordFacts
@@ -63,6 +65,7 @@ class DerivedRestrictionReader:
         """``is_misfiled`` tells whether a version is in another patient's chart."""
         self._state = state
         self._member = member
+        self._data_keys = data_keys
         self._table = DerivationTable(data_keys)
         self._is_misfiled = cache(is_misfiled)
         self._converted = cache(self._table.find_original)
@@ -86,10 +89,27 @@ class DerivedRestrictionReader:
         is_pending = not (converted and converted.is_done and converted.version == versions[-1])
         if ConversionRoleFlags.ORIGINAL in role and is_pending and self._has_hidden_fact(entry.patient):
             return DerivedRecordRestrictions(IN_DOUBT)  # Only its conversion shows whether it repeats that fact.
+        is_erased_copy = record in versions[:-1] and self._is_erased_in_own_record(record, versions[-1], facts)
         if converted is None:
-            return NO_LIMITS
+            return DerivedRecordRestrictions(is_for_patient_only=True) if is_erased_copy else NO_LIMITS
         parts = (each for each in facts.together if is_erasure_requested(self._state, each))
-        return DerivedRecordRestrictions(MISFILED if converted.misfiled else "", any(map(self._is_derived, parts)))
+        is_for_patient_only = is_erased_copy or any(map(self._is_derived, parts))
+        return DerivedRecordRestrictions(MISFILED if converted.misfiled else "", is_for_patient_only)
+
+    def _is_erased_in_own_record(self, version: bytes, newest: bytes, facts: RecordFacts) -> bool:
+        """Up to release 0.11.1, documents shared a record. It keeps their versions when they get their own."""
+        erased = [each for each in facts.together if is_erasure_requested(self._state, each)]
+        name = self._document_name(version) if erased else None
+        if not name or name == self._document_name(newest):
+            return False
+        return any(self._document_name(each) in (name, None) for each in erased)
+
+    def _document_name(self, version: bytes) -> str | None:
+        """Return the digest of a document's id. It is empty for other records, and None for a forgotten one."""
+        known = FACTS.open(self._data_keys).get(version)
+        if not (known and known.facts):
+            return None
+        return known.facts.address.name if is_sent_document(known.facts) else ""
 
     def with_narrative_imaging(self, original: bytes, facts: RecordFacts) -> RecordFacts:
         """Let a denial of imaging cover a document that has an X-ray report only in the text of a section."""

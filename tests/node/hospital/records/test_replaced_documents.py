@@ -281,6 +281,17 @@ async def test_an_inherited_guess_closes_the_replacement_but_not_its_allergy(tow
     assert await town.search(ALLERGY) == ["Latex"]
 
 
+@pytest.mark.parametrize(("stated", "allergies"), [({}, ["Latex"]), ({"meta": HIV}, [])])
+async def test_only_a_stated_label_of_a_plain_letter_closes_its_replacements_allergy(town, stated, allergies):
+    await start_sync(town, plain("d0", description="HIV infection") | stated, plain("d1", "d0"))
+    await keep_private(town, "HIV")
+
+    await sync_change(town, REPLACEMENT)
+
+    assert not await town.can_read(await town.town.record_of(REPLACEMENT))
+    assert await town.search(ALLERGY) == allergies
+
+
 async def test_an_erased_document_does_not_come_back_as_its_replacement(town):
     await start_sync(town, plain("d1"))
     await town.erase(await town.town.record_of(plain("d1")))
@@ -352,3 +363,12 @@ async def test_a_move_also_closes_a_documents_version_in_a_shared_record(town, i
 
     assert [await town.can_read(version) for version in versions] == [False, True, True]
     assert await current_letters(town) == ["d2", "d3"]
+
+
+async def test_an_erasure_also_closes_a_documents_version_in_the_record_that_it_has_shared(town):
+    versions = await share_one_record(town)
+    await town.town.refresh()
+
+    await town.erase(await town.town.record_of(plain("d2")))
+
+    assert [await town.can_read(version) for version in versions] == [True, False, True]

@@ -1,9 +1,10 @@
 """Decides whether an allergy in FHIR gets a redacted copy: it has labels, and all of them are guessed."""
 
+from collections.abc import Collection
 from datetime import MAXYEAR
 
 from caretrace.protocol.ids import IdKind
-from node.formats.analysis.classification import classify_resource, security_labels
+from node.formats.analysis.classification import classify_resource, labels_with_attachments
 from node.formats.conversion.facts import Conversion
 from node.formats.conversion.fhir_allergies import redact_fhir_allergy
 from node.formats.fhir.file_formats import RESOURCE_BYTES_MAX, read_file_as_resource
@@ -18,25 +19,26 @@ def convert_fhir_allergy(workspace: PlanningWorkspace, content: bytes) -> list[C
     topics = workspace.topics.labels | workspace.topics.categories
     row = workspace.plan.converted
     row.is_fhir_allergy = True
-    row.frees_allergies = topics <= _find_guessed_labels(workspace, record)
+    guessed, stated = read_guessed_and_stated_labels(workspace, [record])
+    row.frees_allergies = topics <= guessed - stated
     if not (topics and row.frees_allergies):
         return []
     return [redact_fhir_allergy(read_file_as_resource(content) or {}, record)]
 
 
-def _find_guessed_labels(workspace: PlanningWorkspace, allergy: str) -> set[str]:
-    """An allergy inherits the labels of its earlier versions, and those of its visit."""
+def read_guessed_and_stated_labels(workspace: PlanningWorkspace, records: Collection[str]) -> tuple[set[str], set[str]]:
+    """Return the labels in some resources, and in their earlier versions and visits, whose labels they inherit."""
     held = workspace.components.held
     guessed = set[str]()
     stated = set[str]()
-    for record in (allergy, *workspace.chart.follows(allergy)):
+    for record in {*records}.union(*map(workspace.chart.follows, records)):
         for version in workspace.chart.ids(record):
             entry = RECORDS.get(workspace.state, version)
             if ConversionRoleFlags.LABELLED in workspace.table.role_of(entry):
-                return set()
+                return set(), {*workspace.chart.topics(record).all}
             if entry and held.data_keys.has(version) and held.locate(version, entry).size_bytes <= RESOURCE_BYTES_MAX:
                 resource = read_file_as_resource(b"".join(held.content(version, entry)))
                 if resource:
                     guessed.update(classify_resource(resource, None, MAXYEAR).guessed_labels)
-                    stated.update(security_labels(resource))
-    return guessed - stated
+                    stated.update(labels_with_attachments(resource))
+    return guessed, stated

@@ -11,10 +11,12 @@ from node.formats.conversion.facts import Conversion, Json
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2
 from node.hospital.records.conversion.plan import UNREADABLE, digest_sender, without_added_elements
 from node.hospital.records.conversion.planning.deliveries import build_delivery
+from node.hospital.records.conversion.planning.fhir_allergies import read_guessed_and_stated_labels
 from node.hospital.records.conversion.planning.naming import find_repeated
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.classification import classify_with_metadata
 from node.hospital.records.ingest.planner import IngestItem
+from node.hospital.records.ingest.replaced_documents import reach_documents
 from node.hospital.records.ingest.request import EHR_SYSTEM
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.store.derivation_table import ConversionRoleFlags, read_row_unless_damaged
@@ -50,12 +52,26 @@ def find_stated_topics(workspace: PlanningWorkspace, content: bytes) -> None:
 
 def _inherited_guesses(workspace: PlanningWorkspace) -> set[str]:
     """Return the labels that were only guessed for the documents which an original replaces."""
-    guessed = set[str]()
-    stated = set[str]()
-    for record in workspace.chart.label_sources(IdKind.RECORD.id(workspace.versions[0])):
+    chart = workspace.chart
+
+    def is_plain_letter(record: str) -> bool:
+        """Only if it is copied from the EHR does its content show all labels that were stated."""
+        document = chart.document(record)
+        is_copied = document is not None and all(each.address.system == EHR_SYSTEM for each in document.versions)
+        return is_copied and not read_row_unless_damaged(workspace.table.find_original, IdKind.RECORD.parse(record))
+
+    own = IdKind.RECORD.id(workspace.versions[0])
+    replaced = {*reach_documents(own, chart.label_sources, lambda record: not is_plain_letter(record))} - {own}
+    letters = {record for record in replaced if chart.topics(record).all and is_plain_letter(record)}
+    try:
+        guessed, stated = read_guessed_and_stated_labels(workspace, letters)
+    except (*UNREADABLE, DataKeyDamagedError) as error:
+        log.error("a letter that %s replaces is unreadable; see caretrace vault verify: %s", own, error)
+        return set()
+    for record in replaced - letters:
         row = read_row_unless_damaged(workspace.table.find_original, IdKind.RECORD.parse(record))
-        is_guessed = row and row.frees_allergies and row.version == workspace.chart.ids(record)[-1]
-        (guessed if is_guessed else stated).update(workspace.chart.topics(record).all)
+        is_guessed = row and row.frees_allergies and row.version == chart.ids(record)[-1]
+        (guessed if is_guessed else stated).update(chart.topics(record).all)
     return guessed - stated
 
 
