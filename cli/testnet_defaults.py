@@ -58,7 +58,11 @@ def locator_of_command(ctx: click.Context) -> CliNodeLocator:
 
 
 def _has_test_wallet(locator: NodeAndWalletLocator) -> bool:
-    return locator.testnet is not None and locator.wallet.resolve() == locator.testnet.wallet.resolve()
+    try:
+        testnet = locator.testnet
+    except (CareTraceError, OSError):
+        return False  # A command that names its node and its wallet needs no test network. Others report this.
+    return testnet is not None and locator.wallet.resolve() == testnet.wallet.resolve()
 
 
 def _person_of(ctx: click.Context) -> str | None:
