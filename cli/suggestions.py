@@ -86,6 +86,8 @@ _OPTION_SYNONYMS = {
 }
 _USUAL_ACTIONS = ("list", "show", "patient")
 """What somebody means who names a group, and none of its commands."""
+_USUAL_GROUP = "record"
+"""What somebody means who names only an action that several groups have."""
 _WORDS_MAX = 3
 _SUGGESTIONS_MAX = 3
 # A command scores 1 for each of its words that was typed, and less for a similar word.
@@ -142,7 +144,7 @@ def _similar_paths(typed: Sequence[str], paths: Sequence[CommandPath]) -> list[C
     scores = {path: _score(typed, path) for path in paths}
     least = max(scores.values()) - _SCORE_BELOW_BEST_MAX
     best = [path for path, score in scores.items() if score > 0 and score >= least]
-    return sorted(best, key=lambda path: -scores[path])[:_SUGGESTIONS_MAX]
+    return sorted(best, key=lambda path: (-scores[path], path[0] != _USUAL_GROUP))[:_SUGGESTIONS_MAX]
 
 
 def _score(typed: Sequence[str], path: CommandPath) -> float:

@@ -9,5 +9,13 @@ def code_named(text: str, names: Mapping[str, str]) -> str | None:
     return by_words.get(_words(text))
 
 
+def member_named(text: str) -> str:
+    """Return a member's name as the ledger spells it: "East Hospital" is ``east``.
+
+    Display names are not looked up. Attack: a member takes another's display name, and gets its consents.
+    """
+    return text.lower().removesuffix(" hospital")
+
+
 def _words(text: str) -> tuple[str, ...]:
     return tuple(text.lower().replace("-", " ").replace("_", " ").split())

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import msgspec
 
+from caretrace.client.code_names import member_named
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import NodeClient, NodeUrl, parse_node_url
 
@@ -114,7 +115,7 @@ class NodeAndWalletLocator:
         return bool(self._node_named or self.home_option or os.environ.get("CARETRACE_HOME"))
 
     def _in_testnet(self, name: str | None) -> bool:
-        return name is not None and self.testnet is not None and name.lower() in self.testnet.homes
+        return name is not None and self.testnet is not None and member_named(name) in self.testnet.homes
 
     def node_home(self, wallet_home: Path | None = None) -> tuple[str, Path]:
         """Return the node's name and its home; ``wallet_home`` is the wallet's home node."""
@@ -137,12 +138,12 @@ class NodeAndWalletLocator:
         if self.testnet is None:
             hint = "give the node's address (https://...) or home folder, or --dir with the test network's folder"
             raise usage_error(f"there is no test network here, so there is no node {name}", hint)
-        if name.lower() not in self.testnet.homes:
+        if member_named(name) not in self.testnet.homes:
             names = ", ".join(self.testnet.homes)
             detail = f"the test network in {self.testnet.folder} has no node {name}; it has {names}"
             hint = "name one of these, or give the address of another node: https://..."
             raise usage_error(detail, f"{hint} A member that joins later is found in {self.testnet.folder / name}")
-        return self.testnet.homes[name.lower()]
+        return self.testnet.homes[member_named(name)]
 
     def connect(self, timeout_s: float, wallet_home: Path | None = None) -> NodeClient:
         """Return a client for the node.

@@ -9,7 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from caretrace.answers.consent import LabelKeeper, LabelTag, SealedLabelRule
-from caretrace.client.code_names import code_named
+from caretrace.client.code_names import code_named, member_named
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import current_members, find_signing_key_for_patient, resolve_id_prefix
@@ -167,7 +167,7 @@ def resolve_actor_name(session: Session, name: str) -> str:
     given = name
     is_person = session.wallet.knows(name, session.status.member)
     if not is_person and not is_did(name):
-        name = name.lower()
+        name = member_named(name)
     member, slash, role = name.partition("/")
     thing = kind_of_id(name)
     # Genesis does not name members that joined later.

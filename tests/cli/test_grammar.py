@@ -66,6 +66,13 @@ def test_printed_names_mean_the_same_as_their_codes(shared: Operated) -> None:
     assert by_name == by_code
 
 
+def test_a_hospital_can_be_typed_as_a_test_network_prints_it(shared: Operated) -> None:
+    done = shared.run(*shlex.split("consent grant --patient pia --to 'South Hospital' --purpose TREAT"))
+
+    assert "south may read" in done.stderr
+    assert ask(shared, "status --node 'South Hospital'")["member"] == "south"
+
+
 def test_an_empty_list_names_its_period(shared: Operated) -> None:
     shown = on_screen(shared, "audit disclosures pia --from '2 Jan 2020' --until '2020-03-01 10:00'")
 

@@ -9,11 +9,12 @@ import click
 
 from caretrace.client.errors import usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import find_did, resolve_id_prefix
+from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
 from caretrace.client.provisions import parse_category, parse_purpose
 from caretrace.client.reading import Reading, ReadRequest, read_record, resolve_read_request, warnings_about
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
+from caretrace.operations.record import RECORD, OneRecord
 from caretrace.protocol.ids import IdKind
 from cli.command import CliCommand, CommandResult, wants_json
 from cli.commands.record.options import find_reader_key
@@ -74,8 +75,10 @@ def read_record_content(
     if out is None and wants_json():
         raise usage_error("--json requires --out FILE", "--out FILE")
     key = find_reader_key(session, who, patient, has_reason=bool(code or case_id))
-    if record_id and not (patient or categories or latest):
+    if record_id and not (categories or latest or (patient and study_id)):
         chosen, remarks = resolve_id_prefix(session, IdKind.RECORD, record_id), list[str]()
+        if patient:
+            _require_in_chart(session, chosen, patient)
     elif patient and not (record_id or study_id or access):
         chosen, remarks = _choose_record(session, key, find_did(session, patient), categories, code, latest=latest)
     else:
@@ -112,6 +115,12 @@ def read_record_content(
     return at_current_id(chosen, read)
 
 
+def _require_in_chart(session: Session, record: str, patient: str) -> None:
+    found, _ = call_operation(session, RECORD, OneRecord(record))
+    if found.patient != find_did(session, patient):
+        raise usage_error(f"{short_id(record)} is in another chart", "to read it anyway, leave out --patient")
+
+
 def _choose_record(
     session: Session, key: Key, patient: str, categories: tuple[str, ...], purpose: str | None, *, latest: bool
 ) -> tuple[str, list[str]]:
@@ -137,6 +146,8 @@ def _choose_record(
     if permitted and not latest:
         table = click.unstyle(format_brief_records(records[:_CHOICES_SHOWN], session.status.member, {}))
         hint = "give one as RECORD, or add --latest or --category; caretrace record export reads all"
+        if not session.caller:
+            hint += ". At their hospital, caretrace record list --names shows the file names"
         raise usage_error(f"{len(records):,} records match; the newest are:\n{table}", hint)
     return records[0].record, [f"Of {len(records):,} records, this one was added last.", *selection.notes()]
 

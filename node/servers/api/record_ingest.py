@@ -293,7 +293,8 @@ class IngestRoutes:
         names = tuple(category_of(code) for code in category.split(",")) if is_stated else ()
         known = tuple(name for name in names if name is not None)
         if len(known) != len(names):
-            detail = f"unknown category; use one of {', '.join(CATEGORIES)}, or a code of one"
+            fault = "unknown category" if category else "the parameter `category` is missing"
+            detail = f"{fault}; use one of {', '.join(CATEGORIES)}, or a code of one"
             raise ProblemError(400, "category.unknown", detail, field="category")
         did = parse_did_param(patient, "patient") if before is None else before.patient
         return RecordMetadata(patient=did, categories=known, sensitivities=labels, days=days, amends=raw)

@@ -78,6 +78,17 @@ def test_several_records_are_listed_only_to_a_permitted_reader_who_then_chooses(
     assert chart.get("--category", "laboratory").stdout == "potassium,4.1"
 
 
+def test_an_id_can_be_added_to_the_patient_if_the_record_is_theirs(shared, chart):
+    record = chart.add("note.txt", b"sleeps well")
+    chart.grant()
+
+    of_another = shared.run("record", "get", record, "--patient", "pia", *BEN)
+
+    assert chart.get(record).stdout == "sleeps well"
+    assert (of_another.exit_code, of_another.stdout) == (2, "")
+    assert "in another chart" in of_another.stderr
+
+
 def test_files_and_standard_input_are_added_together_under_their_own_categories(shared, chart):
     allergy = chart.file("a.json", b'{"resourceType": "AllergyIntolerance"}')
 

@@ -4,10 +4,11 @@ from pathlib import Path
 import httpx
 import pytest
 
+from node.servers.api.app import create_app
 from node.servers.api.web_pages import FOLDER
-from tests.support.api_server import services_of
+from tests.support.api_server import asking, served, services_of
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.signing_clients import letting_people_in
+from tests.support.signing_clients import URL, letting_people_in
 from tests.support.source_tree import files
 
 
@@ -67,6 +68,18 @@ async def test_nothing_beside_the_pages_is_served(chain: LiveChain, north: Membe
     found = await answers(chain, north, tmp_path, *others)
 
     assert {answer.status_code for answer in found} == {401}
+
+
+async def test_the_page_with_another_sites_script_is_closed_unless_the_docs_are_opened(
+    chain: LiveChain, north: MemberNode, tmp_path: Path
+) -> None:
+    closed = await answers(chain, north, tmp_path, "/docs", "/redoc")
+    app = create_app(services_of(north, chain), URL, has_open_docs=True)
+    async with served(app, tmp_path / "open.sock"), asking(tmp_path / "open.sock") as client:
+        opened = [await client.get(path) for path in ("/docs", "/v1/status")]
+
+    assert [each.status_code for each in closed] == [401, 401]
+    assert [each.status_code for each in opened] == [200, 401]
 
 
 async def test_a_browser_that_has_a_file_is_not_sent_it_again(
