@@ -20,13 +20,10 @@ from caretrace.protocol.ids import IdKind
 from node.hospital.vault.rows import NAME
 from tests.support.past_release import (
     COMMITS,
-    RELEASE_0_8,
-    RELEASE_0_8_2,
-    RELEASE_0_9,
-    RELEASE_0_10,
+    VERSION_0,
+    VERSION_1,
+    VERSION_2,
     VERSION_3,
-    VERSION_4,
-    VERSION_5,
     past_release,
 )
 from tests.support.patience import pause, until
@@ -215,7 +212,7 @@ def test_a_backup_of_each_earlier_release_restores_migrates_and_verifies(
             running.terminate()
             running.communicate()
 
-        has_store = release in (VERSION_4, VERSION_5, RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9, RELEASE_0_10)
+        has_store = release not in (VERSION_0, VERSION_1, VERSION_2, VERSION_3)
         assert (files == 0) if has_store else (files >= 2)
         assert (after["ok"], after["records"]) == (True, before["records"])
         assert new.ask("backup", "verify", backups, "--key", key)["records"] == before["records"]

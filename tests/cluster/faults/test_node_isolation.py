@@ -115,10 +115,11 @@ def test_the_content_of_a_record_stands_nowhere_in_clear(network: RunningNetwork
 
 def test_over_tcp_a_node_tells_who_does_not_sign_nothing_that_only_members_know(network: RunningNetwork) -> None:
     for place in network.places:
-        for path in ("/readyz", "/v1/genesis", "/v1/epochs", "/v1/hospitals", "/"):
+        # Only a test network describes its API to everybody.
+        for path in ("/readyz", "/v1/genesis", "/v1/epochs", "/v1/hospitals", "/", "/openapi.json"):
             with urllib.request.urlopen(f"http://{place.http}{path}", timeout=PATIENCE_S) as answer:
                 assert answer.status == 200
-        for path in ("/v1/status", "/v1/transactions", "/metrics", "/openapi.json"):
+        for path in ("/v1/status", "/v1/transactions", "/metrics"):
             with pytest.raises(urllib.error.HTTPError) as refused:
                 urllib.request.urlopen(f"http://{place.http}{path}", timeout=PATIENCE_S)
             assert refused.value.code == 401
