@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.documented_commands import BLOCK, open_terminal, read_screen
 from tests.support.forks import run_in_fork, start_fork
+from tests.support.patience import until
 from tests.support.running_network import COMMAND_TIMEOUT_S, RunningNetwork, remove
 from tests.support.source_tree import ROOT
 
@@ -29,7 +30,7 @@ VARYING = (
     r"\d\d:\d\d(:\d\d)?",
     r"block \d+",
     r"signed by \d",
-    r"(?<=seals: )\d|(?<=not checked: )\d",
+    r"(?<=node's log\.\n)(  .*\n)+",  # Whether the log has had its hourly checkpoint.
 )
 
 
@@ -75,7 +76,11 @@ def test_a_terminal_shows_what_the_readme_shows_and_its_program_then_reads_the_n
     subprocess.run(["sh", "-c", WRITE_THE_NOTE], cwd=folder, check=True)
     note = (folder / "note.txt").read_bytes()
 
-    results = [type_in_a_terminal(network, command) for command in COMMANDS]
+    *steps, audit = COMMANDS
+    results = [type_in_a_terminal(network, command) for command in steps]
+    # South tells North of the refused opening in the background.
+    until(lambda: "open-without-access" in type_in_a_pipe(network, f"{audit} --json").stdout)
+    results.append(type_in_a_terminal(network, audit))
 
     assert [each.returncode for each in results] == EXIT_CODES, results
     assert (folder / "copy").read_bytes() == note
