@@ -28,6 +28,7 @@ from node.hospital.vault.tables import Table
 log = logging.getLogger("caretrace.trade")
 
 ITEMS_CACHED_MAX = 100_000
+WARD_LISTS_CACHED_MAX = 10_000
 ID_BYTES = 16
 _ROW_KEY_BYTES = 20
 
@@ -118,6 +119,8 @@ class RecipientStore:
         self._implants = _IMPLANTS.open(data_keys)
         # Each pharmacy page asks for the entries of all recalled lots every few seconds.
         self._cached = BoundedCache[bytes, Sequence[GivenItem]](ITEMS_CACHED_MAX)
+        # By group and ward, the positions at which it may still have items. Only the rows say whether it does.
+        self._ward_positions = BoundedCache[tuple[bytes, str], list[int]](WARD_LISTS_CACHED_MAX)
         self._longer_lots: defaultdict[bytes, set[str]] | None = None
 
     def change(
@@ -148,6 +151,8 @@ class RecipientStore:
             _index_readings(group, self._longer_lots)
         item = replace(item, position=group.positions)
         self._items.put(_row_key(item), item)
+        if (positions := self._ward_positions.get((group.key, item.ward.casefold()))) is not None:
+            positions.append(item.position)
         if item.series or item.serial:
             key = _unit_key(item.unit) if item.series else _key(item.gtin, item.serial or "")
             self._serials.put(key, (self._serials.get(key) or b"") + _row_key(item))
@@ -184,6 +189,21 @@ class RecipientStore:
                 if DAMAGED not in items:
                     self._cached.put(group.key, items, 1 + len(items))
             return items
+
+    def of_ward(self, group: ItemGroup, ward: str) -> Iterator[GivenItem]:
+        """Yield a ward's entries in a group that may still count, the newest first. Hold ``changing`` meanwhile."""
+        ward = ward.casefold()
+        if (positions := self._ward_positions.get((group.key, ward))) is None:
+            items = self.of_group(group)
+            positions = [each.position for each in items if _may_be_on_ward(each, ward)]
+            if DAMAGED not in items:
+                self._ward_positions.put((group.key, ward), positions, 1)
+        for index in reversed(range(len(positions))):
+            item = self._read_or_damaged(group, positions[index])
+            if item and _may_be_on_ward(item, ward):
+                yield item
+            elif item is not DAMAGED:
+                del positions[index]
 
     def _read_or_damaged(self, group: ItemGroup, position: int) -> GivenItem | None:
         try:
@@ -224,6 +244,12 @@ def series_group(series: bytes) -> ItemGroup:
 
 def _group_of(item: GivenItem) -> ItemGroup:
     return series_group(item.series) if item.series else ItemGroup(item.gtin, item.lot)
+
+
+def _may_be_on_ward(item: GivenItem, ward: str) -> bool:
+    # With a commitment, the ledger decides whether it has ended.
+    has_ended = (item.is_returned or item.is_cancelled) and not item.commitment
+    return item.ward.casefold() == ward and not has_ended
 
 
 def _index_readings(group: ItemGroup, index: defaultdict[bytes, set[str]]) -> None:

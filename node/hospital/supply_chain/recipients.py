@@ -2,8 +2,9 @@
 
 import logging
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
-from functools import cache
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import cache, partial
+from itertools import islice
 from typing import Literal
 
 from msgspec.structs import replace
@@ -29,6 +30,10 @@ log = logging.getLogger("caretrace.trade")
 def current(items: Iterable[GivenItem]) -> list[GivenItem]:
     """Return those resolved entries whose recipients still have their items."""
     return [each for each in items if not (each.is_returned or each.is_cancelled)]
+
+
+def _newest_first(items: Iterable[GivenItem]) -> list[GivenItem]:
+    return sorted(items, key=lambda each: each.time_ms)[::-1]
 
 
 class RecipientRegister:
@@ -96,9 +101,14 @@ class RecipientRegister:
 
     def stored_of_lot(self, gtin: str, lot: str) -> list[GivenItem]:
         """Return a lot's entries, not yet resolved. Only lots that the ledger lacked may be spelled differently."""
-        by_series = (self.store.of_group(series_group(series)) for series in self.series_of_lot(gtin, lot))
-        by_lot = (each for each in self.store.of_group(ItemGroup(gtin, lot)) if not each.is_verified or each.lot == lot)
-        return [*(item for items in by_series for item in items), *by_lot]
+        return [item for items in self._by_group(gtin, lot, self.store.of_group) for item in items]
+
+    def _by_group(
+        self, gtin: str, lot: str, read: Callable[[ItemGroup], Iterable[GivenItem]]
+    ) -> Iterator[Iterable[GivenItem]]:
+        for series in self.series_of_lot(gtin, lot):
+            yield read(series_group(series))
+        yield (each for each in read(ItemGroup(gtin, lot)) if not each.is_verified or each.lot == lot)
 
     def dispensed_numbers(self, series: bytes) -> set[int]:
         """Return the units of a series that somebody has from this member."""
@@ -119,8 +129,18 @@ class RecipientRegister:
 
     def without_serial(self, label: PackLabel) -> list[GivenItem]:
         """Return who has items of a lot from this member that no serial number tells apart, the newest first."""
-        items = self._own_packs(current(self.resolved(self.stored_of_lot(label.gtin, label.lot or ""))))
-        return sorted((each for each in items if each.id and not each.serial), key=lambda each: each.time_ms)[::-1]
+        return _newest_first(self._unserialised(self.stored_of_lot(label.gtin, label.lot or "")))
+
+    def last_on_ward(self, label: PackLabel, ward: str) -> list[GivenItem]:
+        """Return the last item of ``without_serial`` that a ward got, if any, without reading the whole lot."""
+        with self.store.changing:
+            groups = self._by_group(label.gtin, label.lot or "", partial(self.store.of_ward, ward=ward))
+            return _newest_first(item for items in groups for item in islice(self._unserialised(items), 1))[:1]
+
+    def _unserialised(self, items: Iterable[GivenItem]) -> Iterator[GivenItem]:
+        for item in self.resolved(items):
+            if item.id and not item.serial:
+                yield from self._own_packs(current([item]))
 
     def last_given(self, label: PackLabel, quantity: int, patient: bytes, ward: str = "") -> list[GivenItem]:
         """Return the newest items of ``without_serial`` that a patient or else a ward has.

@@ -118,7 +118,9 @@ def _find_source(
     """
     if label.serial:
         items = [each for each in [trade.recipients.with_serial(label)] if each and not each.is_returned]
-    elif operation.instead_of or operation.from_ward or operation.past:
+    elif operation.from_ward and not operation.instead_of:
+        items = trade.recipients.last_on_ward(label, operation.from_ward)
+    elif operation.instead_of or operation.past:
         items = trade.recipients.without_serial(label)
     else:
         return None

@@ -14,6 +14,7 @@ from caretrace.operations import goods
 from caretrace.operations.product import PublishedRecall
 from node.hospital.supply_chain.labels import normalise_lot
 from node.hospital.supply_chain.serials import placeholder_serials
+from node.hospital.supply_chain.stock import SupplyChainError
 from node.hospital.vault.errors import RowDamagedError
 from node.servers.api.recipient_operations import record_or_submit
 from tests.support.product_ledger import GTIN, LOT
@@ -217,6 +218,36 @@ def test_ten_times_the_packs_take_at_most_ten_times_the_reads(traders):
     large = count_reads("B", 30)
 
     assert all(few < many <= 11 * few for few, many in zip(small, large, strict=True))
+
+
+@pytest.mark.parametrize("gtin", [GTIN, OUTSIDE])
+def test_a_ward_gives_out_exactly_its_packs_without_serial_numbers_in_linear_reads(traders, gtin):
+    store = traders.nodes["west"].store
+
+    def count_reads(lot, count):
+        story = Story(traders, None, gtin, lot, has_serials=False)
+        if gtin == GTIN:
+            supply(traders, placeholder_serials(count), lot)
+        traders.run(lambda: story.act(goods.Issue, quantity=count, ward="ICU", unverified=True))
+
+        async def empty_the_ward(left):
+            for _ in range(left):
+                await story.act(goods.Dispense, patient=DIDS[0], from_ward="icu")
+            with pytest.raises(SupplyChainError, match="not recorded for the ward"):
+                await story.act(goods.Dispense, patient=DIDS[0], from_ward="icu")
+
+        with state_reads(traders.chain.kept) as keys, patch.object(store, "get", wraps=store.get) as rows:
+            trio.run(empty_the_ward, count)
+        reads = len(keys), rows.call_count
+        traders.run(lambda: story.act(goods.Undo, quantity=2, patient=DIDS[0]))
+        traders.run(lambda: story.act(goods.Undo, quantity=1, ward="ICU"))
+        trio.run(empty_the_ward, 1)
+        return reads
+
+    small = count_reads("A", 3)
+    large = count_reads("B", 30)
+
+    assert all(many <= 11 * few for few, many in zip(small, large, strict=True)), (small, large)
 
 
 def test_an_older_stock_store_is_migrated_and_its_restore_undoes_no_correction(traders):
