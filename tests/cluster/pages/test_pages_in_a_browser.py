@@ -312,6 +312,7 @@ def see_the_emergency(phone: Browser) -> None:
     check(phone)
     phone.press("dialog button", "Close")
     phone.press(".emergency .wrong")
+    phone.see("dialog[open]")
     phone.run("history.back()")
     until(lambda: phone.run("return document.querySelector('dialog') === null"))
 
