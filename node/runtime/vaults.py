@@ -131,8 +131,8 @@ def _require_usable_by_release_0_5(home: Home, config: Config, store: CustodySto
         raise VaultError("earlier releases would ignore the waiting HL7 v2 messages; see caretrace source inbox")
     if store.required_schema_version():
         raise VaultError(
-            "this home has data that release 0.5.0 would misread, such as derived records or long charts: "
-            "it would serve what patients have excluded"
+            "this home has data that release 0.5.0 would misread, such as derived records, long charts, or who got a "
+            "medicine or an implant: it would serve what patients have excluded, or miss them in a recall"
         )
     try:
         with stopped_state(home.resolve(config.data), load_file(home.genesis_file.read_bytes())) as state:

@@ -98,8 +98,13 @@ def test_the_past_program_opens_and_uses_what_the_program_of_today_has_written(
     record = network.ask(*add)["record"]
     until(lambda: network.is_level() and not rows_in(network.place("north").home, "owed"))
     network.ask("testnet", "down")
-    for place in network.places:
-        network.ask("vault", "unpack", "--home", str(place.home))
+    for name in ("north", "east"):
+        network.ask("vault", "unpack", "--home", str(network.place(name).home))
+    # These have recorded an implant, which the past program would no longer find. They keep today's.
+    for name in ("south", "west"):
+        error = network.refusal("vault", "unpack", "--home", str(network.place(name).home), exit_code=1)
+        assert "miss them in a recall" in error["message"]
+        network.start(name)
 
     old = replace(network, program=past_release().program)
     old.ask("testnet", "up")
