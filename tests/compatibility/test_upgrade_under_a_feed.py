@@ -326,8 +326,12 @@ def test_charts_choices_and_backups_outlast_an_upgrade_and_a_rollback(release, t
         assert_exclusion_holds("ada", "19511123", north, south)
         assert_exclusion_holds("mona", "19920716", south, north)
 
+        # The old release converts nothing after its backup. A lost record is recognised by its length, so a report
+        # that today's release converts differently would stay listed as missing (docs/upgrading.md).
         back_up(old, south)
-        upgrade_under_the_feeds(new, "south", hospitals)
+        new.restart("south")
+        south.add_result()
+        south.add_result()
         upgrade_gateway(new, "south", processes)
         read_in_both_directions(north, south)
         lose_the_disk_and_restore(new, south)
