@@ -12,7 +12,7 @@ from caretrace import api, testing
 
 LINES = (Path(__file__).parent / "library.txt").read_text("utf-8").splitlines()
 RECORD = [line for line in LINES if line and not line.startswith("#")]
-SUBJECTS = (api.People, api.Consents, api.Records, api.Emergencies, api.Trails, api.Receipts, api.Goods)
+SUBJECTS = (api.People, api.Consents, api.Records, api.Emergencies, api.Trails, api.Receipts, api.Goods, api.Studies)
 ROOTS = {name: getattr(module, name) for module in (caretrace, testing) for name in module.__all__}
 ROOTS |= {subject.__name__: subject for subject in SUBJECTS}
 
