@@ -17,7 +17,7 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Wallet
 from caretrace.keys.did import encode_did
 from caretrace.protocol.block import EngineName
-from caretrace.protocol.versions import FOUNDING, NEWEST
+from caretrace.protocol.versions import NEWEST, OLDER_FOUNDING
 from cli.command import CommandResult, TerminalFeedback
 from cli.layout import is_terminal
 from cli.passphrases import CliPassphraseSource
@@ -125,7 +125,7 @@ engine = click.option(
 protocol = click.option(
     "--protocol",
     type=click.IntRange(0, NEWEST),
-    default=FOUNDING,
+    default=OLDER_FOUNDING,
     show_default=True,
     help="Protocol version of a new network. Choose 6 if nobody uses a release older than 0.8.0.",
 )

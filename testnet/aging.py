@@ -10,21 +10,18 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-from caretrace.keys.keyfile import load_key_file
-from caretrace.protocol.block import Certificate, Header, Result, ValidatorSet, VoteType, vote_preimage
 from caretrace.protocol.codec import encode
-from caretrace.protocol.signatures import sign
 from node.ledger.contracts.entries import AccessEntry
 from node.ledger.replication.chain import Blockchain
 from node.metrics import Metrics
 from node.runtime.ledger import open_ledger
-from node.settings.home import Home
 from storage.blocks import trail_key
 from storage.database import STATE, Database
 from storage.ledger import Ledger
 from storage.state import State
 from storage.tree_files import BucketHashFile
 from testnet.cluster import Cluster, ClusterError
+from testnet.offline_blocks import commit_block
 
 _EXPIRED_PERMIT = AccessEntry(
     record=bytes(32),
@@ -57,7 +54,7 @@ def fill_state_with_expired_permits(cluster: Cluster, entry_count: int) -> None:
         ledgers = [opened.enter_context(closing(open_ledger(each.home / "data", genesis))) for each in cluster.places]
         newest = max(ledgers, key=lambda ledger: ledger.head.height)
         add_expired_permits(newest, genesis.body.tree_depth, entry_count)
-        _commit_empty_block(cluster, Blockchain(newest, genesis, Metrics()))
+        commit_block(cluster, [Blockchain(newest, genesis, Metrics())], round(time.time() * 1000))
         others = {ledger.database.path: ledger.vote_log_key for ledger in ledgers if ledger is not newest}
     for folder, vote_log_key in others.items():
         shutil.rmtree(folder)
@@ -93,33 +90,6 @@ def _put_all(database: Database, keys: list[bytes], value: bytes) -> None:
     for key in keys:
         batch.put(key, value)
     database.write(batch)
-
-
-def _commit_empty_block(cluster: Cluster, chain: Blockchain) -> None:
-    validators = chain.ledger.validators
-    last = chain.head
-    time_ms = max(round(time.time() * 1000), last.header.time_ms + 1)
-    view = last.certificate.view if last.certificate else 0
-    header = chain.next_header(validators.validators[0].name, view, time_ms, ())
-    execution = chain.execute(header, ())
-    chain.commit(header, (), execution, _certify(cluster, validators, header, execution.result))
-
-
-def _certify(cluster: Cluster, validators: ValidatorSet, header: Header, result: Result) -> Certificate:
-    view = header.first_view
-    digest = header.digest()
-    result_digest = result.digest()
-    vote = vote_preimage(header.chain_id, header.epoch, VoteType.COMMIT, view, header.height, digest, result_digest)
-    homes = [Home(cluster.place(each.name).home) for each in validators.validators[: validators.quorum]]
-    return Certificate(
-        epoch=header.epoch,
-        view=view,
-        height=header.height,
-        digest=digest,
-        result=result_digest,
-        signers=tuple(range(len(homes))),
-        signatures=tuple(sign(load_key_file(home.key_file).open_secrets(None)["node"], vote) for home in homes),
-    )
 
 
 def _link_or_copy(source: str, target: str) -> None:

@@ -13,7 +13,7 @@ from click.core import ParameterSource
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.locator import TESTNET_FILE
 from caretrace.protocol.block import EngineName
-from caretrace.protocol.versions import FOUNDING, NEWEST, RELEASED
+from caretrace.protocol.versions import FOUNDING, NEWEST, OLDER_FOUNDING, RELEASED
 from cli.command import CommandGroup, CommandResult
 from cli.home import format_home_option
 from cli.options import allow_fewer
@@ -135,9 +135,8 @@ def _parse_names(text: str, count: int | None) -> list[str]:
 @click.option(
     "--protocol",
     type=click.IntRange(0, NEWEST),
-    default=RELEASED,
-    show_default=True,
-    help=f"Protocol version of a new network. For clients of releases 0.5.0 to 0.7.0, choose {FOUNDING}.",
+    help=f"Found a new network with this protocol version, and stay there. For clients of releases 0.5.0 to 0.7.0, "
+    f"choose {OLDER_FOUNDING}.  [{FOUNDING}, then a vote for {RELEASED}]",
 )
 @click.option(
     "--gateway",
@@ -166,7 +165,7 @@ def up(
     base_port: int | None,
     is_relayed: bool,
     allow_fewer: bool,
-    protocol: int,
+    protocol: int | None,
     has_gateways: bool,
     is_pilot: bool,
     no_people: bool,
@@ -189,7 +188,7 @@ def up(
         _refuse_changes(existing, given_count, engine if is_given["engine"] else None, base_port)
         _refuse_missing_features(existing, names, has_gateways=has_gateways, is_pilot=is_pilot)
     elif is_pilot:
-        require_pilot_options(count, protocol)
+        require_pilot_options(count, RELEASED if protocol is None else protocol)
     cluster = create_or_start_network(
         folder,
         len(names) or count,

@@ -11,7 +11,7 @@ from caretrace.client.locator import TESTNET_FILE
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.block import EngineName
-from caretrace.protocol.versions import RELEASED
+from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.founding.draft import default_parameters, draft_genesis, parameters_for_validator_count, sign_draft
 from cli.home import NewHomeSettings, create_home, require_member_name
 from node.settings.config import format_multiaddr
@@ -67,7 +67,7 @@ def create_or_start_network(
     *,
     is_relayed: bool = False,
     allow_fewer: bool = False,
-    protocol: int = RELEASED,
+    protocol: int | None = RELEASED,
     has_gateways: bool = False,
     has_tour: bool = False,
     is_pilot: bool = False,
@@ -103,7 +103,7 @@ def create_or_start_network(
             )
             if is_pilot:
                 configure_pilot(cluster, has_patients=has_tour)
-            elif has_tour and protocol >= _UNCLAIMED_CHARTS_SINCE:
+            elif has_tour and cluster.genesis().body.version >= _UNCLAIMED_CHARTS_SINCE:
                 settings = Home(cluster.places[0].home).config_file
                 settings.write_text(f"register_without_key = true\n{settings.read_text('utf-8')}", encoding="utf-8")
             if has_tour:
@@ -161,12 +161,16 @@ def create_network(
     engine: EngineName = "pbft",
     is_relayed: bool = False,
     allow_fewer: bool = False,
-    protocol: int = RELEASED,
+    protocol: int | None = RELEASED,
     has_gateways: bool = False,
     is_pilot: bool = False,
     names: Sequence[str] = (),
 ) -> Cluster:
-    """Create homes, organisation keys (outside the homes), and a genesis file that every founder has signed."""
+    """Create homes, organisation keys (outside the homes), and a genesis file that every founder has signed.
+
+    Without a ``protocol``, the network begins with ``FOUNDING`` as a real one does, and votes for the later versions.
+    """
+    version = FOUNDING if protocol is None else protocol
     if folder.exists() and any(folder.iterdir()):
         raise CareTraceError(
             "testnet.exists", f"{folder} is not empty and contains no test network", hint="choose another --dir"
@@ -189,9 +193,9 @@ def create_network(
         reach = tuple((other, format_multiaddr(HOST, next(ports))) for other in others)
         node = ClusterNode(name=name, home=folder / name, http=http, p2p=address, reach=reach)
         places.append(node)
-        cards.append(create_test_home(node, protocol))
+        cards.append(create_test_home(node, version))
         colds.append(load_key_file(node.organisation_key_file))
-    draft = draft_genesis("testnet", cards, parameters, engine=engine, version=protocol)
+    draft = draft_genesis("testnet", cards, parameters, engine=engine, version=version)
     for file in colds:
         draft, _ = sign_draft(draft, file.open_secrets(None)["organisation"], file.public["organisation"])
     for home in (folder, *(node.home for node in places)):
@@ -204,6 +208,10 @@ def create_network(
     if is_pilot:
         fed = [replace(node, mllp=f"{HOST}:{next(ports)}") for node in cluster.places[:gateways]]
         cluster = replace(cluster, places=(*fed, *places[gateways:]), ehr=f"{HOST}:{next(ports)}")
+    if protocol is None and version < RELEASED:
+        from testnet.offline_blocks import record_first_vote  # Imported late: it loads the ledger's code.
+
+        record_first_vote(cluster)
     cluster.save()
     return cluster
 

@@ -23,7 +23,7 @@ from caretrace.protocol.genesis import (
     Parameters,
 )
 from caretrace.protocol.invite import INVITE_BYTES_MAX
-from caretrace.protocol.versions import FOUNDING, RELEASED
+from caretrace.protocol.versions import FOUNDING, OLDER_FOUNDING
 from cli.command import CommandGroup, CommandResult, read_file_bounded
 from cli.founding.ceremony import host_founding
 from cli.founding.draft import (
@@ -92,7 +92,7 @@ _limits = click.option(
 @click.option(
     "--for-older-programs",
     is_flag=True,
-    help=f"Begin with protocol version {FOUNDING}, which releases 0.5.0 to 0.7.0 accept, and vote for the newer ones.",
+    help=f"Begin with protocol version {OLDER_FOUNDING}, which releases 0.5.0 to 0.7.0 accept.",
 )
 @new_hospital_options
 @_network
@@ -124,7 +124,7 @@ def found_network_online(
     if me.has_joined:
         _require_same_network(load_genesis(me.home), count, network, engine, changes)
         return start_founder(me, options)
-    version = FOUNDING if for_older_programs else RELEASED
+    version = OLDER_FOUNDING if for_older_programs else FOUNDING
     write = partial(
         draft_genesis, network, parameters=parameters, engine=engine, allow_fewer=allow_fewer, version=version
     )

@@ -27,7 +27,7 @@ from caretrace.protocol.genesis import (
     render_file,
 )
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
-from caretrace.protocol.versions import FOUNDING, LIMITS_OF_OLDER_PROGRAMS, RELEASED
+from caretrace.protocol.versions import LIMITS_OF_OLDER_PROGRAMS, OLDER_FOUNDING, RELEASED, versions_of_first_vote
 from cli.command import read_file_bounded
 from cli.layout import format_fields
 from node.settings.membership import MemberCard
@@ -58,7 +58,7 @@ def draft_genesis(
     *,
     engine: EngineName = "pbft",
     allow_fewer: bool = False,
-    version: int = FOUNDING,
+    version: int = OLDER_FOUNDING,
 ) -> GenesisDraft:
     """Create the genesis body that the founders sign.
 
@@ -218,10 +218,11 @@ def format_draft_summary(draft: GenesisDraft) -> str:
     ]
     lines += [f"  {each.name}: {', '.join((*each.roles, *each.addresses))}" for each in body.members]
     lines += [f"  unusual limit: {name} = {value}" for name, value in _unusual_limits(draft).items()]
-    if body.version not in (FOUNDING, RELEASED):
-        lines.append(f"It begins with protocol version {body.version}.")
-    elif body.version < RELEASED:
+    if versions_of_first_vote(body.version):
         lines.append(f"Your key signs this, and votes for protocol version {RELEASED} once the nodes run.")
+    elif body.version != RELEASED:
+        lines.append(f"It begins with protocol version {body.version}.")
+    if body.version == OLDER_FOUNDING:
         lines += [limits for version, limits in LIMITS_OF_OLDER_PROGRAMS.items() if version <= RELEASED]
     return "\n".join(lines)
 

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 
 import click
 
+from caretrace.answers.status import Status
 from caretrace.client.errors import Exit
 from caretrace.client.lookup import fetch_current_status
-from caretrace.protocol.genesis import Genesis
-from caretrace.protocol.versions import FOUNDING, RELEASED
+from caretrace.protocol.versions import versions_of_first_vote
 from cli.command import CommandResult
 from cli.founding.first_vote import vote_for_sharing, vote_for_versions
 from cli.founding.new_member import JoiningMember, NewHospitalOptions, await_readiness, session_for_home
@@ -44,19 +44,22 @@ def start_founder(me: JoiningMember, options: NewHospitalOptions, voters: Sequen
         start_if_needed(me)
         reasons = await_readiness(me.home)
     is_ready = starts and not reasons
-    in_force = body.version
+    versions = versions_of_first_vote(body.version)
+    in_force = accepted = body.version
     proposal = None
     if is_ready:
         session = session_for_home(me.home)
-        if _later_versions(genesis) and len(voters) >= genesis.validators.quorum:
-            vote_for_versions(me, voters, _later_versions(genesis))
+        if versions and len(voters) >= genesis.validators.quorum:
+            vote_for_versions(me, voters, versions)
         if shares and me.organisation_seed and "validator" in me.card.roles:
             vote_for_sharing(me)
-        in_force = fetch_current_status(session).protocol_version
+        status = fetch_current_status(session)
+        in_force = status.protocol_version
+        accepted = _accepted_version(status)
         proposal = fetch_sharing_proposal(session)
 
     lines = [f"{reason}: caretrace doctor" for reason in reasons]
-    lines += _describe_protocol(me, genesis, in_force)
+    lines += _describe_protocol(me, versions, in_force, accepted)
     if is_ready:
         lines.append(f"{describe_sharing_vote(proposal).capitalize()}.")
     lacks_votes = bool(shares) and not is_accepted(proposal)
@@ -116,15 +119,18 @@ def start_if_needed(me: JoiningMember) -> None:
         print_status("! Restart the node where it was started: the new settings are not in force yet.")
 
 
-def _later_versions(genesis: Genesis) -> range:
-    """Return the versions to vote for. Founders who have chosen another one than ``FOUNDING`` keep it."""
-    return range(FOUNDING + 1, RELEASED + 1) if genesis.body.version == FOUNDING else range(0)
+def _accepted_version(status: Status) -> int:
+    if status.protocol and status.protocol.upgrade:
+        return status.protocol.upgrade.version
+    return status.protocol_version
 
 
-def _describe_protocol(me: JoiningMember, genesis: Genesis, in_force: int) -> list[str]:
-    if missing := [str(each) for each in _later_versions(genesis) if each > in_force]:
+def _describe_protocol(me: JoiningMember, versions: Sequence[int], in_force: int, accepted: int) -> list[str]:
+    if missing := [str(each) for each in versions if each > accepted]:
         return [
             f"The founders must still vote for protocol version {', then '.join(missing)}. One proposes:",
             f"  caretrace members propose upgrade {missing[0]} --key {me.organisation_key}",
         ]
+    if accepted > in_force:
+        return [f"The founders have accepted protocol version {accepted}. It begins by itself."]
     return [f"The network follows protocol version {in_force}."]

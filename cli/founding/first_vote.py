@@ -24,7 +24,7 @@ from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import Propose, Upgrade, VoteOn
 from caretrace.protocol.transaction import sign_body, transaction_id
-from caretrace.protocol.versions import how_to_support
+from caretrace.protocol.versions import FOUNDING, how_to_support
 from cli.founding.new_member import JoiningMember, session_for_home
 from cli.prompts import print_status
 from cli.sharing import SHARING_PROPOSAL, fetch_sharing_proposal, is_accepted
@@ -32,6 +32,8 @@ from cli.voting import approve_if_needed, fetch_proposals
 
 _UPGRADE = "The change of the protocol version"
 _OTHER_VOTES_S = 30.0
+_OTHER_NODES_S = 100.0
+"""More than the time for which a founder may think about sharing before its node starts."""
 _VOTING_S = 45
 _POLL_S = 0.25
 _MINUTE_S = 60
@@ -56,23 +58,24 @@ def vote_for_sharing(me: JoiningMember) -> None:
 
 
 def vote_for_versions(me: JoiningMember, voters: Sequence[str], versions: Sequence[int]) -> None:
-    """Propose or approve the versions, and wait for those that are accepted.
+    """Propose or approve the versions. All are proposed for the same minute, and begin in consecutive blocks.
 
-    All are proposed for the same minute, so the founders wait once. They then begin in consecutive blocks.
+    The founders wait for that minute only if the network has begun below ``FOUNDING``, which their next steps need.
     """
     session = session_for_home(me.home)
     name = me.card.name
     votes = name in voters and me.organisation_seed is not None
     proposes = votes and name == voters[0]
-    at_s = -(-(int(time.time()) + _VOTING_S) // _MINUTE_S) * _MINUTE_S
     accepted: dict[int, Proposal] = {}
     with _reporting_failure(_UPGRADE):
+        status = _await_releases(session)
+        at_s = -(-(int(time.time()) + _VOTING_S) // _MINUTE_S) * _MINUTE_S
         for version in versions:
-            require_founders_support_version(fetch_current_status(session), version)
+            require_founders_support_version(status, version)
             if proposes:
                 _send(session, me, Propose(Upgrade(version, at_s * 1000).proposed_by(name), None))
             accepted[version] = _await_decision(session, me, version, votes=votes and not proposes)
-    if accepted:
+    if accepted and min(accepted) <= FOUNDING:
         with _reporting_failure(_UPGRADE):
             newest = max(accepted)
             _await_version(session, me, accepted[newest], newest, causes_block=proposes)
@@ -82,7 +85,7 @@ def require_founders_support_version(status: Status, version: int) -> None:
     """Keep the automatic vote from stopping the node of a founder with an older release.
 
     Raises:
-        CareTraceError: a peer has said that it does not support the version.
+        CareTraceError: a peer does not support the version. Above ``FOUNDING``, also if it has not said so yet.
     """
     older = [
         peer.name for peer in status.peers if isinstance(peer.newest_protocol, int) and peer.newest_protocol < version
@@ -90,6 +93,25 @@ def require_founders_support_version(status: Status, version: int) -> None:
     if older:
         detail = f"for version {version}, {' and '.join(older)} must first {how_to_support(version)}"
         raise CareTraceError("founding.no_upgrade", detail)
+    if version > FOUNDING and (silent := _with_unknown_release(status)):
+        detail = f"{' and '.join(silent)} must first connect, because version {version} would stop an older release"
+        raise CareTraceError("founding.no_upgrade", detail)
+
+
+def _with_unknown_release(status: Status) -> list[str]:
+    return [peer.name for peer in status.peers if not isinstance(peer.newest_protocol, int)]
+
+
+def _await_releases(session: Session) -> Status:
+    """Give all founders' nodes time to name their releases. A node is ready as soon as a quorum runs."""
+    deadline = time.monotonic() + _OTHER_NODES_S
+    status = fetch_current_status(session)
+    if silent := _with_unknown_release(status):
+        print_status(f"Waiting up to {_OTHER_NODES_S:.0f} seconds for {' and '.join(silent)}.")
+    while _with_unknown_release(status) and time.monotonic() < deadline:
+        time.sleep(_POLL_S)
+        status = fetch_current_status(session)
+    return status
 
 
 @contextmanager

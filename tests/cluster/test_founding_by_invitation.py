@@ -1,6 +1,7 @@
 """Four hospitals found a network with one invitation, and a fifth joins it. No file is carried."""
 
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -75,7 +76,8 @@ def test_a_script_founds_a_network_that_shares_and_its_second_run_restarts_nothi
         until((folder / "invitation").exists)
         for each in [north, *(begin(name, "join", "invitation") for name in ("east", "south", "west"))]:
             shown = each.end()
-            assert (f"follows protocol version {RELEASED}" in shown, "0.7.0" in shown) == (True, False), shown
+            assert re.search(f"(follows|accepted) protocol version {RELEASED}", shown), shown
+            assert "0.7.0" not in shown
         return {file: file.read_bytes() for pattern in ("*.pid", "config.toml") for file in folder.rglob(pattern)}
 
     def ask_west(*words: str) -> dict:
@@ -84,7 +86,7 @@ def test_a_script_founds_a_network_that_shares_and_its_second_run_restarts_nothi
     before = run_script()
     (folder / "east-organisation.key").unlink()
     assert run_script() == before
-    until(lambda: [each["status"] for each in ask_west("members", "proposals")["proposals"]] == ["accepted"])
+    until(lambda: [each["status"] for each in ask_west("members", "proposals")["proposals"]] == ["accepted"] * 2)
     until(lambda: ask_west("status")["quorum"]["have"] == 4)
 
     later = [ask_west("members", "share-for-treatment", "--key", "west-organisation.key") for _ in range(2)]

@@ -6,7 +6,7 @@ import pytest
 
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import load_file
-from caretrace.protocol.versions import FOUNDING
+from caretrace.protocol.versions import OLDER_FOUNDING
 from cli.founding.invitation import Invitation
 from cli.home import save_settings
 from node.settings.home import Home, load_config
@@ -165,7 +165,7 @@ def test_a_draft_has_the_protocol_that_older_programs_accept_unless_its_founders
     usual = answer_of(caretrace("found", *cards, "--json", folder=tmp_path), 0)
     older = answer_of(caretrace("found", *cards, "--protocol", "0", "--out", "old.json", "--json", folder=tmp_path), 0)
 
-    assert (usual["protocol"], older["protocol"]) == (FOUNDING, 0)
+    assert (usual["protocol"], older["protocol"]) == (OLDER_FOUNDING, 0)
 
 
 def test_too_few_or_twice_the_same_found_no_network(tmp_path: Path) -> None:

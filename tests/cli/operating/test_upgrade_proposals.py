@@ -138,3 +138,10 @@ def test_founders_do_not_vote_automatically_for_a_version_that_would_stop_one_of
     require_founders_support_version(status, 5)
     with pytest.raises(CareTraceError, match=r"6, south must first install CareTrace 0\.8\.0"):
         require_founders_support_version(status, 6)
+
+
+def test_founders_do_not_vote_automatically_while_one_of_them_may_have_the_previous_release() -> None:
+    status = status_with(peers=[{"name": "south", "newest_protocol": 7}, {"name": "west"}])
+
+    with pytest.raises(CareTraceError, match="west must first connect"):
+        require_founders_support_version(status, 7)

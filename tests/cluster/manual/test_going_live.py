@@ -282,7 +282,7 @@ def test_four_hospitals_found_the_network_with_one_command_each(pilot: Pilot) ->
 
     assert len({each.hear("aloud: (.*)") for each in typed.values()}) == 1
     for each in typed.values():
-        assert f"follows protocol version {RELEASED}" in each.end()
+        assert re.search(f"(follows|accepted) protocol version {RELEASED}", each.end())
 
 
 @pytest.mark.parametrize("name", FOUNDERS)
