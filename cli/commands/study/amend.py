@@ -22,7 +22,6 @@ from caretrace.protocol.study import (
     StudyRegistered,
     StudyTerms,
 )
-from caretrace.protocol.versions import RELEASED
 from cli.command import CliCommand, CommandResult
 from cli.commands.study.plans import digest_of, format_amendment, parse_criteria, plan_of
 from cli.commands.study.terms import parse_duo_term, parse_mondo_term
@@ -34,7 +33,6 @@ from cli.writing import submit_payload
 @click.command(
     "amend",
     cls=CliCommand,
-    hidden=RELEASED < PARTICIPATION_SINCE,
     example="caretrace study amend s-mfrgg --until 500d --as ren --node south",
 )
 @click.argument("study_id", metavar="STUDY")
