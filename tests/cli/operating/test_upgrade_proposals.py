@@ -123,13 +123,15 @@ def test_the_warning_before_an_upgrade_counts_the_older_programs() -> None:
     assert "30 days: 7." in UpgradePlanner(status_with(**status, older_programs=7)).warning(3)
 
 
-def test_nodes_of_0_7_0_that_follow_the_draft_of_version_6_are_left_behind() -> None:
-    peers = [
-        {"name": name, "newest_protocol": 6, "release": it} for name, it in (("south", "0.7.0"), ("west", "0.8.0"))
-    ]
-    status = status_with(name="north", release="0.7.0", peers=peers, protocol={"version": 5, "newest": 6})
+@pytest.mark.parametrize(("version", "drafted", "released"), [(6, "0.7.0", "0.8.0"), (7, "0.11.2", "0.12.0")])
+def test_nodes_that_follow_the_draft_of_a_version_are_left_behind(version: int, drafted: str, released: str) -> None:
+    releases = {"south": drafted, "west": released}
+    peers = [{"name": name, "newest_protocol": version, "release": it} for name, it in releases.items()]
+    status = status_with(
+        name="north", release=drafted, peers=peers, protocol={"version": version - 1, "newest": version}
+    )
 
-    assert UpgradePlanner(status).left_behind(6) == ["north", "south"]
+    assert UpgradePlanner(status).left_behind(version) == ["north", "south"]
 
 
 def test_founders_do_not_vote_automatically_for_a_version_that_would_stop_one_of_them() -> None:
