@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from caretrace.protocol.versions import FOUNDING, RELEASED
 from tests.support.fixtures.move_to_version_6_fixtures import ask
 from tests.support.past_release import RELEASE_0_11, past_release
 from tests.support.research_ledger import rule
@@ -14,47 +15,65 @@ from tests.support.studies import NAMED_RECORD, appoint_board, approved_on
 from tests.support.upgrades import move_to
 from tests.support.workload import Workload
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long, pytest.mark.older_release]
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 
-@pytest.mark.parametrize("is_new", [False, True], ids=["upgraded", "founded_now"])
-def test_nobody_joins_or_leaves_by_the_vote_and_older_programs_keep_working(tmp_path_factory, tmp_path, is_new):
-    old_program = past_release(RELEASE_0_11).program
-    founder = installed_program() if is_new else old_program
-    with running_network(tmp_path_factory.mktemp("v") / "net", program=founder, is_one_story=True) as network:
-        old = replace(network, program=old_program)
-        new = replace(network, program=installed_program())
-        appoint_board(old)
-        crowd(old, "north", 5, rule())
-        study = approved_on(old)
-        ask(old, "key new hedda --no-passphrase")
-        ask(old, "patient register --as hedda --node north")
-        grant = f"consent grant --to {study} --purpose HRESCH --as hedda --node north"
-        ask(old, grant)
+class Trial:
+    """A study that 0.11.1 has set up. Five take part by their rules. Hedda's consent does not enrol her."""
 
-        def exported(program):
-            ask(program, f"study export {study} --out {tmp_path} --as ren --node south")
-            return set((tmp_path / "Patient.csv").read_text().splitlines()[1:])
+    def __init__(self, network, folder):
+        self.old = replace(network, program=past_release(RELEASE_0_11).program)
+        self.new = replace(network, program=installed_program())
+        self.folder = folder
+        appoint_board(self.old)
+        crowd(self.old, "north", 5, rule())
+        self.study = approved_on(self.old)
+        ask(self.old, "key new hedda --no-passphrase")
+        ask(self.old, "patient register --as hedda --node north")
+        self.grant = f"consent grant --to {self.study} --purpose HRESCH --as hedda --node north"
+        ask(self.old, self.grant)
 
-        before = exported(old)
-        for name in ("north", "south", "east", "west"):
-            config = new.place(name).home / "config.toml"
-            settings = config.read_text().replace("draft_protocol = false", "")
-            config.write_text(f"draft_protocol = true\n{settings}")
-            new.restart(name)
-        with Workload(new, seed=70, clients=1, pause_s=3.0):
-            move_to(new, 7, "north", "south", "east")
-        assert (len(before), exported(old), exported(new)) == (5, before, before)
+    def exported(self, program):
+        ask(program, f"study export {self.study} --out {self.folder} --as ren --node south")
+        return set((self.folder / "Patient.csv").read_text().splitlines()[1:])
 
-        ask(new, f"{grant} --take-part")
-        assert len(exported(old) - before) == 1
-        ask(new, f"study amend {study} --until 90d --as ren --node south")
-        ask(new, f"study approve {study} --protocol {NAMED_RECORD} --as board --node south")
-        proved = ask(old, "audit patient hedda --prove --node north")
+    def check_that_older_programs_serve_a_participant(self, others):
+        ask(self.new, f"{self.grant} --take-part")
+        assert len(self.exported(self.old) - others) == 1
+        ask(self.new, f"study amend {self.study} --until 90d --as ren --node south")
+        ask(self.new, f"study approve {self.study} --protocol {NAMED_RECORD} --as board --node south")
+        proved = ask(self.old, "audit patient hedda --prove --node north")
         assert proved["complete"]
         assert "pull-cohort" in [each["action"] for each in proved["entries"]]
 
-        ending = old.run(*["consent", "research", "end", "--as", "hedda", "--node", "north", "--json"])
+        ending = self.old.run("consent", "research", "end", "--as", "hedda", "--node", "north", "--json")
         assert json.loads(ending.stdout)["error"]["code"] == "research.withdraw_from_each_study"
-        ask(old, f"study withdraw {study} --as hedda --node north")
-        assert exported(new) == before
+        ask(self.old, f"study withdraw {self.study} --as hedda --node north")
+        assert self.exported(self.new) == others
+
+
+def test_nobody_joins_or_leaves_by_the_vote_and_older_programs_keep_working(tmp_path_factory, tmp_path):
+    folder = tmp_path_factory.mktemp("v") / "net"
+    with running_network(folder, "--no-people", program=past_release(RELEASE_0_11).program, is_one_story=True) as old:
+        trial = Trial(old, tmp_path)
+        before = trial.exported(old)
+        assert len(before) == 5
+
+        for name in ("north", "south", "east", "west"):
+            trial.new.restart(name)
+            assert trial.exported(old) == before, name
+        with Workload(trial.new, seed=70, clients=1, pause_s=3.0):
+            move_to(trial.new, 7, "north", "south", "east")
+
+        assert trial.exported(old) == trial.exported(trial.new) == before
+        trial.check_that_older_programs_serve_a_participant(before)
+
+
+def test_a_new_network_has_voted_when_it_is_ready_and_older_programs_work_on_it(tmp_path_factory, tmp_path):
+    folder = tmp_path_factory.mktemp("v") / "net"
+    with running_network(folder, "--no-people", program=installed_program(), is_one_story=True) as new:
+        assert (new.genesis.body.version, new.status("west")["protocol"]["version"]) == (FOUNDING, RELEASED)
+        trial = Trial(new, tmp_path)
+
+        trial.check_that_older_programs_serve_a_participant(trial.exported(new))
+        assert ask(new, "ledger verify --node west")["ok"]
