@@ -155,7 +155,7 @@ class EhrConnector:
         index = self.index
         progress = self.progress
         data_keys = ingest.fact_store.data_keys
-        self.messages = Hl7MessageStore(settings, ingest, index, self.pulls, progress)
+        self.messages = Hl7MessageStore(settings, ingest, index, self.pulls, progress, self.moved_visits)
         handler = AdtHandler(context, config, index, self.pulls, progress, self._want, self.messages)
         describer = MessageDescriber(
             context, settings, data_keys, handler, index.store, is_test_network=home.is_in_test_network

@@ -270,7 +270,7 @@ class IdentityReviewWorklist:
     def _moved_visit_task(
         self, wrong: mpi.MpiEntry, right: mpi.MpiEntry, withheld: Sequence[str], theirs: Sequence[str]
     ) -> _Task:
-        assign = partial(self._moved_visits.assign, wrong.mrn, right.mrn)
+        assign = partial(self._moved_visits.assign, wrong.mrn, right.mrn, withheld)
         return _Task(
             kind="moved_visit",
             first=wrong,

@@ -27,6 +27,7 @@ from node.hospital.ehr.hl7.errors import (
     report_feed_problem,
 )
 from node.hospital.ehr.hl7.inbox_store import DiscardedMessages
+from node.hospital.ehr.hl7.moved_visits import MovedVisits
 from node.hospital.ehr.hl7.repeats import AdtStatements, RepeatedAdtFilter, statements_in
 from node.hospital.ehr.hl7.unusable import UnusableMessage, name_without_files
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
@@ -97,6 +98,7 @@ class Hl7MessageStore:
         index: MasterPatientIndex,
         synchroniser: ChartSynchroniser,
         progress: SyncStateStore,
+        moved_visits: MovedVisits,
     ) -> None:
         """Store the types in ``settings.mllp_store``."""
         self._settings = settings
@@ -104,6 +106,7 @@ class Hl7MessageStore:
         self._index = index
         self._synchroniser = synchroniser
         self._progress = progress
+        self._moved_visits = moved_visits
         self._data_keys = components.fact_store.data_keys
         self._ingest = IngestService(components)
         self._discarded = DiscardedMessages(self._data_keys)
@@ -214,7 +217,7 @@ class Hl7MessageStore:
             stated = await in_thread(statements_in, clinical.content, clinical.conversions[0], mrns[0], notice.visit)
             if await in_thread(self._is_repeat, chart, stated):
                 return "repeated"
-        if (made := await self._ingest_message(clinical, chart, mrns)) is None:
+        if (made := await self._add_to_chart(clinical, notice, chart, mrns)) is None:
             return "withheld"
         await self._complete(clinical, IdKind.RECORD.parse(made.first))
         is_new = made.answer not in ("same", "older")
@@ -223,6 +226,25 @@ class Hl7MessageStore:
         elif stated:  # A crash may have come between its record and ``remember``.
             await in_thread(self._repeats.reset, chart)
         return "stored" if is_new else "repeated"
+
+    async def _add_to_chart(
+        self, clinical: _ClinicalMessage, notice: Hl7Event, chart: bytes, mrns: Sequence[str]
+    ) -> IngestResult | None:
+        """Ingest a message. If its visit has moved to another patient, withhold it before it is converted."""
+        move = await in_thread(self._moved_visits.find_move, mrns[0], notice, reads_only=True)
+        if move is None:
+            return await self._ingest_message(clinical, chart, mrns)
+        with _translate_conversion_errors():
+            async with self._components.patient_locks.converting(chart):
+                made = await self._ingest_message(clinical, chart, mrns)
+                if made:
+                    self._require_committed(IdKind.RECORD.parse(made.first))
+                    await self._moved_visits.withhold_later_message(move, chart, made.first)
+                return made
+
+    def _require_committed(self, record: bytes) -> None:
+        if RECORDS.get(self._components.ledger.state, record) is None:
+            raise Hl7MessageError("tx.not_committed", "the ledger does not have its record yet", is_transient=True)
 
     async def _is_gone(self, chart: bytes, mrns: Sequence[str]) -> bool:
         """Tell whether a patient is forgotten, or has closed her chart. Then not even a retraction is stored."""
@@ -241,8 +263,7 @@ class Hl7MessageStore:
 
     async def _complete(self, clinical: _ClinicalMessage, record: bytes) -> None:
         """Raise a transient error unless a message may leave the inbox."""
-        if RECORDS.get(self._components.ledger.state, record) is None:
-            raise Hl7MessageError("tx.not_committed", "the ledger does not have its record yet", is_transient=True)
+        self._require_committed(record)
         if reports_wrong_patient(clinical.content):  # Until its conversion, only the inbox withholds those results.
             with _translate_conversion_errors():
                 await RecordConverter(self._components).convert(record)

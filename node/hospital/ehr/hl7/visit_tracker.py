@@ -250,10 +250,10 @@ class VisitTracker:
         history = await in_thread(self._store_move, notice, subject, source.mrns, target.mrns)
         await self._find_protections(subject, target.chart)
         await self._register(subject, history, is_admission=True)
+        visits = notice.moved_visits or (notice.visit,)
+        account = subject.stated.account if notice.event == _ACCOUNT_MOVE or not any(visits) else ""
+        await self._index.withhold_visits(former, subject.mrns[0], visits, account)
         if chart := await self._index.chart_of(former):
-            visits = notice.moved_visits or (notice.visit,)
-            account = subject.stated.account if notice.event == _ACCOUNT_MOVE or not any(visits) else ""
-            await self._index.withhold_visits(former, subject.mrns[0], visits, account)
             await self._index.resync(chart)
 
     def _store_move(

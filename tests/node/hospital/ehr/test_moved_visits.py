@@ -61,6 +61,27 @@ async def test_a_wrong_move_loses_nothing(north, undone_by):
         await north.decide("account", "done")
 
     assert (await both_charts(north), await north.tasks()) == ([["Appendicitis", "Gout"], ["Asthma"]], [])
+    await send_visit(north, "101", 2, "Peritonitis")
+    assert "Peritonitis" in (await both_charts(north))[0]
+    assert await north.tasks() == []
+
+
+@pytest.mark.parametrize(("event", "moved"), [("A45", "MRG|101||||V2"), ("A44", "MRG|101||K2")])
+@in_region
+async def test_later_messages_of_a_moved_visit_under_the_old_mrn_are_withheld_too(north, event, moved):
+    await misfile(north)
+    await north.send(event, north.pid("102"), moved)
+
+    for diagnosis in ("Peritonitis", "Sepsis"):  # Before the desk's first decision, and after it.
+        await north.send("A08", north.pid("101"), f"PV1|1|I{'|' * 17}V2", f"DG1|1||^{diagnosis}|||F")
+        assert await both_charts(north) == [["Gout", GAP], ["Asthma", GAP]]
+        await north.decide("moved_visit", "done")
+        await north.decide("account", "done")
+        north.start(source=EhrSettings(mllp_store=("ADT",)))
+
+    await send_visit(north, "101", 4, "Migraine")
+    await send_visit(north, "102", 2, "Sepsis")
+    assert await both_charts(north) == [["Gout", "Migraine"], ["Asthma", "Sepsis"]]
 
 
 @in_region
