@@ -230,6 +230,10 @@ class Erasure(Struct, kw_only=True):
     never_answered: list[str]
     readers: Omittable[list[RecordReader]] = UNSET
     height: Omittable[int] = UNSET
+    also_stored_as: Omittable[list[Id]] = UNSET
+    """Versions of an older record that are this document too. Each stays until its own erasure is requested."""
+    ask_custodian: Omittable[str] = UNSET
+    """There may be such versions, and only this member's node can name them."""
 
 
 class ErasurePage(Struct, kw_only=True):

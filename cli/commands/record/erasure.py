@@ -110,7 +110,10 @@ def erase_record(
         versions = [*versions, *(version for each in related for version in each.versions)]
     elif related:
         click.echo(f"{_describe_related(related)}. Those stay; erase each with this command.", err=True)
-    asked = [each for each in versions if _fetch_erasure(session, each).status == "not-requested"]
+    erasures = [_fetch_erasure(session, version) for version in versions]
+    left_behind = [] if only else sorted({old for each in erasures for old in each.also_stored_as or ()} - {*versions})
+    versions = [*versions, *left_behind]
+    asked = [each.record for each in erasures if each.status == "not-requested"] + left_behind
     asked = asked or ([] if forget else [record])
     if asked and may_ask:
         _confirm_erasure(record, known, len(asked))
@@ -134,6 +137,7 @@ def erase_record(
             )
             session.node.post_msgpack(FORGET_RECORD.path(record=version), signature, Json)
             lines.append(f"{version}  forgotten; an import can add it again")
+    _warn_of_remains(session, erasures)
     said = [f"Requested the erasure of {format_count(len(asked), 'version')}."] if asked else []
     said += ["The record is forgotten: an import can add it again."] * forget
     return CommandResult(
@@ -142,6 +146,26 @@ def erase_record(
         "\n".join(lines),
         note if originals else "",
     ).with_sentence(" ".join(said), *(f"see: caretrace record erasure {short_id(each)}" for each in asked))
+
+
+def _warn_of_remains(session: Session, before: Iterable[Erasure]) -> None:
+    doubtful = (each.record for each in before if each.also_stored_as or each.ask_custodian)
+    remains = (_describe_remains(_fetch_erasure(session, record)) for record in doubtful)
+    for sentence in dict.fromkeys(filter(None, remains)):
+        click.echo(sentence, err=True)
+
+
+def _describe_remains(erasure: Erasure) -> str:
+    """Say what an erasure leaves of its document, and how to erase that; nothing if it leaves none."""
+    if erasure.requested and erasure.also_stored_as:
+        commands = "; ".join(f"caretrace record erase {version} --only" for version in erasure.also_stored_as)
+        return f"An older record still has this document. To erase it there: {commands}"
+    if erasure.requested and erasure.ask_custodian:
+        return (
+            f"Only {erasure.ask_custodian} can tell whether an older record still has this document. "
+            "Ask its node with: caretrace record erasure"
+        )
+    return ""
 
 
 def _find_originals(session: Session, versions: list[str]) -> dict[str, list[str]]:
@@ -424,9 +448,10 @@ def build_erasure_report(wallet: Wallet, shown: Json) -> CommandResult:
         format_table(["READ BEFORE", "BY", "AT", "FOR"], read, "nobody had read it")
         + format_hospital_contacts(msgspec.to_builtins(readers)),
     )
-    said = CommandResult(shown, format_fields(about.items())).with_sentence(
+    remains = _describe_remains(erasure)
+    said = CommandResult(shown, format_fields(about.items()), remains).with_sentence(
         f"The erasure of {short_id(erasure.record)} is {status}.",
         body=body,
-        mark=StatusMark.GOOD if status == "complete" else StatusMark.WARNING,
+        mark=StatusMark.GOOD if status == "complete" and not remains else StatusMark.WARNING,
     )
     return said.followed_by("".join(f"\n\n{each}" for each in tables))

@@ -16,8 +16,10 @@ from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.member.threads import in_thread
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.release.copies import RecordCopyError
+from node.hospital.records.store.shared_records import find_versions_left_behind, may_have_left_versions
 from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import PEOPLE, RECORDS, latest_successor_or_self
+from node.ledger.contracts.record_state import require_record
 from node.ledger.views.record import list_outstanding_erasures, show_erasure
 from node.ledger.views.trail import audit_trail, show_member_removal
 from node.servers.api import authorization
@@ -118,7 +120,10 @@ class CopyAndErasureRoutes:
 
     @route(operations.ERASURE.name, reveals=DisclosureLevel.RECORDS, people=authorization.allow_patient_of_record)
     async def erasure(self, request: Request, record: RecordId) -> Erasure:
-        """Each holder's answer to an erasure, the missing answers, and the people who had read the record."""
+        """Each holder's answer to an erasure, the missing answers, and the people who had read the record.
+
+        To erase a document completely, also request the erasure of each version in ``also_stored_as``.
+        """
         raw = parse_id_param(IdKind.RECORD, record, "record")
         shown = show_erasure(self._ledger.state, raw)
         if shown is None:
@@ -139,7 +144,21 @@ class CopyAndErasureRoutes:
                 )
         shown.readers = readers
         shown.height = height
+        await self._add_versions_left_behind(request, shown, raw)
         return shown
+
+    async def _add_versions_left_behind(self, request: Request, shown: Erasure, record: bytes) -> None:
+        state = self._ledger.state
+        custodian = latest_successor_or_self(require_record(state, record).custodian, state)
+        if custodian == self._member:
+            left = await in_thread(find_versions_left_behind, state, self._services.fact_store.data_keys, record)
+            shown.also_stored_as = [
+                IdKind.RECORD.id(version)
+                for version in left
+                if not await is_record_hidden_from_delegate(request, self._services, version)
+            ] or msgspec.UNSET
+        elif await in_thread(may_have_left_versions, state, record, reads_only=True):
+            shown.ask_custodian = custodian
 
 
 def _show_reader(trail_entry: TrailLine) -> RecordReader:

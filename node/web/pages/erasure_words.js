@@ -17,12 +17,22 @@ async function awaitingReview(here, { id, record, outcome, time, patient }) {
   if (outcome === 'withdrawn' || patient !== here.patient || !await mayErase(here)) return words('erasure.notErased');
   const fromMs = Date.parse(time) + REVIEW_DAYS * DAY_MS;
   if (outcome !== 'agreed' && nowS() * 1000 < fromMs) return words('erasure.inReview', { day: day(fromMs) });
+  return offerErasure(here, id, String(record), words('erasure.confirm'));
+}
+
+/**
+ * @param {any} here
+ * @param {string} id The id of the request.
+ * @param {string} record
+ * @param {string} why
+ */
+function offerErasure(here, id, record, why) {
   const erase = doing(async () => {
-    await eraseVersions(here, String(record));
+    await eraseVersions(here, record);
     await here.show();
     say(words('requesting.erased'));
   });
-  return html`<div class="stack"><p>${words('erasure.confirm')} ${words('requesting.eraseDanger')}</p>${sure(`erase-${id}`, words('records.erase'), words('requesting.erase'), erase)}</div>`;
+  return html`<div class="stack"><p>${why} ${words('requesting.eraseDanger')}</p>${sure(`erase-${id}`, words('records.erase'), words('requesting.erase'), erase)}</div>`;
 }
 
 /**
@@ -31,14 +41,21 @@ async function awaitingReview(here, { id, record, outcome, time, patient }) {
  */
 async function ofRecord(here, request) {
   const [{ me, names, offers }, { record }] = [here, request];
-  const { status, holders, never_answered: gone } = await get(me, `/v1/records/${record}/erasure`);
+  const { status, holders, never_answered: gone, also_stored_as: leftBehind, ask_custodian: custodian } = await get(me, `/v1/records/${record}/erasure`);
   if (status === 'not-requested') return [html`<li data-erasure="open">${await awaitingReview(here, request)}</li>`];
-  return holders.map((/** @type {any} */ { member, answer, destroyed, basis, until, transaction }) => {
+  const lines = holders.map((/** @type {any} */ { member, answer, destroyed, basis, until, transaction }) => {
     const law = hasWords(`erasure.basis.${basis}`) ? words(`erasure.basis.${basis}`) : basis;
     const state = answer ?? (gone.includes(member) ? 'gone' : 'waiting');
     return html`<li data-erasure=${state}>${words(`erasure.${state}`, { hospital: names.hospital(member), day: day(destroyed ?? until), law })}
       ${transaction && offers('receipt') ? html`<a class="to-receipt" href="#receipt/${transaction}">${words('seen.proof')}</a>` : omitted}</li>`;
   });
+  if (custodian) lines.push(html`<li data-erasure="open">${words('erasure.askCustodian', { hospital: names.hospital(custodian) })}</li>`);
+  if (leftBehind) {
+    const why = words('erasure.leftBehind');
+    const mayFinish = request.patient === here.patient && await mayErase(here);
+    lines.push(html`<li data-erasure="open">${mayFinish ? offerErasure(here, request.id, String(record), why) : why}</li>`);
+  }
+  return lines;
 }
 
 /**

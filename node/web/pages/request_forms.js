@@ -159,9 +159,11 @@ export async function askForErasure(here, record, title, file) {
  */
 export async function eraseVersions(here, record) {
   const { versions } = await get(here.me, `/v1/records/${record}`);
-  const all = await Promise.all(versions.map((/** @type {string} */ each) => get(here.me, `/v1/records/${each}`)));
+  const all = await Promise.all(versions.map((/** @type {string} */ each) => get(here.me, `/v1/records/${each}/erasure`)));
+  const open = all.filter(({ requested }) => !requested).map((each) => each.record);
+  const leftBehind = new Set(all.flatMap((each) => each.also_stored_as ?? []));
   // The newest first: a result whose earlier version alone is erased gets a new version without that value.
-  await eraseRecords(here, all.filter(({ erasure }) => !erasure).map((each) => each.record).reverse());
+  await eraseRecords(here, [...open.reverse(), ...leftBehind]);
 }
 
 /** @type {(here: any, record: string, title: string, file: RecordFile) => Promise<void>} It needs the whole summary, which complaints do not. */

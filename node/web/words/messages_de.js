@@ -61,6 +61,8 @@ export default {
   'erasure.retained': '{hospital} muss seine Kopie bis zum {day} aufbewahren ({law}). Es gibt sie über CareTrace keinen Behandelnden und vernichtet sie danach.',
   'erasure.waiting': '{hospital} hat die Löschung noch nicht bestätigt. Bis dahin erhält niemand seine Kopie.',
   'erasure.gone': '{hospital} hat das Netzwerk verlassen, ohne die Löschung zu bestätigen.',
+  'erasure.leftBehind': 'Eine ältere Kopie dieses Dokuments ist noch gespeichert. Sie muss eigens gelöscht werden.',
+  'erasure.askCustodian': 'Nur {hospital} weiß, ob noch eine ältere Kopie dieses Dokuments gespeichert ist. Öffnen Sie diese Anfrage auf den dortigen CareTrace-Seiten, oder fragen Sie dort nach.',
   'erasure.all.destroyed': 'Einträge, die alle Krankenhäuser vernichtet haben: {number}.',
   'erasure.all.retained': 'Einträge, die ein Krankenhaus laut Gesetz noch aufbewahren muss: {number}.',
   'erasure.all.waiting': 'Einträge, deren Löschung noch nicht bestätigt ist: {number}.',

@@ -61,6 +61,8 @@ export default {
   'erasure.retained': '{hospital} must keep its copy until {day} ({law}). It gives the copy to no clinician through CareTrace, and destroys it then.',
   'erasure.waiting': '{hospital} has not confirmed the erasure yet. Nobody gets its copy meanwhile.',
   'erasure.gone': '{hospital} has left the network without confirming the erasure.',
+  'erasure.leftBehind': 'An older copy of this document is still stored. It needs an erasure of its own.',
+  'erasure.askCustodian': 'Only {hospital} can tell whether an older copy of this document is still stored. Open this request on its CareTrace pages, or ask there.',
   'erasure.all.destroyed': 'Records that every hospital has destroyed: {number}.',
   'erasure.all.retained': 'Records that a hospital must keep for a time by law: {number}.',
   'erasure.all.waiting': 'Records whose erasure is not confirmed yet: {number}.',

@@ -1,7 +1,7 @@
 """Finds what an original and its derived records mean for each other's release."""
 
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from itertools import filterfalse
 from typing import NamedTuple
 
@@ -20,8 +20,7 @@ from node.hospital.records.store.derivation_table import (
     resource_type_of_fact,
 )
 from node.hospital.records.store.held_records import OffLedgerRecordFactsReader, explicitly_denied_record_ids
-from node.hospital.records.store.identity_index import FACTS
-from node.hospital.records.store.record_identity import is_sent_document
+from node.hospital.records.store.shared_records import document_name
 from node.hospital.vault.data_keys import DataKeyStore
 from node.ledger.contracts.entries import RECORDS, RecordEntry, is_member_or_successor
 from node.ledger.contracts.policy import RecordFacts
@@ -65,7 +64,7 @@ class DerivedRestrictionReader:
         """``is_misfiled`` tells whether a version is in another patient's chart."""
         self._state = state
         self._member = member
-        self._data_keys = data_keys
+        self._document_name = partial(document_name, data_keys)
         self._table = DerivationTable(data_keys)
         self._is_misfiled = cache(is_misfiled)
         self._converted = cache(self._table.find_original)
@@ -103,13 +102,6 @@ class DerivedRestrictionReader:
         if not name or name == self._document_name(newest):
             return False
         return any(self._document_name(each) in (name, None) for each in erased)
-
-    def _document_name(self, version: bytes) -> str | None:
-        """Return the digest of a document's id. It is empty for other records, and None for a forgotten one."""
-        known = FACTS.open(self._data_keys).get(version)
-        if not (known and known.facts):
-            return None
-        return known.facts.address.name if is_sent_document(known.facts) else ""
 
     def with_narrative_imaging(self, original: bytes, facts: RecordFacts) -> RecordFacts:
         """Let a denial of imaging cover a document that has an X-ray report only in the text of a section."""

@@ -1,22 +1,28 @@
 """A document replaces those that it names: in its C-CDA header, or in the DocumentReference around it."""
 
 import json
+from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 from unittest.mock import patch
 
 import pytest
+import trio
 from msgspec.structs import replace
 
+from caretrace.keys.keyfile import KEY_NAMES, create_key_file
 from caretrace.protocol.ids import IdKind
 from node.hospital.ehr.fhir.inventories import ExportedResourceList
 from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.hospital.records.store import record_identity
 from node.ledger.contracts.entries import RECORDS
 from node.ledger.contracts.record_state import load_versions
+from tests.support.api_server import operating, services_of
 from tests.support.clinical_files import ccd, cda_allergy, cda_medicine, letter
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import patient
+from tests.support.operated_nodes import Operated, founded, status_of
 from tests.support.two_ehrs import HIV
 
 pytestmark = pytest.mark.slow
@@ -365,10 +371,56 @@ async def test_a_move_also_closes_a_documents_version_in_a_shared_record(town, i
     assert await current_letters(town) == ["d2", "d3"]
 
 
-async def test_an_erasure_also_closes_a_documents_version_in_the_record_that_it_has_shared(town):
+@asynccontextmanager
+async def pias_commands(town, name):
+    """Yield a function that runs a command of ``caretrace record`` at a hospital."""
+    node = getattr(town.town, name)
+    (node.folder / "run").mkdir(exist_ok=True)
+    (node.folder / "config.toml").write_text(f'name = "{name}"\nlisten = ["/ip4/127.0.0.1/tcp/4101"]\n')
+    network = Operated(node.folder, town.chain, node.folder, [])
+    (node.folder / "wallet").mkdir(mode=0o700)
+    secrets = dict.fromkeys(KEY_NAMES["patient"], PIA.seed)
+    create_key_file(node.folder / "wallet" / "pia.key", "patient", secrets, None)
+
+    async def run(command, record):
+        arguments = ("record", command, IdKind.RECORD.id(record), "--home", str(node.folder))
+        result = await trio.to_thread.run_sync(network.run, *arguments)
+        assert result.exit_code == 0, result.output
+        await town.settle()
+        return result.output
+
+    services = services_of(
+        node, town.chain, status=partial(status_of, town.chain, name), genesis_file=founded(town.chain)
+    )
+    async with operating(services, node.folder / "run" / "node.sock"):
+        yield run
+
+
+@pytest.mark.parametrize(("erased", "letters"), [("d1", ["d2", "d3"]), ("d2", ["d3"])])
+async def test_an_erasure_also_destroys_a_documents_version_in_the_record_that_it_has_shared(town, erased, letters):
     versions = await share_one_record(town)
     await town.town.refresh()
+    kept = [name != erased for name in ("d1", "d2", "d3")]
 
-    await town.erase(await town.town.record_of(plain("d2")))
+    async with pias_commands(town, "north") as run:
+        assert "older record" not in await run("erase", await town.town.record_of(plain(erased)))
 
-    assert [await town.can_read(version) for version in versions] == [True, False, True]
+    assert [*map(town.north.data_keys.has, versions)] == [await town.can_read(each) for each in versions] == kept
+    for name in ("d2", "d3"):
+        await sync_change(town, plain(name, "d1", description=f"{name} corrected"))
+    assert await current_letters(town) == [f"{name} corrected" for name in letters]
+
+
+async def test_an_erasure_at_another_hospital_closes_that_version_and_leads_to_its_destruction(town):
+    versions = await share_one_record(town)
+    await town.town.refresh()
+    record = await town.town.record_of(plain("d2"))
+
+    async with pias_commands(town, "south") as at_south, pias_commands(town, "north") as at_north:
+        assert "Only north can tell" in await at_south("erase", record)
+        assert [await town.can_read(version) for version in versions] == [True, False, True]
+        assert f"record erase {IdKind.RECORD.id(versions[1])} --only" in await at_north("erasure", record)
+        await at_north("erase", record)
+        assert "older record" not in await at_north("erasure", record)
+
+    assert [*map(town.north.data_keys.has, versions)] == [True, False, True]
