@@ -23,6 +23,7 @@ from testnet.demo_transfer import send_by_mllp, vote_for_treatment_based_access
 from tests.support.past_release import RELEASE_0_8, RELEASE_0_8_2, RELEASE_0_9, RELEASE_0_10, RELEASE_0_11, past_release
 from tests.support.running_network import RunningNetwork, installed_program, running_network, until
 from tests.support.settled_charts import UnhurriedReader, await_charts
+from tests.support.upgrades import accept_upgrade
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -298,6 +299,17 @@ def lose_the_disk_and_restore(network: RunningNetwork, hospital: Hospital) -> No
         hospital.deliver(message)
 
 
+def move_to_version_7_under_the_feeds(network: RunningNetwork, hospitals: list[Hospital]) -> None:
+    accept_upgrade(network, 7, "north", "south", "east")
+
+    def has_moved() -> bool:
+        for hospital in hospitals:
+            hospital.add_result()
+        return network.status("north")["protocol"]["version"] == 7
+
+    until(has_moved, 400, every_s=10)
+
+
 def assert_nothing_is_left_to_repair(hospitals: list[Hospital]) -> None:
     for hospital in hospitals:
         assert hospital.ask("vault", "verify")["ok"]
@@ -326,12 +338,8 @@ def test_charts_choices_and_backups_outlast_an_upgrade_and_a_rollback(release, t
         assert_exclusion_holds("ada", "19511123", north, south)
         assert_exclusion_holds("mona", "19920716", south, north)
 
-        # The old release converts nothing after its backup. A lost record is recognised by its length, so a report
-        # that today's release converts differently would stay listed as missing (docs/upgrading.md).
         back_up(old, south)
-        new.restart("south")
-        south.add_result()
-        south.add_result()
+        upgrade_under_the_feeds(new, "south", hospitals)
         upgrade_gateway(new, "south", processes)
         read_in_both_directions(north, south)
         lose_the_disk_and_restore(new, south)
@@ -345,6 +353,9 @@ def test_charts_choices_and_backups_outlast_an_upgrade_and_a_rollback(release, t
             upgrade_under_the_feeds(new, name, hospitals)
         read_in_both_directions(north, south)
         export_with_both_programs(old, new, north.chart, folder.parent)
+        if release == RELEASE_0_11:
+            move_to_version_7_under_the_feeds(new, hospitals)
+            send_and_read(north, south)
         assert_nothing_is_left_to_repair(hospitals)
 
 

@@ -3,6 +3,9 @@
 If a record is lost with its facts and the key of its commitment, nobody can prove that a content is the same. The node
 compares what the ledger still has: patient, categories, days, the exact length, and a check of the resource's id. The
 content becomes the next version of the lost record, so its id, labels and exclusions stay. Everything here blocks.
+
+The lost record may be an earlier release's, so nothing that a converter decides has to be equal. A derived record is
+found by its id, and an original by its length.
 """
 
 from collections.abc import Container, Iterable, Iterator
@@ -12,10 +15,12 @@ from threading import Lock
 from weakref import WeakKeyDictionary
 
 from node.formats.analysis.identity_keys import DeduplicationKeys
-from node.hospital.records.ingest.id_checks import has_id_check, is_blob_id_of_other_resource
+from node.formats.fhir.extensions import DERIVED_SYSTEM
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
+from node.hospital.records.store.derivation_table import ConversionRoleFlags
 from node.hospital.records.store.held_records import HeldRecords
+from node.hospital.records.store.id_checks import has_id_check, is_blob_id_of_other_resource, is_blob_id_of_resource
 from node.hospital.records.store.identity_index import StoredDeduplicationIndex
 from node.hospital.records.store.inspection import check_record_integrity
 from node.hospital.records.store.lost_exclusions import LedgerRecordSummary, is_version_lost
@@ -89,6 +94,25 @@ class LostRecords:
         """Tell whether the ledger shows that a lost version was another resource than a new one."""
         return is_blob_id_of_other_resource(self._data_keys.digest, lost.blob, stable_resource_id(new))
 
+    def find_same_fact(
+        self, lost: dict[bytes, LedgerRecordSummary], metadata: RecordMetadata, new: DeduplicationKeys
+    ) -> list[bytes]:
+        """Return the lost versions that have a derived record's id.
+
+        The check is short, so they must also share a category and a day with it; failing that, one of the two.
+        """
+        if new.address.system != DERIVED_SYSTEM:
+            return []
+        resource_id = stable_resource_id(new)
+        found = {
+            version: each
+            for version, each in lost.items()
+            if ConversionRoleFlags.DERIVED in each.role
+            and (_shares_category(each, metadata) or _shares_day(each, metadata))
+            and is_blob_id_of_resource(self._data_keys.digest, each.blob, resource_id)
+        }
+        return similar_lost_versions(found, metadata) or [*found]
+
     def _copied_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[bytes]:
         state = self._ledger.state
         knowledge = self._held.knowledge()
@@ -115,22 +139,33 @@ def matching_lost_versions(
 ) -> list[bytes]:
     """Return the lost versions that a content may be. ``clinical_time`` is its clinical time, if it has one."""
     moment_ms = datetime.fromisoformat(clinical_time).timestamp() * 1000 if clinical_time else 0
-    return [
-        version
+    of_its_length = {
+        version: each
         for version, each in lost.items()
         if each.size_bytes in sizes_bytes
-        and each.categories.issuperset(metadata.categories)
-        and each.days == metadata.days
         # A later result of the same day often has the same length. Only a planned event is days ahead.
         and not _CLOCKS_APART_MS < moment_ms - each.time_ms < _DAY_MS
+    }
+    equal = [
+        version
+        for version, each in of_its_length.items()
+        if each.categories.issuperset(metadata.categories) and each.days == metadata.days
     ]
+    originals = {version: each for version, each in of_its_length.items() if ConversionRoleFlags.ORIGINAL in each.role}
+    return equal or similar_lost_versions(originals, metadata)
 
 
 def similar_lost_versions(lost: dict[bytes, LedgerRecordSummary], metadata: RecordMetadata) -> list[bytes]:
     """Return the lost versions that share a category and a day with a content, whatever their length is."""
-    first, last = metadata.days
     return [
-        version
-        for version, each in lost.items()
-        if not each.categories.isdisjoint(metadata.categories) and first <= each.days[1] and each.days[0] <= last
+        version for version, each in lost.items() if _shares_category(each, metadata) and _shares_day(each, metadata)
     ]
+
+
+def _shares_category(lost: LedgerRecordSummary, metadata: RecordMetadata) -> bool:
+    return not lost.categories.isdisjoint(metadata.categories)
+
+
+def _shares_day(lost: LedgerRecordSummary, metadata: RecordMetadata) -> bool:
+    first, last = metadata.days
+    return first <= lost.days[1] and lost.days[0] <= last

@@ -398,6 +398,8 @@ class IngestPlanner:
         metadata = known.uploads.complete_metadata(metadata)
         may_be = delivery.how.may_be
         found = matching_lost_versions(self._lost, metadata, sizes, delivery.facts.moment)
+        if all(known.lost.had_other_id(self._lost[each], delivery.facts) for each in found):
+            found = known.lost.find_same_fact(self._lost, metadata, delivery.facts) or found
         if may_be is not None:
             found = [each for each in found if not known.is_erased(each) or known.first_of(each) in may_be]
             # It may have been corrected since its erasure.

@@ -41,7 +41,6 @@ from node.formats.fhir.file_formats import as_utf8
 from node.hospital.member.batching import RequestBatcher
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
-from node.hospital.records.ingest.id_checks import new_blob_id
 from node.hospital.records.ingest.registrations import PendingRegistration, RecordRegistrationWorker, current_record_id
 from node.hospital.records.labels.service import LabelTagService
 from node.hospital.records.labels.tags import Group, consent_tags_by_sensitivity, without_labels
@@ -54,6 +53,7 @@ from node.hospital.records.store.held_records import (
     pack_record_details,
     read_record_categories_and_dates,
 )
+from node.hospital.records.store.id_checks import new_blob_id
 from node.hospital.vault.data_keys import DataKey, DataKeyStore
 from node.hospital.vault.errors import VaultError, VaultFullError
 from node.hospital.vault.store import deferred_fsync

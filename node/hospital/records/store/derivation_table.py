@@ -14,7 +14,7 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from caretrace.keys.encryption import SealError
+from caretrace.keys.encryption import Location, SealError
 from caretrace.protocol.declaring import StateReader
 from node.formats.analysis.identity_keys import DeduplicationKeys
 from node.formats.conversion.facts import DISPUTED, EXCERPT_PREFIX, GAP_NOTICE_PREFIX, ConversionGap
@@ -162,6 +162,11 @@ def iter_chart_versions(state: StateReader, patient: bytes) -> Iterator[bytes]:
     return (version for version, _ in walk_linked_list(newest, partial(RECORDS.get, state), sys.maxsize))
 
 
+def role_in(location: Location) -> ConversionRoleFlags:
+    """Return the role that a version's pointer states."""
+    return ConversionRoleFlags(location.details & _ROLE_BITS)
+
+
 class DerivationTable:
     """One member's table. All methods block on the disk, and raise ``DataKeyDamagedError`` for a damaged row."""
 
@@ -172,9 +177,7 @@ class DerivationTable:
         """Return a version's role; none for another member's. This reads no row."""
         if entry is not None:
             with suppress(SealError):
-                return ConversionRoleFlags(
-                    self._data_keys.decrypt_pointer(entry.pointer, entry.commitment).details & _ROLE_BITS
-                )
+                return role_in(self._data_keys.decrypt_pointer(entry.pointer, entry.commitment))
         return ConversionRoleFlags.NONE
 
     def find_original(self, first: bytes) -> SourceConversionState | None:

@@ -45,7 +45,8 @@ from node.hospital.records.labels.tags import (
     possible_narrower_label_tags,
 )
 from node.hospital.records.labels.usage import CHAIN_LENGTH_MAX
-from node.hospital.records.store.derivation_table import ConversionRoleFlags, DerivationTable
+from node.hospital.records.store.derivation_table import ConversionRoleFlags, DerivationTable, role_in
+from node.hospital.records.store.id_checks import has_id_check
 from node.hospital.records.store.lost_exclusions import (
     LedgerRecordSummary,
     LostDeniedRecords,
@@ -257,10 +258,24 @@ class OffLedgerRecordFactsReader:
             with suppress(SealError):
                 location = self._data_keys.decrypt_pointer(entry.pointer, entry.commitment)
                 categories, days = read_record_categories_and_dates(entry, location)
+                role = role_in(location)
+                blob = (
+                    self._blob_with_id_check(version, location)
+                    if ConversionRoleFlags.DERIVED in role
+                    else location.blob
+                )
                 return LedgerRecordSummary(
-                    frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms, location.blob
+                    frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms, blob, role
                 )
         return None
+
+    def _blob_with_id_check(self, version: bytes, location: Location) -> bytes:
+        """A version that only changes labels has no check of its id. It has the content of the one before it."""
+        versions = load_versions(self._state, version)
+        if version == versions[0] or has_id_check(self._data_keys.digest, location.blob):
+            return location.blob
+        before = self.outline(versions[versions.index(version) - 1])
+        return before.blob if before and before.size_bytes == location.size_bytes else location.blob
 
     def known(self, record: bytes) -> RecordFacts | None:
         """Return what this member knows about a record; None if only the ledger's facts.

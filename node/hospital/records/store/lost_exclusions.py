@@ -10,6 +10,13 @@ from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
 from caretrace.protocol.declaring import StateReader
+from node.hospital.records.store.derivation_table import (
+    NO_SOURCES,
+    ConversionRoleFlags,
+    DerivationTable,
+    read_row_unless_damaged,
+)
+from node.hospital.records.store.id_checks import is_blob_id_of_resource
 from node.hospital.records.store.identity_index import FACTS, VersionDeduplicationFacts
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import DataKeyDamagedError
@@ -30,6 +37,7 @@ class LedgerRecordSummary(NamedTuple):
     height: int
     time_ms: int
     blob: bytes
+    role: ConversionRoleFlags
 
 
 OutlineLookup = Callable[[bytes], LedgerRecordSummary | None]
@@ -44,13 +52,28 @@ def is_version_lost(data_keys: DataKeyStore, version: bytes) -> bool:
 def is_lost_version_reingested(
     state: StateReader, data_keys: DataKeyStore, version: bytes, outline_of: OutlineLookup
 ) -> bool:
-    """Tell whether a later version that is here has the content of a lost one; without facts, its length."""
+    """Tell whether a later version that is here has the content of a lost one.
+
+    Without facts, it must have its length, or be a conversion of the same fact.
+    """
     versions = load_versions(state, version)
     later = [each for each in versions[versions.index(version) + 1 :] if data_keys.has(each)]
     if later and (content := content_digest(data_keys, version)):
         return any(content_digest(data_keys, each) == content for each in later)
     lost = outline_of(version) if later else None
-    return lost is not None and any(each and each.size_bytes == lost.size_bytes for each in map(outline_of, later))
+    if lost is None:
+        return False
+    has_its_length = any(each and each.size_bytes == lost.size_bytes for each in map(outline_of, later))
+    return has_its_length or _is_converted_again(data_keys, lost, later)
+
+
+def _is_converted_again(data_keys: DataKeyStore, lost: LedgerRecordSummary, versions: Iterable[bytes]) -> bool:
+    """Tell whether one of some versions is the fact that a lost one was. Another release may word it differently."""
+    if ConversionRoleFlags.DERIVED not in lost.role:
+        return False
+    table = DerivationTable(data_keys)
+    sources = (read_row_unless_damaged(table.sources_of, version) or NO_SOURCES for version in versions)
+    return any(is_blob_id_of_resource(data_keys.digest, lost.blob, each.name) for each in sources)
 
 
 class _DeniedVersion(NamedTuple):
@@ -99,11 +122,14 @@ class LostDeniedRecords:
         if own is None or not self._data_keys.has(record):
             return set()
         known = _facts_of(self._data_keys, record)
-        outlines = [own, *filter(None, map(self._outline_of, linked))]
+        with_linked = [record, *linked]
+        outlines = [*filter(None, map(self._outline_of, with_linked))]
         return {
             version
             for denied_version in self._denied_versions
-            if _may_be_linked(own, known, denied_version) or any(_may_repeat(each, denied_version) for each in outlines)
+            if _may_be_linked(own, known, denied_version)
+            or any(_may_repeat(each, denied_version) for each in outlines)
+            or _is_converted_again(self._data_keys, denied_version.outline, with_linked)
             for version in load_versions(self._state, denied_version.version)
         }
 

@@ -27,6 +27,11 @@ def has_id_check(digest: KeyedDigest, blob: bytes) -> bool:
     return _with_check(digest, blob[:_RANDOM_BYTES], "")[:-_CHECK_BYTES] == blob[:-_CHECK_BYTES]
 
 
+def is_blob_id_of_resource(digest: KeyedDigest, blob: bytes, resource_id: str) -> bool:
+    """Tell whether a blob id was made for this resource. One in 65,536 other resources passes too."""
+    return bool(resource_id) and _with_check(digest, blob[:_RANDOM_BYTES], resource_id) == blob
+
+
 def is_blob_id_of_other_resource(digest: KeyedDigest, blob: bytes, resource_id: str) -> bool:
     """Tell whether a blob id has a check, and was made for another resource than this one."""
     own = _with_check(digest, blob[:_RANDOM_BYTES], resource_id)
