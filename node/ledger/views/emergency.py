@@ -50,6 +50,7 @@ def _shown(state: StateReader, emergency_id: bytes, entry: EmergencyEntry, time_
         overdue=entry.verdict is None and time_ms > entry.review_by_ms,
         reviewers=[] if entry.verdict else list(reviewers_of(entry, state)),
         may_overrule=list(reviewers_of(entry, state)) if can_be_overruled else UNSET,
+        overruling_has_consequences=has_consequences if can_be_overruled else UNSET,
         reviewer=entry.reviewer,
         reviewed=None if entry.reviewed_ms is None else format_time_ms(entry.reviewed_ms),
         verdict_has_consequences=has_consequences and entry.verdict is None,

@@ -161,3 +161,25 @@ test('a case says where the people are that it counts and does not list', () => 
 
   assert.match(drawn(why(crowd)).textContent, /23 people, where 0 is usual\. In other cases: 1\./);
 });
+
+test('an emergency that this hospital found justified is listed, and can only be found unjustified', async () => {
+  const emergency = {
+    case: 'b-ours', status: 'justified', patient: PIA, practitioner: READ.actor, actor: READ.actor, member: 'south', time: READ.time, reviewers: [],
+    reviewer: 'north', reviewed: READ.time, may_overrule: ['north'], overruling_has_consequences: true,
+  };
+  const answers = {
+    '/v1/status': { protocol: { version: 7 } }, '/v1/cases/b-ours': emergency, '/v1/accesses': { accesses: [] },
+    '/v1/cases': { cases: [emergency, { ...emergency, case: 'b-theirs', may_overrule: ['east'] }], next: 40 },
+    '/v1/patient-names/show': { patients: [], unanswered: [] },
+  };
+  globalThis.fetch = async (path) => Response.json(path.includes('open=true') ? { cases: [] } : answers[path.split('?')[0]]);
+  const [{ Names }, { show }] = await Promise.all([load('pages/names.js'), load('pages/staff/judge.js')]);
+  const me = { kind: 'staff', member: 'north' };
+  const pageOf = async (argument) => drawn(await show({ me, names: new Names(me, []), argument }));
+
+  const [list, one] = [await pageOf(''), await pageOf('b-ours')];
+
+  assert.deepEqual(list.all('[href^="#judge"]').map((link) => link.getAttribute('href')), ['#judge/b-ours', '#judge/40']);
+  assert.deepEqual(one.all('button').map(({ wording }) => wording), ['It was no emergency']);
+  assert.match(one.wording, /found it justified on 1 May 2026.*needs a second hospital/);
+});
