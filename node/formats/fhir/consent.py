@@ -61,6 +61,7 @@ _FLAGS = ("exclusion", "emergency", "grant")
 _PAPERS = ("identifier", "language", "contained", "organization", "sourceAttachment", "sourceReference", "policy")
 _POLICY = [{"uri": POLICY}]
 _STATUS = {True: "active", False: "inactive"}
+_DORMANT = [{"url": f"{LIMITS}dormant", "valueBoolean": True}]
 # Hospital software proposes a consent. It is active once its performer has signed it, so it is read like one.
 _TO_SIGN = ("active", "proposed")
 
@@ -74,6 +75,7 @@ class ParsedConsent:
     ``left_out`` are the paths of what the resource says beside its rules.
     ``paused_for`` are people whom it names but does not permit now, because they have changed hospital.
     ``is_withheld``: the reader does not get all of its conditions, so no program may enforce or import it.
+    ``is_dormant``: it is inactive only because none of its recipients can use it now. Nobody has revoked it.
     """
 
     patient: bytes
@@ -85,6 +87,7 @@ class ParsedConsent:
     lacks_purpose: bool = False
     paused_for: tuple[bytes, ...] = ()
     is_withheld: bool = False
+    is_dormant: bool = False
 
     @property
     def calls(self) -> list[Grant | Exclude]:
@@ -107,6 +110,7 @@ def parse_fhir_consent(resource: Any, names: LedgerNameMapper, purposes: tuple[s
         raise FhirError("fhir.invalid", "Consent.resourceType", "the file does not contain a Consent")
     _skip_server_elements(consent)
     _skip_own_elements(consent, names)
+    consent.skip("extension", lambda value: value == _DORMANT)
     status = consent.text("status")
     if status not in (*_TO_SIGN, "inactive"):
         detail = f"{status}: only active, proposed and inactive are supported"
@@ -138,6 +142,7 @@ def parse_fhir_consent(resource: Any, names: LedgerNameMapper, purposes: tuple[s
         performer=performer,
         call=payloads.call,
         is_active=is_active,
+        is_dormant=resource.get("extension") == _DORMANT,
         exclusion=payloads.exclusion,
         left_out=tuple(left_out),
         lacks_purpose=payloads.lacks_purpose,
@@ -156,6 +161,7 @@ def build_fhir_consent(parsed: ParsedConsent, names: LedgerNameMapper) -> dict[s
     withheld = [{"url": f"{LIMITS}withheld", "valueBoolean": True}] if parsed.is_withheld else []
     written = {
         "resourceType": "Consent",
+        "extension": _DORMANT if parsed.is_dormant else None,
         "modifierExtension": _write_limits(payload, is_whole=parsed.exclusion is not None) + paused + withheld,
         "status": _STATUS[parsed.is_active],
         "scope": make_codeable_concept(*SCOPE),
