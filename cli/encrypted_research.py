@@ -102,7 +102,8 @@ def fetch_research_status(session: Session, patient: bytes) -> Json:
             for each in own.studies
             if each.study not in (found.excluded or ())
         ]
-        shown = fields | msgspec.to_builtins(own)
+        own.by_consent = found.by_consent
+        shown = fields | msgspec.to_builtins(own.with_encrypted_withdrawals())
     return shown | {"sealed": response_field(shown, "sealed", Json) | {"checked": view.is_opened}}
 
 

@@ -299,7 +299,7 @@ def _at_least(least: int, patients: Iterator[T], parts: _ChunkStore) -> Iterator
     if len(first) < least:
         parts.remove()
         detail = " ".join([f"fewer than {least} participants meet the criteria.", *_format_gaps(parts.incomplete)])
-        raise CareTraceError("study.too_few", detail, hint="register a new version with wider criteria, or wait")
+        raise CareTraceError("study.too_few", detail, hint="propose a new version with wider criteria, or wait")
     yield from chain(first, patients)
 
 

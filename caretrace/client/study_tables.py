@@ -172,6 +172,7 @@ class StudyExportFolder:
         about["unknown_units"] = sorted(
             name.removeprefix(UNIT_PREFIX) for name in names if name.startswith(UNIT_PREFIX)
         )
+        _write_dictionary(new, [row for table in sorted(new.glob("*.csv")) for row in _describe_columns(table.stem)])
         return self._finish(new, pseudonyms, remaining, about, about["transactionTime"])
 
     def keep_only(self, remaining: Collection[str], time: str) -> Json:
@@ -182,6 +183,11 @@ class StudyExportFolder:
         for name in (name for name in (*_TABLES, "codes.csv") if (self._folder / name).exists()):
             with (self._folder / name).open("rb") as old, open(new / name, "wb", opener=_private) as file:
                 file.writelines(line for line in old if not (found := _PSEUDONYM.search(line)) or found[0] in allowed)
+        if (dictionary := self._folder / "dictionary.csv").exists():
+            # The release that wrote the tables may have had other columns, and other meanings.
+            with dictionary.open(encoding="utf-8", errors="replace", newline="") as text:
+                rows = [row for row in csv.reader(text) if row and row[0] != "withdrawn.csv"]
+            _write_dictionary(new, rows[1:])
         return self._finish(new, kept, remaining, self._kept.manifest, time)
 
     def _new_folder(self) -> Path:
@@ -198,16 +204,14 @@ class StudyExportFolder:
         withdrawn = {each: since for each, since in (self._kept.withdrawn | gone).items() if each not in present}
         rows = [(each, since, "other" if each in remaining else "withdrawn") for each, since in withdrawn.items()]
         _write_csv(new / "withdrawn.csv", COLUMNS["withdrawn"], rows)
-        tables = sorted(each for each in new.glob("*.csv"))
-        words = [(table.name, name, MEANINGS[name]) for table in tables for name in COLUMNS[table.stem]]
-        _write_csv(new / "dictionary.csv", ("file", "column", "meaning"), words)
         counts = {each.stem: _count_lines(each) for each in sorted(new.glob("*.ndjson"))}
         manifest = {"study": self.study} | about | {
             "withdrawals_checked": time,
             "patients": len(pseudonyms),
             "records": sum(count for kind, count in counts.items() if kind != "Patient"),
-            "withdrawn_now": sum(each not in remaining for each in gone),
+            "withdrawn_now": len(gone),  # Programs delete their copies by this number, so it counts all reasons.
             "removed_now": len(gone),
+            "removed_for_other_reasons": sum(each in remaining for each in gone),
             "notice": NOTICE,
             "output": [{"type": kind, "url": f"{kind}.ndjson", "count": count} for kind, count in counts.items()],
             "sha256": {each.name: _synced_digest(each) for each in sorted(new.iterdir())},
@@ -223,6 +227,14 @@ class StudyExportFolder:
         write_private(self._folder / "manifest.json", msgspec.json.format(to_json(manifest)) + b"\n", replace=True)
         shutil.rmtree(self._work)
         return manifest
+
+
+def _describe_columns(table: str) -> list[Sequence[str]]:
+    return [(f"{table}.csv", name, MEANINGS[name]) for name in COLUMNS[table]]
+
+
+def _write_dictionary(folder: Path, rows: Iterable[Sequence[str]]) -> None:
+    _write_csv(folder / "dictionary.csv", ("file", "column", "meaning"), [*rows, *_describe_columns("withdrawn")])
 
 
 def _hospitals_name(name: str | None) -> tuple[str, str]:

@@ -18,7 +18,7 @@ _UNREADABLE = (
 _NOT_EXPORTED = "{study} may read single records, but the patient is not in its exports."
 _NOTHING = "{study} gets nothing by this consent now; caretrace consent list says why."
 _JOIN_BY_RULE = "Taking part needs a research rule which permits the study, and no withdrawal from it."
-_JOIN_BY_CONSENT = "To take part, the patient grants with --take-part."
+_JOIN_BY_CONSENT = "To take part, the patient grants with --take-part. Nobody else can undo a withdrawal."
 
 
 def describe_rule_overrides(research: PatientResearch) -> list[str]:

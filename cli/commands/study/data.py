@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from caretrace.answers.study import StudyResult
+from caretrace.answers.study import ResultRecipients, StudyResult
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import call_operation, fetch_person, find_did, iter_list_entries, resolve_id_prefix
@@ -132,6 +132,8 @@ def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bo
 
     Each participant gets one entry in their trail. Run the command again to continue after an interruption, or to bring
     the folder up to date. The tables change only when all hospitals have answered.
+
+    A change of hospital is no withdrawal: --only-withdrawals keeps those rows until the patient changes their choices.
     """
     from caretrace.client.study_export import export_study_dataset
 
@@ -144,8 +146,10 @@ def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bo
     sentence = (
         f"{out} has {format_count(fields['records'], 'record')} of {format_count(fields['patients'], 'patient')}."
     )
-    details = [short_id(found), f"permitting: {fields['permitting']}", f"withdrawn now: {fields['withdrawn_now']}"]
-    if others := fields["removed_now"] - fields["withdrawn_now"]:
+    others = fields["removed_for_other_reasons"]
+    withdrawals = fields["removed_now"] - others
+    details = [short_id(found), f"permitting: {fields['permitting']}", f"withdrawn now: {withdrawals}"]
+    if others:
         details.append(f"removed for other reasons: {others}")
     return CommandResult(
         fields | {"folder": str(out)}, format_fields((name, fields[name]) for name in shown), note
@@ -232,23 +236,24 @@ def return_results(
 def _current_and_former(session: Session, key: Key, study_id: str) -> _Cohort:
     """Return all who get results. A study that has ended, or has become too small, lists only former participants."""
     former = _former_participants(session, study_id)
-    current = _Cohort([], [], {}, [])
-    if not former or call_operation(session, STUDY, OneStudy(study_id))[0].status in ("approved", "open"):
+    has_former = bool(former.patients or former.missing)
+    current = _Cohort([], [], {}, former.missing)
+    if not has_former or call_operation(session, STUDY, OneStudy(study_id))[0].status in ("approved", "open"):
         try:
             current = _pull(session, key, session.open(key), study_id)
         except CareTraceError as error:
-            if error.code != "study.too_few" or not former:
+            if error.code != "study.too_few" or not has_former:
                 raise
-    return current._replace(named=list(dict.fromkeys([*current.named, *former])))
+    return current._replace(named=list(dict.fromkeys([*current.named, *map(parse_did, former.patients)])))
 
 
-def _former_participants(session: Session, study_id: str) -> list[bytes]:
+def _former_participants(session: Session, study_id: str) -> ResultRecipients:
     try:
-        return [*map(parse_did, call_operation(session, RESULT_RECIPIENTS, OneStudy(study_id))[0].patients)]
+        return call_operation(session, RESULT_RECIPIENTS, OneStudy(study_id))[0]
     except CareTraceError as error:
         # An older node, or another hospital's, may still list the current ones.
         session.feedback.note(f"former participants get no results: {error.message}")
-        return []
+        return ResultRecipients(patients=[])
 
 
 def _chosen_cohort(session: Session, key: Key, study: str, to: tuple[str, ...]) -> _Cohort:

@@ -46,8 +46,8 @@ export async function show(here) {
     const lines = given.filter((line) => line.study === about.study);
     return takesPart || isGranted || hasLeft || lines.length ? [card(here, about, { takesPart, isGranted, hasLeft, lines, consents: standing, enrols })] : [];
   });
-  const agreed = agreedStudies(standing, enrols);
-  // Only a consent that enrols undoes a withdrawal.
+  const agreed = agreedStudies(standing, enrols).filter((study) => !left.has(study) || hasOwnConsent(standing, study));
+  // Only the patient's own consent to take part undoes a withdrawal.
   const others = all.filter(({ study }) => !joined.has(study) && !agreed.includes(study) && (enrols || !left.has(study)) && !said.excluded?.includes(study));
   const [isSet, rule] = [said.rule?.status === 'set', file.rule ?? ruleSaid(said.rule)];
   // A patient has one rule. It can name studies only if it does not already permit a kind of research.
@@ -69,16 +69,19 @@ export async function show(here) {
  */
 const agreedStudies = (consents, enrols) => consents.flatMap((each) => studiesOf(each).filter((study) => !enrols || each.takes_part.includes(study)));
 
+/** @type {(consents: any[], study: string) => boolean} */
+const hasOwnConsent = (consents, study) => agreedStudies(consents.filter(({ delegate }) => !delegate), true).includes(study);
+
 /**
  * Only the patient can sign a rule. Somebody who acts for them decides about each study, by a consent.
  * @param {Here} here
  */
 async function forSomebodyElse(here) {
   const { me, patient, names } = here;
-  const [consents, studies, excluded, enrols] = await Promise.all([
+  const [consents, studies, { excluded, withdrawn }, enrols] = await Promise.all([
     getAll(me, '/v1/consents', { patient }, 'consents', 'before'),
     getAll(me, '/v1/studies', {}, 'studies', 'before'),
-    excludedStudies(here),
+    refusedStudies(here),
     consentsEnrol(me),
   ]);
   const all = studies.filter(({ study }) => !excluded.includes(study));
@@ -88,20 +91,22 @@ async function forSomebodyElse(here) {
   return [
     h('h1', {}, words('page.research')), lead(words('research.leadForOther')), h('p', { class: 'card', id: 'research-facts' }, words('research.facts')),
     h('div', { class: 'stack part' }, granted.map((about) => studyCard(names, about, standing, h('p', {}, h('a', { href: '#allowed' }, words('research.endConsent')))))),
-    offers(here, all.filter(({ study }) => !agreed.includes(study)), null, enrols) || nothing(words('research.noOthers')),
+    offers(here, all.filter(({ study }) => !agreed.includes(study) && !withdrawn.includes(study)), null, enrols) || nothing(words('research.noOthers')),
   ];
 }
 
 /**
- * The studies that the patient's exclusions shut out. The node tells only a delegate who may read everything.
+ * The studies that the patient has excluded or left. The node tells only a delegate who may read everything.
  * @param {Here} here
- * @returns {Promise<string[]>}
+ * @returns {Promise<{ excluded: string[], withdrawn: string[] }>}
  */
-async function excludedStudies({ me, patient }) {
+async function refusedStudies({ me, patient }) {
   try {
-    return (await get(me, `/v1/research/${patient}`)).excluded ?? [];
+    const { excluded = [], withdrawn = [], sealed } = await get(me, `/v1/research/${patient}`);
+    const encrypted = sealed?.withdrawals.map((/** @type {{ study: string }} */ { study }) => study) ?? [];
+    return { excluded, withdrawn: [...withdrawn, ...encrypted] };
   } catch (/** @type {any} */ error) {
-    if (error.status === 403) return [];
+    if (error.status === 403) return { excluded: [], withdrawn: [] };
     throw error;
   }
 }
@@ -218,6 +223,8 @@ function card(here, about, { takesPart, isGranted, hasLeft, lines, consents, enr
     reads.length > 0 && h('p', { class: 'received' }, h('strong', {}, words('research.read', { count: reads.length, day: day(reads.at(-1).time) }))),
     !lines.length && h('p', {}, words('research.nothingYet')),
     !isOut && !(isOpen && (takesPart || isGranted)) && h('p', {}, words('research.noMore')),
+    hasLeft && isGranted && !hasOwnConsent(consents, about.study)
+      && h('p', {}, words('research.left'), ' ', isOpen && !about.plan.include.length && words('research.consented')),
     isGranted && h('p', { class: 'soft' }, words('research.leaveSeen')),
     isOut ? h('p', { class: 'left' }, words('research.left'))
       : sure(`leave-${about.study}`, words('research.leave'), words(enrols ? 'research.leaveNow' : 'research.leaveSure'), leave));

@@ -139,14 +139,28 @@ def test_the_other_recipients_of_a_consent_keep_it_when_she_leaves(world, pia):
 def test_a_change_of_hospital_is_no_withdrawal_and_she_is_told_to_set_her_rule_again(world, pia):
     world.export()
     world.network.ask("patient", "choose-hospital", "--as", pia, "--node", "north")
+    assert world.export("--only-withdrawals")["withdrawn_now"] == 0
 
     exported = world.export()
 
-    assert (exported["withdrawn_now"], [row["reason"] for row in world.rows("withdrawn")]) == (0, ["other"])
+    assert (exported["withdrawn_now"], exported["removed_for_other_reasons"]) == (1, 1)
+    assert [row["reason"] for row in world.rows("withdrawn")] == ["other"]
     assert "cannot decrypt this rule" in told(world, pia, "consent research show")
     told(world, pia, "consent research end", "north")
     world.export()
     assert [row["reason"] for row in world.rows("withdrawn")] == ["withdrawn"]
+
+
+def test_a_withdrawal_after_a_change_of_hospital_reaches_old_tables_whose_dictionary_stays(world, pia):
+    world.export()
+    (world.out / "dictionary.csv").write_text("file,column,meaning\nPatient.csv,age,by year\nwithdrawn.csv,since,day\n")
+    world.network.ask("patient", "choose-hospital", "--as", pia, "--node", "north")
+    told(world, pia, f"study withdraw {world.study}", "north")
+
+    assert world.export("--only-withdrawals")["withdrawn_now"] == 1
+
+    rows = world.rows("dictionary")
+    assert (rows[0]["meaning"], [row["column"] for row in rows]) == ("by year", ["age", "patient", "since", "reason"])
 
 
 def test_the_officers_reports_list_the_exported_patients_and_say_whom_else_to_ask(world):

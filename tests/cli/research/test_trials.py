@@ -8,11 +8,14 @@ import pytest
 import trio
 
 from caretrace import Client
-from caretrace.keys.did import parse_did
-from caretrace.protocol.study import EnrolPortion
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.study import EnrolPortion, SetResearchRule
 from node.ledger.contracts.study import ENROLLING
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
 from tests.support.operated_nodes import operated
+from tests.support.research_ledger import rule
+from tests.support.research_page import research_page
 from tests.support.small_ledger import service
 from tests.support.studies import result
 from tests.support.terminal import on_screen
@@ -53,6 +56,19 @@ class Trial(Exporting):
         self.network.ask("key", "new", name, "--kind", "practitioner", "--no-passphrase")
         self.operate(f"practitioner enrol {name} --role {role}")
 
+    def notices(self, patients):
+        """Count the messages about the study that each of some patients of south has."""
+        south = self.network.nodes["south"]
+
+        async def catch_up():
+            await south.study_notices.work(await south.study_notices.pending_jobs())
+
+        trio.run(catch_up)
+        return [(south.data_keys.rows("messages").get(each) or b"").count(self.study.encode()) for each in patients]
+
+    def return_results(self, exit_code=0):
+        return self.do(f"study return-results {self.study} {self.protocol} --place here", exit_code=exit_code)
+
     def reads(self, who, patient, ground="--purpose TREAT"):
         """Tell whether somebody gets a patient's record, and check that `consent check` predicts it."""
         record = self.record_of[patient]
@@ -68,6 +84,12 @@ class Trial(Exporting):
 def world(tmp_path_factory):
     with operated(tmp_path_factory.mktemp("t"), names=HOSPITALS, version=7) as network:
         yield Trial(network)
+
+
+@pytest.fixture(scope="module")
+def page(world):
+    with research_page(world.network) as read:
+        yield read
 
 
 @pytest.fixture
@@ -103,24 +125,112 @@ def test_the_board_sees_who_takes_over_and_the_export_goes_on_in_its_folder(tria
 
 
 def test_she_gets_one_message_when_an_amendment_asks_again(trial):
-    south = trial.network.nodes["south"]
-
-    async def catch_up():
-        await south.study_notices.work(await south.study_notices.pending_jobs())
-
-    def notices():
-        trio.run(catch_up)
-        rows = (south.data_keys.rows("messages").get(parse_did(did)) or b"" for did in trial.dids.values())
-        return [row.count(trial.study.encode()) for row in rows]
-
+    patients = [*map(parse_did, trial.dids.values())]
     trial.join("ada")
     trial.do(f"consent revoke {trial.join('bea')}", "bea")
     trial.amend("--until 60d")
-    assert notices() == [0, 0]
+    assert trial.notices(patients) == [0, 0]
 
     trial.amend("--category laboratory --category condition")
 
-    assert notices() == notices() == [1, 0]
+    assert trial.notices(patients) == trial.notices(patients) == [1, 0]
+
+
+@pytest.fixture(params=[True, False], ids=["encrypted", "public"])
+def choose(request, trial):
+    """Let a further patient set a rule or withdraw, and return their DID. Their rule ends with the test."""
+    patients = {}
+
+    def choose(name, said, home="south"):
+        if name not in patients:
+            patients[name] = trial.patient(f"{name} in {trial.study}", home, is_sealed=request.param)
+        trial.choose(patients[name], said, is_sealed=request.param)
+        return patients[name].key
+
+    yield choose
+    for each in patients.values():
+        trial.chain.do("consent.set_research_rule", SetResearchRule(None), [each], trial.homes[each.key])
+
+
+def test_a_participant_by_rule_hears_of_an_amendment_that_drops_her_before_any_export(trial, choose):
+    dropped = [
+        choose("names it", rule(studies=(IdKind.STUDY.parse(trial.study),))),
+        choose("too narrow now", rule(categories=("laboratory",))),
+    ]
+    choose("has left", rule(categories=("laboratory",)))
+    others = [choose("has left", trial.study), choose("stays", rule()), choose("never", rule(categories=("allergy",)))]
+
+    for _ in range(2):
+        trial.amend("--category laboratory --category condition")
+
+        assert (trial.notices(dropped), trial.notices(others)) == ([1, 1], [0, 0, 0])
+
+
+def test_results_reach_her_after_a_new_rule_only_if_that_permits_the_study(trial, choose):
+    for name in ("leaves", "stays"):
+        choose(name, rule(), "north")
+    trial.export()
+    trial.do(f"study stop {trial.study}")
+    leaves = choose("leaves", rule(categories=("allergy",)))
+    stays = choose("stays", rule(categories=("laboratory",)))
+
+    returned = trial.return_results()["patients"]
+
+    assert (encode_did(leaves) in returned, encode_did(stays) in returned) == (False, True)
+
+
+def test_results_name_a_silent_hospital_that_alone_knows_who_has_stayed(trial, monkeypatch):
+    trial.export()
+    trial.do(f"study stop {trial.study}")
+    trial.choose(trial.patients[0], rule())
+    monkeypatch.delitem(trial.network.nodes["south"].peers.nodes, "north")
+
+    returned = trial.return_results(exit_code=3)
+
+    assert (len(returned["patients"]), returned["missing"]) == (4, ["north"])
+
+
+def test_only_she_undoes_her_encrypted_withdrawal_and_all_views_say_so(trial, page):
+    def takes_part():
+        said = {trial.export()["patients"] == 6}
+        for node in ("south", "north"):
+            asking = ("--patient", "cleo", "--node", node)
+            text = page("cleo", trial.study, node)
+            said.add(trial.network.ask("study", "enrolled", trial.study, *asking)["takes_part"])
+            said.add(bool(trial.network.ask("consent", "research", "show", *asking).get("by_consent")))
+            said |= {"You no longer take part" not in text, "Take part" not in text}
+        return said
+
+    trial.network.ask("key", "new", "cleo", "--no-passphrase")
+    trial.do("patient register", "cleo")
+    trial.do("patient delegate --to bea --scope consent --scope read --until 3d", "cleo")
+    trial.do(f"consent research set --permission HMB --study {trial.study}", "cleo")
+    trial.do(f"study withdraw {trial.study}", "cleo")
+    assert "Take part" not in page("cleo", trial.study, delegate="bea")
+
+    trial.do(f"consent grant --to {trial.study} --purpose HRESCH --take-part --patient cleo", "bea")
+    assert takes_part() == {False}
+
+    trial.join("cleo")
+    assert takes_part() == {True}
+
+
+def test_a_dormant_consent_is_inactive_in_fhir_and_can_be_imported_unlike_a_revoked_one(trial, tmp_path):
+    def export_and_import(exit_code):
+        document = trial.network.run("consent", "show", consent, "--format=fhir", "--node", "south").stdout
+        assert json.loads(document)["status"] == "inactive"
+        (tmp_path / "consent.json").write_text(document)
+        return trial.do(f"consent import {tmp_path}/consent.json", "bea", exit_code)
+
+    trial.enrol("otto", "physician")
+    consent = trial.do("consent grant --to otto --purpose TREAT --uses 1", "bea")["consent"]
+    assert [trial.reads("otto", "bea") for _ in range(2)] == [True, False]
+
+    export_and_import(0)
+
+    assert trial.reads("otto", "bea")
+    trial.do(f"consent revoke {consent}", "bea")
+    assert export_and_import(1)["code"] == "fhir.not_enforced"
 
 
 @pytest.mark.parametrize("limit", ["--study {}", "--modifier NPUNCU"], ids=["names the study", "has refused it"])
@@ -196,7 +306,7 @@ def test_results_reach_former_participants_who_have_not_withdrawn(trial):
     trial.do(f"study stop {trial.study}")
     trial.do(f"study withdraw {trial.study}", "bea")
 
-    returned = trial.do(f"study return-results {trial.study} {trial.protocol} --place here")["patients"]
+    returned = trial.return_results()["patients"]
 
     assert (len(returned), trial.dids["bea"] in returned) == (6, False)
     assert trial.do(f"study results {trial.study}", "ada")["place"] == "here"
@@ -261,8 +371,18 @@ def take_step(trial, model, leader, step, name):
             trial.out = trial.out.with_name(f"{trial.out.name}+")
 
 
+def check_page(text, model, patient):
+    has_joined = patient in model.joined
+    can_stop = "Stop taking part" in text
+    assert (can_stop and "It gets nothing now" not in text) is (has_joined and model.is_running), text
+    assert ("Take part" in text) is (not has_joined and model.is_running), text
+    assert ("It has received your records" in text) is (patient in model.ever_exported), text
+    if has_joined:
+        assert (can_stop, "You no longer take part" in text) == (True, False), text
+
+
 @pytest.mark.parametrize("story", [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(1, 6))])
-def test_her_view_the_export_and_the_officers_report_follow_the_model(trial, story):
+def test_her_page_the_export_and_the_officers_report_follow_the_model(trial, page, story):
     random = Random(story)
     model = Model()
     leader = f"leader{story}"
@@ -277,7 +397,7 @@ def test_her_view_the_export_and_the_officers_report_follow_the_model(trial, sto
         if model.is_running:
             model.ever_exported |= model.joined
             assert trial.values() == BY_RULE + sorted(RESULTS[each] for each in model.joined)
-            assert exported["withdrawn_now"] == exported["removed_now"]
+            assert exported["removed_for_other_reasons"] == 0
         report = trial.operate(f"officer breach {account} --from 2020-01-01 --noticed 2020-01-02 --by Olga")
         for patient, did in trial.dids.items():
             studies = [each["study"] for each in trial.do("consent research show", patient).get("by_consent", [])]
@@ -286,3 +406,4 @@ def test_her_view_the_export_and_the_officers_report_follow_the_model(trial, sto
             assert (trial.study in studies) is (patient in model.joined and not model.is_paused)
             assert ([trial.study] in live) is (patient in model.joined and model.is_running)
             assert any(each["did"] == did for each in report["patients"]) is (patient in model.ever_exported)
+            check_page(page(patient, trial.study), model, patient)

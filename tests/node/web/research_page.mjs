@@ -1,0 +1,29 @@
+// Draws a patient's research page from a node's socket, once for each line of the input, and prints a study's cards.
+import { readFileSync } from 'node:fs';
+import { get } from 'node:http';
+import { createInterface } from 'node:readline';
+import { buffer } from 'node:stream/consumers';
+import { drawn } from './document.mjs';
+
+globalThis.location = { origin: 'http://localhost' };
+const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.url));
+const { loadWords } = await load('words/words.js');
+await loadWords('en', true);
+const { unhex } = await load('js/bytes.js');
+const { openKeyFile } = await load('js/keys.js');
+const { Names } = await load('pages/names.js');
+const { show } = await load('pages/research.js');
+
+const fetchFrom = (socketPath) => async (path) => {
+  const response = await new Promise((resolve, reject) => { get({ socketPath, path, agent: false }, resolve).on('error', reject); });
+  return new Response(await buffer(response), { status: response.statusCode });
+};
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const { socket, chainId, keyFile, patient, study } = JSON.parse(line);
+  globalThis.fetch = fetchFrom(socket);
+  const me = await openKeyFile(readFileSync(keyFile, 'utf8'), '');
+  const page = drawn(await show({ me, patient, network: { chainId: unhex(chainId) }, names: new Names(me, []) }));
+  const cards = page.all(`[data-study="${study}"]`);
+  process.stdout.write(`${JSON.stringify(cards.map(({ wording }) => wording).join(' '))}\n`);
+}
