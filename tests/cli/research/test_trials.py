@@ -220,7 +220,7 @@ def test_a_dormant_consent_is_inactive_in_fhir_and_can_be_imported_unlike_a_revo
         document = trial.network.run("consent", "show", consent, "--format=fhir", "--node", "south").stdout
         assert json.loads(document)["status"] == "inactive"
         (tmp_path / "consent.json").write_text(document)
-        return trial.do(f"consent import {tmp_path}/consent.json", "bea", exit_code)
+        return trial.network.ask("consent", "import", f"{tmp_path}/consent.json", "--node=south", exit_code=exit_code)
 
     trial.enrol("otto", "physician")
     consent = trial.do("consent grant --to otto --purpose TREAT --uses 1", "bea")["consent"]
@@ -230,7 +230,7 @@ def test_a_dormant_consent_is_inactive_in_fhir_and_can_be_imported_unlike_a_revo
 
     assert trial.reads("otto", "bea")
     trial.do(f"consent revoke {consent}", "bea")
-    assert export_and_import(1)["code"] == "fhir.not_enforced"
+    assert export_and_import(1)["error"]["code"] == "fhir.not_enforced"
 
 
 @pytest.mark.parametrize("limit", ["--study {}", "--modifier NPUNCU"], ids=["names the study", "has refused it"])

@@ -24,9 +24,7 @@ PATIENTS_EXPORTED = {
 @pytest.fixture(scope="module")
 def reader(tmp_path_factory):
     # A short name for the folder: the path of a Unix socket has 107 bytes.
-    with running_network(
-        tmp_path_factory.mktemp("g") / "caretrace-testnet", "--pilot", has_people=True
-    ) as network:
+    with running_network(tmp_path_factory.mktemp("g") / "caretrace-testnet", "--pilot", has_people=True) as network:
         reader = reader_of(network, "researcher.md")
         # Each command has a shell of its own, so the guide's `export` does not last.
         reader.environment["CARETRACE_WALLET"] = "caretrace-testnet/research/wallet"
