@@ -149,6 +149,7 @@ class Person:
     """The hospitals whose feed has had a result during an objection, and has not sent it again."""
     has_relative: bool = False
     is_in_study: bool = False
+    joined_study_by_rule: bool = False
     is_in_emergency: bool = False
     treated_at: set[str] = field(default_factory=set)
     followed_until_s: dict[str, float] = field(default_factory=dict)

@@ -263,7 +263,12 @@ async def forget(s: Scene) -> None:
 async def join_study(s: Scene) -> None:
     """{s.person} permits research"""
     await s.choose("consent research set --permission GRU")
+    note_participation(s, by_rule=True)
+
+
+def note_participation(s: Scene, *, by_rule: bool) -> None:
     s.person.is_in_study = True
+    s.person.joined_study_by_rule = by_rule
     s.person.asked_by.add(Asker.STUDY)
     _open_again(s, s.person.keys)
 
@@ -280,7 +285,7 @@ async def change_hospital(s: Scene) -> None:
     """{s.person} makes west their hospital"""
     await s.town.do(f"patient choose-hospital --as {s.key.signer}", "west")
     s.person.keys[s.person.home] = replace(s.key, node="west")
-    if s.person.is_in_study:
+    if s.person.is_in_study and s.person.joined_study_by_rule:
         # The command advises this: only the former hospital can open the rule.
         s.remarks.append("and permits research again")
         await s.town.network.settle()

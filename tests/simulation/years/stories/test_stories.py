@@ -142,6 +142,9 @@ MEETINGS = {
     "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
+    "a trial keeps her until it asks again": (
+        "get_key take_part pause_and_extend_study suspend_and_reinstate_researcher amend_and_ask_again take_part"
+    ),
     "a disputed death starts no discovery": "admit:anna end_wrong_death:anna",
     "a freeze covers a merged duplicate": "identify_trauma_patient freeze_file",
     "an activation needs no former hospital": "get_key admit@south activate_by_letter@south change_hospital outage",
