@@ -142,6 +142,7 @@ class LotInStock(Struct, kw_only=True):
     packs: int
     recalled_packs: int = 0
     product: Omittable[Product] = UNSET
+    quarantined_packs: Omittable[int] = UNSET
 
 
 class ContainerInStock(Struct, kw_only=True):
@@ -176,6 +177,9 @@ class Shipment(Struct, kw_only=True):
     time: Time
     documents: list[str]
     price: str | None
+    packs_in_transit: Omittable[int] = UNSET
+    quarantined_packs: Omittable[int] = UNSET
+    """How many of the packs in transit are reported missing or suspect, or were shipped in quarantine."""
 
 
 class Shipments(Struct, kw_only=True):
@@ -221,6 +225,8 @@ class LotHere(Struct, kw_only=True):
     wards: list[str] = []
     returned: Omittable[list[Did]] = UNSET
     unnamed: Omittable[int] = UNSET
+    packs_in_transit: Omittable[int] = UNSET
+    """How many of the ``held`` packs this member has shipped, and their receiver has not accepted yet."""
 
 
 class UnusablePack(Struct, kw_only=True):

@@ -139,7 +139,16 @@ def ship_goods(
     Recalled, expired and quarantined packs can only go to their manufacturer or to a regulator.
     """
     request = goods | {"to": to, "until_s": until_s, "documents": list(documents), "price": price}
-    return run_operation(session, "ship", request, "shipment")
+    return _remove_from_stock(session, "ship", request, "shipment")
+
+
+def _remove_from_stock(session: Session, name: str, request: Json, holding: str = "holding") -> CommandResult:
+    try:
+        return run_operation(session, name, request, holding)
+    except CareTraceError as error:
+        if error.code == "product.already_dispensed":
+            error.hint = "if a ward or patient brought it back, use product return first. Otherwise it may be a copy"
+        raise
 
 
 @click.command("receive", cls=CliCommand, example="caretrace product receive h-mfrgg --node wholesaler")
@@ -430,7 +439,7 @@ def decommission_packs(
 
     A case takes along the packs that EPCIS events put in it. For an emptied case, capture its unpacking first.
     """
-    return run_operation(
+    return _remove_from_stock(
         session, "decommission", build_pack_selection(gtin, lot, numbers, quantity) | {"ending": ending}
     )
 

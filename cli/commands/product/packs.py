@@ -204,6 +204,8 @@ def serial_list_options(function: Function, *, has_own_preview: bool = False) ->
         if dry_run:
             preview = preview_packs([*serials, *listed.serials], listed.warnings, values)
             if not has_own_preview:
+                if (values.get("gtin") or values.get("lot")) and not preview.fields["packs"]:
+                    raise _no_packs_named()
                 return preview
             values["list_preview"] = preview.fields
         for warning in listed.warnings:
@@ -216,10 +218,13 @@ def serial_list_options(function: Function, *, has_own_preview: bool = False) ->
 def build_pack_selection(gtin: str | None, lot: str | None, serials: list[str], quantity: int | None) -> dict[str, Any]:
     """Return packs of one product as fields of a request to the node."""
     if not serials and quantity is None:
-        raise usage_error(
-            "name the packs by their serial numbers or a quantity", "--serials FILE, --serial SERIAL, or --quantity N"
-        )
+        raise _no_packs_named()
     return {"gtin": gtin, "lot": lot} | ({"serials": serials} if serials else {"quantity": quantity})
+
+
+def _no_packs_named() -> CareTraceError:
+    hint = "--serial SERIAL, or scan the packs into a file for --serials FILE. Without serial numbers: --quantity N"
+    return usage_error("name the packs by their serial numbers or a quantity", hint)
 
 
 def goods_options(function: Function) -> Function:

@@ -107,18 +107,29 @@ def list_stock(session: Session) -> CommandResult:
         for each in found.lots
     ]
     boxes = [[each.sscc, each.packs, each.containers] for each in found.containers]
-    packs = format_table(["GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"], lots, "")
+    columns = ["GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"]
+    packs = format_table(columns, lots, "")
     closed = format_table(["CONTAINER", "PACKS", "CONTAINERS"], boxes, "")
     text = f"{packs or 'no packs'}\n\n{closed or 'no closed containers'}"
     recalled = sum(each.packs if each.recalled else each.recalled_packs for each in found.lots)
     held = f"{format_count(sum(each.packs for each in found.lots), 'pack')} of {format_count(len(found.lots), 'lot')}"
     sentence = f"The stock has {held}." if lots or boxes else "The stock is empty."
     sentence += f" Recalled: {recalled:,}." * bool(recalled)
+    columns = [*columns, "QUARANTINED"]
+    rows = [[*row, each.quarantined_packs or None] for each, row in zip(found.lots, lots, strict=True)]
     if any(each.product for each in found.lots):
-        named = [[_product_name(each), *row] for each, row in zip(found.lots, lots, strict=True)]
-        packs = format_table(["PRODUCT", "GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"], named, "", minor=("GTIN",))
+        named = [[_product_name(each), *row] for each, row in zip(found.lots, rows, strict=True)]
+        packs = format_table(["PRODUCT", *columns], named, "", minor=("GTIN",))
+    else:
+        packs = format_table(columns, rows, "")
     body = "\n\n".join(filter(None, (packs, closed)))
-    return CommandResult(fields, text).with_sentence(sentence, body=body, mark=StatusMark.BAD if recalled else None)
+    shown = CommandResult(fields, text, _quarantine_note(found.lots))
+    return shown.with_sentence(sentence, body=body, mark=StatusMark.BAD if recalled else None)
+
+
+def _quarantine_note(listed: list[answers.LotInStock] | list[answers.Shipment]) -> str:
+    count = sum(each.quarantined_packs or 0 for each in listed)
+    return f"this includes {format_count(count, 'pack')} in quarantine: caretrace product cases" if count else ""
 
 
 def _product_name(lot: answers.LotInStock) -> str:
@@ -142,9 +153,17 @@ def list_shipments(session: Session, in_transit: bool) -> CommandResult:
         for each in found.shipments
     ]
     columns = ["SHIPMENT", "STATUS", "FROM", "TO", "TIME", "UNTIL", "DOCUMENTS", "PRICE", "RECALLED"]
-    return CommandResult(
-        fields, format_table(columns, rows, "no shipments", minor=("PRICE", "TIME", "DOCUMENTS"))
-    ).listing(rows, f"Found {format_count(len(rows), 'shipment')}.")
+    minor = ("PRICE", "TIME", "DOCUMENTS")
+    shown = CommandResult(fields, format_table(columns, rows, "no shipments", minor), _quarantine_note(found.shipments))
+    if not rows:
+        return shown.with_sentence("No shipments.", mark=None)
+    # A terminal leaves out empty columns.
+    counted = [
+        [*terms, each.packs_in_transit or None, recalled or None, each.quarantined_packs or None]
+        for each, (*terms, recalled) in zip(found.shipments, rows, strict=True)
+    ]
+    body = format_table([*columns[:-1], "PACKS DUE", "RECALLED", "QUARANTINED"], counted, "", minor)
+    return shown.with_sentence(f"Found {format_count(len(rows), 'shipment')}.", body=body, mark=None)
 
 
 @click.command("lot", cls=CliCommand, example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
@@ -179,6 +198,7 @@ def _format_step(step: answers.PackStep) -> str:
 
 def _lot_here(session: Session, here: answers.LotHere, *, is_counted: bool) -> str:
     about = {
+        "shipped of these": here.packs_in_transit and f"{here.packs_in_transit:,}, not accepted yet",
         "recalled of these": here.recalled_packs,
         "their serials": here.recalled,
         "given to": list(map(session.wallet.shown, here.patients)),
@@ -205,7 +225,7 @@ def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
     )
     parts = [
         _lot_here(session, lot.here, is_counted=bool(lot.maker)) if lot.here else "",
-        format_table(["SOLD TO", "PACKS"], (lot.sold_to or {}).items(), ""),
+        format_table(["DELIVERED TO", "PACKS"], (lot.sold_to or {}).items(), ""),
         "Sales may be missing: this node lacks some blocks since the lot was made." if lot.sales_incomplete else "",
         format_table(
             ["MEMBER", "HOLDS", "DISPENSED"],

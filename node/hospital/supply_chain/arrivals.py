@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from msgspec import UNSET
 
 from caretrace.answers import product as answers
-from caretrace.protocol.product_state import HoldingEntry, LotEntry, Runs, unit_count, without
+from caretrace.protocol.product_state import HoldingEntry, LotEntry, Runs, unit_count
 from node.hospital.supply_chain.local_recalls import LocalRecallStore, count_recalled
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore
 from node.hospital.supply_chain.stock import StockLocator
@@ -98,10 +98,6 @@ class IncomingGoodsQueries:
             expires=format_time_s(lot.expiry_s),
             packs=count,
             recalled_packs=sum(count_recalled(self._stock, self._local_recalls, *each) for each in parts),
-            quarantined_packs=sum(self._count_quarantined(*each) for each in parts) or UNSET,
+            quarantined_packs=sum(self._stock.count_quarantined(*each) for each in parts) or UNSET,
             serials=sorted(filter(None, map(self._serials.printed, units))) if has_serials else None,
         )
-
-    def _count_quarantined(self, series: bytes, runs: Runs) -> int:
-        entry, _ = self._stock.series_and_lot(series)
-        return unit_count(runs) - unit_count(without(runs, entry.quarantined))

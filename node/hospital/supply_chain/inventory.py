@@ -77,6 +77,7 @@ class InventoryQueries:
         state = self._ledger.state
         lots = Counter[bytes]()
         recalled = Counter[bytes]()
+        quarantined = Counter[bytes]()
         containers = []
         for holding, entry in self._stock.current_holdings():
             if not (entry.stock or entry.holdings) or not self._stock.key_of(state, entry):
@@ -86,15 +87,16 @@ class InventoryQueries:
                 assert series is not None, "units in a holding were commissioned"
                 lots[series.lot] += unit_count(stock.runs)
                 recalled[series.lot] += count_recalled(self._stock, self._finder.local, stock.series, stock.runs)
+                quarantined[series.lot] += self._stock.count_quarantined(stock.series, stock.runs)
             if entry.is_closed:
                 sscc = self._stock_store.holdings.label_of(holding)
                 units = sum(unit_count(stock.runs) for stock in entry.stock)
                 containers.append(answers.ContainerInStock(sscc=sscc, packs=units, containers=len(entry.holdings)))
-        listed = [self._lot(lot, count, recalled[lot]) for lot, count in lots.items()]
+        listed = [self._lot(lot, count, recalled[lot], quarantined[lot]) for lot, count in lots.items()]
         listed.sort(key=lambda each: (each.expiry, each.gtin, each.lot))
         return answers.StockList(lots=listed, containers=containers)
 
-    def _lot(self, lot: bytes, packs: int, recalled_packs: int) -> answers.LotInStock:
+    def _lot(self, lot: bytes, packs: int, recalled_packs: int, quarantined_packs: int) -> answers.LotInStock:
         entry = LOTS.get(self._ledger.state, lot)
         assert entry is not None, "every series belongs to a lot"
         return answers.LotInStock(
@@ -104,6 +106,7 @@ class InventoryQueries:
             recalled=entry.level is not None,
             packs=packs,
             recalled_packs=recalled_packs,
+            quarantined_packs=quarantined_packs or msgspec.UNSET,
             product=self._stock_store.catalog.product(entry.gtin) or msgspec.UNSET,
         )
 
@@ -128,7 +131,8 @@ class InventoryQueries:
         until = None if transfer is None else format_time_ms(transfer.until_ms)
         inside = [self._stock_store.holdings.label_of(holding) for holding in entry.holdings]
         arriving = self._stock.inside([shipment]) if transfer else ()
-        stocks = (stock for _, each in arriving for stock in each.stock)
+        stocks = [stock for _, each in arriving for stock in each.stock]
+        quarantined = sum(self._stock.count_quarantined(stock.series, stock.runs) for stock in stocks)
         return answers.Shipment(
             shipment=format_id("holding", shipment),
             status=status,
@@ -140,6 +144,8 @@ class InventoryQueries:
             time=format_time_s(parties.time_s),
             documents=list(parties.documents),
             price=terms.price.price or None,
+            packs_in_transit=sum(unit_count(stock.runs) for stock in stocks) or msgspec.UNSET,
+            quarantined_packs=quarantined or msgspec.UNSET,
         )
 
     def _final_status(self, shipment: bytes, entry: HoldingEntry, receiver: str) -> str:
@@ -209,7 +215,10 @@ class InventoryQueries:
         recall = self._finder.recall_of(gtin, lot)
         held = self.held_of(self._recipients.series_of_lot(gtin, lot))
         stored = self._finder.candidates(gtin, lot) if recall else self._recipients.stored_of_lot(gtin, lot)
-        return self.locate(held, self.concerned(held, stored, recall), recall)
+        here = self.locate(held, self.concerned(held, stored, recall), recall)
+        shipped = (without(runs, self._reports.held(series, leaving=False)) for series, runs in held.items())
+        here.packs_in_transit = sum(map(unit_count, shipped)) or msgspec.UNSET
+        return here
 
     def held_of(self, all_series: Iterable[bytes]) -> dict[bytes, Runs]:
         """Return the units of some series that the ledger has at this member."""

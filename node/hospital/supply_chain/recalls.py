@@ -210,13 +210,13 @@ class RecallReportWorker(Worker[bytes | Event]):
                 shares.append(RecalledUnitCounts(each, held, dispensed))
         return tuple(shares[:REPORT_SERIES_MAX])
 
-    def held(self, series: bytes) -> Runs:
-        """Return the units that this member holds, or has shipped and the receiver has not accepted yet."""
+    def held(self, series: bytes, *, leaving: bool = True) -> Runs:
+        """Return this member's units. ``leaving`` includes those that it has shipped, until they are accepted."""
         state = self._context.state
         held: Runs = ()
         for holding in self._stock_store.holdings.holdings_with(series):
             entry = HOLDINGS.get(state, holding)
-            if entry is not None and self._stock.key_of(state, entry, leaving=True):
+            if entry is not None and self._stock.key_of(state, entry, leaving=leaving):
                 held = joined(held, entry.runs_of(series))
         return held
 

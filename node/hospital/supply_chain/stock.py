@@ -19,6 +19,7 @@ from caretrace.protocol.product_state import (
     Runs,
     SeriesEntry,
     holds,
+    unit_count,
     without,
 )
 from node.hospital.supply_chain.serials import LedgerUnitId, SerialListStore, is_placeholder_serial
@@ -139,6 +140,11 @@ class StockLocator:
         if entry is None or lot is None:
             return ()
         return runs if lot.level is not None else without(runs, without(runs, entry.recalled))
+
+    def count_quarantined(self, series: bytes, runs: Runs) -> int:
+        """Return how many of these units of a series are in quarantine."""
+        entry, _ = self.series_and_lot(series)
+        return unit_count(runs) - unit_count(without(runs, entry.quarantined))
 
     def is_recalled(self, unit: LedgerUnitId) -> bool:
         """Tell whether a unit is recalled on the ledger, alone or with its lot."""

@@ -5,7 +5,7 @@ import { html, omitted, stateful } from '../template.js';
 import { framed } from './frame.js';
 import { expiryDay, productName } from './goods.js';
 
-/** @typedef {{ gtin: string, product?: import('./goods.js').Product, lot: string, expiry: string, packs: number, recalled_packs: number }} Lot */
+/** @typedef {{ gtin: string, product?: import('./goods.js').Product, lot: string, expiry: string, packs: number, recalled_packs: number, quarantined_packs?: number }} Lot */
 
 const SHOWN_MAX = 200;
 
@@ -15,6 +15,7 @@ const line = (lot) => html`
     <div>${productName(lot)}<small>${words('receiving.lot', { lot: lot.lot, day: expiryDay(lot.expiry) })}</small></div>
     ${Date.parse(lot.expiry) < Date.now() ? html`<span class="mark">${words('receiving.expired')}</span>` : omitted}
     ${lot.recalled_packs ? html`<span class="mark">${words('receiving.recalled', { count: lot.recalled_packs })}</span>` : omitted}
+    ${lot.quarantined_packs ? html`<span class="mark">${words('receiving.quarantined', { count: lot.quarantined_packs })}</span>` : omitted}
     <b>${words('receiving.packs', { count: lot.packs })}</b>
   </li>`;
 

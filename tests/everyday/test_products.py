@@ -1,4 +1,6 @@
-"""North makes packs and sells them to south. It previews recalls, corrects expiries, and asks about past trade."""
+"""Everyday work with goods, and its mistakes. North makes packs, and south is the hospital that buys them."""
+
+from functools import partial
 
 import pytest
 import trio
@@ -8,6 +10,7 @@ from cli.commands.product import recalls
 from tests.support.governance_ledger import vote_for
 from tests.support.operated_nodes import operated
 from tests.support.product_ledger import GTIN, LOT, PREFIX
+from tests.support.terminal import on_screen
 from tests.support.trading_members import SSCC
 
 OF_LOT = f"--gtin {GTIN} --lot {LOT}"
@@ -35,6 +38,65 @@ def ship(network, goods):
 
 def history(network, serial):
     return [step["action"] for step in product(network, f"trace {OF_LOT} --serial {serial}")["history"]]
+
+
+def register(network, patient):
+    network.ask("key", "new", patient, "--no-passphrase")
+    network.ask("patient", "register", "--as", patient, "--node", "south")
+    network.ask(*f"consent grant --patient {patient} --to south --action share --purpose PATSFTY --node south".split())
+    return network.ask("patient", "show", patient, "--node", "south")["did"]
+
+
+def test_a_recall_finds_who_really_got_the_packs_and_a_wards_pack_goes_back(network):
+    south = partial(product, network, node="south")
+    lena = register(network, "lena")
+    register(network, "omar")
+    south(f"receive {ship(network, f'{OF_LOT} --serial 1 --serial 2 --serial 3')}")
+    assert south(f"verify {OF_LOT} --serial 1")["verdict"] == "genuine"
+    assert south(f"verify {OF_LOT} --serial 9", 6)["verdict"] == "unknown"
+
+    # Omar is chosen twice by mistake.
+    south(f"dispense {OF_LOT} --serial 1 --patient omar")
+    south(f"undo {OF_LOT} --serial 1")
+    south(f"implant {OF_LOT} --serial 2 --patient omar")
+    south(f"implant {OF_LOT} --serial 2 --patient lena --instead-of omar")
+    south(f"issue {OF_LOT} --serial 3 --ward ICU")
+
+    product(network, f"recall {OF_LOT} --yes")
+    here = south(f"lot {OF_LOT}")["here"]
+    assert (here["recalled"], here["patients"], here["wards"]) == (["1"], [lena], ["ICU"])
+
+    for command in ("ship --to north", "decommission"):
+        assert "product return" in south(f"{command} {OF_LOT} --serial 3", 4)["hint"]
+    south(f"return {OF_LOT} --serial 3")
+    south(f"ship --to north {OF_LOT} --serial 1 --serial 3")
+    assert south("stock")["lots"] == []
+
+
+def test_the_sender_sees_that_a_delivery_was_one_pack_short(network):
+    shipment = ship(network, f"{OF_LOT} --serial 1 --serial 2 --serial 3")
+    product(network, f"receive {shipment} {OF_LOT} --serial 1 --serial 2", node="south")
+    product(network, f"lost {shipment}", node="south")
+
+    (listed,) = product(network, "shipments")["shipments"]
+    assert (listed["packs_in_transit"], listed["quarantined_packs"]) == (1, 1)
+    assert "QUARANTINED" in on_screen(network, "product shipments --node north")
+    assert "1, not accepted yet" in on_screen(network, f"product lot {OF_LOT} --node north")
+
+
+def test_the_stock_marks_packs_in_quarantine_until_they_are_cleared(network):
+    quarantine = product(network, f"quarantine {OF_LOT} --serial 1")["quarantine"]
+    assert "QUARANTINED" in on_screen(network, "product stock --node north")
+    assert "1 pack in quarantine" in network.run("product", "stock", "--node", "north").stderr
+
+    product(network, f"resolve {quarantine} --finding cleared")
+    assert "QUARANTINED" not in on_screen(network, "product stock --node north")
+
+
+def test_a_dry_run_that_names_no_packs_is_refused_like_the_command(network):
+    assert product(network, f"decommission {OF_LOT} --dry-run", 2) == product(network, f"decommission {OF_LOT}", 2)
+    assert product(network, f"decommission {OF_LOT} --quantity 2 --dry-run")["packs"] == 2
+    assert product(network, f"ship --to south --container {SSCC} --dry-run")["containers"] == [SSCC]
 
 
 def test_a_dry_run_counts_the_packs_and_refuses_what_the_recall_would(network):
