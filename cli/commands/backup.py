@@ -387,7 +387,8 @@ def verify_backup_folder(
     bad = bad | bad_segments
     words = "\n".join(filter(None, (words, advice)))
     sentence = f"Checked the backups in {folder}." + " No damage was found." * (not bad)
-    return build_damage_report(sentence, fields, bad, words).with_fields(ledger_advice=advice)
+    report = build_damage_report(sentence, fields, bad, words, labels={"records": "decrypted"})
+    return report.with_fields(ledger_advice=advice)
 
 
 def _verify_ledger_archive(backups: BackupFolder, identities: Sequence[Identity]) -> tuple[int, dict[str, str], str]:
@@ -429,9 +430,17 @@ def _check_no_home(folder: Path, home: Home, config: Config) -> None:
 
 
 def build_damage_report(
-    sentence: str, fields: dict[str, Any], damaged: dict[str, str], words: str | None
+    sentence: str,
+    fields: dict[str, Any],
+    damaged: dict[str, str],
+    words: str | None,
+    labels: dict[str, str] | None = None,
 ) -> CommandResult:
-    """Build a command's output that lists damaged or missing items, and set the exit code."""
+    """Build a command's output that lists damaged or missing items, and set the exit code.
+
+    ``labels`` replaces the names of fields in a terminal.
+    """
+    labels = {"ciphertexts": "records"} | (labels or {})
     shown = format_fields((name, value) for name, value in fields.items() if name != "next")
     damage = format_table(["DAMAGED OR MISSING", "WHY"], damaged.items(), "") if damaged else None
     listed = [{"name": name, "why": why} for name, why in damaged.items()]
@@ -441,7 +450,7 @@ def build_damage_report(
     verdict = f" Damaged or missing: {len(damaged):,}." if damaged else ""
     said = done.with_sentence(
         sentence + verdict,
-        *(_detail(*each) for each in fields.items()),
+        *(_detail(labels.get(name, name), value) for name, value in fields.items()),
         mark=StatusMark.BAD if damaged else StatusMark.GOOD,
     )
     return said.followed_by("".join(f"\n\n{part}" for part in (damage, words) if part))
@@ -453,5 +462,5 @@ def _detail(name: str, value: object) -> str:
         return ""
     if name.endswith("_bytes") and isinstance(value, int):
         return f"{format_size(value)} {name.removesuffix('_bytes').replace('sealed', 'encrypted')}"
-    label = "records" if name == "ciphertexts" else name.replace("_", " ")
+    label = name.replace("_", " ")
     return f"{label}: {', '.join(value) if isinstance(value, list) else value}"

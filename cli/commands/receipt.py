@@ -11,6 +11,7 @@ import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.lookup import (
+    call_operation,
     fetch_state_receipt,
     find_did,
     resolve_id_prefix,
@@ -23,6 +24,7 @@ from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Wallet
 from caretrace.keys.did import parse_did
 from caretrace.keys.private_file import write_private
+from caretrace.operations.access import PERMIT, OnePermit
 from caretrace.operations.ledger import EPOCHS_FILE
 from caretrace.protocol.block import EvidenceError, VoteType, verify_evidence
 from caretrace.protocol.codec import DecodeError
@@ -94,16 +96,27 @@ def receipt() -> None:
 def save_transaction_receipt(session: Session, transaction: str, out: Path | None) -> CommandResult:
     """Fetch a transaction's receipt, verify it, and store it in a file.
 
-    For evidence, you can give its own id (e-...) instead of the transaction's.
+    For an access (a-...) or evidence (e-...), you can give its own id instead of the transaction's.
     """
-    if transaction.startswith(IdKind.EVIDENCE.prefix):
-        transaction = find_equivocation_evidence(session, transaction)[0].transaction
-    found = resolve_transaction_prefix(session, transaction)
+    found = _find_transaction(session, transaction)
     fetched = fetch_receipt(session, found)
     place = out or Path(f"{found[:16]}.receipt")
     write_private(place, fetched.data, replace=True)
     fields = {**_proven(fetched.proven), "file": str(place), "bytes": len(fetched.data)}
     return _verified(fields, statements=_statements(session, fetched.proven))
+
+
+def _find_transaction(session: Session, id_prefix: str) -> str:
+    if id_prefix.startswith(IdKind.EVIDENCE.prefix):
+        id_prefix = find_equivocation_evidence(session, id_prefix)[0].transaction
+    elif id_prefix.startswith(IdKind.ACCESS.prefix):
+        permit, _ = call_operation(session, PERMIT, OnePermit(resolve_id_prefix(session, IdKind.ACCESS, id_prefix)))
+        if not permit.transaction:
+            detail = f"this node does not name the transaction of {id_prefix}"
+            hint = f"ask a member that has block {permit.height:,}"
+            raise CareTraceError("transaction.not_found", detail, hint=hint)
+        id_prefix = permit.transaction
+    return resolve_transaction_prefix(session, id_prefix)
 
 
 @receipt.command("line", example="caretrace receipt line pia 5f3a9c --out look.proof --node north")

@@ -60,7 +60,6 @@ from cli.layout import (
 )
 from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, with_local_times
 from cli.lookup import format_actor
-from cli.lost_periods import noting_lost_periods
 from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session
 from cli.practitioner_names import find_practitioner
 from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
@@ -80,6 +79,7 @@ from cli.trail_formats import (
     period_options,
     select_output_format,
 )
+from cli.trail_gaps import noting_gaps
 from node.formats.fhir.audit_event import audit_event_bundle
 
 # --- caretrace audit --------------------------------------------------------------------------------------------------
@@ -160,7 +160,7 @@ def audit() -> None:
 @click.option("--prove", is_flag=True, help="Verify each entry, and prove that none is missing. Includes linked DIDs.")
 @with_read_only_session
 @scoped_to_member
-@noting_lost_periods
+@noting_gaps
 def show_patient_trail(
     session: Session,
     who: str,
@@ -285,7 +285,7 @@ def _with_proof_of_trail(listed: CommandResult, shown: CommandResult, form: str)
 @_without
 @with_read_only_session
 @scoped_to_member
-@noting_lost_periods
+@noting_gaps
 def show_record_trail(
     session: Session, record_id: str, form: str, without: frozenset[str], **bounds: int | None
 ) -> CommandResult:
@@ -305,7 +305,7 @@ def show_record_trail(
 @_without
 @with_read_only_session
 @scoped_to_member
-@noting_lost_periods
+@noting_gaps
 def show_practitioner_trail(
     session: Session, who: str, form: str, without: frozenset[str], **bounds: int | None
 ) -> CommandResult:
@@ -349,7 +349,7 @@ def _trail_output(
 @format_option
 @with_read_only_session
 @scoped_to_member
-@noting_lost_periods
+@noting_gaps
 def audit_member(session: Session, name: str | None, form: str, **bounds: int | None) -> CommandResult:
     """Show a member's privacy officer what needs attention.
 
@@ -448,7 +448,7 @@ def _member_finding(entry: AnnotatedTrailEntry, names: set[str], now: str) -> st
 @click.option("--all", "is_whole", is_flag=True, help="Also list the entries without a finding.")
 @format_option
 @with_read_only_session
-@noting_lost_periods
+@noting_gaps
 def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int | None) -> CommandResult:
     """Show an auditor all activity in the network in a period, and what looks wrong.
 
@@ -597,7 +597,7 @@ class _Disclosure(msgspec.Struct, kw_only=True):
 @format_option
 @with_read_only_session
 @scoped_to_member
-@noting_lost_periods
+@noting_gaps
 def list_disclosures(
     session: Session,
     who: str,

@@ -66,12 +66,12 @@ from cli.access_log import (
 from cli.command import CliCommand, CommandResult
 from cli.encrypted_research import fetch_research_status, supports_encrypted_rules
 from cli.layout import format_fields, is_brief, plain_layout, printable
-from cli.lost_periods import noting_lost_periods
 from cli.options import with_signing_session
 from cli.progress import Progress
 from cli.record_files import add_file_extensions
 from cli.summary import StatusMark, format_count
 from cli.trail_formats import FIELDS, as_csv, as_excel_tsv, parse_trail_entry
+from cli.trail_gaps import noting_gaps
 from node.hospital.access_log.entries import LogMismatchError
 
 # --- The exported chart -----------------------------------------------------------------------------------------------
@@ -363,7 +363,7 @@ _README = "README.txt"
     "--out", metavar="FOLDER|FILE.zip", type=click.Path(path_type=Path), required=True, help="Where to write it."
 )
 @with_signing_session
-@noting_lost_periods
+@noting_gaps
 def export_chart(session: Session, who: str | None, patient: str | None, out: Path) -> CommandResult:
     """Export a patient's whole chart: records, consents, and the trail with the hospitals' signatures.
 

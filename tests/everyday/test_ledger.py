@@ -1,5 +1,7 @@
-"""An operator's routine work on four real nodes takes no hospital down."""
+"""The everyday work of auditors and hospital IT, on four real nodes."""
 
+import csv
+import re
 import ssl
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -9,6 +11,7 @@ from pathlib import Path
 from signal import SIGHUP
 from threading import Event
 
+import click
 import pytest
 
 from cli.home import running_pid
@@ -18,6 +21,7 @@ from node.settings.home import Home
 from tests.support.libp2p_members import free_port
 from tests.support.patience import PATIENCE_S
 from tests.support.running_network import RunningNetwork, running_network, until
+from tests.support.terminal import terminal
 from tests.support.tls_proxy import make_certificate
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -110,6 +114,47 @@ def key_of(network: RunningNetwork, name: str) -> str:
 
 def await_all_votes(network: RunningNetwork) -> None:
     until(lambda: all(network.is_ready(each) and len(network.status(each)["voters"]) == 4 for each in network.names))
+
+
+def shown(network: RunningNetwork, line: str) -> str:
+    """Return what a successful command shows in a terminal."""
+    more = {"CARETRACE_TESTNET": str(network.folder)}
+    with terminal(*line.split(), folder=network.folder.parent, more=more) as screen:
+        assert screen.end() == 0, screen.seen
+        return click.unstyle(screen.seen)
+
+
+def test_an_auditor_finds_a_read_and_proves_it_without_a_node(network: RunningNetwork, reads) -> None:
+    reads["west"]()
+    network.settle()
+    period = network.run("audit", "network", "--from", "30d", "--all", "--format", "csv", "--node", "west")
+    (read,) = (each for each in csv.DictReader(period.stdout.splitlines()) if each["action"] == "read")
+    (access,) = re.findall(r"\ba-\w+", shown(network, "access list --practitioner ben --node west"))
+
+    network.ask("receipt", "get", access, "--out", "read.receipt", "--node", "west")
+    proved = network.ask("receipt", "verify", "read.receipt", "--genesis", "net/genesis.json")
+
+    assert proved["transaction"] == read["transaction"]
+    assert not period.stderr
+
+
+def test_an_auditor_compares_exported_blocks_with_another_members(network: RunningNetwork) -> None:
+    network.ask("ledger", "export", "--blocks", "blocks", "--node", "west")
+    network.settle()
+
+    last = network.ask("ledger", "verify", "--blocks", "blocks", "--genesis", "net/genesis.json")
+
+    assert last["block_hash"] in shown(network, f"ledger block {last['to']} --verbose --node east")
+
+
+def test_a_backup_of_a_running_node_opens_with_its_key(network: RunningNetwork, reads) -> None:
+    recipient = network.ask("backup", "key", "north.key", "--no-passphrase")["recipient"]
+    network.ask("backup", "create", "nightly", "--to", recipient, *at(network, "north"))
+
+    verified = shown(network, "backup verify nightly --key north.key")
+
+    assert "No damage was found" in verified
+    assert re.findall(r"(records|decrypted):\s+1", verified) == ["records", "decrypted"]
 
 
 def test_no_read_fails_while_each_node_restarts_in_turn_the_leader_first(network: RunningNetwork, reads) -> None:
@@ -210,3 +255,13 @@ def test_a_restore_test_does_not_shut_out_the_running_node(network: RunningNetwo
     until(lambda: "south got new keys" in network.log("east"))
     network.ask("start", "--background", *at(network, "south"))
     until(lambda: "refused a connection of south: it uses a node key that was replaced" in network.log("east"))
+
+
+def test_an_audit_at_a_node_that_is_cut_off_says_where_it_ends(network: RunningNetwork) -> None:
+    network.kill("north", "south", "east")
+    until(lambda: not network.is_ready("west"))
+    auditing = ("audit", "network", "--node", "west")
+
+    assert "may be missing, because west is not ready" in network.run(*auditing, "--format", "csv").stderr
+    assert network.ask(*auditing)["known_until"] == network.ask("ledger", "status", "--node", "west")["time"]
+    assert "known_until" not in network.ask(*auditing, "--until", "1d")
