@@ -18,8 +18,8 @@ def test_it_answers_as_before_and_proves_the_participants_trail(tmp_path_factory
         ask(network, "testnet up")
 
         for command, before in stored.expected["answers"].items():
-            assert has_all_of(ask(network, command), before), command
-        assert ask(network, "audit patient pia --prove")["complete"] is True
-        assert ask(network, "ledger verify")["ok"] is True
+            assert has_all_of(ask(network, f"{command} --node north"), before), command
+        assert ask(network, "audit patient pia --prove --node north")["complete"] is True
+        assert ask(network, "ledger verify --node north")["ok"] is True
     finally:
         remove(network)
