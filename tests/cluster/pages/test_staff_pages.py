@@ -61,8 +61,18 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
         officer.see("main[data-page=block] h1")
         registration, *_ = network.ask("audit", "patient", patient, "--node", "north")["entries"]
         watch_the_network(officer, proposal, registration["height"])
+        review_again(officer)
     (case,) = network.ask("access", "cases", "--patient", patient, "--node", "north")["cases"]
-    assert (case["status"], case["reviewer"]) == ("justified", "north")
+    assert (case["status"], case["reviewer"]) == ("unjustified", "north")
+
+
+def review_again(officer: Browser) -> None:
+    officer.press("nav a", "Emergencies")
+    officer.press("#justified a", "Review again")
+    officer.see("[data-case]", "North Hospital found it justified")
+    officer.press("[data-case] button", "It was no emergency")
+    officer.press("[data-case] .grave")
+    officer.see("#said", "Your decision is recorded")
 
 
 def emergencies_to_judge(network: RunningNetwork, node: str) -> int:

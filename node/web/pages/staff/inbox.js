@@ -52,7 +52,6 @@ export async function show(here) {
       ${checked(found)}
       ${judged.length ? html`<details><summary>${words('inbox.judged', { count: number(judged.length) })}</summary>
         ${taskTable('judged', caseTasks(judged))}</details>` : omitted}
-      <p><a href="#judge">${words('page.judge')}</a></p>
     </div>
     ${closing(here, found)}
   </div>`;
