@@ -13,4 +13,5 @@
 | ``threads`` | runs blocking functions |
 | ``priorities`` | lets those of readers go before feeds, and feeds before backfills |
 | ``batching`` | combines concurrent requests |
+| ``shared_lookups`` | lets the searches of one chart share their lookups |
 """

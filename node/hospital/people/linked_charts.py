@@ -217,13 +217,21 @@ class ChartRelationStore:
         self._peer_work = _PEER_WORK.open(data_keys)
         self._unindexed = ChangeFeed(self._rows.rows, _INDEXES)
         self._mrn_index = MrnIndex(data_keys)
+        self._store = data_keys.store
+        self.cached_reads = data_keys.store.cached_reads
 
     def has_mrn(self, chart: bytes) -> bool:
         """Tell whether this hospital knows a chart by an MRN."""
+        return self._store.look_up_once(self._read_has_mrn, chart)
+
+    def _read_has_mrn(self, chart: bytes) -> bool:
         return bool(self._mrn_index.mrns_of(chart))
 
     def relations(self, patient: bytes) -> StoredChartRelations:
         """Return what is stored about one chart."""
+        return self._store.look_up_once(self._read_relations, patient)
+
+    def _read_relations(self, patient: bytes) -> StoredChartRelations:
         return self._rows.get(patient) or self._unrelated.get(patient) or _NONE
 
     def all(self) -> Iterator[tuple[bytes, StoredChartRelations]]:

@@ -77,6 +77,11 @@ def person_of(store: ChartRelationStore, state: StateReader, chart: bytes) -> Pe
     Charts that this hospital has merged share their links. Nothing else is transitive: otherwise one wrong match at
     another hospital would join two patients of this one.
     """
+    with store.cached_reads():
+        return _read_person(store, state, chart)
+
+
+def _read_person(store: ChartRelationStore, state: StateReader, chart: bytes) -> Person:
     own = store.relations(chart)
     links = [*_links_of(store, chart, own)]
     same = tuple(dict.fromkeys(each.chart for each in links if each.grade == "match"))

@@ -12,13 +12,13 @@ import logging
 import os
 import re
 import sqlite3
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from threading import Lock, RLock, local
-from typing import TypeVar
+from typing import TypeVar, cast
 from weakref import WeakValueDictionary
 
 from node.hospital.vault.errors import (
@@ -102,6 +102,7 @@ class _Thread(local):
     watches: list[RowWatch] | None = None
     group: _Group | None = None
     seen: dict[str, bytes | None] | None = None
+    looked_up: dict[Hashable, object] | None = None
 
 
 class CustodyStore:
@@ -160,12 +161,27 @@ class CustodyStore:
     @contextmanager
     def cached_reads(self) -> Iterator[None]:
         """Let this thread read each row once, and check once whether the files are in place, until it writes."""
-        outer = self._thread.seen
-        self._thread.seen = {} if outer is None else outer
+        thread = self._thread
+        if thread.seen is not None:
+            yield
+            return
+        thread.seen = {}
+        thread.looked_up = {}
         try:
             yield
         finally:
-            self._thread.seen = outer
+            thread.seen = None
+            thread.looked_up = None
+
+    def look_up_once(self, look_up: Callable[[bytes], T], key: bytes) -> T:
+        """Call a function that depends only on rows. ``cached_reads`` keeps its result, which must be immutable."""
+        thread = self._thread
+        results = thread.looked_up
+        if results is None or thread.group or thread.watches is not None:
+            return look_up(key)
+        if (look_up, key) not in results:
+            results[look_up, key] = look_up(key)
+        return cast("T", results[look_up, key])
 
     @contextmanager
     def watching(self) -> Iterator[list[RowWatch]]:
@@ -179,6 +195,8 @@ class CustodyStore:
     def _mark_changed(self, names: Iterable[str]) -> None:
         if self._thread.seen:
             self._thread.seen.clear()
+        if self._thread.looked_up:
+            self._thread.looked_up.clear()
         with self._reading:
             if self._watches:
                 for name in names:

@@ -217,7 +217,7 @@ class MrnRoutes:
             detail = "this member knows no such patient"
             hint = "store their MRNs: POST /v1/patient-numbers"
             raise ProblemError(404, "patient.unknown", detail, hint=hint)
-        is_held, is_matched, shown = await in_thread(self._read_links, known.did, reads_only=True)
+        is_held, is_matched, shown = await self._services.ehr.index.store.lookups.get(self._read_links, known.did)
         if is_held and not patient:
             detail = "the EHR has reported another person under this MRN"
             hint = "ask the registration desk"

@@ -58,7 +58,7 @@ class UnprocessedMessageEffects:
         found = await coverage(chart, query)
         # Otherwise searches or exports bring the facts, and report their own gaps.
         if has_feed and (found is None or self._settings.mllp_store):
-            discarded = await in_thread(self._discarded_types, chart, reads_only=True)
+            discarded = await self._index.store.lookups.get(self._discarded_types, chart)
             missing.update(("refused", each) for each in discarded)
         if not missing or not await self._may_tell(chart, query):
             return found

@@ -225,10 +225,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         lock = self._refresh_locks.setdefault(chart, trio.Lock())
         with trio.move_on_after(READER_WAIT_S):
             async with lock:
-                relations = await in_thread(self._relations.relations, chart, reads_only=True)
-                members = self._overdue_partners(relations) - relations.to_ask
-                # A partner may have been added during the stay.
-                members |= self.partners() - relations.discovered_at - relations.to_ask
+                members = {*await self._index.lookups.get(self._partners_to_refresh, chart)}
                 if members and await self._traits_of(chart):
                     try:
                         await self._mark_to_ask(chart, members)
@@ -237,6 +234,11 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
                         await self._update_chart(chart, set())
                     finally:
                         self.enqueue(chart)
+
+    def _partners_to_refresh(self, chart: bytes) -> set[str]:
+        relations = self._relations.relations(chart)
+        added_during_stay = self.partners() - relations.discovered_at
+        return (self._overdue_partners(relations) | added_during_stay) - relations.to_ask
 
     async def ask_before_read(self, chart: bytes) -> None:
         """Catch up on ``request_after_match``, for a match that is older than this release or than a partner."""

@@ -27,6 +27,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import KeyLinks, StoredChartRelations
 from node.hospital.people.name_requests import is_clinician
+from node.hospital.people.person import Person
 from node.hospital.people.reader_rights import ReaderRights, visible_matches
 from node.ledger.contracts.entries import PEOPLE, is_member_or_successor
 from node.ledger.views.activations import is_activated_by
@@ -48,15 +49,18 @@ class MatchedChartFinder:
         """``triggers`` tells whether anybody may read a chart."""
         self._context = context
         self._index = index
+        self._lookups = index.store.lookups
         self._triggers = triggers
         self._notices = notices
 
     def known_matches(self, chart: bytes) -> list[bytes]:
         """Return the matches that this hospital has stored, unless either side is held. This blocks."""
         with self._index.store.cached_reads():
-            person = self._index.person_of(chart)
-            is_held = self._index.store.is_held
-            return [each for each in person.same if not is_held(each) and not is_held(chart)][:LINKS_MAX]
+            return self._unheld_matches(self._index.person_of(chart))
+
+    def _unheld_matches(self, person: Person) -> list[bytes]:
+        is_held = self._index.store.is_held
+        return [each for each in person.same if not is_held(each) and not is_held(person.chart)][:LINKS_MAX]
 
     def _matched_and_linked(self, chart: bytes) -> tuple[list[bytes], KeyLinks]:
         with self._index.store.cached_reads():
@@ -92,7 +96,7 @@ class MatchedChartFinder:
         context = self._context
         if not is_clinician(PEOPLE.get(context.state, reader)):
             return {}
-        known, linked = await in_thread(self._matched_and_linked, chart, reads_only=True)
+        known, linked = await self._lookups.get(self._matched_and_linked, chart)
         found = {context.member: known}
         request = ChartIdentityRequest(chart, context.ledger.head.height, reader)
         for member in sorted({each.member for each in gaps if each.cause == LINKED} - {context.member}):
@@ -130,7 +134,7 @@ class MatchedChartFinder:
             )
         ):
             return None
-        matches, linked = await in_thread(self._matched_and_linked, request.chart, reads_only=True)
+        matches, linked = await self._lookups.get(self._matched_and_linked, request.chart)
         if not is_activated_by(state, request.chart, request.reader):
             matches = visible_matches(self._context, request.reader, request.chart, matches, linked)
         return tuple(matches)
@@ -140,7 +144,7 @@ class MatchedChartFinder:
     ) -> ChartSyncCoverage | None:
         """Return this hospital's ``coverage`` of a chart, with the gaps that the index knows."""
         found, _ = await run_both(partial(coverage, chart, query), partial(self._update_links, chart, query.is_own))
-        causes = await in_thread(self._gap_causes, chart, query.is_own, reads_only=True)
+        causes = await self._lookups.get(self._gap_causes, chart, query.is_own)
         if not causes or not (query.is_own or self._triggers.of(chart, is_requested=False, with_demands=False)):
             return found
         if OLD_PARTNER in causes:
@@ -203,7 +207,7 @@ class MatchedChartFinder:
             return []
         states = [*filter(None, map(store.state_of, mrns))]
         person = self._index.person_of(chart)
-        matches = self.known_matches(chart)
+        matches = self._unheld_matches(person)
         is_reviewed = any(each.hold or any(review.kind != "link" for review in each.reviews) for each in states)
         is_treated = bool(mrns) and self._index.treatments.current(chart) is not None
         causes = {

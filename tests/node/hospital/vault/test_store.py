@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -50,6 +51,23 @@ def test_a_thread_that_reads_each_row_once_sees_its_own_writes(store: CustodySto
         store.add({name(0): b"new"})
 
         assert store.get(name(0)) == b"new"
+
+
+def test_a_cached_lookup_is_repeated_only_for_a_watch_a_transaction_or_a_write(store: CustodyStore) -> None:
+    mail = ErasableRows(store, "mail")
+    read = Mock(wraps=mail.get)
+    with store.cached_reads():
+        assert [store.look_up_once(read, b"pia") for _ in range(2)] == [None, None]
+        read.assert_called_once()
+        with store.watching() as watches:
+            store.look_up_once(read, b"pia")
+
+        with store.transaction():
+            mail.put(b"pia", b"new")
+            assert store.look_up_once(read, b"pia") == b"new"
+
+        assert store.look_up_once(read, b"pia") == b"new"
+        assert [watch.has_changed for watch in watches] == [True]
 
 
 def test_nested_cached_reads_last_until_the_outer_ones_end(store: CustodyStore) -> None:
