@@ -53,6 +53,11 @@ class Program:
         response: Json = json.loads(done.stdout)
         return response
 
+    def read_protocol_version(self) -> int:
+        """Return the newest released version that the program knows."""
+        code = "from caretrace.protocol.versions import RELEASED; print(RELEASED)"
+        return int(subprocess.check_output([self.checkout / ".venv/bin/python", "-P", "-c", code]))
+
     def list_values(self, case: str, metric: str) -> list[float]:
         return [run[metric] for run in self.runs.get(case, ()) if run.get(metric) is not None]
 
@@ -170,8 +175,11 @@ RECORD_STEPS = (Step(running_gateways, ("bulk", "read", "distant", "unpaged", "s
 @contextmanager
 def running_pilot(program: Program) -> Iterator[MeasureCase]:
     """Create the pilot and run its EHR with this tree, because older releases have no ``--pilot``."""
+    protocol = program.read_protocol_version()
     with tempfile.TemporaryDirectory(prefix="caretrace-") as folder:
-        cluster = create_network(Path(folder), 4, None, is_relayed=True, has_gateways=True, is_pilot=True)
+        cluster = create_network(
+            Path(folder), 4, None, protocol=protocol, is_relayed=True, has_gateways=True, is_pilot=True
+        )
         configure_pilot(cluster, has_patients=False)
         if program.checkout != ROOT:
             for node in cluster.places:
@@ -199,5 +207,8 @@ def remove_unknown_settings(file: Path, program: Program) -> None:
 
 
 # Each peak has a new network, or its backup would grow from run to run.
-PILOT_STEPS = (Step(running_pilot, ("feed",), is_repeated=True), *[Step(running_pilot, ("peak",))] * PEAK_RUNS)
+PILOT_STEPS = (
+    Step(running_pilot, ("feed", "matched"), is_repeated=True),
+    *[Step(running_pilot, ("peak",))] * PEAK_RUNS,
+)
 GROWTH_STEPS = (Step(running_pilot, ("growth",)),)

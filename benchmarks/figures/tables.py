@@ -98,6 +98,8 @@ PILOT = Table(
         Figure("Wait for the ACK of an HL7 v2 ORU", "feed", "ack_ms", "ms"),
         Figure("ORUs of ten results, stored and converted", "feed", "per_second", "a second", is_in_readme=True),
         Figure("Processor time for each of them", "feed", "cpu_ms", "ms"),
+        Figure("Three matched charts at once", "matched", "seconds", "s"),
+        Figure("Processor time for all three", "matched", "cpu_ms", "ms"),
     ),
 )
 GROWTH = Table(

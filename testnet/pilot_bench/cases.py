@@ -18,11 +18,12 @@ from testnet.histories.model import Panel
 from testnet.machine import cpu_seconds_by_process, memory_mib
 from testnet.pilot.feeds import MllpSender
 from testnet.pilot.network import await_backlogs
+from testnet.pilot_bench.matched import MatchedCharts
 from testnet.pilot_bench.peak import PeakLoad, RunCommand
 from testnet.pilot_bench.ward import RESULTS, Inpatient, Ward, facts_of
 from testnet.relay import distant_hospitals
 
-PILOT_CASES = ("peak", "feed", "growth")
+PILOT_CASES = ("peak", "feed", "matched", "growth")
 """``peak`` and ``growth`` need a new network, because they measure its memory."""
 
 _FED_PATIENTS = 12
@@ -51,6 +52,8 @@ def run_pilot_case(case: str, ward: Ward, options: PilotOptions, run_command: Ru
     """Return the metrics of a case."""
     if case == "peak":
         return PeakLoad(ward, options.seconds, options.victim, run_command).run()
+    if case == "matched":
+        return MatchedCharts(ward).measure()
     with closing(MllpSender(ward.north.mllp)) as sender:
         feed = _SerialFeed(ward, sender)
         if case == "feed":
@@ -194,6 +197,7 @@ def format_pilot_rows(metrics: dict[str, Metrics]) -> list[tuple[str, str]]:
         ("peak", "peak: the custodian", "{custodian_cores} cores, {custodian_mib} MiB; done {drained_after_s} s later"),
         ("feed", "a serial feed of ORUs", "{ack_ms} ms for an ACK; {per_second} converted a second"),
         ("feed", "results become final", "{final_ratio} times the {new_cpu_ms} ms of processor time for new ones"),
+        ("matched", "three matched charts at once", "{seconds} s; {cpu_ms} ms of processor time"),
         ("growth", "an ORU, long chart", "{oru_ratio}" + in_the_long_chart),
         ("growth", "first screen, long chart", "{screen_ratio}" + in_the_long_chart),
         ("growth", "the same after a restart", "{screen_after_restart_s} s"),
