@@ -18,7 +18,8 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):
     folder = tmp_path_factory.mktemp("r") / "net"
-    with running_network(folder, is_one_story=True) as running:
+    # Before version 7, "Take part" sets a rule. The last test has the consent that it signs since.
+    with running_network(folder, "--protocol", "6", is_one_story=True) as running:
         register(running, "hedda", "north")
         running.ask("record", "import", str(NAMED_RECORD), "--patient", "hedda", "--node", "north")
         add_second_chart(running, "hedda")
