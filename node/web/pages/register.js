@@ -63,10 +63,29 @@ function withPasskey(here, fileForm, inception) {
     instead);
 }
 
+/** Somebody who has not opened the link on their letter enters its code, and continues at that link. */
+function askingForLetter(here) {
+  const openLink = doing(async (form) => {
+    const did = await didIn(form.elements.old.value.trim());
+    const inception = parseDid(did);
+    if ((await recoveryOf(inception, inception)).unclaimed) location.hash = `#register/${encodeURIComponent(did)}`;
+    else say(words('claim.impossible'), true);
+  });
+  return [
+    h('h1', {}, words('claim.title')),
+    lead(words('claim.lead', { hospital: here.names.hospital(here.hospitals.member) })),
+    h('form', { class: 'card stack', id: 'letter-code', onsubmit: openLink },
+      codeField('old', words('claim.code'), { hint: words('claim.codeHint') }),
+      h('button', { class: 'main' }, words('claim.title'))),
+    h('p', { class: 'part' }, h('a', { href: '#welcome' }, words('app.back'))),
+  ];
+}
+
 async function makingKeys(here) {
+  if (here.argument === 'claim') return askingForLetter(here);
   // The link on a hospital's letter names the file.
   const linked = here.argument.startsWith('did:') ? parseDid(here.argument) : null;
-  const isClaim = here.argument === 'claim' || Boolean(linked);
+  const isClaim = Boolean(linked);
   if (linked && !(await recoveryOf(linked, linked)).unclaimed) {
     return [h('h1', {}, words('claim.title')), h('p', { class: 'card alarm part', role: 'alert' }, words('claim.impossible')),
       h('p', {}, h('a', { href: '#welcome' }, words('welcome.signIn')))];
@@ -81,8 +100,8 @@ async function makingKeys(here) {
     verdict.replaceChildren();
     const inception = parseDid(await didIn(field.value.trim()));
     const { possible, unclaimed } = await recoveryOf(inception, inception);
-    if (unclaimed || (possible && !isClaim)) return inception;
-    verdict.replaceChildren(isClaim ? h('p', { class: 'card alarm', role: 'alert' }, words('claim.impossible')) : nobodyChosen(here));
+    if (unclaimed || possible) return inception;
+    verdict.replaceChildren(nobodyChosen(here));
     return null;
   }
   // This comes before they have chosen a passphrase in vain. The button reports a wrong code or a missing connection.
@@ -101,7 +120,7 @@ async function makingKeys(here) {
     say(words(isKept ? 'register.made' : 'register.madeUnkept'), !isKept);
   });
   const fileForm = h('form', { class: 'card stack', id: 'register', onsubmit: make, onchange },
-    hasDid && !linked && [codeField('old', words(isClaim ? 'claim.code' : 'register.old'), { hint: words(isClaim ? 'claim.codeHint' : 'register.oldHint') }), verdict],
+    hasDid && !linked && [codeField('old', words('register.old'), { hint: words('register.oldHint') }), verdict],
     h('h2', {}, words('register.choose')), passphraseFields(), hasDesks && here.argument !== 'lost' && deskRecoveryOffer(here),
     h('button', { class: 'main' }, words('register.make')));
   return [

@@ -78,11 +78,12 @@ def test_a_patient_without_a_phone_gets_a_letter_and_claims_their_file_later(
 
         phone.press("#new-here")
         phone.press("#claim-file")
-        phone.write("#register [name=old]", ask(town, "patient show pia")["did"])
+        phone.write("#letter-code [name=old]", ask(town, "patient show pia")["did"])
+        phone.press("#letter-code button")
+        phone.see("main", "has claimed its record already")
+        phone.write("#letter-code [name=old]", link)
+        phone.press("#letter-code button")
         make_key(phone)
-        phone.see("#register [role=alert]", "has claimed its record already")
-        phone.write("#register [name=old]", link)
-        phone.press("#register button")
         claim(desk, phone, "Una Meyer")
 
         phone.see("#said", "has registered you")
