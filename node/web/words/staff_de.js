@@ -59,7 +59,7 @@ export default {
   'judge.overdue': 'Überfällig seit {day}',
   'judge.opened': '{who} hat die {patient} geöffnet.',
   'judge.read': 'Gelesen: {what}',
-  'judge.readNothing': 'Über CareTrace wurde noch nichts gelesen.',
+  'judge.readNothing': 'Mit diesem Notfallzugriff wurde noch nichts gelesen.',
   'judge.justified': 'Es war ein Notfall',
   'judge.unjustified': 'Es war kein Notfall',
   'judge.justifiedSure': 'Speichern: Es war ein Notfall',

@@ -59,7 +59,7 @@ export default {
   'judge.overdue': 'Overdue since {day}',
   'judge.opened': '{who} opened the records of {patient}.',
   'judge.read': 'They read {what}',
-  'judge.readNothing': 'They have not read anything through CareTrace yet.',
+  'judge.readNothing': 'They have not used this emergency access to read anything yet.',
   'judge.justified': 'It was an emergency',
   'judge.unjustified': 'It was no emergency',
   'judge.justifiedSure': 'Record that it was an emergency',
