@@ -164,6 +164,8 @@ class RecordRoutes:
             await add_custodian_fields(self._services, found.records)
             found.withheld = bool(await caller_as_restricted_delegate(request, self._services, did)) or UNSET
             return found
+        if not reader and overview != "counts":
+            conversions = await self._services.record_search.conversions_for_patient(did, caller_did(request))
         delegates = [await caller_as_restricted_delegate(request, self._services, each) for each in patients]
         decides_each = any(delegates) or listing.decides_each
         with at_priority(Priority.READER):
@@ -199,7 +201,7 @@ class RecordRoutes:
         overview: str,
         listing: ListingFilter,
     ) -> tuple[list[ChartCompleteness], ConversionStatus]:
-        """Ask for the gaps of some charts, an overview's converted originals and the ``listing``, in one round trip."""
+        """Ask for the gaps of some charts, a reader's converted originals and the ``listing``, in one round trip."""
         record_search = self._services.record_search
         before = PEOPLE.get(self._ledger.state, patient)
 
@@ -215,10 +217,8 @@ class RecordRoutes:
             )
             return status
 
-        if not reader and overview in ("", "counts"):
-            return await find_gaps(), ConversionStatus()
         if not reader:
-            return await find_gaps(), await record_search.local_conversions(patient)
+            return await find_gaps(), ConversionStatus()
         gaps, conversions = await run_both(find_gaps, partial(ask_custodians, reader))
         # Asking for the gaps may have brought new records.
         is_unchanged = PEOPLE.get(self._ledger.state, patient) == before

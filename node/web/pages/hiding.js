@@ -32,7 +32,7 @@ const sourceOf = ({ resource }) => (resource && isDerived(resource) ? originalOf
 /** @type {(record: any) => boolean} */
 const isText = ({ resource }) => !resource || ['DocumentReference', 'Composition', 'Binary'].includes(resource.resourceType);
 
-/** @type {(record: any) => boolean} Only her own hospital says which originals it has converted. */
+/** @type {(record: any) => boolean} Another hospital may not have said which originals it has converted. */
 const mayBeConverted = ({ unconverted, resource, text }) => Boolean(unconverted) || isMessage(/** @type {any} */ ({ text }))
   || resource?.resourceType === 'Composition'
   || [resource, ...list(resource?.content).map(({ attachment }) => attachment)].some((file) => /xml|hl7/i.test(file?.contentType ?? ''));

@@ -45,7 +45,7 @@ TYPES_OF_ORIGINALS = ("", "Composition", "DocumentReference")
 
 
 class ConversionStatusRequest(Value, frozen=True):
-    """Asks a custodian about the converted originals in a chart that a practitioner opens."""
+    """Asks a custodian about the converted originals in a chart that a person opens."""
 
     patient: Bytes32
     reader: Bytes32

@@ -76,7 +76,7 @@ from node.ledger.contracts.entries import (
 )
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.record_state import load_holders, load_versions, serving_members
-from node.ledger.contracts.signers import enrolment_refusal_code
+from node.ledger.contracts.signers import enrolment_refusal_code, may_read_as_patient_or_delegate
 from node.ledger.views.rendering import format_time_ms
 
 log = logging.getLogger("caretrace.custody")
@@ -495,6 +495,19 @@ class RecordSearchService:
                 nursery.start_soon(ask, member)
         return ConversionStatus.join(responses)
 
+    async def conversions_for_patient(self, patient: bytes, caller: bytes | None) -> ConversionStatus:
+        """Return the status for the patient, a delegate, or the node's operator, who has no ``caller``."""
+        if caller is not None and self._reads_for_patient(patient, caller):
+            return await self.conversions(patient, caller)
+        return await self.local_conversions(patient)
+
+    def _reads_for_patient(self, patient: bytes, reader: bytes) -> bool:
+        """A practitioner never counts: a request does not say whether they ask as a delegate."""
+        state = self._context.state
+        if isinstance(PEOPLE.get(state, reader), Practitioner):
+            return False
+        return may_read_as_patient_or_delegate(state, patient, reader, self._context.now_s())
+
     async def local_conversions(self, patient: bytes) -> ConversionStatus:
         """Return the status of this member's originals, for the patient's own chart."""
         reader = ConversionStatusReader(self._context, self._held.derivations, lambda _: "")
@@ -506,13 +519,18 @@ class RecordSearchService:
 
     @CONVERSION_SERVICE.handler
     async def on_conversion_request(self, peer: str, request: ConversionStatusRequest) -> ConversionStatus | None:
-        """Answer the member whose practitioner opens a chart. Answer None if this node cannot tell."""
+        """Answer the member of a person who opens a chart. Answer None if this node cannot tell."""
         if not await self._is_readers_member(peer, request):
             return None
         found = await self._own_conversions(request)
+        if self._reads_for_patient(request.patient, request.reader):
+            # Their listing leaves no trace, and the withheld copies would reveal that an allergy is sensitive.
+            return ConversionStatus(found.originals)
         return found if found == ConversionStatus() or await self._is_noted(request) else None
 
     async def _own_conversions(self, request: ConversionStatusRequest) -> ConversionStatus:
+        if self._reads_for_patient(request.patient, request.reader):
+            return await self.local_conversions(request.patient)
         if not isinstance(PEOPLE.get(self._context.state, request.reader), Practitioner):
             return ConversionStatus()
         return await in_thread(self._status_for_reader, request, reads_only=True)

@@ -8,6 +8,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.codes import CATEGORIES
 from caretrace.protocol.consent import Exclude, Revoke
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import ChooseMember, Delegate
 from caretrace.protocol.record import HoldRecord
 from caretrace.protocol.transaction import encode_body
 from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
@@ -20,6 +21,7 @@ from node.hospital.records.corrections.withdrawal import withdraw_record
 from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.release.release_policy import DERIVED
+from node.hospital.records.search.conversion_status import ConversionStatusRequest
 from node.hospital.records.store.derivation_table import HISTORIES, DerivationTable
 from node.ledger.contracts.entries import RECORDS
 from tests.support.api_server import operating, services_of
@@ -29,7 +31,7 @@ from tests.support.ehr_network import FOR_SOUTH
 from tests.support.fhir_gateways import PIA, PROGRAMS, gateway_of
 from tests.support.mock_ehr import SYSTEM
 from tests.support.provisions import provision
-from tests.support.small_ledger import Actor
+from tests.support.small_ledger import Actor, service
 from tests.support.sso_hospital import TOKEN_URL, bearer, token_form
 
 ALLERGY = "AllergyIntolerance"
@@ -463,6 +465,22 @@ async def test_a_chart_learns_what_is_unconverted_outdated_and_withheld(town):
     assert [each.record for each in own.originals if each.is_outdated] == [result]
     withheld = {*(await catalogue.conversions(PIA.key, requests[0].reader)).withheld}
     assert withheld & {summary, medicine, result, correction} == {summary, result, correction}
+
+
+@pytest.mark.parametrize("scope", ["read", "consent"])
+async def test_only_the_hospital_of_a_delegate_who_may_read_learns_what_is_converted(town, scope):
+    summary = await town.ingest(ccd(HEPARIN))
+    chain = town.chain
+    chain.register(son := Actor("son"))
+    assert chain.do("identity.choose_member", ChooseMember(None), [son, service("south")], "south").code == "ok"
+    delegation = Delegate(son.key, (scope,), town.north.context.now_s() + 3600)
+    assert chain.do("identity.delegate", delegation, [PIA]).code == "ok"
+
+    status = await town.town.south.record_search.conversions(PIA.key, son.key)
+
+    assert [each.record for each in status.originals] == ([summary] if scope == "read" else [])
+    request = ConversionStatusRequest(PIA.key, son.key, 0)
+    assert await town.north.record_search.on_conversion_request("east", encode(request)) == encode(None)
 
 
 @slow

@@ -1,4 +1,7 @@
-"""Rosa shares her two charts with a specialist at a third hospital. North's facts came in a discharge summary."""
+"""Rosa shares her two charts with a specialist at a third hospital, hides, stops, and lets her son read.
+
+North's facts came in a discharge summary.
+"""
 
 import json
 from base64 import b64decode
@@ -176,3 +179,19 @@ def test_the_library_ends_her_consents_in_both_charts_and_names_a_stay(pilot, ph
 
     assert (len(revoked.ids), revoked.other_grounds, read_by_specialist(pilot)) == (2, [], set())
     assert [ground.kind for ground in consents.revoke_all(to="south").other_grounds] == ["treatment"]
+
+
+def test_her_son_at_another_hospital_sees_her_allergy_once_and_no_raw_message(pilot):
+    pilot.ask("key", "new", "tomek", "--no-passphrase")
+    pilot.ask("patient", "register", "--as", "tomek", *SOUTH)
+    pilot.ask("patient", "delegate", "--to", "tomek", "--scope", "read", "--until", "7d", "--as", "rosa", *NORTH)
+    with browsing() as phone:
+        sign_in(phone, pilot.place("south").web, pilot, "tomek")
+        phone.press("nav a", "Account")
+        phone.press("main a", "Linked profiles")
+        phone.press("main a, main button", "Open their page")
+        phone.see("main[data-page=home]")
+        phone.press("nav a", "Records")
+        phone.press("#chart[aria-busy=false] [data-section=allergies] h2")
+
+        assert "not summarised" not in phone.see("[data-section=allergies]", "Anaphylaxis")
