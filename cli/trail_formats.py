@@ -58,6 +58,7 @@ class BriefRow(NamedTuple):
 
 _IMPORT_PAUSE_MAX = timedelta(minutes=1)
 _SINGLE_RECORDS_MAX = 3
+_EXPORTED = "export without name or numbers"
 _UNSTATED = dict.fromkeys(("patient", "record", "category", "custodian", "purpose", "consent")) | {
     "member": "",
     "code": "",
@@ -229,7 +230,10 @@ def _brief_row(entry: AnnotatedTrailEntry, cells: dict[str, object]) -> BriefRow
         forms["PATIENT"] = "{}" if action == "register patient" else "(patient {})"
     what = " ".join(output_format.format(said[name]) for name, output_format in forms.items() if name in said)
     result = said.get("OUTCOME", "ok")
-    what += "" if result in ("ok", action) else f": {result}"
+    if result == _EXPORTED:
+        what = what.replace(action, f"export for study {short_id(entry.study)}", 1) + ": without name or numbers"
+    elif result not in ("ok", action):
+        what += f": {result}"
     return BriefRow(entry.time, ", ".join(who), what, short_id(entry.transaction))
 
 
@@ -327,7 +331,7 @@ def format_outcome(entry: AnnotatedTrailEntry, zone: Zone = None) -> str:
     if entry.other_member and entry.action in _OTHER_MEMBER:
         return f"{_OTHER_MEMBER[entry.action]} {entry.other_member}"
     if name_export(msgspec.to_builtins(entry)).get("action") == EXPORT_ACTION:
-        return "export without name or numbers"
+        return _EXPORTED
     if entry.without_key:
         return "by the hospital, without a key" if entry.action == "register-patient" else "claimed at the desk"
     if entry.labels_removed:

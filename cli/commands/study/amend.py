@@ -1,5 +1,6 @@
 """``caretrace study amend``: proposes a study's next version, while the approved one runs on."""
 
+from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
@@ -7,6 +8,7 @@ from typing import get_args
 
 import click
 
+from caretrace.answers.study import Study
 from caretrace.client.http import from_hex
 from caretrace.client.lookup import call_operation, resolve_id_prefix
 from caretrace.client.provisions import parse_category
@@ -68,8 +70,8 @@ def amend_study(
     """Change, extend, resume or take over a study. It needs protocol version 7.
 
     What you leave out stays as in the running version, which goes on until an ethics board approves the amendment.
-    Participants are asked again if it adds categories, diseases or names, drops a commitment, or changes permission,
-    dates or hospital.
+    It replaces an amendment that still waits. Participants are asked again if it adds categories, diseases or names,
+    drops a commitment, or changes permission, dates or hospital.
     """
     require_protocol(session, PARTICIPATION_SINCE)
     found = resolve_id_prefix(session, IdKind.STUDY, study_id)
@@ -97,8 +99,46 @@ def amend_study(
         lambda committed: {"study": found, "version": committed.event(StudyRegistered).version},
     )
     if not session.waits:
-        return done
-    return replace(done, note=format_amendment(session, call_operation(session, STUDY, OneStudy(found))[0]))
+        return done.with_warnings([f"This replaces all of version {old.amendment.version}."] if old.amendment else [])
+    new, _ = call_operation(session, STUDY, OneStudy(found))
+    return replace(done, note=format_amendment(session, new)).with_warnings([*_warnings(old, new)])
+
+
+def _warnings(old: Study, new: Study) -> Iterator[str]:
+    """Say what the researcher may have overlooked, given the study before and after their proposal."""
+    if not new.amendment:
+        return
+    if old.amendment:
+        running = _by_option(old)
+        waiting = _by_option(old.amendment)
+        proposed = _by_option(new.amendment)
+        dropped = [option for option in running if waiting[option] != proposed[option] == running[option]]
+        if old.asks_again and not new.asks_again:
+            dropped.append("--ask-again")
+        if dropped:
+            yield (
+                f"This drops what version {old.amendment.version} proposed: {', '.join(dropped)}. "
+                "To keep that, amend again with all changes."
+            )
+    if new.contact and new.amendment.researcher != new.researcher:
+        yield f"Participants still ask {new.contact}. Change that after the approval: caretrace study describe"
+
+
+def _by_option(version: Study) -> dict[str, object]:
+    plan = plan_of(version)
+    return {
+        "--as": version.researcher,
+        "--protocol": version.protocol,
+        "--from": version.start,
+        "--until": version.end,
+        "--permission": version.permission,
+        "--disease": version.diseases,
+        "--modifier": version.modifiers,
+        "--category": version.categories,
+        "--include": plan.include,
+        "--dates": plan.dates,
+        "--with-names/--without-names": plan.names,
+    }
 
 
 def _code(shown_term: str) -> str:

@@ -5,79 +5,18 @@ from dataclasses import dataclass, field
 from random import Random
 
 import pytest
-import trio
 
 from caretrace import Client
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.study import EnrolPortion, SetResearchRule
-from node.ledger.contracts.study import ENROLLING
-from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
+from caretrace.protocol.study import SetResearchRule
+from tests.support.fixtures.study_exports_fixtures import HOSPITALS
 from tests.support.operated_nodes import operated
 from tests.support.research_ledger import rule
 from tests.support.research_page import research_page
-from tests.support.small_ledger import service
-from tests.support.studies import result
-from tests.support.terminal import on_screen
+from tests.support.trials import BY_RULE, RESULTS, Trial
 
 pytestmark = pytest.mark.slow
-
-RESULTS = {"ada": 21.0, "bea": 22.0}
-BY_RULE = [0, 1, 2, 3, 4]
-
-
-class Trial(Exporting):
-    """Five patients take part by broad rules. Ada and Bea have none, and one result each."""
-
-    def __init__(self, network):
-        super().__init__(network, count=len(BY_RULE))
-        self.dids = {}
-        self.record_of = {}
-        for name, value in RESULTS.items():
-            self.dids[name] = network.ask("key", "new", name, "--no-passphrase")["did"]
-            self.do("patient register", name)
-            path = network.folder / "result.json"
-            path.write_text(json.dumps(result(name, value)))
-            self.record_of[name] = self.operate(f"record add {path} --patient {name} --category laboratory")["record"]
-
-    def operate(self, words):
-        return self.network.ask(*words.split(), "--node", "south")
-
-    def join(self, name):
-        return self.do(f"consent grant --to {self.study} --purpose HRESCH --take-part", name)["consent"]
-
-    def amend(self, options="", who="ren"):
-        self.do(f"study amend {self.study} {options}", who)
-        self.do(f"study approve {self.study} --protocol {self.protocol}", "board")
-        while work := ENROLLING.get(self.chain.kept.state).work:
-            self.chain.do("study.enrol", EnrolPortion(work[0].study, work[0].page), [service("west")], "west")
-
-    def enrol(self, name, role):
-        self.network.ask("key", "new", name, "--kind", "practitioner", "--no-passphrase")
-        self.operate(f"practitioner enrol {name} --role {role}")
-
-    def notices(self, patients):
-        """Count the messages about the study that each of some patients of south has."""
-        south = self.network.nodes["south"]
-
-        async def catch_up():
-            await south.study_notices.work(await south.study_notices.pending_jobs())
-
-        trio.run(catch_up)
-        return [(south.data_keys.rows("messages").get(each) or b"").count(self.study.encode()) for each in patients]
-
-    def return_results(self, exit_code=0):
-        return self.do(f"study return-results {self.study} {self.protocol} --place here", exit_code=exit_code)
-
-    def reads(self, who, patient, ground="--purpose TREAT"):
-        """Tell whether somebody gets a patient's record, and check that `consent check` predicts it."""
-        record = self.record_of[patient]
-        predicted = self.network.run(
-            *f"consent check --to {who} --record {record} {ground} --node south --json".split()
-        )
-        is_read = self.network.run(*f"record get {record} {ground} --as {who} --node south".split()).exit_code == 0
-        assert (json.loads(predicted.stdout)["decision"] == "permit") is is_read
-        return is_read
 
 
 @pytest.fixture(scope="module")
@@ -95,33 +34,6 @@ def page(world):
 @pytest.fixture
 def trial(world):
     return world.begin()
-
-
-def test_only_a_consent_to_take_part_enrols_her_and_she_reads_who_sees_that(trial):
-    grant = f"consent grant --to {trial.study} --purpose HRESCH --node south --as"
-
-    assert "--take-part" in trial.network.run(*grant.split(), "bea").stderr
-    assert "all hospitals will see" in trial.network.run(*grant.split(), "ada", "--take-part").stderr
-
-    trial.export()
-    assert trial.values() == [*BY_RULE, RESULTS["ada"]]
-    shown = trial.operate(f"study show {trial.study}")
-    assert (shown["participants"], shown["participants_estimated"]) == (6, False)
-    assert trial.do(f"study enrolled {trial.study}", "ada")["takes_part"]
-
-
-def test_the_board_sees_who_takes_over_and_the_export_goes_on_in_its_folder(trial):
-    trial.enrol("sam", "researcher")
-    trial.join("ada")
-    trial.export()
-    pseudonym = trial.pseudonym(RESULTS["ada"])
-    trial.do(f"study amend {trial.study} --until 90d", "sam")
-
-    assert "sam at south (was: ren at south)" in on_screen(trial.network, f"study show {trial.study} --node south")
-    trial.amend("--until 90d", "sam")
-
-    assert (trial.export(who="sam")["patients"], trial.pseudonym(RESULTS["ada"])) == (6, pseudonym)
-    assert trial.export(exit_code=4)["code"] == "study.not_yours"
 
 
 def test_she_gets_one_message_when_an_amendment_asks_again(trial):
@@ -246,20 +158,6 @@ def test_after_an_amendment_she_is_not_shown_in_a_study_that_her_rule_must_agree
     trial.do("consent research end", "bea")
 
 
-def test_a_leader_gets_data_as_a_physician_and_as_a_clerk_only_withdrawals(trial):
-    trial.join("ada")
-    trial.operate("practitioner enrol ren --role physician")
-    assert (trial.export()["patients"], trial.reads("ren", "ada", f"--study {trial.study}")) == (6, True)
-
-    trial.operate("practitioner enrol ren --role clerk")
-
-    assert trial.export(exit_code=4)["code"] == "study.not_researcher"
-    assert not trial.reads("ren", "ada", f"--study {trial.study}")
-    trial.do(f"study withdraw {trial.study}", "ada")
-    assert trial.export("--only-withdrawals")["withdrawn_now"] == 1
-    trial.operate("practitioner enrol ren --role researcher")
-
-
 def test_a_researcher_treats_only_a_patient_who_names_her(world):
     world.enrol("nina", "researcher")
     world.do("consent grant --to south --purpose TREAT", "ada")
@@ -268,48 +166,6 @@ def test_a_researcher_treats_only_a_patient_who_names_her(world):
     world.do("consent grant --to nina --purpose TREAT", "ada")
 
     assert world.reads("nina", "ada")
-
-
-def test_a_revocation_names_the_studies_and_a_reinstatement_needs_a_confirmation(trial):
-    said = trial.network.run(*["practitioner", "revoke", "ren", "--node", "south"]).stderr
-    unconfirmed = trial.network.run(*["practitioner", "reinstate", "ren", "--node", "south"])
-
-    assert trial.study[:10] in said
-    assert "practitioner reinstate ren" in said
-    assert (unconfirmed.exit_code, trial.study[:10] in unconfirmed.stderr) == (2, True)
-    assert trial.operate(f"study show {trial.study}")["leaderless"]
-    trial.operate("practitioner reinstate ren --yes")
-    assert trial.export()["patients"] == 5
-
-
-def test_the_researcher_reads_why_the_board_refuses_or_pauses_until_it_approves(trial):
-    def reasons():
-        return [each["reason"] for each in trial.operate(f"study show {trial.study}").get("objections", [])]
-
-    refuse = f"study refuse {trial.study} --reason too-long"
-    assert trial.do(refuse, "board", exit_code=1)["code"] == "study.other_version"
-    trial.do(f"study amend {trial.study} --until 900d")
-    assert trial.do(refuse, "ren", exit_code=4)["code"] == "study.not_board"
-    trial.do(refuse, "board")
-    assert "objects to version 2: too-long" in on_screen(trial.network, f"study show {trial.study} --node south")
-
-    trial.do(f"study stop {trial.study} --reason safety", "board")
-    assert reasons() == ["safety"]
-    trial.amend()
-    assert reasons() == []
-
-
-def test_results_reach_former_participants_who_have_not_withdrawn(trial):
-    trial.join("ada")
-    trial.join("bea")
-    trial.export()
-    trial.do(f"study stop {trial.study}")
-    trial.do(f"study withdraw {trial.study}", "bea")
-
-    returned = trial.return_results()["patients"]
-
-    assert (len(returned), trial.dids["bea"] in returned) == (6, False)
-    assert trial.do(f"study results {trial.study}", "ada")["place"] == "here"
 
 
 def test_the_library_joins_and_exports(trial, monkeypatch):
