@@ -184,8 +184,9 @@ def read_in_both_directions(north: Hospital, south: Hospital) -> None:
         assert sorted(allergies) == sorted(ALLERGIES.values())
         with reader.physician() as client:
             (patient,) = client.matches(f"/Patient?identifier={reader.chart}")
-            for operation in ("$summary", "$everything?_count=100"):
-                bundle = str(client.ask(f"/Patient/{patient['id']}/{operation}"))
+            summary = client.ask(f"/Patient/{patient['id']}/$summary")
+            everything = [*client.pages(f"/Patient/{patient['id']}/$everything?_count=100")]
+            for bundle in (str(summary), str(everything)):
                 assert ALLERGIES[other.name] in bundle
                 assert "OperationOutcome" not in bundle
         pages = ChartPageClient(f"http://{reader.network.place(reader.name).gateway}")
