@@ -1,4 +1,4 @@
-"""A physician at South follows the EHR's link to Rosa, whose stay at North came as HL7 v2 and C-CDA."""
+"""Everyday work with records. A physician at South treats Rosa, whose stay at North came as HL7 v2 and C-CDA."""
 
 from contextlib import closing
 
