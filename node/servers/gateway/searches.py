@@ -72,6 +72,7 @@ _UNKNOWN_STATUS = (
     "Medicines of unknown status are not included, although the patient may take them. "
     "Search with status=active,unknown, or use $summary."
 )
+_NO_CATEGORY = "Records whose sender has stated no category are not included. Search without category to get them."
 _ASK_FOR_WITHDRAWN = (*_STATUSES, "_id", "identifier")
 _IN_LETTERS = ("category", "date", "identifier", "type")
 """The parameters that are compared with a letter's own elements."""
@@ -225,6 +226,9 @@ class ChartSearchScan:
         self._has_codes = all_of_filters(
             token_search_filter(search.get(name), *paths) for name, paths in tokens.items()
         )
+        self._has_other_codes = all_of_filters(
+            token_search_filter(search.get(name), *paths) for name, paths in tokens.items() if name != "category"
+        )
         self._has_status = all_of_filters(
             token_search_filter(search.get(name), *tokens[name]) for name in _STATUSES if name in tokens
         )
@@ -321,12 +325,19 @@ class ChartSearchScan:
                 resource["id"] = self._named.get(candidate.record, candidate.first)
                 chart = opened.charts[candidate.record]
                 result.origins[resource["id"]] = MatchOrigin(self._patient, chart, candidate.custodian)
-                if resource.get("status") == "unknown" and _omits_unknown_medicines(request):
-                    result.gaps.add_note("search.unknown_status", _UNKNOWN_STATUS)
+                self._note_unstated(resource, result)
                 if candidate.record in opened.unnamed:
                     result.gaps.add_unknown_medication(candidate.custodian, resource["id"])
             if resource and (rank := self._rank(candidate, resource)):
                 result.add(candidate, rank[0], self._without_withdrawn_content(resource))
+
+    def _note_unstated(self, resource: Resource, result: SearchResult) -> None:
+        """Add a note if the search filters by a status or a category, and the resource's sender has stated none."""
+        if resource.get("status") == "unknown" and _omits_unknown_medicines(self._asked):
+            result.gaps.add_note("search.unknown_status", _UNKNOWN_STATUS)
+        lacks_category = self._asked.search.get("category") and not resource.get("category")
+        if lacks_category and self._has_other_codes(resource) and not is_entered_in_error(resource):
+            result.gaps.add_note("search.no_category", _NO_CATEGORY)
 
     def _without_withdrawn_content(self, match: Resource) -> Resource:
         if self._hides_withdrawn and is_entered_in_error(match):

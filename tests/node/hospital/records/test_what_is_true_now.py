@@ -407,6 +407,21 @@ async def test_a_cda_document_is_found_by_its_own_type_and_date(town):
     assert (found[0]["description"], faults(found[1]), gaps) == ("Discharge letter", [], [])
 
 
+async def test_a_search_by_category_notes_that_a_result_without_one_is_missing(town):
+    await town.ingest(report(1, "ST|600-7^Blood culture^LN||Staph aureus|||A|||F"))
+    for kind, filters, expected in (
+        ("Observation", {}, (1, False)),
+        ("Observation", {"category": "laboratory"}, (0, True)),
+        ("Observation", {"category": "laboratory", "code": "2823-3"}, (0, False)),
+        ("DiagnosticReport", {"category": "LAB"}, (0, True)),
+    ):
+        query = {"patient": encode_did(PIA.key), **filters}
+
+        bundle = await town.town.gateway.ask("ito", "GET", f"/{kind}", params=query)
+
+        assert (bundle["total"], "search.no_category" in str(bundle)) == expected
+
+
 async def test_a_search_for_active_medicines_notes_that_those_of_unknown_status_are_missing(town):
     for message, status, expected in (
         (prescription(), "active", (1, [])),
