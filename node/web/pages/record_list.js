@@ -25,6 +25,9 @@ const REDRAW_MS = 700; // While records arrive, those that are there are drawn s
 // For the records that somebody has opened: the last attempt to open each.
 const UNDER_WAY = new WeakMap();
 
+/** A record that was withdrawn as another patient's does not open, but the chart lacks nothing without it. */
+export const isMisfiled = ({ error }) => error.code === 'record.misfiled';
+
 /**
  * A patient's records as one reader sees them. At first only their numbers are known: lists and contents come on demand.
  * `purposeOf(records)` says by what each is read, as a list of `[records, purpose, emergency]`.
@@ -37,6 +40,8 @@ export class RecordFile {
   paperwork = new Map();
   onChange = () => {};
   #lists = new Map();
+  /** The category of each misfiled record, by id. The node counts them, because only their custodian knows. */
+  #misfiled = new Map();
 
   static async of(here, patient, purposeOf) {
     return new RecordFile(here, patient, purposeOf, await personOverview(here.me, { patient, overview: 'counts' }));
@@ -49,7 +54,9 @@ export class RecordFile {
 
   get kinds() {
     const placeOf = ({ category }) => (ORDER.includes(category) ? ORDER.indexOf(category) : ORDER.length);
-    return [...this.overview.kinds].sort((a, b) => placeOf(a) - placeOf(b));
+    const misfiled = grouped([...this.#misfiled.values()], (category) => category);
+    const own = this.overview.kinds.map((kind) => ({ ...kind, count: kind.count - (misfiled.get(kind.category)?.length ?? 0) }));
+    return own.sort((a, b) => placeOf(a) - placeOf(b));
   }
 
   get opened() {
@@ -61,8 +68,10 @@ export class RecordFile {
     const open = grouped(this.opened, ({ category }) => category);
     const partial = this.kinds.filter(({ category, count }) => count > (open.get(category)?.length ?? 0)).map(({ category }) => category);
     // A clinician's summary lists all current facts, however many older ones stay closed.
-    const pending = new Set(this.mayWait ? partial : [...this.listed.values()].filter(({ record }) => !this.here.opened.has(record)).map(({ category }) => category));
-    return records.map(({ record, custodian, category, earlier = [], unconverted, outdated }) => {
+    const closed = [...this.listed.values()].filter(({ record }) => !this.here.opened.has(record) && !this.#misfiled.has(record));
+    const pending = new Set(this.mayWait ? partial : closed.map(({ category }) => category));
+    const own = records.filter(({ record }) => !this.#misfiled.has(record));
+    return own.map(({ record, custodian, category, earlier = [], unconverted, outdated }) => {
       const { content } = this.here.opened.get(record);
       const resource = resourceShown(content);
       return {
@@ -81,7 +90,7 @@ export class RecordFile {
       this.#lists.set(which, records.filter((each) => !(each.waits_until && this.mayWait)));
       for (const each of this.#lists.get(which)) this.listed.set(each.record, { ...this.listed.get(each.record), ...each });
     }
-    return this.#lists.get(which);
+    return this.#lists.get(which).filter(({ record }) => !this.#misfiled.has(record));
   }
 
   /** Open records, show the progress in `told`, and return those that failed. */
@@ -98,7 +107,9 @@ export class RecordFile {
     };
     const opening = before.then(() => openRecords(this.here, records, this.purposeOf, told, onOpened));
     for (const { record } of records) underWay.set(record, opening);
-    const failed = await opening;
+    const refused = await opening;
+    for (const { record } of refused.filter(isMisfiled)) this.#misfiled.set(record.record, record.category);
+    const failed = refused.filter((each) => !isMisfiled(each));
     clearTimeout(redraw);
     told.replaceChildren();
     for (const { record } of records) this.failed.delete(record);
@@ -117,6 +128,8 @@ function section(file, { category, count, waiting }) {
   const shown = new Set();
   const content = h('div', { class: 'stack' });
   const told = h('div', { class: 'stack' });
+  const titleOf = (kind) => `${words(`kind.${category}`)} (${words('chart.records', { count: kind?.count ?? 0 })})`;
+  const heading = h('h2', {}, titleOf({ count }));
   const label = (left) => {
     const key = shown.size ? 'records.more' : left > AT_ONCE_MAX ? 'records.showSome' : 'records.show';
     button.textContent = words(key, { count: Math.min(left, AT_ONCE_MAX) });
@@ -131,11 +144,12 @@ function section(file, { category, count, waiting }) {
     for (const each of batch) if (here.opened.has(each.record)) shown.add(each);
     content.replaceChildren(...contentOf(file, [...shown]));
     told.replaceChildren(...failures(here, failed));
-    label(all.length - shown.size);
+    heading.textContent = titleOf(file.kinds.find((each) => each.category === category));
+    label((await file.list(category)).length - shown.size);
   }) });
   label(count - waits);
   return h('section', { class: 'card stack', 'data-kind': category },
-    h('div', { class: 'row spread' }, h('h2', {}, `${words(`kind.${category}`)} (${words('chart.records', { count })})`), button),
+    h('div', { class: 'row spread' }, heading, button),
     waits > 0 && h('p', { class: 'soft' }, words('records.waits', { count: waits })), told, content);
 }
 

@@ -7,7 +7,7 @@ import { words } from '../words/words.js';
 import { gapLines, gapWarning, overviewOf } from './gaps.js';
 import { ownImplants } from './my_implants.js';
 import { ownPurpose } from './my_records.js';
-import { failures, openRecords } from './record_list.js';
+import { failures, isMisfiled, openRecords } from './record_list.js';
 import { otherChartsNote } from './own_charts.js';
 import { doing, h, lead, nothing, present, save, say, summary, troubleWords } from './view.js';
 
@@ -55,7 +55,8 @@ async function take(here, told) {
   const ready = (await currentRecords(here, { charts })).filter((record) => !record.waits_until);
   const failed = [];
   for (let at = 0; at < ready.length; at += AT_ONCE) {
-    failed.push(...await openRecords(here, ready.slice(at, at + AT_ONCE), ownPurpose(here), told));
+    const refused = await openRecords(here, ready.slice(at, at + AT_ONCE), ownPurpose(here), told);
+    failed.push(...refused.filter((each) => !isMisfiled(each)));
     if (here.me !== me) return; // They have signed out.
   }
   const read = ready.filter(({ record }) => here.opened.has(record));

@@ -237,6 +237,7 @@ export default {
   'chart.lastListed': { one: 'zuletzt vor {count} Jahr aufgeführt: noch aktuell?', other: 'zuletzt vor {count} Jahren aufgeführt: noch aktuell?' },
   'chart.endedAt': 'beendet am {day} ({hospital})',
   'chart.change.new': 'Neu',
+  'chart.change.possiblyNew': 'Neu oder fortgeführt',
   'chart.change.changed': 'Geändert',
   'chart.change.rewritten': 'Geändert oder umformuliert',
   'chart.change.stopped': 'Beendet',

@@ -237,6 +237,7 @@ export default {
   'chart.lastListed': { one: 'last listed {count} year ago: still taken?', other: 'last listed {count} years ago: still taken?' },
   'chart.endedAt': 'ended {day} at {hospital}',
   'chart.change.new': 'New',
+  'chart.change.possiblyNew': 'New or continued',
   'chart.change.changed': 'Changed',
   'chart.change.rewritten': 'Changed or reworded',
   'chart.change.stopped': 'Ended',

@@ -354,3 +354,24 @@ test('the alerts name a hospital that copies none, in a plain note', async () =>
   Object.assign(copies[1].as_of, { Consent: read, ServiceRequest: read });
   assert.match((await pageOf([order()], 0, { copies })).summary.wording, /Alerts and advance directives of North are not included/);
 });
+
+test("a record that was withdrawn as another patient's leaves no gap", async () => {
+  const own = [order(), 'A letter'].map((content) => ({ hospital: 'North', content }));
+  const misfiled = own.map((each) => ({ ...each, hospital: 'East' }));
+  async function textOf(records) {
+    const { page } = await openChart(records, { silent: 'East', refusal: 'record.misfiled' });
+    for (const button of page.all('.show')) await button.happens('click');
+    return page.textContent;
+  }
+
+  assert.equal(await textOf([...own, ...misfiled]), await textOf(own));
+});
+
+test("a stay's changes do not omit a medicine that has no start", async () => {
+  const stay = { resourceType: 'Encounter', status: 'finished', class: { code: 'IMP' }, period: { start: '2026-11-30', end: '2026-12-03' } };
+  const started = order({ medicationCodeableConcept: { text: 'Oxycodone' }, dosageInstruction: [{ timing: { repeat: { boundsPeriod: { start: '2026-12-01' } } } }] });
+  const changesOf = async (...orders) => [...(await pageOf([stay, ...orders])).summary.querySelectorAll('[data-change] :is(dt, strong)')].map((each) => each.textContent);
+
+  assert.deepEqual(await changesOf(order(), started), ['New', 'Oxycodone', 'New or continued', 'Digoxin']);
+  assert.deepEqual(await changesOf(order()), []);
+});

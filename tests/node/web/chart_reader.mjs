@@ -16,7 +16,7 @@ const categoryOf = ({ resourceType = '' }) => Object.entries(CATEGORIES).find(([
  * The `silent` hospital hands nothing over, each category has `unopened` more records, and `incomplete` are the node's gaps.
  * `Drawing` is another version of the chart's class.
  */
-export async function openChart(records, { silent, unopened = 0, incomplete, scope, copies, recalls = [], isPlain, Drawing = Chart } = {}) {
+export async function openChart(records, { silent, refusal = 'custodian.unreachable', unopened = 0, incomplete, scope, copies, recalls = [], isPlain, Drawing = Chart } = {}) {
   const rows = records.map(({ hospital, content, record, category, ...listed }, place) =>
     ({ record: record ?? `r-${place}`, custodian: hospital, category: category ?? categoryOf(content), earlier: [], ...listed }));
   const kinds = [...new Set(rows.map(({ category }) => category))]
@@ -27,8 +27,8 @@ export async function openChart(records, { silent, unopened = 0, incomplete, sco
     kinds, incomplete, scope, ehr_copies: copies, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)).sort((a, b) => a.category.localeCompare(b.category)),
   }));
   const here = { me: { kind: 'staff', member: 'South' }, names: { hospital: String, hospitals: String }, hospitals: { member: 'South' }, opened };
-  const unreachable = () => Promise.reject(Object.assign(new Error(), { code: 'custodian.unreachable' }));
-  const file = new RecordFile(here, 'did:key:otto', unreachable, { kinds, incomplete });
+  const refuse = () => Promise.reject(Object.assign(new Error(), { code: refusal }));
+  const file = new RecordFile(here, 'did:key:otto', refuse, { kinds, incomplete });
   file.recalls = { recalls, unanswered: [] };
   const chart = new Drawing(file, { isPlain });
   // Drawing takes most of the time, so the steps between the first record and the last are left out.

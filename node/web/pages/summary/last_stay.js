@@ -50,7 +50,7 @@ const areSame = (a, b) => areOneProduct(a, b) && (doseOf(a) === doseOf(b) || !do
 const changeOf = (kind, medicine, earlier = []) => ({
   kind,
   title: medicine.title,
-  value: ['new', 'changed', 'rewritten'].includes(kind) ? medicine.dosage : '',
+  value: ['new', 'possiblyNew', 'changed', 'rewritten'].includes(kind) ? medicine.dosage : '',
   before: unique(earlier.map((each) => unique([each.title !== medicine.title && each.title, each.regimen !== medicine.regimen && each.dosage]).join(', '))).join('; '),
   // Only the list's own hospital knows all of it.
   isInferred: kind === 'unlisted' && !medicine.omission,
@@ -83,7 +83,9 @@ function medicineChanges(stay, medicines) {
     const kind = replaced.every((each) => areOneProduct(each, medicine)) ? 'rewritten' : 'changed';
     if (replaced.length) return [changeOf(kind, medicine, replaced)];
     // Without a start or an earlier list, it may have been taken for years.
-    const hasStart = medicine.start.when && !extensionsOf(medicine.resource, 'continued').length;
+    const isContinued = extensionsOf(medicine.resource, 'continued').length > 0;
+    if (!medicine.start.when && !isContinued && !before.length) return [changeOf('possiblyNew', medicine)];
+    const hasStart = medicine.start.when && !isContinued;
     const isNew = hasStart ? !isBefore(medicine.start, stay) : before.length > 0;
     return isNew ? [changeOf('new', medicine)] : [];
   });
@@ -91,6 +93,8 @@ function medicineChanges(stay, medicines) {
   const stopped = gone.filter((each) => each.hospital === stay.hospital && ENDED.includes(each.state) && isAround(stoppedBy(each), stay));
   const unlisted = gone.filter(({ omission, missingFrom }) => [omission, ...missingFrom].some((each) => each?.hospital === stay.hospital && isAround(each, stay)));
   const changes = [...begun, ...stopped.map((each) => changeOf('stopped', each)), ...unlisted.map((each) => changeOf('unlisted', each))];
+  // Alone, these would only repeat the list of medicines. Beside a change, their absence would say that they are not new.
+  if (changes.every(({ kind }) => kind === 'possiblyNew')) return [];
   return [...grouped(changes, (/** @type {Change} */ { title, value }) => `${title.toLowerCase()}\n${value}`).values()]
     .map((same) => same.find((/** @type {Change} */ { isInferred }) => !isInferred) ?? same[0]);
 }
