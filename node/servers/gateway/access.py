@@ -452,6 +452,16 @@ async def _kinds_referred_to(
     return kinds
 
 
+_ONLY_TARGETS = {
+    "result": "Observation",
+    "encounter": "Encounter",
+    "medicationReference": "Medication",
+    "priorPrescription": "MedicationRequest",
+    "imagingStudy": "ImagingStudy",
+}
+"""R4 allows no other type in these elements, even if the caller cannot read the record."""
+
+
 def _shown(
     request: FhirRequest, stored: Resource, record: ReadRecord, patient: LocalPatient, kinds: Mapping[str, str]
 ) -> Resource:
@@ -464,8 +474,9 @@ def _shown(
     called = {
         str(each["reference"]): patient.reference for each in objects_in_element(stored, subject) if "reference" in each
     }
-    if stored["resourceType"] == "DiagnosticReport":  # R4 allows no other type, even if the caller cannot read it.
-        kinds = {**dict.fromkeys(untyped_record_references(stored.get("result")), "Observation"), **kinds}
+    for element, kind in _ONLY_TARGETS.items():
+        if records := [*untyped_record_references(stored.get(element))]:
+            kinds = {**dict.fromkeys(records, kind), **kinds}
     references = ReferenceRewriter(
         "" if record.custodian == request.configuration.member else record.custodian, kinds, called
     )
