@@ -4,6 +4,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from functools import partial
 
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS, resource_of
 from tests.simulation.years.stories.model import WARDS, Fact, Person, with_corrected_day
@@ -207,6 +208,20 @@ async def end_wrong_death(s: Scene) -> None:
     s.person.died_at = ""
 
 
+@event(when=_is_surely_in_bed, weight=3, alive=True)
+async def end_opt_out_of_ehr(s: Scene) -> None:
+    """{s.person} opts out in the EHR of {s.at}. The desk ends that, and the EHR repeats the old form"""
+    form = f"CON|1|001{'|' * 9}R||{time.strftime('%Y%m%d%H%M%S+0000', time.gmtime(s.now_s))}"
+    await _report(s, "A31", s.ehr.pid(s.person), form)
+    s.person.protected_at = s.at
+    await s.everybody_asks(RARE_MOMENT)
+    await s.desk(f"patient object {s.number} --withdraw")
+    s.person.protected_at = ""
+    await _report(s, "A08", s.ehr.pid(s.person), form)
+    # A restore would replay the messages, and the desk would have to decide again.
+    await s.back_up()
+
+
 @event(when=lambda s: s.has_fhir and _is_surely_in_bed(s), weight=2, alive=True)
 async def end_merged_protection(s: Scene) -> None:
     """{s.person} returns to {s.at} unidentified and protected. After the merge, the EHR and the desk end that"""
@@ -312,8 +327,8 @@ def _has_feed(s: Scene) -> bool:
     )
 
 
-async def _send_result(s: Scene, fact: Fact) -> None:
-    if not await s.ehr.send_message(s.ehr.result_message(fact)):
+async def _send_result(s: Scene, fact: Fact, *visit: str) -> None:
+    if not await s.ehr.send_message(s.ehr.result_message(fact, *visit)):
         raise RefusedError("ORU is not accepted")
 
 
@@ -331,6 +346,27 @@ async def correct_result(s: Scene) -> None:
     s.result.change(s.now_s, marker=s.world.new_marker())
     s.remarks.append(f"to {s.result.now.marker}")
     await _send_result(s, s.result)
+
+
+@event(when=lambda s: _has_feed(s) and s.other and s.other.lets_add_records(s.at) and not s.other.reviews, weight=10)
+async def move_visit(s: Scene) -> None:
+    """{s.at} enters a visit of {s.other} with a result under the MRN of {s.person}, and then moves it"""
+    number = s.world.new_number()
+    visit = f"PV1|1|O{'|' * 17}{number}"
+    with replace(s, person=s.other).importing("Observation") as fact:
+        fact.is_converted = fact.is_from_feed = True
+        await _send_result(s, replace(fact, versions=[replace(fact.now, owner=s.person)]), visit)
+    await _report(s, "A45", s.ehr.pid(s.other), f"MRG|{s.number}||||{number}")
+    await _send_result(s, fact, visit)
+    for person in (s.person, s.other):
+        person.reviews.add(s.at)
+    s.concerns_the_hospital()
+    await s.everybody_asks(RARE_MOMENT)
+    (task,) = (each for each in (await s.desk("patient worklist"))["tasks"] if each["kind"] == "moved_visit")
+    await s.desk(f"patient worklist --done {task['task']}")
+    await s.work_off_tasks()
+    # A restore would replay the messages, and ask the desk again.
+    await s.back_up()
 
 
 async def _import_original(s: Scene, kind: str, write: Callable[[Fact], str]) -> None:
@@ -351,6 +387,15 @@ async def import_hl7_result(s: Scene) -> None:
 async def import_ccda(s: Scene) -> None:
     """An allergy of {s.person} reaches {s.at} in a C-CDA document"""
     await _import_original(s, "AllergyIntolerance", s.ehr.allergy_document)
+
+
+@event(when=_is_in_bed, weight=8)
+async def replace_document(s: Scene) -> None:
+    """A C-CDA of {s.person} reaches {s.at}, and then its replacement with another allergy"""
+    await import_ccda(s)
+    replaced = s.world.facts[-1]
+    await _import_original(s, "AllergyIntolerance", partial(s.ehr.allergy_document, replaced=replaced))
+    replaced.change(s.now_s, is_deleted=True)
 
 
 @event(when=lambda s: s.converted, weight=6)

@@ -19,7 +19,7 @@ CCDA = """<ClinicalDocument xmlns="urn:hl7-org:v3" xmlns:xsi="http://www.w3.org/
 <title>Summary of care {serial}</title><effectiveTime value="{day}"/>
 <recordTarget><patientRole><id root="{oid}" extension="{mrn}"/><patient>
 <name><given>{person.given}</given><family>{person.family}</family></name><birthTime value="{born}"/>
-</patient></patientRole></recordTarget>
+</patient></patientRole></recordTarget>{related}
 <component><structuredBody><component><section><code code="48765-2" codeSystem="2.16.840.1.113883.6.1"/>
 <title>Allergies</title><text>Narrative: finding {marker}</text>
 <entry><act classCode="ACT" moodCode="EVN"><templateId root="2.16.840.1.113883.10.20.22.4.30"/>
@@ -30,6 +30,8 @@ CCDA = """<ClinicalDocument xmlns="urn:hl7-org:v3" xmlns:xsi="http://www.w3.org/
 <code nullFlavor="OTH"><originalText>finding {marker}</originalText></code>
 </playingEntity></participantRole></participant></observation></entryRelationship></act></entry>
 </section></component></structuredBody></component></ClinicalDocument>"""
+REPLACES = """<relatedDocument typeCode="RPLC">
+<parentDocument><id root="2.999.7" extension="d{serial}"/></parentDocument></relatedDocument>"""
 
 
 def _serial_and_day(fact: Fact, day_format: str) -> tuple[int, str]:
@@ -122,7 +124,7 @@ class Ehr:
         fields |= {13: "".join(person.phones[-1:]), 30: "Y" if person.died_at == self._hospital else "N"}
         return "|".join(["PID", *(fields.get(place, "") for place in range(1, 31))])
 
-    def result_message(self, fact: Fact) -> str:
+    def result_message(self, fact: Fact, *visit: str) -> str:
         serial, day = _serial_and_day(fact, "%Y%m%d")
         status = "C" if len(fact.versions) > 1 else "F"
         if fact.now.is_deleted:
@@ -133,17 +135,21 @@ class Ehr:
                 self._header("LAB", "ORU^R01"),
                 # Without PID-30: the model has the EHR's deaths, whose correction would not end that of a file.
                 self.pid(fact.now.owner).rpartition("|")[0],
+                *visit,
                 f"OBR|1||o{serial}|{test}|||{day}{'|' * 18}{status}",
                 f"OBX|1|NM|{test}||{fact.now.marker}|%|||||{status}",
             ]
         )
 
-    def allergy_document(self, fact: Fact) -> str:
+    def allergy_document(self, fact: Fact, replaced: Fact | None = None) -> str:
         person = fact.now.owner
         serial, day = _serial_and_day(fact, "%Y%m%d")
         ids = {"oid": NUMBER_SYSTEMS[self._hospital].removeprefix("urn:oid:"), "mrn": person.numbers[self._hospital]}
         born = person.born.replace("-", "")
-        return CCDA.format(serial=serial, day=day, person=person, born=born, marker=fact.now.marker, **ids)
+        related = REPLACES.format(serial=_serial_and_day(replaced, "")[0]) if replaced else ""
+        return CCDA.format(
+            serial=serial, related=related, day=day, person=person, born=born, marker=fact.now.marker, **ids
+        )
 
     def _header(self, sender: str, kind: str) -> str:
         at = self._hospital
