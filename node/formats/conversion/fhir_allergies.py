@@ -9,7 +9,7 @@ _DATES = ("onsetDateTime", "onsetPeriod", "lastOccurrence", "recordedDate")
 _CODED = ("clinicalStatus", "verificationStatus", "type", "category", "criticality", "code")
 
 
-def redact_fhir_allergy(allergy: Json, record: str) -> Conversion:
+def redact_fhir_allergy(allergy: Json, record: str, *, hides_substance: bool = False) -> Conversion:
     """Return the allergy without its sensitive words, or its stand-in. ``record`` keeps that one fact's id stable.
 
     Only known elements are copied: a narrative, an extension, a recorder or a visit may all reveal the topic.
@@ -23,7 +23,7 @@ def redact_fhir_allergy(allergy: Json, record: str) -> Conversion:
     substances = [*_objects_at(allergy, "code"), *_objects_at(allergy, "reaction.substance")]
     has_modifier = any("modifierExtension" in each for each in (allergy, *reactions))
     is_understood = substances and all(map(_has_name, substances)) and not has_modifier
-    redacted = without_sensitive_text(copy) if is_understood else None
+    redacted = without_sensitive_text(copy) if is_understood and not hides_substance else None
     if redacted is None and not is_current_allergy(allergy):
         return Conversion(format="fhir")
     # With the same dates, it is in the same periods of the patient's consents.

@@ -49,6 +49,12 @@ def without_sensitive_text(allergy: Json) -> Json | None:
     return None if _find_topics(rest) else rest
 
 
+def has_sensitive_substance(allergy: Json) -> bool:
+    """Tell whether the substance alone reveals a topic."""
+    substances = (*values_at(allergy, "code"), *values_at(allergy, "reaction.substance"))
+    return any(_find_topics({"code": substance}) for substance in substances)
+
+
 def _find_topics(elements: Json) -> frozenset[str]:
     return frozenset(classify_resource({"resourceType": "AllergyIntolerance"} | elements, None, MAXYEAR).guessed_labels)
 

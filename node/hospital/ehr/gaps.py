@@ -31,6 +31,7 @@ from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
 from node.hospital.people.linked_charts import ChartRelationStore
+from node.hospital.records.conversion.pending_allergies import PendingAllergies
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Drop
@@ -39,16 +40,20 @@ from node.ledger.contracts.entries import (
     CUSTODIANS,
     MEMBER_NAMES,
     PEOPLE,
+    Patient,
     former_hospitals,
     is_member_or_successor,
     latest_successor_or_self,
 )
+from node.ledger.contracts.record_state import require_record
 from node.ledger.contracts.signers import DELEGATES, active_members_or_successors, may_read_as_patient_or_delegate
 from node.ledger.network.peers import NO_SUCH_SERVICE
 from node.ledger.views.rendering import format_time_ms
 
 REQUEST_TIMEOUT_S = 2.0
 """A clinician waits for this."""
+CONVERSION_WAIT_S = 0.25
+"""How long one request waits for the conversion of an allergy. The asker repeats it."""
 SILENCE_S = 60.0
 """How long an unresponsive member is skipped, if its silence does not count as a gap."""
 _SOURCES = ValueFamily(
@@ -118,6 +123,7 @@ GAPS_SERVICE_V1: PeerRpcMethod[ChartCoverageRequestV1, ChartCoverageResponseV1] 
     logger="caretrace.source",
 )
 _UNREACHABLE = ChartSyncCoverage(lacks=(CoverageGap("unreachable", ()),))
+_ALLERGY = "AllergyIntolerance"
 _DEFAULT_QUERY = SyncCoverageQuery()
 
 
@@ -141,10 +147,17 @@ class ChartGapExchange:
     awaited = RequiredHook[Callable[[bytes], frozenset[str]]]()
     own = RequiredHook[Callable[[bytes, SyncCoverageQuery], Awaitable[ChartSyncCoverage | None]]]()
 
-    def __init__(self, context: MemberContext, data_keys: DataKeyStore, relations: ChartRelationStore) -> None:
+    def __init__(
+        self,
+        context: MemberContext,
+        data_keys: DataKeyStore,
+        relations: ChartRelationStore,
+        allergies: PendingAllergies,
+    ) -> None:
         self._context = context
         self._data_keys = data_keys
         self._relations = relations
+        self._allergies = allergies
         self.has_mrn_system = False
         self.has_feed = False
         self._sources: set[str] | None = None
@@ -232,10 +245,26 @@ class ChartGapExchange:
 
     async def _own_coverage(self, patient: bytes, query: SyncCoverageQuery) -> ChartSyncCoverage | None:
         try:
-            return await self.own(patient, query) if await self._may_have_gaps(patient) else None
+            found = await self.own(patient, query) if await self._may_have_gaps(patient) else None
+            return await self._with_pending_allergies(found, patient, query)
         except VaultError as error:
             log.error("cannot determine the gaps in a patient's chart: %s", error)
             return _UNREACHABLE
+
+    async def _with_pending_allergies(
+        self, found: ChartSyncCoverage | None, patient: bytes, query: SyncCoverageQuery
+    ) -> ChartSyncCoverage | None:
+        """The patient needs no conversion, because no topic is kept from her."""
+        if query.is_own or self._context.member not in self._hospitals_of(patient):
+            return found
+        is_read = query.reads(_ALLERGY)
+        if await self._allergies.convert(patient, CONVERSION_WAIT_S if is_read else 0):
+            return found
+        found = found or ChartSyncCoverage()
+        lacks = found.lacks
+        if not any(gap.cause == "copying" and gap.concerns([_ALLERGY]) for gap in lacks):
+            lacks += (CoverageGap("copying", (_ALLERGY,)),)
+        return replace(found, lacks=lacks, is_rereading=found.is_rereading or is_read)
 
     async def _ask(self, member: str, request: ChartCoverageRequest) -> ChartCoverageResponse | None:
         """Return a member's response, even from release 0.6.0. Earlier releases have no EHR connection."""
@@ -289,14 +318,20 @@ class ChartGapExchange:
         is_believed = self._sponsors_patient_or_delegate(peer, patient)
         query = request.question if is_believed else SyncCoverageQuery(fresh=request.question.fresh)
         if not self.has_mrn_system:
-            # It copies no records for which the peer must wait. Only the gaps may show that a chart has links.
-            return ChartCoverageResponse(0, await self._own_coverage(patient, query))
+            # The peer must only wait for a conversion that has just ended. Only the gaps may show a chart's links.
+            coverage = await self._own_coverage(patient, query)
+            return ChartCoverageResponse(self._height_of_newest_record(patient) if is_concerned else 0, coverage)
         coverage = await self._own_coverage(patient, query) if is_current or not is_concerned else _UNREACHABLE
         if coverage == ChartSyncCoverage() and is_concerned and query != request.question:
             coverage = ChartSyncCoverage(lacks=(CoverageGap("not_copied", ()),))
         if coverage is None and self.has_feed:
             coverage = ChartSyncCoverage()  # After None, the peer would not take this node's silence for a gap.
         return ChartCoverageResponse(context.ledger.head.height, coverage)
+
+    def _height_of_newest_record(self, patient: bytes) -> int:
+        person = PEOPLE.get(self._context.state, patient)
+        newest = person.newest_record if isinstance(person, Patient) else None
+        return require_record(self._context.state, newest).height if newest else 0
 
     def _sponsors_patient_or_delegate(self, member: str, patient: bytes) -> bool:
         state = self._context.state

@@ -526,7 +526,8 @@ class ChartSynchroniser:
             except EhrDownError:
                 raise
             except EhrError as error:
-                sync_result.problems.append(self._ingester.problem(kind, error.code, error))
+                problem = self._ingester.problem(kind, error.code, error)
+                sync_result.problems.append(replace(problem, may_be_ccda=self._withholds_documents(kind, error)))
                 continue
             found |= matches.resources
             is_restricted |= matches.is_restricted
@@ -544,6 +545,10 @@ class ChartSynchroniser:
         if kind in self._ehr.plan.only_directives:
             return await in_thread(_directives_among, found, target)
         return found
+
+    def _withholds_documents(self, kind: str, error: EhrError) -> bool:
+        """Without the scope, the hospital shares nobody's documents. That must not put all allergies in doubt."""
+        return kind == "DocumentReference" and isinstance(error, EhrRefusedError) and not self._ehr.lacks_scope(kind)
 
     async def _record_permission(
         self, target: ChartSyncTarget, kind: str, found: Mapping[str, bytes], sync_result: SyncResult

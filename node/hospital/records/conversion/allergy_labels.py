@@ -1,11 +1,13 @@
-"""Finds the labels that a derived allergy has only for words that its newest version no longer has."""
+"""Finds the labels that a derived allergy has only for the words of an earlier version, or of a similar record."""
 
 import logging
 from datetime import MAXYEAR
 
+from caretrace.protocol.ids import IdKind
 from node.formats.analysis.classification import classify_resource
 from node.formats.analysis.identity_keys import NOT_STRICT
 from node.formats.fhir.file_formats import parse_resource
+from node.hospital.records.conversion.label_origins import LabelOrigins
 from node.hospital.records.conversion.plan import UNREADABLE
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.request import IngestComponents
@@ -32,15 +34,22 @@ def find_outdated_labels(components: IngestComponents, chart: IngestRecordLookup
 
 
 def _find_guessed_labels(components: IngestComponents, chart: IngestRecordLookup, versions: list[bytes]) -> set[str]:
-    """Return the labels that the version which added them last explains by its own words."""
+    """Return the labels that the version which added them last explains by its own words, or has inherited."""
     guessed = set[str]()
     before = set[str]()
+    inherited = _find_inherited_guesses(LabelOrigins(components, chart), IdKind.RECORD.id(versions[0]))
     for version in versions:
         now = chart.topics_of_version(version, require_record(components.ledger.state, version))
         if added := now - before:
-            guessed = (guessed - added) | (added & _guess_labels(components, version))
+            explained = _guess_labels(components, version).union(inherited if version == versions[0] else ())
+            guessed = (guessed - added) | (added & explained)
         before = now
     return guessed
+
+
+def _find_inherited_guesses(origins: LabelOrigins, allergy: str) -> set[str]:
+    """A sensitive substance stays hidden under any name. The similar record has a stand-in."""
+    return set() if origins.is_substance_sensitive_elsewhere(allergy) else origins.guessed_for_similar(allergy)
 
 
 def _is_readable_and_derived(components: IngestComponents, version: bytes) -> bool:

@@ -186,6 +186,8 @@ class RecordConverter:
                 why = f"the ledger has refused a record ({refusal[0]})"
                 plan.converted.gaps += (ConversionGap(each, why) for each in kinds)
                 plan.records.clear()
+        # A new allergy may have inherited a label, which is checked like that of a stored one.
+        plan.records = {name: record for name, record in plan.records.items() if not self._is_labelled_allergy(record)}
         if not all(map(plan.records.get, plan.stated)):
             chart = await in_thread(IngestRecordLookup, components.fact_store, patient)
         await self._remove_outdated_labels(chart, plan)
@@ -201,6 +203,9 @@ class RecordConverter:
                 await self._convert_one(patient, first, cache) if newest != plan.converted.version else set()
             )
         return plan.others
+
+    def _is_labelled_allergy(self, record: str) -> bool:
+        return may_be_sensitive_allergy(RECORDS.get(self._components.ledger.state, IdKind.RECORD.parse(record)))
 
     async def _remove_outdated_labels(self, chart: IngestRecordLookup, plan: ConversionPlan) -> None:
         """A version inherits all labels, so one sensitive word would hide an allergy for good. Old ones keep theirs."""

@@ -616,9 +616,15 @@ def _parsed(entry: IngestEntry, settings: ConversionSettings = NO_SETTINGS) -> I
     metadata = delivery.about
     if entry.converts and is_convertible(delivery.content, resource):
         metadata = _as_original(metadata)
-    elif resource and facts.type == "AllergyIntolerance" and _stated_labels(metadata) - {*security_labels(resource)}:
+    elif resource and _may_label_allergies(facts) and _stated_labels(metadata) - {*security_labels(resource)}:
         metadata = replace(metadata, role=ConversionRoleFlags.LABELLED)  # Its content would not show that later.
     return changed(delivery, resource=resource, facts=_with_source(facts, delivery), about=metadata, original=original)
+
+
+def _may_label_allergies(facts: DeduplicationKeys) -> bool:
+    """A letter passes its labels to a C-CDA that replaces it. One from the EHR has them all in its content."""
+    is_sent_letter = facts.type == "DocumentReference" and facts.address.system != EHR_SYSTEM
+    return is_sent_letter or facts.type == "AllergyIntolerance"
 
 
 def _as_original(metadata: RecordMetadata) -> RecordMetadata:

@@ -9,6 +9,7 @@ import trio
 from caretrace.protocol.consent import Exclude, Grant, Provision
 from node.formats.fhir.mrn import DESK_SYSTEM
 from node.formats.fhir.patient_matching import traits_of
+from node.hospital.ehr.fhir.client import EhrClient
 from node.hospital.ehr.fhir.workers import CHARTS_AT_ONCE
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.people.name_requests import PatientQuery
@@ -229,6 +230,19 @@ async def test_a_document_that_is_not_copied_is_a_gap_in_the_allergies_if_it_may
 
     assert await town.problems()
     assert (await town.search(ALLERGY))[1] == gaps
+
+
+@pytest.mark.parametrize(("has_scope", "gaps"), [(True, ["source.refused"]), (False, [])])
+async def test_refused_documents_are_a_gap_in_the_allergies_unless_the_ehr_shares_none(
+    town, monkeypatch, has_scope, gaps
+):
+    monkeypatch.setattr(EhrClient, "lacks_scope", lambda _, kind: kind == "DocumentReference" and not has_scope)
+    town.ehr.intercept = lambda path: outcome(403, "restricted") if path.startswith("DocumentReference") else None
+
+    await copy(town, PENICILLIN)
+
+    assert (await town.search(ALLERGY))[1] == gaps
+    assert "source.refused" in (await town.search("DocumentReference"))[1]
 
 
 async def test_a_prescription_gets_its_medicine_and_a_letter_its_document_also_later(town):

@@ -5,19 +5,25 @@ North has Ada's allergies in one format. South admits her, and its physician rea
 
 import json
 from base64 import b64decode
+from unittest.mock import patch
 
 import pytest
+import trio
 
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
 from node.formats.fhir.elements import values_at
-from node.hospital.records.ingest.planner import IngestItem
+from node.hospital.ehr import gaps
+from node.hospital.records.conversion.converter import RecordConverter
+from node.hospital.records.ingest.planner import IngestError, IngestErrorKind, IngestItem
 from node.hospital.records.ingest.request import IMPORT, IngestEntry
 from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message
+from tests.support.patience import PATIENCE_S
 from tests.support.two_ehrs import ALLERGY, in_region
 
+BUSY = IngestError(IngestErrorKind.BUSY, "node.busy", "try again")
 PRIVATE_WORDS = ["HIV rash", "Abacavir"]
 REACTION = (
     f'<entryRelationship typeCode="MFST"><observation>{cda_code("HIV rash", "value")}</observation></entryRelationship>'
@@ -61,7 +67,6 @@ async def admit_with_allergies(north, south, form, private_at):
         about = RecordMetadata(patient=north.chart("4711"), categories=())
         item = IngestItem(content=FILES[form], resource=None, facts=NO_IDENTITY_KEYS, about=about, is_unclassified=True)
         await IngestService(north.node.ingest_components).ingest([IngestEntry(item, IMPORT, converts=True)])
-        await north.node.conversions.step()
 
 
 async def read_chart(south):
@@ -107,8 +112,42 @@ async def test_a_reader_gets_each_allergy_or_its_stand_in_and_no_private_word(
     north.start(discovery_partners=("south", *silent))
     south.start(discovery_partners=("north", *silent))
     await admit_with_allergies(north, south, form, private_at)
+    await north.node.conversions.step()
     assert await read_chart(south) == expected(form, is_open)
 
     await break_glass(south)
 
     assert await read_chart(south) == expected(form, is_open_in_emergency)
+
+
+@pytest.mark.parametrize(("form", "private_at"), [("FHIR", "nowhere"), *((form, "north") for form in ("FHIR", *FILES))])
+@in_region
+async def test_an_unfinished_conversion_is_the_same_gap_for_every_reader(north, south, form, private_at):
+    north.start(discovery_partners=("south",))
+    south.start(discovery_partners=("north",))
+    with patch.object(gaps, "REREAD_S", 0), patch.object(RecordConverter, "convert", side_effect=BUSY):
+        await admit_with_allergies(north, south, form, private_at)
+        assert "source.copying" in await south.see("901")
+        assert "source.copying" not in await south.see("901", "Condition")
+
+    await north.node.conversions.step()
+
+    assert await south.see("901") == expected(form, private_at == "nowhere")[0]
+
+
+@in_region
+async def test_the_first_search_converts_what_an_earlier_release_has_stored_and_waits_for_that(north, south):
+    north.start(discovery_partners=("south",))
+    south.start(discovery_partners=("north",))
+    with patch.object(RecordConverter, "convert", return_value=None):
+        await admit_with_allergies(north, south, "FHIR", "north")
+        await north.node.conversions.step()
+    await south.gateway()
+
+    with patch.object(gaps, "REREAD_S", PATIENCE_S):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(north.node.conversions.run)
+            found = await south.see("901")
+            nursery.cancel_scope.cancel()
+
+    assert found == ["Latex", UNNAMED_SUBSTANCE, "Sulfa"]

@@ -5,8 +5,10 @@ from base64 import b64decode
 from unittest.mock import patch
 
 import pytest
+from starlette.datastructures import Headers
 
 from caretrace.protocol.ids import IdKind
+from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion import cda, hl7_messages
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2
 from node.formats.conversion.sensitive_allergies import UNNAMED_SUBSTANCE
@@ -14,8 +16,12 @@ from node.formats.fhir.elements import values_at
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import IngestExecutor
+from node.hospital.records.ingest.planner import IngestItem
+from node.hospital.records.ingest.request import IMPORT, IngestEntry
+from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.ingest.uploads import RecordMetadata
-from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message
+from node.servers.api.uploaded_files import with_file_name
+from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message, letter
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import entry
@@ -182,6 +188,65 @@ async def test_a_fhir_allergy_outlasts_the_label_that_was_guessed_for_its_visit(
     visit = {"resourceType": "Encounter", "id": "visit-of-pia", "status": "finished", "type": [{"text": "HIV clinic"}]}
     allergy = fhir_allergy(encounter={"reference": "Encounter/visit-of-pia"})
     _, whole = await town.ingest_together([json.dumps(visit).encode(), allergy])
+    await exclude_hiv(town)
+
+    assert (await town.search(ALLERGY), await town.can_read(whole.deposited.record)) == (["Penicillin"], False)
+
+
+async def test_an_allergy_refers_to_its_visit_as_an_encounter_even_if_the_reader_may_not_read_that(town):
+    visit = {"resourceType": "Encounter", "id": "visit-of-pia", "status": "finished"}
+    allergy = fhir_allergy(encounter={"reference": "Encounter/visit-of-pia"})
+    stored, _ = await town.ingest_together([json.dumps(visit).encode(), allergy])
+    town.exclude(records=(stored.deposited.record,))
+
+    (found,), _ = await town.resources(ALLERGY)
+
+    assert found["encounter"]["reference"].startswith("Encounter/")
+
+
+def coded(name):
+    return {"text": name, "coding": [{"system": "urn:oid:2.999.9", "code": "Ziagen"}]}
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "expected"),
+    [
+        (IN_A_NOTE, fhir_allergy(id="second-allergy", criticality="high"), ["Penicillin"]),
+        (IN_A_NOTE, allergy("Penicillin"), ["Penicillin"]),
+        (IN_A_NOTE | {"meta": HIV}, fhir_allergy(id="second-allergy", criticality="high"), []),
+        (IN_A_NOTE | {"meta": HIV}, allergy("Penicillin"), []),
+        ({"code": coded("Abacavir")}, fhir_allergy(id="second-allergy", code=coded("Abamune")), [UNNAMED_SUBSTANCE]),
+    ],
+    ids=["FHIR", "converted", "stated, FHIR", "stated, converted", "a brand"],
+)
+async def test_only_a_stated_label_of_a_similar_record_closes_an_allergy(town, earlier, later, expected):
+    first = await town.ingest(fhir_allergy(**earlier))
+    await town.ingest(later)
+    await town.erase(first)
+    await exclude_hiv(town)
+
+    assert await town.search(ALLERGY) == expected
+
+
+@pytest.mark.parametrize(("stated", "expected"), [((), ["Latex"]), (("HIV",), [])])
+async def test_only_a_stated_label_of_an_imported_letter_closes_its_replacements_allergy(town, stated, expected):
+    plain = letter(b"She has an HIV infection", contentType="text/plain") | {"id": "first-letter"}
+    replaces = [{"code": "replaces", "target": {"reference": "DocumentReference/first-letter"}}]
+    summary = letter(ccd(("48765-2", cda_allergy("Latex")))) | {"id": "second-letter", "relatesTo": replaces}
+    await town.ingest(json.dumps(plain).encode(), *stated)
+    replacement = await town.ingest(json.dumps(summary).encode())
+    await exclude_hiv(town)
+
+    assert (await town.search(ALLERGY), await town.can_read(replacement)) == (expected, False)
+
+
+@pytest.mark.parametrize("content", [fhir_allergy(), allergy("Penicillin")], ids=["FHIR", "converted"])
+async def test_an_allergy_outlasts_the_label_that_was_guessed_from_its_files_name(town, content):
+    headers = Headers({"content-disposition": "attachment; filename=hiv-clinic.txt"})
+    about, _ = with_file_name(RecordMetadata(patient=PIA.key, categories=()), headers)
+    item = IngestItem(content=content, resource=None, facts=NO_IDENTITY_KEYS, about=about, is_unclassified=True)
+    (whole,) = await IngestService(town.north.ingest_components).ingest([IngestEntry(item, IMPORT, converts=True)])
+    await town.settle()
     await exclude_hiv(town)
 
     assert (await town.search(ALLERGY), await town.can_read(whole.deposited.record)) == (["Penicillin"], False)

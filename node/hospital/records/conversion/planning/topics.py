@@ -9,9 +9,9 @@ from caretrace.protocol.ids import IdKind
 from node.formats.conversion.excerpts import categories_for_original
 from node.formats.conversion.facts import Conversion, Json
 from node.formats.conversion.originals import assign_fact_ids, convert_cda_or_hl7v2
+from node.hospital.records.conversion.label_origins import LabelOrigins
 from node.hospital.records.conversion.plan import UNREADABLE, digest_sender, without_added_elements
 from node.hospital.records.conversion.planning.deliveries import build_delivery
-from node.hospital.records.conversion.planning.fhir_allergies import read_guessed_and_stated_labels
 from node.hospital.records.conversion.planning.naming import find_repeated
 from node.hospital.records.conversion.planning.workspace import PlanningWorkspace
 from node.hospital.records.ingest.classification import classify_with_metadata
@@ -39,7 +39,10 @@ def find_stated_topics(workspace: PlanningWorkspace, content: bytes) -> None:
     )
     row = workspace.plan.converted
     unexplained -= row.labels_of_facts - workspace.cache.senders_labels
-    unexplained -= _inherited_guesses(workspace) - workspace.cache.senders_labels
+    origins = LabelOrigins(workspace.components, workspace.chart)
+    if unexplained:
+        guessed = _inherited_guesses(workspace, origins) | origins.guessed_from_file_names(workspace.versions)
+        unexplained -= guessed - workspace.cache.senders_labels
     before = RECORDS.get(workspace.state, row.version) if row.frees_allergies else None
     now = RECORDS.get(workspace.state, workspace.newest)
     if before and now and {*now.tags} <= {*before.tags}:
@@ -50,21 +53,18 @@ def find_stated_topics(workspace: PlanningWorkspace, content: bytes) -> None:
     topics.stated = unexplained if is_guessed else unexplained | topics.labels
 
 
-def _inherited_guesses(workspace: PlanningWorkspace) -> set[str]:
+def _inherited_guesses(workspace: PlanningWorkspace, origins: LabelOrigins) -> set[str]:
     """Return the labels that were only guessed for the documents which an original replaces."""
     chart = workspace.chart
 
     def is_plain_letter(record: str) -> bool:
-        """Only if it is copied from the EHR does its content show all labels that were stated."""
-        document = chart.document(record)
-        is_copied = document is not None and all(each.address.system == EHR_SYSTEM for each in document.versions)
-        return is_copied and not read_row_unless_damaged(workspace.table.find_original, IdKind.RECORD.parse(record))
+        return not read_row_unless_damaged(workspace.table.find_original, IdKind.RECORD.parse(record))
 
     own = IdKind.RECORD.id(workspace.versions[0])
     replaced = {*reach_documents(own, chart.label_sources, lambda record: not is_plain_letter(record))} - {own}
     letters = {record for record in replaced if chart.topics(record).all and is_plain_letter(record)}
     try:
-        guessed, stated = read_guessed_and_stated_labels(workspace, letters)
+        guessed, stated = origins.guessed_and_stated(letters)
     except (*UNREADABLE, DataKeyDamagedError) as error:
         log.error("a letter that %s replaces is unreadable; see caretrace vault verify: %s", own, error)
         return set()

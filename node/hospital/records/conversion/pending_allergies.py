@@ -1,0 +1,117 @@
+"""Finds the allergies that a guessed label hides until their conversion is committed.
+
+The answer is the same for all readers, so it reveals no exclusion.
+"""
+
+import logging
+from collections.abc import Callable
+from typing import NamedTuple
+
+import trio
+
+from caretrace.protocol.ids import IdKind
+from node.formats.analysis.identity_keys import NOT_STRICT
+from node.formats.analysis.sensitive_topics import GENETICS
+from node.hospital.member.threads import in_thread
+from node.hospital.records.conversion.converter import ConversionWorker
+from node.hospital.records.conversion.label_origins import LabelOrigins
+from node.hospital.records.conversion.plan import UNREADABLE
+from node.hospital.records.conversion.planning.workspace import is_fhir_allergy
+from node.hospital.records.ingest.chart_view import IngestRecordLookup
+from node.hospital.records.ingest.request import IngestComponents
+from node.hospital.records.store.derivation_table import ConversionRoleFlags
+from node.hospital.records.store.search_index import SearchIndex
+from node.hospital.vault.errors import DataKeyDamagedError
+from node.hospital.vault.lru_cache import BoundedCache
+from node.ledger.contracts.entries import PEOPLE, Patient
+from node.ledger.contracts.record_state import load_versions, require_record
+
+log = logging.getLogger("caretrace.custody")
+
+POLL_S = 0.025
+CHARTS_KEPT = 10_000
+
+
+class _Checked(NamedTuple):
+    """How many versions of a chart were checked, the newest of them, and those that awaited their conversion."""
+
+    size: int = 0
+    newest: bytes | None = None
+    waiting: tuple[bytes, ...] = ()
+
+
+class PendingAllergies:
+    """Checks each version of a chart once. That also finds the allergies that an earlier release has stored."""
+
+    def __init__(
+        self,
+        components: IngestComponents,
+        index: SearchIndex,
+        worker: ConversionWorker,
+        may_convert: Callable[[bytes], bool],
+    ) -> None:
+        """``may_convert`` tells whether this member may add records to a chart. It blocks."""
+        self._components = components
+        self._index = index
+        self._worker = worker
+        self._may_convert = may_convert
+        self._checked = BoundedCache[bytes, _Checked](CHARTS_KEPT)
+
+    async def convert(self, patient: bytes, wait_s: float) -> bool:
+        """Have a chart's hidden allergies converted. Return False if that is not done after ``wait_s``."""
+        person = PEOPLE.get(self._components.ledger.state, patient)
+        checked = self._checked.get(patient) or _Checked()
+        if not isinstance(person, Patient) or (person.newest_record == checked.newest and not checked.waiting):
+            return True
+        pending = self._worker.pending
+        checked = checked._replace(waiting=tuple(version for version in checked.waiting if version in pending))
+        checked = await in_thread(self._check, patient, checked, reads_only=True)
+        if checked.waiting and not await in_thread(self._may_convert, patient, reads_only=True):
+            return True
+        self._checked.put(patient, checked)
+        self._worker.enqueue(*(version for version in checked.waiting if version not in pending))
+        deadline = trio.current_time() + wait_s
+        while any(version in pending for version in checked.waiting):
+            if trio.current_time() >= deadline:
+                return False
+            await trio.sleep(POLL_S)
+        return True
+
+    def _check(self, patient: bytes, before: _Checked) -> _Checked:
+        state = self._components.ledger.state
+        entries = self._index.entries_of(patient)
+        labelled = (
+            entry.record
+            for entry in entries[before.size :]
+            if GENETICS in entry.categories
+            or ("allergy" in entry.categories and require_record(state, entry.record).tags)
+        )
+        waiting = list[bytes]()
+        for version in (*before.waiting, *labelled):
+            try:
+                if self._awaits_conversion(version):
+                    waiting.append(version)
+            except (*UNREADABLE, DataKeyDamagedError) as error:
+                log.error("record %s is not converted; see caretrace vault verify: %s", version.hex(), error)
+        return _Checked(len(entries), entries[-1].record, tuple(waiting))
+
+    def _awaits_conversion(self, version: bytes) -> bool:
+        components = self._components
+        table = components.held.derivations
+        versions = load_versions(components.ledger.state, version)
+        if version != versions[-1] or components.fact_store.is_erased(version):
+            return False
+        row = table.find_original(versions[0])
+        if row and row.is_done and row.version == version:
+            return False
+        entry = require_record(components.ledger.state, version)
+        if role := table.role_of(entry):
+            return role == ConversionRoleFlags.ORIGINAL
+        if not is_fhir_allergy(components, version):
+            return False
+        chart = IngestRecordLookup(components.fact_store, entry.patient)
+        record = IdKind.RECORD.id(versions[0])
+        labels = chart.topics(record).all - NOT_STRICT
+        if not (labels and chart.current(record)):
+            return False
+        return LabelOrigins(components, chart).are_all_guessed(record, labels)
