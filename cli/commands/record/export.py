@@ -108,12 +108,24 @@ def _fetch_records(reads: BatchRecordReader, records: list[Record]) -> dict[str,
     return results
 
 
+def _describe_outdated_files(selection: RecordSelection, out: Path) -> list[str]:
+    """Warn of the versions that an earlier export has left in the folder. Only its owner may delete them."""
+    records = (record for chart in selection.charts.values() for record in chart)
+    outdated = {version for each in records for version in each.versions if version != each.newest}
+    return [
+        f"Do not rely on {path} from an earlier export: its record was corrected or withdrawn."
+        for path in sorted(out.iterdir())
+        if path.stem in outdated
+    ]
+
+
 def _export_result(
     results: dict[str, RecordFile | FailedRecordFetch], selection: RecordSelection, out: Path
 ) -> CommandResult:
     listed = selection.listed
     withdrawn = [record for record, read in results.items() if isinstance(read, RecordFile) and read.withdrawn]
-    notes = "\n".join([*selection.notes(), *(f"{record} is withdrawn as entered in error." for record in withdrawn)])
+    warnings = [f"{record} is withdrawn as entered in error." for record in withdrawn]
+    notes = "\n".join([*selection.notes(), *warnings, *_describe_outdated_files(selection, out)])
     came = [{"record": record} | asdict(read) for record, read in results.items()]
     unread = {record: read for record, read in results.items() if isinstance(read, FailedRecordFetch)}
     # A withdrawn record has its row, so that a program can remove its copy. But the export does not lack it.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from caretrace.client.errors import usage_error
+from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import Json
 from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
 from caretrace.client.provisions import parse_category, parse_purpose
@@ -76,11 +76,11 @@ def read_record_content(
         raise usage_error("--json requires --out FILE", "--out FILE")
     key = find_reader_key(session, who, patient, has_reason=bool(code or case_id))
     if record_id and not (categories or latest or (patient and study_id)):
-        chosen, remarks = resolve_id_prefix(session, IdKind.RECORD, record_id), list[str]()
+        chosen, remarks = [resolve_id_prefix(session, IdKind.RECORD, record_id)], list[str]()
         if patient:
-            _require_in_chart(session, chosen, patient)
+            _require_in_chart(session, chosen[0], patient)
     elif patient and not (record_id or study_id or access):
-        chosen, remarks = _choose_record(session, key, find_did(session, patient), categories, code, latest=latest)
+        chosen, remarks = _choose_records(session, key, find_did(session, patient), categories, code, latest=latest)
     else:
         hint = "--category and --latest go with --patient; --study and --access go with RECORD"
         raise usage_error("give either RECORD or --patient", hint)
@@ -112,7 +112,15 @@ def read_record_content(
             lambda: _reading_summary(reading, out, format_fields(views.fields.items()) if views else "")
         )
 
-    return at_current_id(chosen, read)
+    # Only the custodian knows that a record is misfiled, so another hospital still lists it.
+    for record in chosen[:-1]:
+        try:
+            return at_current_id(record, read)
+        except CareTraceError as error:
+            if error.code != "record.misfiled":
+                raise
+            remarks.append(f"{short_id(record)} does not count: it belongs to another patient.")
+    return at_current_id(chosen[-1], read)
 
 
 def _require_in_chart(session: Session, record: str, patient: str) -> None:
@@ -121,10 +129,10 @@ def _require_in_chart(session: Session, record: str, patient: str) -> None:
         raise usage_error(f"{short_id(record)} is in another chart", "to read it anyway, leave out --patient")
 
 
-def _choose_record(
+def _choose_records(
     session: Session, key: Key, patient: str, categories: tuple[str, ...], purpose: str | None, *, latest: bool
-) -> tuple[str, list[str]]:
-    """Return the record that is meant, and notes on the choice.
+) -> tuple[list[str], list[str]]:
+    """Return the records that may be meant, the newest first, and notes on the choice.
 
     A reader without any permission asks for the newest record, so that the refusal is in the patient's trail.
 
@@ -141,15 +149,16 @@ def _choose_record(
     records = sorted((each for each in listed if not each.entered_in_error), key=attrgetter("height"), reverse=True)
     if not records:
         raise selection.empty_error()
+    ids = [each.record for each in records]
     if len(records) == 1:
-        return records[0].record, selection.notes()
+        return ids, selection.notes()
     if permitted and not latest:
         table = click.unstyle(format_brief_records(records[:_CHOICES_SHOWN], session.status.member, {}))
         hint = "give one as RECORD, or add --latest or --category; caretrace record export reads all"
         if not session.caller:
             hint += ". At their hospital, caretrace record list --names shows the file names"
         raise usage_error(f"{len(records):,} records match; the newest are:\n{table}", hint)
-    return records[0].record, [f"Of {len(records):,} records, this one was added last.", *selection.notes()]
+    return ids, [f"Of {len(records):,} records, this one was added last.", *selection.notes()]
 
 
 def _reading_summary(reading: Reading, out: Path | None, body: str = "") -> Summary:

@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.operated_nodes import Operated
+from tests.cli.conftest import enrol
+from tests.support.operated_nodes import Operated, operated
 from tests.support.terminal import on_screen
 
 BEN = ("--as", "ben", "--purpose", "TREAT", "--node", "south")
@@ -43,6 +44,13 @@ class Chart:
     def export(self, *options):
         out = str(self.folder / "out")
         return self.network.run("record", "export", "--patient", self.patient, "--out", out, *BEN, *options)
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    with operated(tmp_path_factory.mktemp("shared")) as network:
+        enrol(network)
+        yield network
 
 
 @pytest.fixture
@@ -121,6 +129,35 @@ def test_a_withdrawal_says_that_the_record_stays_readable_and_how_to_close_it(sh
     assert "withdrawn as entered in error" in shared.run("record", "get", record, *BEN).stderr
     assert "none of its versions opens" in shared.run(*withdraw, "--wrong-patient").stdout
     assert shared.run("record", "get", record, *BEN).exit_code == 4
+
+
+def test_the_latest_record_is_not_a_misfiled_one(shared, chart):
+    own = chart.add("note.txt", b"sleeps well")
+    misfiled = chart.add("letter.txt", b"Dear Otto")
+    chart.grant()
+    shared.ask("record", "withdraw", misfiled, "--wrong-patient", "--node", "north")
+
+    latest = chart.get("--latest")
+
+    assert (latest.exit_code, latest.stdout) == (0, "sleeps well")
+    assert "belongs to another patient" in latest.stderr
+
+    shared.ask("record", "withdraw", own, "--wrong-patient", "--node", "north")
+
+    assert "record.misfiled" in chart.get("--latest").stderr
+
+
+def test_a_second_export_names_the_corrected_and_misfiled_files_of_the_first(shared, chart):
+    right, wrong, misfiled = (chart.add("note.txt", text) for text in (b"fine", b"potassium 41", b"Dear Otto"))
+    chart.grant()
+    chart.export()
+    shared.ask("record", "amend", wrong, chart.file("note.txt", b"potassium 4.1"), "--node", "north")
+    shared.ask("record", "withdraw", misfiled, "--wrong-patient", "--node", "north")
+
+    again = chart.export()
+
+    assert again.exit_code == 0
+    assert [f"{each}.txt" in again.stderr for each in (right, wrong, misfiled)] == [False, True, True]
 
 
 @pytest.mark.parametrize("has_medicines", [False, True])
