@@ -13,7 +13,7 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
-from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, Uint, Value
+from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, Uint, Value, encode, tagged_digest
 from caretrace.protocol.product import LotNumber, lot_id, unit_id
 from caretrace.protocol.product_state import LOTS, UNITS
 from node.hospital.member.context import MemberContext
@@ -56,6 +56,7 @@ class OffLedgerImplantDetails(Value, frozen=True):
     """What the ledger cannot show: the commitments whose serial number was scanned, and devices known by lot.
 
     A ``scanned`` commitment without an opening was recorded for this patient by mistake. Older releases ignore it.
+    For such a device that is known by lot, its ``_reference`` takes the place of the commitment.
     """
 
     scanned: Annotated[tuple[Bytes32, ...], _AT_MOST]
@@ -68,6 +69,11 @@ OPENINGS: Form[tuple[ImplantCommitmentOpening, ...]] = Form(
 NOTES: Form[OffLedgerImplantDetails] = Form(OffLedgerImplantDetails, 100 * IMPLANTS_MAX)
 IMPLANTS_SERVICE = PeerRpcMethod("trade.implants", RAW, optional_codec(OPENINGS), IMPLANTS_TIMEOUT_S, logger=log.name)
 NOTES_SERVICE = PeerRpcMethod("trade.implant_notes", RAW, optional_codec(NOTES), IMPLANTS_TIMEOUT_S, logger=log.name)
+
+
+def _reference(patient: bytes, device: GivenItem) -> bytes:
+    """Identify a device that is known by lot. The lot is left out, because its manufacturer may correct it."""
+    return tagged_digest(b"CARETRACE/implant-by-lot/1", encode((patient, device.gtin, device.time_ms)))
 
 
 class ImplantSharing:
@@ -140,9 +146,11 @@ class ImplantSharing:
             stored = store.implants(patient)
             earlier = [each for each in stored if notes and each.followed_from == hospital]
             told_ids = {each.id for each in told}
-            outdated = [each for each in earlier if each.id in told_ids or not each.series]
             mistakes = {*(notes.scanned if notes else ())} - {each.commitment for each in opened}
-            wrong = [each for each in earlier if each.commitment in mistakes]
+            wrong = [
+                each for each in earlier if (each.commitment if each.series else _reference(patient, each)) in mistakes
+            ]
+            outdated = [each for each in earlier if each.id in told_ids or not (each.series or each in wrong)]
             kept = {each.id for each in stored} - {each.id for each in outdated}
             new = [each for each in told if each.id not in kept]
             store.change(
@@ -167,6 +175,7 @@ class ImplantSharing:
         committed, others = await in_thread(self._own, patient, reads_only=True)
         scanned = [each.commitment for each in committed if each.serial and not each.is_unconfirmed]
         cancelled = await in_thread(self._cancelled_commitments, patient, reads_only=True)
+        cancelled |= await in_thread(self._cancelled_references, patient, reads_only=True)
         mistakes = sorted(cancelled - {each.commitment for each in committed})
         return OffLedgerImplantDetails(
             (*scanned, *mistakes)[:IMPLANTS_MAX],
@@ -177,6 +186,13 @@ class ImplantSharing:
         own = [each for each in self._recipients.store.implants(patient) if each.salt and self._recipients.is_own(each)]
         salts = {each.salt for each in own} - {each.salt for each in own if not each.is_cancelled}
         return {patient_commitment(patient, salt) for salt in salts}
+
+    def _cancelled_references(self, patient: bytes) -> set[bytes]:
+        recipients = self._recipients
+        stored = (each for chart in recipients.charts_of(patient) for each in recipients.store.implants(chart))
+        own = [*filter(recipients.is_own, recipients.resolved(stored))]
+        valid = {_reference(patient, each) for each in own if not each.is_cancelled}
+        return {_reference(patient, each) for each in own} - valid
 
     def _own(self, patient: bytes) -> tuple[list[GivenItem], list[GivenItem]]:
         """Return the devices that a patient got here: those whose commitment is to her, and the others."""

@@ -252,6 +252,31 @@ def test_a_followed_device_leaves_a_recall_if_it_was_a_mistake_but_not_if_its_ho
     assert [patient for patient, _ in south.recall_news().misdirected] == ([PIA.key] if is_corrected else [])
 
 
+def test_a_followed_device_that_is_known_by_lot_is_retracted_if_it_was_a_mistake(hospitals: Hospitals) -> None:
+    north, south, west = (hospitals.houses[name] for name in ("north", "south", "west"))
+    for patient, member in ((PIA, "west"), (PIA, "south"), (QUINN, "west")):
+        hospitals.let(patient, member)
+
+    async def correct(wrong: bytes, right: bytes) -> list[bytes]:
+        correction = Implant(gtin=GTIN, lot=LOT, patient=encode_did(right), instead_of=encode_did(wrong))
+        await record_or_submit(correction, west)
+        for _ in range(2):
+            await south.implant_sharing.import_from_hospital(PIA.key, "west")
+        return [patient for patient, _ in south.recall_news().misdirected]
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await implant_by_lot(west, LOT, PIA.key)
+        await south.implant_sharing.import_from_hospital(PIA.key, "west")
+        await north.dispensing.recall(GTIN, LOT, [], 1)
+        assert await correct(PIA.key, QUINN.key) == [PIA.key]
+        assert await correct(QUINN.key, PIA.key) == []
+
+    hospitals.run(story)
+
+    assert hospitals.recalled()["south"] == [encode_did(PIA.key)]
+
+
 def test_each_recall_in_its_lot_lists_an_implant_whose_number_an_earlier_release_may_have_chosen(
     hospitals: Hospitals,
 ) -> None:
