@@ -40,10 +40,16 @@ def history(network, serial):
     return [step["action"] for step in product(network, f"trace {OF_LOT} --serial {serial}")["history"]]
 
 
+def shelf_tasks(network):
+    recalls = network.nodes["south"].supply_chain.recall_news().recalls
+    return [recall.shelf for recall in recalls for task in recall.tasks if task.kind == "shelf"]
+
+
 def register(network, patient):
     network.ask("key", "new", patient, "--no-passphrase")
     network.ask("patient", "register", "--as", patient, "--node", "south")
-    network.ask(*f"consent grant --patient {patient} --to south --action share --purpose PATSFTY --node south".split())
+    terms = "--to south --action share --purpose PATSFTY --category device"
+    network.ask(*f"consent grant --patient {patient} {terms} --node south".split())
     return network.ask("patient", "show", patient, "--node", "south")["did"]
 
 
@@ -69,8 +75,23 @@ def test_a_recall_finds_who_really_got_the_packs_and_a_wards_pack_goes_back(netw
     for command in ("ship --to north", "decommission"):
         assert "product return" in south(f"{command} {OF_LOT} --serial 3", 4)["hint"]
     south(f"return {OF_LOT} --serial 3")
-    south(f"ship --to north {OF_LOT} --serial 1 --serial 3")
-    assert south("stock")["lots"] == []
+    assert "--quantity 2" in south(f"ship --to north {OF_LOT} --quantity 1", 1)["hint"]
+    assert shelf_tasks(network) == [["1", "3"]]
+    south(f"ship --to north {OF_LOT} --quantity 2")
+    assert south("stock")["lots"] == shelf_tasks(network) == []
+
+
+def test_destroying_a_recalled_lot_leaves_out_a_pack_that_a_patient_has(network):
+    south = partial(product, network, node="south")
+    register(network, "lena")
+    south(f"receive {ship(network, f'{OF_LOT} --serial 1 --serial 2 --serial 3')}")
+    assert south(f"decommission {OF_LOT} --quantity 3", 1)["code"] == "product.serial_needed"
+    product(network, f"recall {OF_LOT} --yes")
+    south(f"implant {OF_LOT} --serial 2 --patient lena --past")
+
+    south(f"decommission {OF_LOT} --quantity 2 --how destroyed")
+
+    assert shelf_tasks(network) == []
 
 
 def test_the_sender_sees_that_a_delivery_was_one_pack_short(network):
@@ -91,6 +112,8 @@ def test_the_stock_marks_packs_in_quarantine_until_they_are_cleared(network):
 
     product(network, f"resolve {quarantine} --finding cleared")
     assert "QUARANTINED" not in on_screen(network, "product stock --node north")
+    assert history(network, 1) == ["commissioned", "quarantined", "cleared"]
+    assert history(network, 2) == ["commissioned"]
 
 
 def test_a_dry_run_that_names_no_packs_is_refused_like_the_command(network):
@@ -157,6 +180,7 @@ def test_a_sellers_history_ends_with_its_sale(network):
     product(network, f"receive {ship(network, f'--container {SSCC}')}", node="south")
     product(network, f"unpack --sscc {SSCC}", node="south")
     product(network, f"issue {OF_LOT} --serial 1 --ward ICU", node="south")
+    product(network, f"return {OF_LOT} --serial 1", node="south")
 
     assert history(network, 1) == ["commissioned", "packed", "shipped", "received"]
     information = product(network, f"statement {OF_LOT} --serial 2")["information"]

@@ -137,6 +137,7 @@ def ship_goods(
 
     Goods that it does not accept in time are yours again. Other members see that goods move, but not from whom to whom.
     Recalled, expired and quarantined packs can only go to their manufacturer or to a regulator.
+    For all unpacked packs of a recalled lot, --lot and their --quantity are enough.
     """
     request = goods | {"to": to, "until_s": until_s, "documents": list(documents), "price": price}
     return _remove_from_stock(session, "ship", request, "shipment")
@@ -438,6 +439,7 @@ def decommission_packs(
     """Take packs out of use permanently.
 
     A case takes along the packs that EPCIS events put in it. For an emptied case, capture its unpacking first.
+    For all unpacked packs of a recalled lot, --lot and their --quantity are enough.
     """
     return _remove_from_stock(
         session, "decommission", build_pack_selection(gtin, lot, numbers, quantity) | {"ending": ending}
@@ -501,7 +503,8 @@ def resolve_quarantine(session: Session, quarantine_id: str, finding: str) -> Co
 def record_implant(session: Session, pack: PackIdentifier, who: str, **options: Any) -> CommandResult:
     """Record which patient has a device, so that a recall finds the patient.
 
-    A patient with a key has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY.
+    A patient with a key has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY
+    --category device.
     If the devices of a lot have no serial numbers, the lot is enough. With --serial-unknown, this node records only the
     lot, and each recall in it lists the patient. When the device is taken out, use product return.
 
@@ -559,7 +562,8 @@ def list_implants(session: Session, who: str | None, recalled: bool) -> CommandR
 def track_transferred_implants(session: Session, who: str, hospital: str) -> CommandResult:
     """Follow the implants of a patient who comes from another hospital, so that recalls are seen here too.
 
-    The patient has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY.
+    The patient has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY
+    --category device.
     """
     source = operations.ImplantSource(find_did(session, who), hospital)
     return _implants_output(session, *call_operation(session, operations.FOLLOW_IMPLANTS, source))

@@ -223,7 +223,7 @@ def build_pack_selection(gtin: str | None, lot: str | None, serials: list[str], 
 
 
 def _no_packs_named() -> CareTraceError:
-    hint = "--serial SERIAL, or scan the packs into a file for --serials FILE. Without serial numbers: --quantity N"
+    hint = "--serial SERIAL or --serials FILE. Without serial numbers, or for all of a recalled lot: --quantity N"
     return usage_error("name the packs by their serial numbers or a quantity", hint)
 
 

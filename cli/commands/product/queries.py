@@ -192,7 +192,8 @@ def _format_step(step: answers.PackStep) -> str:
         f"{_AT_CONTAINER.get(step.action, 'with')} container": step.sscc,
         "under": ", ".join(step.documents or ()),
     }
-    words = " ".join([step.action, *(f"{word} {value}" for word, value in parts.items() if value)])
+    action = "found illegitimate" if step.action == "illegitimate" else step.action
+    words = " ".join([action, *(f"{word} {value}" for word, value in parts.items() if value)])
     return f"{words}; it came back" if step.came_back else words
 
 

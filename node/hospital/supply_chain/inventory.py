@@ -220,9 +220,9 @@ class InventoryQueries:
         here.packs_in_transit = sum(map(unit_count, shipped)) or msgspec.UNSET
         return here
 
-    def held_of(self, all_series: Iterable[bytes]) -> dict[bytes, Runs]:
-        """Return the units of some series that the ledger has at this member."""
-        return {series: self._reports.held(series) for series in all_series}
+    def held_of(self, all_series: Iterable[bytes], *, leaving: bool = True) -> dict[bytes, Runs]:
+        """Return the units of some series that the ledger has at this member. ``leaving`` includes shipped ones."""
+        return {series: self._reports.held(series, leaving=leaving) for series in all_series}
 
     def concerned(self, held: dict[bytes, Runs], stored: list[GivenItem], recall: LotRecall | None) -> list[GivenItem]:
         """Resolve a lot's entries, with the packs that were dispensed offline. A recall keeps those that it names."""

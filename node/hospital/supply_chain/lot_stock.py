@@ -157,6 +157,11 @@ class LotStockLocator:
             self._chosen_ms[unit] = now_ms
         return [self.pack_of(gtin, lot, unit) for unit in units]
 
+    def unpacked(self, gtin: str, lot: str) -> dict[LedgerUnitId, Pack]:
+        """Return this member's packs of a lot that have serial numbers, and are in no closed container."""
+        units = self._units(self.series(gtin, lot), None)
+        return {unit: Pack(gtin, serial, lot) for unit in units if (serial := self._serials.printed(unit))}
+
     def _unchosen_first(self, units: Iterable[LedgerUnitId]) -> Iterator[LedgerUnitId]:
         """Yield the units that no transaction was chosen for, and then the others, the oldest choice first."""
         chosen = set[LedgerUnitId]()

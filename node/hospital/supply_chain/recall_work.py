@@ -95,7 +95,7 @@ class RecallTaskList:
                 stored = []
                 is_complete = False
             is_complete &= DAMAGED not in stored
-            held = self._inventory.held_of(recall.series)
+            held = self._inventory.held_of(recall.series, leaving=False)
             if stored or any(held.values()):
                 work.append(self._load(recall, held, stored))
         local, _ = self._finder.local.all()

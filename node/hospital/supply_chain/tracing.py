@@ -1,6 +1,7 @@
 """Follows a pack from its maker up to the moment when it left this member."""
 
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import takewhile
 from typing import Any, NamedTuple
 
 from caretrace.answers.product import CustodyStep, PackStep
@@ -9,17 +10,20 @@ from caretrace.protocol.product import (
     GoodsPacked,
     GoodsShipped,
     GoodsUnpacked,
+    QuarantineResolved,
     ShipmentAnswered,
     ShipmentSplit,
     UnitDispensed,
     UnitScanned,
     UnitsCommissioned,
     UnitsEnded,
+    UnitsQuarantined,
     UnitsRestored,
     UnitTakenBack,
     unit_id,
 )
 from caretrace.protocol.product_state import (
+    QUARANTINES,
     UNITS,
     holds,
 )
@@ -91,7 +95,17 @@ class PackTracer:
         }
         splits = (step.event for step in way if isinstance(step.event, ShipmentSplit))
         answers |= {event.sources[0]: event for event in splits}
-        return [self._shown(step, answers) for step in way]
+        way += self._quarantines(unit, _END if last else way[-1].place)
+        return [self._shown(step, answers) for step in sorted(way, key=lambda step: step.place)]
+
+    def _quarantines(self, unit: LedgerUnitId, end: _Position) -> Iterator[_Step]:
+        """Yield the unit's quarantines and their findings before ``end``."""
+        for place in takewhile(lambda place: place < end, self._ledger.trail(unit.series)):
+            for event in self._ledger.outcome(*place).events:
+                if isinstance(event, UnitsQuarantined | QuarantineResolved) and event.series == unit.series:
+                    entry = QUARANTINES.get(self._ledger.state, event.quarantine)
+                    if entry and holds(entry.runs, unit.number):
+                        yield _Step(place, event)
 
     def _own(self, unit: LedgerUnitId) -> Iterator[_Step]:
         """Yield the events about this single unit."""
@@ -184,8 +198,10 @@ class PackTracer:
             transaction=self._ledger.outcome(height, index).id.hex(),
             height=height,
         )
-        if isinstance(step.event, UnitsCommissioned | UnitScanned):
+        if isinstance(step.event, UnitsCommissioned | UnitScanned | UnitsQuarantined | QuarantineResolved):
             shown.member = step.event.member
+        if isinstance(step.event, QuarantineResolved):
+            shown.action = step.event.finding
         if isinstance(step.event, UnitsEnded):
             shown.action = step.event.how
         if isinstance(step.event, ShipmentAnswered):

@@ -259,7 +259,25 @@ async def _each_pack(
     """Return the packs one by one. A quantity is taken from the unpacked stock, or from ``inside`` a holding."""
     if operation.quantity is None:
         return await _with_contents(_numbered(operation), trade)
-    return trade.lot_stock.choose(*_counted_lot(operation), operation.quantity, preference, inside)
+    gtin, lot = _counted_lot(operation)
+    is_recalled = trade.lot_stock.entry(gtin, lot).level is not None
+    if is_recalled and inside is None and trade.lot_stock.has_serials(gtin, lot):
+        packs = await trio.to_thread.run_sync(_whole_shelf, gtin, lot, operation.quantity, trade)
+        return await _with_contents(packs, trade)
+    return trade.lot_stock.choose(gtin, lot, operation.quantity, preference, inside)
+
+
+def _whole_shelf(gtin: str, lot: str, counted: int, trade: SupplyChainComponents) -> list[Pack]:
+    """Return all unpacked packs of a lot, if that many were counted. So no serial number is guessed. This blocks."""
+    # The ledger may still have a pack in stock that was recorded for a patient after its recall.
+    given = {series: trade.recipients.dispensed_numbers(series) for series in trade.lot_stock.series(gtin, lot)}
+    unpacked = trade.lot_stock.unpacked(gtin, lot)
+    packs = [pack for unit, pack in unpacked.items() if unit.number not in given[unit.series]]
+    if len(packs) == counted:
+        return packs
+    detail = f"the unpacked stock of lot {lot} is {len(packs)}, not {counted}"
+    hint = f"name the serial numbers, or give --quantity {len(packs)} if you have them all"
+    raise SupplyChainError("product.serial_needed", detail, "quantity", hint if packs else "caretrace product stock")
 
 
 async def _all_packs(operation: goods.Goods, trade: SupplyChainComponents, inside: bytes | None = None) -> list[Pack]:
