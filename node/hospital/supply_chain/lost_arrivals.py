@@ -25,7 +25,7 @@ from caretrace.protocol.product_state import COMPANY_PREFIXES, HOLDINGS, UNITS
 from caretrace.protocol.transaction import decode_transaction, derived_id
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import RAW, PeerRpcMethod
-from node.hospital.member.workers import SingleJobWorker, run_jobs_concurrently
+from node.hospital.member.workers import CommittedBlock, SingleJobWorker, run_jobs_concurrently
 from node.hospital.supply_chain.deliveries import DELIVERY_SERVICE, DONE, PartnerMessageWorker
 from node.hospital.supply_chain.recipient_store import GivenItem
 from node.hospital.supply_chain.recipients import RecipientRegister
@@ -75,6 +75,12 @@ class LostArrivalWorker(SingleJobWorker):
         self._has_gap = False
         self._shipped_ms = dict[bytes, int]()
         self._asked = set[str]()
+
+    @override
+    def jobs_in_block(self, block: CommittedBlock) -> list[None]:
+        """Leave blocks without goods to the next rescan, unless something is still missing."""
+        is_recovering = self._has_gap or bool(self._shipped_ms)
+        return [None] if is_recovering or any(block.events("product.")) else []
 
     @override
     async def do(self) -> bool:

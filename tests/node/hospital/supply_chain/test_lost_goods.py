@@ -11,6 +11,7 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.operations.goods import Dispense
 from caretrace.protocol.product import lot_id
+from node.hospital.member.workers import CommittedBlock
 from node.hospital.supply_chain.lost_goods import LostStockRecovery
 from node.hospital.supply_chain.stock_store.keys import HolderKeyStore
 from node.hospital.vault.inventory import DataLoss
@@ -129,6 +130,12 @@ def test_a_restored_hospital_regains_its_arrivals_and_counts_the_patients_that_i
     assert (report.held, report.dispensed, west.recall_work.listed()[0].unnamed) == (2, 2, 1)
     trio.run(record_or_submit, Dispense(gtin=GTIN, serial="1", patient=encode_did(pia), past=True), west)
     assert not west.recall_work.listed()[0].unnamed
+
+
+def test_a_block_without_goods_causes_no_search_for_lost_arrivals(traders: Traders) -> None:
+    block = CommittedBlock(traders.chain.kept.head.header, (), ())
+
+    assert not traders.houses["north"].lost_arrivals.jobs_in_block(block)
 
 
 def test_each_shipment_has_its_own_key_which_only_its_receiver_recognises(traders: Traders) -> None:
