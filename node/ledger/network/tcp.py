@@ -6,10 +6,9 @@ for every message. trio's sockets have TCP_NODELAY set, so Nagle's algorithm nev
 """
 
 import errno
-import os
 import socket
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from typing import Any
 
@@ -94,7 +93,6 @@ class TcpStream(IRawConnection):
         self.via = via
         self.received_bytes = 0
         self._stream = stream
-        self._socket = stream.socket if isinstance(stream, trio.SocketStream) else None
         self._buffer = b""
         self._position = 0
 
@@ -124,19 +122,11 @@ class TcpStream(IRawConnection):
 
     async def _fill(self) -> None:
         try:
-            self._buffer = await self._receive()
-        except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:
+            self._buffer = bytes(await self._stream.receive_some(_READ_BYTES))
+        except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             raise ConnectionClosedError("the connection broke") from error
         self._position = 0
         self.received_bytes += len(self._buffer)
-
-    async def _receive(self) -> bytes:
-        """Wait first, and then read. trio would first try a read, which nearly always finds nothing."""
-        if self._socket is not None and self._socket.fileno() >= 0:
-            await trio.lowlevel.wait_readable(self._socket.fileno())
-            with suppress(BlockingIOError):
-                return os.read(self._socket.fileno(), _READ_BYTES)
-        return bytes(await self._stream.receive_some(_READ_BYTES))
 
     @override
     async def write(self, data: bytes) -> None:
@@ -145,15 +135,9 @@ class TcpStream(IRawConnection):
         Raises:
             ConnectionClosedError: the connection broke.
         """
-        await trio.lowlevel.checkpoint_if_cancelled()
         try:
-            if self._socket is not None:
-                # The kernel nearly always takes all of it. That needs no further turn of the event loop.
-                with suppress(BlockingIOError):
-                    data = data[os.write(self._socket.fileno(), data) :]
-            if data:
-                await self._stream.send_all(data)
-        except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as error:
+            await self._stream.send_all(data)
+        except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             raise ConnectionClosedError("the connection broke") from error
 
     @override
@@ -164,10 +148,10 @@ class TcpStream(IRawConnection):
     @override
     def get_remote_address(self) -> tuple[str, int] | None:
         """Host and port of the other end, or None if the connection is gone or relayed."""
-        if self._socket is None:
+        if not isinstance(self._stream, trio.SocketStream):
             return None
         try:
-            host, port, *_ = self._socket.getpeername()
+            host, port, *_ = self._stream.socket.getpeername()
         except OSError:
             return None
         return host, port

@@ -3,7 +3,6 @@ import socket
 
 import pytest
 import trio
-import trio.testing
 from libp2p.io.exceptions import ConnectionClosedError
 
 from node.ledger.network.tcp import (
@@ -191,38 +190,3 @@ async def test_the_end_of_a_connection_is_an_empty_or_a_short_read() -> None:
     assert await reader.read(5) == b""
     await reader.close()
     await reader.close()
-
-
-async def test_a_short_write_lets_no_other_task_go_first_and_a_long_one_arrives_whole() -> None:
-    writer, reader = await pair_of_streams()
-    block = bytes(range(251)) * 8000
-    received = bytearray()
-
-    with pytest.raises(StopIteration):
-        writer.write(b"vote").send(None)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(writer.write, block)
-        while len(received) < len(b"vote" + block):
-            received += await reader.receive_some()
-
-    assert received == b"vote" + block
-    await writer.close()
-    await reader.aclose()
-
-
-async def test_closing_ends_a_waiting_read_and_refuses_later_reads_and_writes() -> None:
-    stream, peer = await pair_of_streams()
-
-    async def read() -> None:
-        with pytest.raises(ConnectionClosedError):
-            await stream.read(1)
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(read)
-        await trio.testing.wait_all_tasks_blocked()
-        await stream.close()
-
-    await read()
-    with pytest.raises(ConnectionClosedError):
-        await stream.write(b"vote")
-    await peer.aclose()
