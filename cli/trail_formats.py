@@ -118,6 +118,7 @@ _COLUMNS: dict[str, Callable[[Session, AnnotatedTrailEntry], object]] = {
 _BRIEF = {
     "WHAT": "[{}]",
     "ACTION": "{}",
+    "OBJECT": "{}",
     "CATEGORY": "{}",
     "RECORD": "{}",
     "ABOUT": "{}",
@@ -193,7 +194,9 @@ def _brief_rows(session: Session, entries: Sequence[AnnotatedTrailEntry], column
     """Yield a row for each entry, but only one for all records of an import."""
 
     def row_of(entry: AnnotatedTrailEntry, **instead: object) -> BriefRow:
-        return _brief_row(entry, {column: _COLUMNS[column](session, entry) for column in columns} | instead)
+        cells = {column: _COLUMNS[column](session, entry) for column in columns}
+        cells["OBJECT"] = _object_of(session.wallet, entry)
+        return _brief_row(entry, cells | instead)
 
     runs = list[list[AnnotatedTrailEntry]]()
     for entry in entries:
@@ -209,6 +212,13 @@ def _brief_rows(session: Session, entries: Sequence[AnnotatedTrailEntry], column
         counts = ", ".join(f"{count:,} {category}" for category, count in categories)
         action = f"add {len(run):,} records" + f" in {transactions:,} transactions" * (transactions > 1)
         yield row_of(run[0], ACTION=action, CATEGORY=None, RECORD=None, ABOUT=None, OUTCOME=counts)
+
+
+def _object_of(wallet: Wallet, entry: AnnotatedTrailEntry) -> str:
+    """Name whom a member has enrolled or revoked, or the proposal that it has made or voted on."""
+    if entry.practitioner and entry.action in ("enrol-practitioner", "revoke-practitioner"):
+        return wallet.shown(entry.practitioner)
+    return short_id(entry.proposal)
 
 
 def _is_same_import(earlier: AnnotatedTrailEntry, later: AnnotatedTrailEntry) -> bool:

@@ -7,10 +7,9 @@ from typing import Any
 
 import msgspec
 
-from caretrace.client.lookup import fetch_current_status
+from caretrace.client.http import Json
 from caretrace.client.session import Session
-from caretrace.client.times import rfc3339_from_ms
-from caretrace.client.trail import lost_periods_within, period_query
+from caretrace.client.trail import Query, describe_known_until, fetch_known_until, lost_periods_within, period_query
 from cli.command import CommandResult
 from cli.layout import printable
 from cli.summary import format_local_time
@@ -24,22 +23,21 @@ def noting_gaps(command: Callable[..., CommandResult]) -> Callable[..., CommandR
 
     @wraps(command)
     def noted(session: Session, **values: Any) -> CommandResult:
-        until_s = values.get("until_s")
-        query = period_query(values.get("from_s"), until_s)
-        # Asked first, because the node may catch up after it has answered with a short trail.
-        node = fetch_current_status(session)
+        notes, fields = fetch_trail_gaps(session, period_query(values.get("from_s"), values.get("until_s")))
         result = command(session, **values)
-        notes = [result.note]
-        if periods := lost_periods_within(session, query):
-            notes += [period.describe() for period in periods]
-            result = result.with_fields(lost_periods=msgspec.to_builtins(periods))
-        if not node.ready and (until_s is None or until_s >= node.time_ms // 1000):
-            newest = rfc3339_from_ms(node.time_ms)
-            notes.append(
-                f"Entries after {format_local_time(newest)} may be missing, because {printable(node.member)} "
-                "is not ready. Ask another member's node, or try again later."
-            )
-            result = result.with_fields(known_until=newest)
-        return replace(result, note="\n".join(filter(None, notes)))
+        return replace(result.with_fields(**fields), note="\n".join(filter(None, [result.note, *notes])))
 
     return noted
+
+
+def fetch_trail_gaps(session: Session, query: Query) -> tuple[list[str], Json]:
+    """Return the gaps within a query, as sentences and as fields. Call it before fetching the entries."""
+    notes = list[str]()
+    fields: Json = {}
+    if periods := lost_periods_within(session, query):
+        notes += [period.describe() for period in periods]
+        fields["lost_periods"] = msgspec.to_builtins(periods)
+    if known_until := fetch_known_until(session, query):
+        notes.append(describe_known_until(format_local_time(known_until), printable(session.status.member)))
+        fields["known_until"] = known_until
+    return notes, fields

@@ -14,6 +14,7 @@ from threading import Event
 import click
 import pytest
 
+from caretrace import Client
 from cli.home import running_pid
 from cli.service import BackgroundProcess
 from cli.settings_file import with_settings
@@ -136,6 +137,8 @@ def test_an_auditor_finds_a_read_and_proves_it_without_a_node(network: RunningNe
 
     assert proved["transaction"] == read["transaction"]
     assert not period.stderr
+    until_its_second = ("--until", f"{read['time'][:19]}Z")
+    assert network.ask("access", "list", "--practitioner", "ben", *until_its_second, "--node", "west")["accesses"]
 
 
 def test_an_auditor_compares_exported_blocks_with_another_members(network: RunningNetwork) -> None:
@@ -228,6 +231,13 @@ def test_voters_learn_what_a_removal_costs(network: RunningNetwork) -> None:
         assert "propose succeed north" in told
 
 
+def test_an_auditor_sees_who_was_enrolled_and_which_proposal_got_a_vote(network: RunningNetwork, reads) -> None:
+    listed = shown(network, "audit network --all --node south")
+
+    assert "enrol practitioner ben" in listed
+    assert set(re.findall(r"propose (p-\w+)", listed)) & set(re.findall(r"vote (p-\w+)", listed))
+
+
 def test_a_restore_test_does_not_shut_out_the_running_node(network: RunningNetwork) -> None:
     file = Home(network.place("south").home).config_file
     keys = network.status("south")["service_key"]
@@ -258,6 +268,8 @@ def test_a_restore_test_does_not_shut_out_the_running_node(network: RunningNetwo
 
 
 def test_an_audit_at_a_node_that_is_cut_off_says_where_it_ends(network: RunningNetwork) -> None:
+    network.ask("key", "new", "mira", "--no-passphrase")
+    network.ask("patient", "register", "--as", "mira", "--node", "west")
     network.kill("north", "south", "east")
     until(lambda: not network.is_ready("west"))
     auditing = ("audit", "network", "--node", "west")
@@ -265,3 +277,9 @@ def test_an_audit_at_a_node_that_is_cut_off_says_where_it_ends(network: RunningN
     assert "may be missing, because west is not ready" in network.run(*auditing, "--format", "csv").stderr
     assert network.ask(*auditing)["known_until"] == network.ask("ledger", "status", "--node", "west")["time"]
     assert "known_until" not in network.ask(*auditing, "--until", "1d")
+    assert "known_until" in network.ask("access", "list", "--patient", "mira", "--node", "west")
+    network.ask("patient", "export", "--as", "mira", "--out", "file", "--node", "west")
+    assert "because west is not ready" in (network.folder.parent / "file/README.txt").read_text()
+    with Client(str(network.place("west").home), signer="mira", wallet=network.folder / "wallet") as mira:
+        trail = mira.trails.of_patient()
+    assert trail.known_until == trail.until

@@ -33,6 +33,7 @@ from cli.practitioner_names import find_practitioner
 from cli.session import home_of_node
 from cli.summary import Summary, format_count
 from cli.times import SINCE, UP_TO
+from cli.trail_gaps import noting_gaps
 
 
 @click.group(
@@ -87,6 +88,7 @@ _PAGE_LENGTH = 1000
 @click.option("--all", "is_whole", is_flag=True, help="Show a line for each request, also for repeated ones.")
 @with_read_only_session
 @scoped_to_member
+@noting_gaps
 def list_accesses(
     session: Session,
     patient_name: str | None,
@@ -106,7 +108,7 @@ def list_accesses(
         patient=find_did(session, patient_name) if patient_name else None,
         practitioner=find_practitioner(session, practitioner_name) if practitioner_name else None,
         from_=None if from_s is None else rfc3339_from_ms(from_s * 1000),
-        to=None if until_s is None else rfc3339_from_ms(until_s * 1000),
+        to=None if until_s is None else rfc3339_from_ms(until_s * 1000 + 999),  # A second includes its end.
         fold=not is_whole,
         limit=_PAGE_LENGTH,
     )

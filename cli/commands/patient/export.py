@@ -71,7 +71,7 @@ from cli.progress import Progress
 from cli.record_files import add_file_extensions
 from cli.summary import StatusMark, format_count
 from cli.trail_formats import FIELDS, as_csv, as_excel_tsv, parse_trail_entry
-from cli.trail_gaps import noting_gaps
+from cli.trail_gaps import fetch_trail_gaps, noting_gaps
 from node.hospital.access_log.entries import LogMismatchError
 
 # --- The exported chart -----------------------------------------------------------------------------------------------
@@ -410,6 +410,7 @@ def _export(
 ) -> CommandResult:
     """Write one chart to ``folder``, beside the ``linked`` ones. Pack it if ``out`` is another path."""
     exporter = ChartExporter(session, key, did, folder)
+    trail_gaps, _ = fetch_trail_gaps(session, {})
     gaps = exporter.write_gaps(account)
     exporter.write_matched_trails(account)
     exporter.load_activated_trails(account)
@@ -422,7 +423,7 @@ def _export(
     exporter.write_research()
     implants_failure = exporter.write_implants()
     receipts = exporter.write_receipts(trail.lines)
-    _write_offline(session, did, folder)
+    _write_offline(session, did, folder, trail_gaps)
     missing = [record for record in records if not record["file"]]
     is_later = any(record["try_again"] for record in missing) or has_transient_gap(gaps)
     is_later |= any(each.exit_code == Exit.UNREACHABLE for each in linked)
@@ -517,7 +518,7 @@ def _write_access_history(
         return None, error
 
 
-def _write_offline(session: Session, patient: str, folder: Path) -> None:
+def _write_offline(session: Session, patient: str, folder: Path, trail_gaps: list[str]) -> None:
     """Write what verifies the export without a node: genesis, the chain of epochs, the verifier; and the README."""
     pin = session.wallet.pin()
     assert pin is not None, "a verified receipt has pinned the network"
@@ -527,7 +528,9 @@ def _write_offline(session: Session, patient: str, folder: Path) -> None:
         write_private(folder / f"{name}.py", (_OFFLINE / name).read_bytes(), replace=True)
     write_private(folder / "trail_lines.py", Path(trail_lines.__file__).read_bytes(), replace=True)
     time = datetime.now(UTC).isoformat(timespec="seconds")
-    words = (_OFFLINE / _README).read_text().format(patient=patient, time=time, network=session.genesis.body.name)
+    gaps = "".join(f"\nThis file may be incomplete.\n{each}\n" for each in trail_gaps)
+    template = (_OFFLINE / _README).read_text()
+    words = template.format(patient=patient, time=time, network=session.genesis.body.name, gaps=gaps)
     write_private(folder / _README, words.encode(), replace=True)
 
 

@@ -34,7 +34,9 @@ from caretrace.protocol.people import (
     KeyRotated,
     PatientMoved,
     PatientRegistered,
+    PractitionerEnrolled,
     PractitionerFollowed,
+    PractitionerRevoked,
     RecoveryConfirmed,
     RecoveryStarted,
 )
@@ -444,6 +446,8 @@ def _add_details(line: TrailLine, state: StateReader, event: Event) -> None:
             line.until = format_time_s(event.until_s)
         case CopyTakenBack() | LabelsReleased() | PatientMoved():
             line.other_member = event.other_member
+        case PractitionerEnrolled() | PractitionerRevoked():
+            line.practitioner = encode_did(event.practitioner)
         case PractitionerFollowed():
             line.practitioner = encode_did(event.practitioner)
             line.other_member = event.other_member
