@@ -51,8 +51,15 @@ from node.formats.hl7v2.parser import Hl7Message
 _SEVERITIES = {"SV": "severe", "MO": "moderate", "MI": "mild"}
 _VERIFICATIONS = {"C": "confirmed", "I": "confirmed", **dict.fromkeys("UPSD", "unconfirmed")}
 _LOINC = "http://loinc.org"
-_DOCUMENT_TYPES = {"CN": "11488-4", "DS": "18842-5", "HP": "34117-2", "OP": "11504-8", "PR": "11506-3", "TS": "18761-7"}
-"""The LOINC codes of the usual notes in HL7's table 0270. Its PN is left out: many senders mean a progress note."""
+_DOCUMENT_TYPES = {
+    "CN": ("11488-4", "Consultation"),
+    "DS": ("18842-5", "Discharge summary"),
+    "HP": ("34117-2", "History and physical examination"),
+    "OP": ("11504-8", "Operative report"),
+    "PR": ("11506-3", "Progress note"),
+    "TS": ("18761-7", "Transfer summary"),
+}
+"""The usual notes in HL7's table 0270, with LOINC codes. Its PN is left out: many senders mean a progress note."""
 _DOCUMENT_STATUSES = {"AU": "final", "LA": "final", **dict.fromkeys(("DI", "IP", "IN", "PA"), "preliminary")}
 _UNKNOWN_AMOUNT = "999"
 _NO_VACCINE = "998"
@@ -376,7 +383,10 @@ def _read_document_type(segments: Sequence[Hl7Segment]) -> Json:
     header = find_segment(segments, "TXA")
     stated = header.concept(2)
     is_hl7_type = header.value(2, 3).upper() in ("", "HL70270", "0270")
-    codes = [_DOCUMENT_TYPES.get(header.code(2), "")] if is_hl7_type else []
+    loinc, name = _DOCUMENT_TYPES.get(header.code(2) if is_hl7_type else "", ("", ""))
+    if name and concept_name(stated).upper() == header.code(2):
+        stated = build_hl7_concept("v2-0270", header.code(2)) | stated | {"text": name}
+    codes = [loinc]
     parts = [segment.concept(3) for segment in segments if segment.name == "OBX"]
     # Different codes are those of its sections. One with a category, such as imaging, would change who may read it.
     if len({*map(concept_key, parts)}) == 1 and _categories_of_type(parts[0]) == _categories_of_type(stated):

@@ -241,3 +241,5 @@ async def test_the_usual_filters_find_stored_reports_and_letters_once_they_are_c
         await RecordConverter(town.north.ingest_components).convert(original, again=True)
 
     assert await count_matches() == [1, 1, 1, 1, 1]
+    (letter,), _ = await town.resources("DocumentReference", filters={"type": "18842-5", "status": "current"})
+    assert letter["type"]["text"] == "Discharge summary"
