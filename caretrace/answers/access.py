@@ -76,6 +76,13 @@ class ReadDetails(Struct, kw_only=True):
     entered_in_error: bool
 
 
+class FileDetails(Struct, kw_only=True):
+    """A served record's name and clinical date, encrypted under its data key. ``file_name`` is empty if it has none."""
+
+    file_name: Hex
+    date: Hex
+
+
 class RecordKey(Struct, kw_only=True):
     """A record's data key, wrapped for the reader, and the transaction that marks the record as ``served``."""
 

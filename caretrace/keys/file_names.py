@@ -1,4 +1,4 @@
-"""Encrypts a record's file name and media type (docs/spec/records.md, File names).
+"""Encrypts a record's file name, media type and date (docs/spec/records.md, File names).
 
 A name is content: "hiv-result.pdf" tells as much as the file. Its key is derived from the record's data key, so it has
 the same readers as the content, and an erasure destroys both.
@@ -52,6 +52,11 @@ def decrypt_file_name(data_key: bytes, encrypted: bytes) -> FileName | None:
         return None
     parts = padded[:NAME_BYTES_MAX], padded[NAME_BYTES_MAX:]
     return FileName.cleaned(*(part.rstrip(b"\0").decode(errors="replace") for part in parts))
+
+
+def encrypt_file_date(data_key: bytes, date: str) -> bytes:
+    """Encrypt a day, month or year in ISO 8601, or no date. All results have one length."""
+    return bytes(_box(data_key).encrypt(date.encode().ljust(len("YYYY-MM-DD"), b"\0")))
 
 
 def _box(data_key: bytes) -> SecretBox:

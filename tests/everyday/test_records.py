@@ -26,7 +26,7 @@ def sites(tmp_path_factory):
         config.write_text(with_settings(config.read_text(), {("gateway", "launch_origins"): [north["pages"]]}))
         network.restart("south")
         await_charts(network)
-        yield south | {"ehr_page": north["pages"], "other_page": south["pages"]}
+        yield south | {"ehr_page": north["pages"], "other_page": south["pages"], "network": network}
 
 
 @pytest.fixture
@@ -62,6 +62,26 @@ def test_her_first_screen_has_the_stay_the_allergy_and_the_change_of_anticoagula
     pc.press("dialog button", "Close")
     pc.press("nav a", "Patients")
     assert pc.see("#patients").count("Rosa") == 1
+
+
+def test_a_filed_report_has_its_name_and_date_and_a_misfiled_one_is_gone(sites, pc, tmp_path):
+    def file_at_north(name, content, date):
+        (tmp_path / name).write_text(content)
+        options = "--date", date, "--patient", "N5001", "--node", "north"
+        return sites["network"].ask("record", "add", str(tmp_path / name), *options)["record"]
+
+    file_at_north("Echo report.txt", "Ejection fraction 55%", "2024-12-22")
+    file_at_north("Überweisung.pdf", "%PDF-1.4\n\0", "2023-03")
+    misfiled = file_at_north("Biopsy.txt", "Of another person", "2024-12-23")
+    sites["network"].ask("record", "withdraw", misfiled, "--wrong-patient", "--node", "north")
+
+    follow_link(pc, sites["ehr_page"], f"{sites['staff_pages']}#patient/S8001")
+
+    pc.see(LOADED)
+    pc.press("button", "Timeline")
+    assert "22" in pc.see("#events tr", "Echo report.txt")
+    assert "2023" in pc.see("#events tr", "Überweisung.pdf")
+    assert "Biopsy" not in pc.see("#events")
 
 
 def test_a_link_from_another_origin_reads_nothing_and_an_unknown_mrn_is_named(sites, pc):

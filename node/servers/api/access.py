@@ -15,6 +15,7 @@ from caretrace.answers.access import (
     AccessPage,
     AccessPermit,
     CustodianReach,
+    FileDetails,
     ReadDetails,
     RecordKey,
     ServedRead,
@@ -249,6 +250,14 @@ class RecordReadRoutes:
             IdKind.ACCESS.id(access): ReadDetails(file_name=each.file_name.hex(), entered_in_error=each.is_withdrawn)
             for access, each in found.items()
         }
+
+    @route(operations.FILE_DETAILS.name, reveals=DisclosureLevel.CONTENT, people=authorization.allow_permit_holder)
+    async def file_details(self, access: AccessId) -> FileDetails:
+        """The name and the date of a record that was served, from its custodian. A scan does not state them itself."""
+        found = await self._services.served_details.fetch_file(parse_id_param(IdKind.ACCESS, access, "access"))
+        if found is None:
+            raise ProblemError(404, "access.not_found", "no custodian has sent the details of this read")
+        return FileDetails(file_name=found.file_name.hex(), date=found.date.hex())
 
     @route(operations.STUDY_VIEW.name, reveals=DisclosureLevel.CONTENT, people=authorization.allow_permit_holder)
     async def view(self, access: AccessId) -> StudyView:

@@ -60,6 +60,9 @@ function* chunksOf(dataKey, blob) {
 /** The key that compares a content with its commitment. It opens nothing, so it can be handed on with a proof. */
 export const commitmentKeyOf = (dataKey) => derived(dataKey, 'CARETRACE/commitment-key/1');
 
+/** The key of a record's file name and date. */
+export const fileNameKeyOf = (dataKey) => derived(dataKey, 'CARETRACE/file-name-key/1');
+
 /** Content of a blob; nothing comes out before all of it is authenticated and is what the ledger commits to. */
 export function openBlob(dataKey, blob, commitment) {
   const content = join(...chunksOf(dataKey, blob));

@@ -1,6 +1,6 @@
 // Acts for clinicians who log in at the hospital: its node keeps their keys, and signs for them.
-import { commitmentKeyOf, openBlob } from './blobs.js';
-import { fromBase64, unhex } from './bytes.js';
+import { commitmentKeyOf, fileNameKeyOf, openBlob } from './blobs.js';
+import { LETTERS, fromBase64, rawId, unhex } from './bytes.js';
 import { Trouble } from './errors.js';
 import { proven, required } from './ledger.js';
 import { ask, post } from './node.js';
@@ -37,7 +37,11 @@ async function readGroup(me, records, each) {
 async function open(me, { permit, key, content }) {
   const blob = content ? fromBase64(content)
     : new Uint8Array(await (await ask(me, 'GET', `/v1/accesses/${permit.access}/content`)).arrayBuffer());
-  return { content: openBlob(unhex(key), blob, unhex(permit.commitment)), commitmentKey: commitmentKeyOf(unhex(key)) };
+  const dataKey = unhex(key);
+  return {
+    access: rawId(LETTERS.access, permit.access), content: openBlob(dataKey, blob, unhex(permit.commitment)),
+    commitmentKey: commitmentKeyOf(dataKey), fileNameKey: fileNameKeyOf(dataKey),
+  };
 }
 
 /** Have the node sign a call. If the ledger refuses it, the error has the facts and the proof, as with an own key. */

@@ -1,5 +1,5 @@
 // Reading records: permit, ciphertext, the sealed key, and content that is what the ledger commits to.
-import { commitmentKeyOf, openBlob } from './blobs.js';
+import { commitmentKeyOf, fileNameKeyOf, openBlob } from './blobs.js';
 import { LETTERS, fromBase64, join, parseDid, rawId, same, sha256, typedId, unhex, utf8 } from './bytes.js';
 import { inOrder } from './calls.js';
 import { Trouble } from './errors.js';
@@ -72,8 +72,9 @@ async function openRead(me, network, { access, record, purpose }, sealedKey, blo
   const dataKey = await openSeal(me, unhex(sealedKey), join(utf8('CARETRACE/release/1'), release));
   const content = openBlob(dataKey, blob, commitment);
   const commitmentKey = commitmentKeyOf(dataKey);
+  const fileNameKey = fileNameKeyOf(dataKey);
   dataKey.fill(0);
-  return { access, content, commitmentKey };
+  return { access, content, commitmentKey, fileNameKey };
 }
 
 /** What a permit permits: the key comes last, so that nothing stands as read that could not be. */
@@ -207,7 +208,7 @@ async function readSingly(me, network, records, purpose, cited, each) {
 /** Say that it came. Nobody waits for this: if it is lost, the trail says that it was served, and not that it came. */
 const confirm = (me, network, calls) => { submit(me, network, calls).catch(() => null); };
 
-async function inParallel(items, act) {
+export async function inParallel(items, act) {
   const left = [...items];
   const work = async () => {
     for (let next = left.shift(); next; next = left.shift()) await act(next);

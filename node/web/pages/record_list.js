@@ -3,16 +3,18 @@ import { fromBase64 } from '../js/bytes.js';
 import { Trouble } from '../js/errors.js';
 import { readable } from '../js/fhir.js';
 import { resourceShown } from '../js/fhir_xml.js';
+import { fetchFileDetails } from '../js/file_details.js';
 import { findMember } from '../js/ledger.js';
 import { get, nowS } from '../js/node.js';
 import { blocksOfFile, textOf } from '../js/note_text.js';
-import { readRecords } from '../js/records.js';
+import { inParallel, readRecords } from '../js/records.js';
 import { number, stated, words } from '../words/words.js';
 import { personOverview } from './matched_charts.js';
 import { counted } from './names.js';
 import { drawBlocks } from './narrative.js';
 import { rowsOf } from './record_rows.js';
 import { entriesOf } from './summary/contents.js';
+import { isMessage } from './summary/derived.js';
 import { finder, grouped } from './summary/entries.js';
 import { summarise } from './summary/summary.js';
 import { doing, h, save, summary, trend, troubleWords } from './view.js';
@@ -72,10 +74,10 @@ export class RecordFile {
     const pending = new Set(this.mayWait ? partial : closed.map(({ category }) => category));
     const own = records.filter(({ record }) => !this.#misfiled.has(record));
     return own.map(({ record, custodian, category, earlier = [], unconverted, outdated }) => {
-      const { content } = this.here.opened.get(record);
+      const { content, details } = this.here.opened.get(record);
       const resource = resourceShown(content);
       return {
-        record, category, versions: [...earlier, record], hospital: this.here.names.hospital(custodian), resource,
+        record, category, versions: [...earlier, record], hospital: this.here.names.hospital(custodian), resource, details,
         text: resource ? '' : textOf(content), isPartial: partial.includes(category), lacksCurrent: pending.has(category), unconverted, isOutdated: outdated,
       };
     });
@@ -197,10 +199,16 @@ export async function openRecords({ me, names, hospitals, network, opened }, bat
   } catch (error) {
     problem = error;
   }
+  await inParallel(unread.map(({ record }) => opened.get(record)).filter((read) => read && isPlainFile(read)), async (read) => {
+    read.details = await fetchFileDetails(me, read);
+  });
   const known = new Set(failed.map((one) => one.record.record));
   const missing = unread.filter(({ record }) => !opened.has(record) && !known.has(record));
   return [...failed, ...missing.map((record) => ({ record, error: problem }))];
 }
+
+/** FHIR, CDA and HL7 v2 state their own titles and dates. */
+const isPlainFile = ({ content }) => !resourceShown(content) && !isMessage({ text: textOf(content) });
 
 function contentOf(file, records) {
   const { here } = file;
@@ -209,8 +217,8 @@ function contentOf(file, records) {
   const all = entriesOf(open, now);
   const byId = new Map(records.map((each) => [each.record, each]));
   const entries = all.filter(({ record }) => byId.has(record));
-  const files = entries.flatMap(({ record, type, resource }) =>
-    (type ? readable(resource).attachments : [{ bytes: here.opened.get(record).content, title: record.slice(0, 12) }])
+  const files = entries.flatMap(({ record, type, resource, details }) =>
+    (type ? readable(resource).attachments : [{ bytes: here.opened.get(record).content, title: details?.name, date: details?.date, savedAs: record.slice(0, 12) }])
       .map((each) => fileLine(here, byId.get(record).custodian, each)));
   // What is measured again and again is one row, with its newest value. So is a prescription that is only renewed.
   const said = grouped(rowsOf(entries.filter(({ type }) => type), finder(all), now, summarise(open, now).sections).filter(({ isIndex }) => !isIndex), (entry, place) => {
@@ -287,10 +295,10 @@ function resultOf({ value, parts, flag, status, isFinal, isUncompared, unknown }
     isUncompared && softly([words('chart.notCompared')]), unknown.length > 0 && mark(words('chart.check'))];
 }
 
-function fileLine(here, custodian, { bytes, base64, title, type }) {
-  const name = title ?? words('records.file', { hospital: here.names.hospital(custodian) });
-  const press = () => save(bytes ?? fromBase64(base64), name, type);
+function fileLine(here, custodian, { bytes, base64, title, type, date, savedAs }) {
+  const name = title || savedAs || words('records.file', { hospital: here.names.hospital(custodian) });
+  const press = () => save(bytes ?? fromBase64(base64), savedAs ?? name, type);
   const text = textOf(bytes ?? base64, type);
-  return h('li', {}, h('span', {}, name), h('button', { onclick: press }, words('records.save', { name: '' })),
+  return h('li', {}, h('span', {}, name, softly([date && stated(date)])), h('button', { onclick: press }, words('records.save', { name: '' })),
     text && h('div', { class: 'wide' }, summary(words('records.read'), drawBlocks(blocksOfFile(bytes ?? base64, type)))));
 }

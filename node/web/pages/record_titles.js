@@ -51,17 +51,17 @@ function titleLine(here, named) {
  * @param {NamedRecord} named
  */
 export function describeRecord({ names, opened }, { record, category, custodian }) {
-  const { content } = opened.get(record);
+  const { content, details } = opened.get(record);
   const resource = resourceShown(content);
   // A letter's title may be in its attachment. Without any, `readable` gives the FHIR type.
   const entries = entriesOf([{ record, hospital: '', resource }], new Date().toISOString()).map((entry) => ({ type: entry.type, ...readable(entry.resource) }));
   const titled = entries.find(({ title, type }) => title && title !== type);
-  const { moment } = titled ?? entries[0];
+  const moment = details?.date || (titled ?? entries[0]).moment;
   const text = resource ? '' : textOf(content);
   let untitled = words('untitled.other', { kind: words(`kind.${category}`) });
   if (resource?.resourceType === 'Encounter') untitled = words('untitled.visit');
   if (isMessage(/** @type {any} */ ({ text }))) untitled = words('untitled.message');
-  const title = titled?.title ?? untitled;
+  const title = details?.name || (titled?.title ?? untitled);
   return {
     title: resource && excerptOf(/** @type {any} */ ({ resource })) ? words('untitled.excerpt', { title }) : title,
     about: [moment && stated(moment), names.hospital(custodian)].filter(Boolean).join(' · '),

@@ -77,9 +77,10 @@ function inWords(file, record, { isPrinted = false } = {}) {
  */
 function headingOf(file, record, resource) {
   const { title, moment } = readable(resource ?? {});
+  const { details } = file.here.opened.get(record);
   // A resource without a name has only its type as a title, which is a word for programs.
-  const name = title !== resource?.resourceType && title;
-  const when = moment || momentOf(resource ?? {});
+  const name = details?.name || (title !== resource?.resourceType && title);
+  const when = details?.date || moment || momentOf(resource ?? {});
   return [name, when && stated(when), file.here.names.hospital(file.listed.get(record).custodian)].filter(Boolean).join(', ');
 }
 

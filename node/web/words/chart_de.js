@@ -27,6 +27,7 @@ export default {
   'chart.section.procedures': 'Operationen und Eingriffe',
   'chart.section.immunisations': 'Impfungen',
   'chart.section.notes': 'Notizen',
+  'chart.noFileDetails': 'Name und Datum nicht erhalten',
   'chart.undated': 'Datum nicht angegeben',
   'chart.by': 'von {who}',
   'chart.for': 'wegen {reason}',

@@ -27,6 +27,7 @@ export default {
   'chart.section.procedures': 'Operations and procedures',
   'chart.section.immunisations': 'Vaccinations',
   'chart.section.notes': 'Notes',
+  'chart.noFileDetails': 'name and date not received',
   'chart.undated': 'date not stated',
   'chart.by': 'by {who}',
   'chart.for': 'for {reason}',

@@ -1,4 +1,4 @@
-"""Tells a reader what only the custodian knows of a record that was served: its file name, and its withdrawal.
+"""Tells a reader what only the custodian knows of a record that was served: its file name, date and withdrawal.
 
 The record does not depend on it: if the custodian is offline or has an older release, the read goes on without.
 """
@@ -10,19 +10,23 @@ from typing import Annotated
 
 import msgspec
 
-from caretrace.keys.file_names import ENCRYPTED_BYTES
+from caretrace.keys.encryption import SealError
+from caretrace.keys.file_names import ENCRYPTED_BYTES, encrypt_file_date
 from caretrace.protocol.access import READS_MAX
 from caretrace.protocol.codec import Bytes32, Form, Value
+from caretrace.protocol.declaring import StateReader
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
 from node.hospital.records.ingest.uploads import is_entered_in_error_version
 from node.hospital.records.store.file_names import find_encrypted_file_name
+from node.hospital.records.store.held_records import format_record_date, read_record_categories_and_dates
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import ACCESSES, is_member_or_successor, latest_successor_or_self
 from node.ledger.contracts.record_state import load_versions, require_record
+from node.ledger.views.disclosure import StateWithDisclosurePermits
 
 log = logging.getLogger("caretrace.custody")
 
@@ -43,6 +47,23 @@ SERVED_DETAILS_SERVICE: PeerRpcMethod[tuple[bytes, ...], tuple[ServedDetail, ...
     Form(tuple[ServedDetail, ...], READS_MAX * (ENCRYPTED_BYTES + 64)),
     TIMEOUT_S,
     lambda _: (),
+    priority=Priority.READER,
+)
+
+
+class ServedFile(Value, frozen=True):
+    """Both are encrypted under the record's data key. ``file_name`` is empty if it has none."""
+
+    file_name: Annotated[bytes, msgspec.Meta(max_length=ENCRYPTED_BYTES)]
+    date: Annotated[bytes, msgspec.Meta(max_length=64)]
+
+
+SERVED_FILE_SERVICE: PeerRpcMethod[bytes, ServedFile | None] = PeerRpcMethod(
+    "custody.served_file",
+    Form(Bytes32, 40),
+    Form(ServedFile | None, ENCRYPTED_BYTES + 80),
+    TIMEOUT_S,
+    lambda _: None,
     priority=Priority.READER,
 )
 
@@ -86,12 +107,56 @@ class ServedDetails:
 
     def _find(self, peer: str, access: bytes) -> ServedDetail | None:
         state = self._context.state
+        record = self._find_served_record(peer, access, state)
+        if record is None:
+            return None
+        *earlier, newest = load_versions(state, record)
+        is_withdrawn = bool(earlier) and is_entered_in_error_version(self._data_keys, newest, earlier[-1])
+        return ServedDetail(access, find_encrypted_file_name(self._data_keys, record), is_withdrawn)
+
+    async def fetch_file(self, access: bytes) -> ServedFile | None:
+        """Return the name and the date of a served or disclosed record, if its custodian answers."""
+        context = self._context
+        permit = ACCESSES.get(StateWithDisclosurePermits(context.ledger), access)
+        if permit is None:
+            return None
+        member = latest_successor_or_self(require_record(context.state, permit.record).custodian, context.state)
+        if member == context.member:
+            return await in_thread(self._find_file, member, access, reads_only=True)
+        return await SERVED_FILE_SERVICE.try_request(context.peers, member, access)
+
+    @SERVED_FILE_SERVICE.handler
+    async def on_file_request(self, peer: str, access: bytes) -> ServedFile | None:
+        """Answer the reader's member, for a read that the ledger shows as served."""
+        return await in_thread(self._find_file, peer, access, reads_only=True)
+
+    def _find_file(self, peer: str, access: bytes) -> ServedFile | None:
+        record = self._find_served_record(peer, access, StateWithDisclosurePermits(self._context.ledger))
+        if record is None:
+            return None
+        entry = require_record(self._context.state, record)
+        try:
+            location = self._data_keys.decrypt_pointer(entry.pointer, entry.commitment)
+            date = _format_days(read_record_categories_and_dates(entry, location).days)
+            encrypted_date = encrypt_file_date(self._data_keys.get(record).key, date)
+            return ServedFile(find_encrypted_file_name(self._data_keys, record), encrypted_date)
+        except (SealError, VaultError) as error:
+            log.warning("a file is served without its name and date: %s", error)
+            return None
+
+    def _find_served_record(self, peer: str, access: bytes, state: StateReader) -> bytes | None:
         permit = ACCESSES.get(state, access)
         if permit is None or permit.served_height is None or not is_member_or_successor(peer, permit.member, state):
             return None
         # A study that may have identified records has their data keys, and could decrypt the name.
         if permit.study is not None or permit.until_ms < self._context.wall_ms():
             return None
-        *earlier, newest = load_versions(state, permit.record)
-        is_withdrawn = bool(earlier) and is_entered_in_error_version(self._data_keys, newest, earlier[-1])
-        return ServedDetail(access, find_encrypted_file_name(self._data_keys, permit.record), is_withdrawn)
+        return permit.record
+
+
+def _format_days(days: tuple[int, int]) -> str:
+    """Return the day, month or year that has both days, in ISO 8601; empty if there is none."""
+    (year, month), (last_year, last_month) = (divmod(day // 100, 100) for day in days)
+    if year != last_year:
+        return ""
+    return format_record_date(days) or (f"{year:04}-{month:02}" if month == last_month else f"{year:04}")

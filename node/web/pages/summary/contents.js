@@ -14,6 +14,7 @@ import { unknownModifiers } from './modifiers.js';
  * @property {string} hospital
  * @property {Fhir | null} resource Null for a file that is neither FHIR nor CDA.
  * @property {string} [text] The content of a file of plain text.
+ * @property {import('../../js/file_details.js').FileDetails} [details] Of a file that is neither FHIR, CDA nor HL7 v2.
  * @property {string[]} [unconverted] The FHIR types of a document's facts that did not all become records. Unknown if it was not converted.
  * @property {boolean} [isOutdated] A later message has corrected one of its results.
  * @property {boolean} [isPartial] Other records of its category are not open, so nothing can be counted.
@@ -74,6 +75,6 @@ function resourcesIn(resource, fullUrl, inherited, depth = 0) {
  * @returns {Entry[]}
  */
 export const entriesOf = (records, now) => records.flatMap((record) => resourcesIn(record.resource ?? {}, '', []).map((found) => ({
-  ...record, ...found, type: string(found.resource.resourceType), now, ...dated(momentOf(found.resource), now),
+  ...record, ...found, type: string(found.resource.resourceType), now, ...dated(record.details?.date || momentOf(found.resource), now),
   unknown: unique([...found.modifiers, ...dosageOf(found.resource, now).unknown]),
 })));

@@ -56,7 +56,7 @@ export function eventsOf(entries) {
     .flatMap(([{ resource }]) => [...list(resource.type), ...list(resource.reasonCode)].map(named));
   return happened.filter((entry) => !repeats.has(entry)).flatMap((entry) => {
     const { resource, type, when, hospital, record } = entry;
-    const title = named({ text: readable(resource).title });
+    const title = named({ text: entry.details?.name || readable(resource).title });
     const kind = kindOf(entry, title);
     if (!kind) return [];
     const end = string((resource.period ?? resource.performedPeriod)?.end);
@@ -65,7 +65,7 @@ export function eventsOf(entries) {
     return [{
       kind, hospital, record, title: title && title !== type ? withAddendumMark(title, resource) : words(`timeline.kind.${kind}`),
       start: instant(when) ? when : '', end: instant(end) > instant(when) ? end : '', goesOn: resource.status === 'in-progress' && !end,
-      notes: unique([...reasons, status, unknownWords([entry])]),
+      notes: unique([...reasons, status, unknownWords([entry]), entry.details?.hasFailed ? words('chart.noFileDetails') : '']),
     }];
   }).sort((a, b) => Number(!a.start) - Number(!b.start) || instant(b.start) - instant(a.start));
 }

@@ -29,7 +29,7 @@ export function written(entry) {
   const files = [...list(resource.presentedForm), ...list(resource.content).map((each) => each?.attachment)].filter(Boolean);
   const blocks = [[entry.text], ...files.map(({ contentType, data }) => blocksOfFile(string(data), string(contentType))),
     sectionsOf(resource).flatMap(sectionBlocks), [string(resource.summary)]].find(([first]) => first) ?? [];
-  const title = named(resource.type) || named(resource.code) || [resource.title, resource.description, files[0]?.title].map(string).find(Boolean);
+  const title = named(resource.type) || named(resource.code) || [resource.title, resource.description, files[0]?.title, entry.details?.name].map(string).find(Boolean);
   return { ...entry, blocks, text: flatten(blocks), fileType: string(files[0]?.contentType), title: withAddendumMark(title || words(isMessage(entry) ? 'chart.message' : 'chart.note'), resource) };
 }
 
@@ -50,6 +50,7 @@ export function notes(entries, find) {
     const dispute = isDisputed(newest) && string(resource.description);
     return line(same, {
       mark: dispute ? 'check' : '',
+      ...newest.details?.hasFailed && { date: words('chart.noFileDetails') },
       title, text, blocks: newest.blocks, attachedTo: resource, value: opening(text) === title || isMessage(newest) || resource.section ? '' : opening(text), stressed: unique([words('chart.outdated'), dispute]),
       notes: [dispute, byWhom(find, newest, resource.author, resource.performer, resource.assessor), resource.docStatus === 'preliminary' && words('chart.preliminary'),
         newest.isOutdated && words('chart.outdated'), !text && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],

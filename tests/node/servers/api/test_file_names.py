@@ -65,11 +65,14 @@ async def test_a_name_leaves_only_after_a_served_read_and_only_to_the_readers_ho
     chain.grant(PIA, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
     access = chain.request(BEN, record)
     assert await south.served_details.fetch([access]) == {}
+    assert await south.served_details.fetch_file(access) is None
 
     await south.record_fetcher.fetch_key(access)
 
     assert (await south.served_details.fetch([access]))[access].file_name
     assert await north.served_details.on_request("east", encode((access,))) == encode(())
+    assert (await south.served_details.fetch_file(access)).file_name
+    assert await north.served_details.on_file_request("east", encode(access)) == encode(None)
 
 
 async def test_an_erased_name_stays_unreadable_if_a_backup_brings_its_row_back(north, record):
