@@ -58,7 +58,7 @@ export class RecordFile {
     const placeOf = ({ category }) => (ORDER.includes(category) ? ORDER.indexOf(category) : ORDER.length);
     const misfiled = grouped([...this.#misfiled.values()], (category) => category);
     const own = this.overview.kinds.map((kind) => ({ ...kind, count: kind.count - (misfiled.get(kind.category)?.length ?? 0) }));
-    return own.sort((a, b) => placeOf(a) - placeOf(b));
+    return [...own].sort((a, b) => placeOf(a) - placeOf(b));
   }
 
   get opened() {
