@@ -10,6 +10,14 @@ from pathlib import Path
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json
 
+# The arguments come through a pipe: they may have an MRN or a file's name, and every user can see a command line.
+_CHILD_PROGRAM = """
+import json, sys
+from cli.main import main
+sys.argv[1:] = json.load(sys.stdin)
+main()
+"""
+
 
 def run_command(arguments: Sequence[str], environment: Mapping[str, str], *, crash_code: str) -> tuple[Json, int]:
     """Run ``caretrace`` with ``--json``, and return its result and its exit code.
@@ -20,8 +28,9 @@ def run_command(arguments: Sequence[str], environment: Mapping[str, str], *, cra
     # The caller's own ``cli`` or ``storage`` must not hide ours.
     paths = [str(Path(__file__).parents[2]), *filter(None, [environment.get("PYTHONPATH")])]
     environment = {**environment, "PYTHONPATH": os.pathsep.join(paths), "PYTHONOPTIMIZE": ""}
-    command = [sys.executable, "-P", "-m", "cli.main", *arguments, "--json"]
-    done = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, check=False)
+    command = [sys.executable, "-P", "-c", _CHILD_PROGRAM]
+    piped = json.dumps([*arguments, "--json"]).encode()
+    done = subprocess.run(command, env=environment, input=piped, capture_output=True, check=False)
     try:
         fields: Json = json.loads(done.stdout)
     except ValueError:
