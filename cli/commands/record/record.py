@@ -172,7 +172,10 @@ def list_records(session: Session, who: str, linked: bool, with_names: bool) -> 
 
     def summary() -> Summary:
         is_partial = any(chart.notes() for chart in lists)
-        sentence = f"{session.wallet.shown(dids[0])} has {format_count(len(records), 'record')}"
+        count = len({record.newest for record in records})
+        sentence = f"{session.wallet.shown(dids[0])} has {format_count(count, 'record')}"
+        if count < len(records):
+            sentence += f" ({format_count(len(records), 'version')})"
         if records:
             custodians = sorted({record.custodian for record in records})
             sentence += f" at {format_list(custodians)}"
