@@ -484,35 +484,6 @@ def test_a_check_is_true_only_while_the_read_is_permitted(cast: Cast) -> None:
     assert (bool(after), after.code, after.consent) == (True, "ok", consent.id)
 
 
-def test_a_file_keeps_its_name_and_a_duplicate_is_named(cast: Cast, tmp_path: Path) -> None:
-    (tmp_path / "labs.csv").write_bytes(b"potassium,4.1")
-    first = cast.pia.records.add(b"potassium,4.1", patient="pia", category="laboratory")
-
-    added = cast.pia.records.add(tmp_path / "labs.csv", patient="pia", category="laboratory")
-    reading = cast.pia.records.read(added)
-
-    assert (reading.name, reading.media_type, added.duplicate_of) == ("labs.csv", "text/csv", first.id)
-
-
-@pytest.mark.slow
-def test_a_bundle_becomes_a_record_for_each_entry_unless_it_is_about_somebody_else(cast: Cast, tmp_path: Path) -> None:
-    subject = {"reference": "Patient/7"}
-    resources = [
-        {"resourceType": "Patient", "id": "7", "identifier": [{"system": "urn:north", "value": "4711"}]},
-        {"resourceType": "Condition", "id": "1", "subject": subject},
-        {"resourceType": "AllergyIntolerance", "id": "2", "patient": subject},
-    ]
-    path = tmp_path / "bundle.json"
-    path.write_text(json.dumps({"resourceType": "Bundle", "entry": [{"resource": each} for each in resources]}))
-
-    refusal = code_of(CareTraceError, cast.pia.records.import_bundle, path, patient="pia", confirm="4712")
-    imported = cast.pia.records.import_bundle(path, patient="pia", confirm="4711")
-
-    assert (refusal, imported.left_out) == ("patient.another", [])
-    listed = {each.id: each.category for each in cast.pia.records.of_patient()}
-    assert [listed[each.record] for each in imported.entries] == ["condition", "allergy"]
-
-
 def test_a_printed_error_has_its_code_and_its_hint(cast: Cast) -> None:
     with pytest.raises(RefusedError) as caught:
         cast.ben.records.read(cast.record, purpose="TREAT")

@@ -1,14 +1,20 @@
 """Somebody adds their own files, reads them without an id, and withdraws a mistake."""
 
 import json
+import subprocess
+import time
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
+import httpx
 import pytest
 
+from caretrace import CareTraceError, Client, Wallet
 from tests.cli.conftest import enrol
 from tests.support.operated_nodes import Operated, operated
+from tests.support.program import PATIENCE_S
 from tests.support.terminal import on_screen
 
 BEN = ("--as", "ben", "--purpose", "TREAT", "--node", "south")
@@ -59,6 +65,19 @@ def chart(shared, tmp_path):
     shared.ask("key", "new", patient, "--no-passphrase")
     shared.ask("patient", "register", "--as", patient, "--node", "north")
     return Chart(shared, patient, tmp_path)
+
+
+@pytest.fixture
+def wallet(shared):
+    return Wallet(shared.folder / "wallet")
+
+
+@pytest.fixture
+def library(shared, chart, wallet, monkeypatch):
+    """The patient's client at north."""
+    monkeypatch.setattr(time, "time", lambda: shared.chain.time_ms / 1000)
+    with Client(shared.folder / "north", wallet, signer=chart.patient, timeout_s=PATIENCE_S) as client:
+        yield client
 
 
 def test_a_physician_is_refused_in_the_trail_and_then_reads_without_an_id(shared, chart):
@@ -236,3 +255,73 @@ def test_the_same_content_under_another_name_gets_a_notice(shared, chart):
     again = shared.run("record", "add", chart.file("copy.jpg", PICTURE), *chart.options)
 
     assert f"twice: it is also {first}" in again.stderr
+
+
+def test_a_list_counts_a_corrected_record_once(shared, chart):
+    record = chart.add("note.txt", b"potassium 41")
+    shared.ask("record", "amend", record, chart.file("note.txt", b"potassium 4.1"), "--node", "north")
+
+    screen = on_screen(shared, f"record list --patient {chart.patient} --node north")
+
+    assert "has 1 record (2 versions) at north." in screen
+
+
+def test_the_library_keeps_a_files_name_and_names_a_duplicate(chart, library):
+    path = Path(chart.file("labs.csv", b"potassium,4.1"))
+    first = library.records.add(b"potassium,4.1", patient=chart.patient, category="laboratory")
+
+    added = library.records.add(path, patient=chart.patient, category="laboratory")
+    reading = library.records.read(added)
+
+    assert (reading.name, reading.media_type, added.duplicate_of) == ("labs.csv", "text/csv", first.id)
+
+
+def test_the_library_reads_a_chart_past_a_misfiled_record(shared, chart, wallet, library):
+    chart.add("note.txt", b"sleeps well")
+    misfiled = chart.add("letter.txt", b"Dear Otto")
+    shared.ask("record", "withdraw", misfiled, "--wrong-patient", "--node", "north")
+    library.consents.grant(to="ben", purposes="TREAT")
+
+    with Client(shared.folder / "south", wallet, signer="ben", timeout_s=PATIENCE_S) as ben:
+        readings = ben.records.read_many(ben.records.of_patient(chart.patient), purpose="TREAT")
+
+    assert [each.content for each in readings] == [b"sleeps well"]
+    assert readings.failed[misfiled].code == "record.misfiled"
+
+
+@pytest.mark.slow
+def test_the_library_imports_the_right_persons_bundle_and_no_command_line_shows_the_mrn(chart, library, monkeypatch):
+    subject = {"reference": "Patient/7"}
+    resources = [
+        {"resourceType": "Patient", "id": "7", "identifier": [{"system": "urn:north", "value": "MRN4711"}]},
+        {"resourceType": "Condition", "id": "1", "subject": subject},
+        {"resourceType": "AllergyIntolerance", "id": "2", "patient": subject},
+    ]
+    bundle = {"resourceType": "Bundle", "entry": [{"resource": each} for each in resources]}
+    path = chart.file("MRN4711.json", json.dumps(bundle).encode())
+    run = Mock(wraps=subprocess.run)
+    monkeypatch.setattr(subprocess, "run", run)
+
+    with pytest.raises(CareTraceError) as refused:
+        library.records.import_bundle(path, patient=chart.patient, confirm="MRN4712")
+    imported = library.records.import_bundle(path, patient=chart.patient, confirm="MRN4711")
+
+    assert (refused.value.code, imported.left_out) == ("patient.another", [])
+    listed = {each.id: each.category for each in library.records.of_patient()}
+    assert [listed[each.record] for each in imported.entries] == ["condition", "allergy"]
+    assert ["MRN4711" in str(call.args) for call in run.call_args_list] == [False, False]
+
+
+def test_a_file_sent_by_http_is_read_under_its_name_and_a_form_upload_stores_nothing(shared, chart, wallet):
+    route = f"http://localhost/v1/records?patient={wallet.did_of(chart.patient)}&category=laboratory&wait=20"
+    named = {"Content-Disposition": "attachment; filename=labs.csv"}
+    socket = httpx.HTTPTransport(uds=str(shared.folder / "north" / "run" / "node.sock"))
+    chart.grant()
+
+    with httpx.Client(transport=socket, timeout=PATIENCE_S) as http:
+        form = http.post(route, files={"file": b"sodium,140"})
+        http.post(route, content=b"potassium,4.1", headers=named).raise_for_status()
+
+    assert form.status_code == 415
+    assert [each["name"] for each in json.loads(chart.export("--json").stdout)["records"]] == ["labs.csv"]
+    assert chart.get().stdout == "potassium,4.1"
