@@ -117,7 +117,7 @@ def _complete(resource: dict[str, Any]) -> None:
         dose, daily = _DOSES[name]
         medicine["text"] = f"{name.title()} {dose} mg tablet"
         timing = {"repeat": {"frequency": daily, "period": 1, "periodUnit": "d"}}
-        amount = {"doseQuantity": {"value": dose, "unit": "mg"}}
+        amount = {"doseQuantity": {"value": 1, "unit": "tablet"}}  # As in the discharge summary of the tour.
         resource["dosageInstruction"] = [{"timing": timing, "doseAndRate": [amount]}]
     if quantity := resource.get("valueQuantity"):
         for code in _codes(resource) & _RANGES.keys():
