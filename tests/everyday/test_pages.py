@@ -1,6 +1,6 @@
 """Rosa shares her two charts with a specialist at a third hospital, hides, stops, and lets her son read.
 
-North's facts came in a discharge summary.
+North's privacy officer traces the specialist's reads. North's facts came in a discharge summary.
 """
 
 import json
@@ -12,6 +12,7 @@ from caretrace import Client, Wallet
 from tests.support.browser import browsing
 from tests.support.fixtures.pages_in_a_browser_fixtures import check, open_row
 from tests.support.fixtures.pages_when_things_go_wrong_fixtures import sign_in
+from tests.support.fixtures.staff_pages_fixtures import staff_pages
 from tests.support.running_network import running_network
 from tests.support.settled_charts import await_charts
 
@@ -127,6 +128,21 @@ def test_the_specialist_has_one_line_for_her_and_she_sees_which_letter_was_read(
         pc.see("main", "Difficult airway")  # It is in her other chart.
 
 
+def test_the_privacy_officer_finds_the_specialists_read_and_its_basis(pilot, phone):
+    share(phone)
+    assert read_by_specialist(pilot)
+
+    with staff_pages(pilot, "north") as officer:
+        officer.press("nav a", "Access log")
+        officer.write("[name=text]", "N5001")
+        officer.press("main button", "Find")
+        row = officer.see("tr", "East Hospital, physician")
+
+    assert "Dr Ida Falkner" in row
+    assert "Read through CareTrace" in row
+    assert "Consent c-" in row
+
+
 @pytest.mark.parametrize(
     ("section", "title", "ticked", "hidden"),
     [
@@ -147,6 +163,8 @@ def test_she_hides_an_entry_or_a_letter_keeps_her_allergy_and_undoes_it(pilot, p
     check(phone)
     phone.press("#hiding button")
     rows = phone.see("#hidden").count("hidden record")
+    if section == "notes":
+        phone.see("#hidden", "One letter or entry can be several records")
     without = read_by_specialist(pilot)
     for _ in range(rows):
         phone.press("#hidden a")

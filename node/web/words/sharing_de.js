@@ -187,6 +187,7 @@ export default {
   'hidden.since': 'Seit {day}',
   'hidden.topic': 'Ein sensibles Thema',
   'hidden.records': { one: '{count} verborgener Eintrag', other: '{count} verborgene Einträge' },
+  'hidden.parts': 'Ein Brief oder eine Angabe kann mehrere Einträge umfassen',
   'hidden.other': 'Was Ihre weiteren Regeln unter „Freigaben“ verbieten',
   'hidden.elsewhere': 'Bei {hospitals}: alle sensiblen Themen samt Medikamenten',
   'hidden.allStaff': 'Alles Personal',

@@ -187,6 +187,7 @@ export default {
   'hidden.since': 'Since {day}',
   'hidden.topic': 'A sensitive topic',
   'hidden.records': { one: '{count} hidden record', other: '{count} hidden records' },
+  'hidden.parts': 'One letter or entry can be several records',
   'hidden.other': 'What your other rules under Sharing forbid',
   'hidden.elsewhere': 'At {hospitals}: all sensitive topics, with their medicines',
   'hidden.allStaff': 'All staff',

@@ -140,6 +140,7 @@ function hiddenList(here, list, hidden) {
       !areAlike && hiddenFrom(here, list, exclusion),
       !isOwn && here.names.hospitals(list.hospitalsOf(charts)),
       provision.records.length > 0 && words('hidden.since', { day: shortDay(exclusion.time) }),
+      provision.records.length > 1 && words('hidden.parts'),
     ];
     return linkRow({ href: topic ? `#private/${topic.name}` : addressOf(consent), 'data-exclusion': consent }, {
       badge: iconBadge('hide', 'off'), title: exclusionTitle(here, exclusion), note: notes.filter(Boolean).join(' · '),
