@@ -77,6 +77,7 @@ from node.ledger.contracts.entries import (
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.record_state import load_holders, load_versions, serving_members
 from node.ledger.contracts.signers import enrolment_refusal_code, may_read_as_patient_or_delegate
+from node.ledger.views.delegates import find_delegate_restrictions
 from node.ledger.views.rendering import format_time_ms
 
 log = logging.getLogger("caretrace.custody")
@@ -524,9 +525,18 @@ class RecordSearchService:
             return None
         found = await self._own_conversions(request)
         if self._reads_for_patient(request.patient, request.reader):
-            # Their listing leaves no trace, and the withheld copies would reveal that an allergy is sensitive.
-            return ConversionStatus(found.originals)
+            return await in_thread(self._visible_originals, request, found, reads_only=True)
         return found if found == ConversionStatus() or await self._is_noted(request) else None
+
+    def _visible_originals(self, request: ConversionStatusRequest, status: ConversionStatus) -> ConversionStatus:
+        """Keep what the hospital of a patient or delegate may learn without a trace.
+
+        The withheld copies would reveal that an allergy is sensitive.
+        """
+        state = self._context.state
+        delegate = find_delegate_restrictions(state, request.patient, request.reader, self._context.now_s())
+        visible = (each for each in status.originals if not delegate or delegate.sees_record(state, each.record, None))
+        return ConversionStatus(tuple(visible))
 
     async def _own_conversions(self, request: ConversionStatusRequest) -> ConversionStatus:
         if self._reads_for_patient(request.patient, request.reader):

@@ -482,6 +482,15 @@ async def test_only_the_hospital_of_a_delegate_who_may_read_learns_what_is_conve
     request = ConversionStatusRequest(PIA.key, son.key, 0)
     assert await town.north.record_search.on_conversion_request("east", encode(request)) == encode(None)
 
+    for category, is_named in (
+        ("imaging", scope == "read"),
+        (RECORDS.get(town.north.context.state, summary).category, False),
+    ):
+        hidden = provision("deny", practitioners=(son.key,), categories=(category,))
+        assert chain.do("consent.exclude", Exclude(hidden, emergency=False), [PIA]).code == "ok"
+        status = await town.town.south.record_search.conversions(PIA.key, son.key)
+        assert bool(status.originals) == is_named
+
 
 @slow
 async def test_no_other_hospital_gets_a_copy_of_a_derived_record(town):
