@@ -2,11 +2,12 @@
 
 import time
 from dataclasses import dataclass
+from datetime import datetime
 
-from caretrace.answers.people import PatientLink
-from caretrace.client.errors import usage_error
+from caretrace.answers.people import PatientLink, Person
+from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import call_operation
+from caretrace.client.lookup import call_operation, fetch_person
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -48,6 +49,7 @@ def decrypt_patient_links(session: Session, did: str, name_or_did: str) -> list[
 
 # A block's time may be a little behind this machine's, and an enrolment that starts now must be valid now.
 _CLOCK_S = 60
+_YEAR_S = 365 * 24 * 3600
 
 
 @dataclass(frozen=True)
@@ -68,9 +70,11 @@ def prepare_registration(key: Key) -> PreparedTransaction[Registration]:
 
 
 def prepare_enrolment(
-    session: Session, name_or_did: str, role: str, from_s: int | None, until_s: int
+    session: Session, name_or_did: str, role: str, from_s: int | None, until_s: int | None
 ) -> PreparedTransaction[Registration]:
     """Return the transaction that enrols a practitioner at the node's member; without ``from_s``, from now on.
+
+    Without ``until_s``, it lasts a year. But a change of role then keeps the enrolment's period.
 
     Raises:
         CareTraceError: the end is before the start.
@@ -79,10 +83,28 @@ def prepare_enrolment(
     def result(receipt: Receipt) -> Registration:
         return Registration(encode_did(receipt.event(PractitionerEnrolled).practitioner), receipt)
 
+    key = session.key(name_or_did)
+    before = _current_enrolment(session, key) if until_s is None else None
+    if before and before.role != role and before.valid_from and before.valid_until:
+        from_s = int(datetime.fromisoformat(before.valid_from).timestamp()) if from_s is None else from_s
+        until_s = int(datetime.fromisoformat(before.valid_until).timestamp())
+    if until_s is None:
+        until_s = int(time.time()) + _YEAR_S
     starts_s = int(time.time()) - _CLOCK_S if from_s is None else from_s
     if until_s < starts_s:
         raise usage_error("--until is before --from").with_library_message("until= is before start=")
-    key = session.key(name_or_did)
     return PreparedTransaction(
         key, EnrolPractitioner(key.file.public["sealing"], role, starts_s, until_s), result, is_sponsored=True
     )
+
+
+def _current_enrolment(session: Session, key: Key) -> Person | None:
+    """Return somebody whom the node's member has enrolled, unless that has expired."""
+    try:
+        person = fetch_person(session, encode_did(key.did))
+    except CareTraceError as error:
+        if error.code != "identity.unknown":
+            raise
+        return None
+    is_here = session.status.member in (person.member, person.present_member)
+    return person if is_here and person.status in ("valid", "not_yet_valid") else None
