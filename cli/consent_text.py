@@ -29,6 +29,7 @@ _DORMANT_REASONS = {
     "removed": "the hospital has left the network",
     "used-up": "all reads are used",
     "withdrawn": "the patient has withdrawn",
+    "needs-patient": "after a withdrawal from a study, only the patient can consent",
     "new-version": "the study has changed, and needs a new consent",
     "study-closed": "the study is not open",
     "no-leader": "its researcher is no longer enrolled for it",

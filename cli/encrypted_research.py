@@ -103,6 +103,9 @@ def fetch_research_status(session: Session, patient: bytes) -> Json:
             if each.study not in (found.excluded or ())
         ]
         own.by_consent = found.by_consent
+        own.consented = found.consented
+        paused = {*(own.paused or ()), *(found.paused or ())}.difference(found.excluded or ())
+        own.paused = sorted(paused) or msgspec.UNSET
         shown = fields | msgspec.to_builtins(own.with_encrypted_withdrawals())
     return shown | {"sealed": response_field(shown, "sealed", Json) | {"checked": view.is_opened}}
 

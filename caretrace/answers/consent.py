@@ -60,7 +60,8 @@ class DormantRecipient(Struct, kw_only=True):
     """A practitioner, member or study that cannot use a consent now.
 
     The ``reason`` is ``revoked``, ``expired``, ``not-yet-valid``, ``removed``, ``moved`` or ``used-up``. For a study it
-    can also be ``withdrawn``, ``new-version``, ``study-closed``, ``no-leader`` or ``export-only``. More may be added.
+    can also be ``withdrawn``, ``new-version``, ``study-closed``, ``no-leader``, ``export-only`` or ``needs-patient``.
+    More may be added.
     """
 
     recipient: str

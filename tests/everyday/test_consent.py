@@ -4,6 +4,7 @@ import pytest
 
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS
 from tests.support.operated_nodes import operated
+from tests.support.research_page import research_page
 from tests.support.terminal import on_screen
 from tests.support.trials import BY_RULE, RESULTS, Trial
 
@@ -85,6 +86,7 @@ def test_a_revocation_names_the_studies_and_a_reinstatement_needs_a_confirmation
 
     assert trial.study[:10] in said
     assert "practitioner reinstate ren" in said
+    assert "reinstate ren" in trial.network.run("practitioner", "enrol", "ren", "--role=nurse", "--node=south").stderr
     assert (unconfirmed.exit_code, trial.study[:10] in unconfirmed.stderr) == (2, True)
     assert trial.operate(f"study show {trial.study}")["leaderless"]
     trial.operate("practitioner reinstate ren --yes")
@@ -145,3 +147,60 @@ def test_whoever_takes_over_is_reminded_whom_participants_ask(trial):
 
     assert "still ask" not in amendment_notes(trial, "")
     assert "Participants still ask Ren" in amendment_notes(trial, "", "jon")
+
+
+def test_a_new_role_keeps_a_locums_period_and_a_renewal_extends_it(trial):
+    def enrol(options):
+        trial.operate(f"practitioner enrol lou {options}")
+        shown = trial.operate("practitioner show lou")
+        return shown["valid_from"], shown["valid_until"]
+
+    trial.enrol("lou", "nurse")
+    for period in ("--from 3d --until 30d", "--until 30d"):
+        start, end = enrol(f"--role nurse {period}")
+        assert enrol("--role midwife") == (start, end)
+    assert enrol("--role midwife")[1] > end
+
+
+def test_she_sees_that_a_paused_study_can_resume_and_leaves_it(trial):
+    def is_told(name):
+        told = set()
+        for node in ("south", "north"):
+            said = trial.network.run("consent", "research", "show", "--patient", name, "--node", node).stderr
+            told |= {f"study withdraw {trial.study[:12]}" in said, "lets it go on" in page(name, trial.study, node)}
+        return told
+
+    trial.join("ada")
+    trial.do("consent research set --permission HMB", "bea")
+    trial.do(f"study stop {trial.study}", "board")
+    with research_page(trial.network) as page:
+        for name in ("ada", "bea"):
+            assert is_told(name) == {True}
+            trial.do(f"study withdraw {trial.study}", name)
+            assert is_told(name) == {False}
+
+    trial.amend()
+    assert trial.export()["patients"] == 5
+    trial.do("consent research end", "bea")
+
+
+@pytest.mark.parametrize(("name", "delegate"), [("ada", "bea"), ("bea", "ada")], ids=["public", "encrypted"])
+def test_a_delegates_consent_releases_nothing_to_a_study_that_she_has_left(trial, name, delegate):
+    def reads_by_delegates_consent():
+        trial.do(f"consent grant --to {trial.study} --purpose HRESCH --take-part --patient {name}", delegate)
+        trial.export()
+        return RESULTS[name] in trial.values(), trial.reads("ren", name, f"--study {trial.study}")
+
+    left = trial.study
+    trial.begin()
+    trial.do(f"patient delegate --to {delegate} --scope consent --until 3d", name)
+    if name == "bea":
+        trial.do(f"consent research set --permission HMB --study {left}", name)
+    trial.do(f"study withdraw {left}", name)
+    assert reads_by_delegates_consent() == (True, True)
+
+    trial.study, trial.out = left, trial.out.with_name(left)
+    assert reads_by_delegates_consent() == (False, False)
+
+    trial.join(name)
+    assert trial.reads("ren", name, f"--study {left}")

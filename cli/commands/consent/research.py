@@ -214,7 +214,7 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> CommandR
     try:
         session.require_node()
         found = _fetch_research(session, key)
-        before = [each.study for each in found.studies]
+        before = [*(each.study for each in found.studies), *(found.paused or ())]
         has_rule = found.rule is not None and found.rule.status == "set"
     except CareTraceError as error:
         if error.exit_code in (Exit.USAGE, Exit.INTERRUPTED):
@@ -240,7 +240,7 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> CommandR
 @with_signing_session
 @scoped_to_member
 def show_rule(session: Session, who: str) -> CommandResult:
-    """Show a patient's research rule, and the open studies that it has led to: what they are about, and whom to ask."""
+    """Show a patient's research rule, and their open and paused studies: what they are about, and whom to ask."""
     fields = fetch_research_status(session, parse_did(find_did(session, who)))
     found = convert_response(fields, PatientResearch)
     rule = found.rule
@@ -248,12 +248,17 @@ def show_rule(session: Session, who: str) -> CommandResult:
     studies = [*found.studies, *(each for each in found.by_consent or () if each.study not in by_rule)]
     sealed = found.sealed
     # Fetch all studies. Asking for the patient's own would tell the node what an encrypted rule hides from it.
-    known = {each.study: each for each, _ in all_studies(session)} if rule or studies else {}
+    known = {each.study: each for each, _ in all_studies(session)} if rule or studies or found.paused else {}
     described = [_about_study(known[each.study]) if each.study in known else {} for each in studies]
     fields |= {"studies": [each | {"about": its} for each, its in zip(fields["studies"], described, strict=False)]}
     about = "".join(
         f"\n\n{format_fields({'study': each.study, **its}.items())}"
         for each, its in zip(studies, described, strict=True)
+    )
+    about += "".join(
+        f"\n\n{format_fields({'study': each, 'status': known[each].status, **_about_study(known[each])}.items())}"
+        for each in found.paused or ()
+        if each in known
     )
     columns = ["STUDY", "VERSION", "BECAUSE THE RULE PERMITS"]
     rows: list[list[object]] = [

@@ -11,6 +11,10 @@ from cli.encrypted_research import fetch_research_status
 _EXCLUDED = "An exclusion keeps all records from {study}. To end it: caretrace consent end-exclusion"
 _CONSENTED = "{study} can still read records by a consent. To end it: caretrace consent revoke --to {study}"
 _WITHDRAWN = "After the withdrawal from {study}, no rule joins it again."
+_PAUSED = (
+    "{study} gets nothing now. If an ethics board resumes it, the patient takes part. "
+    "To leave: caretrace study withdraw {study}"
+)
 _UNREADABLE = (
     "The new hospital cannot decrypt this rule, so no study exports the patient by it. Studies that have had records "
     "can still read single ones. To take part again: caretrace consent research set"
@@ -22,9 +26,10 @@ _JOIN_BY_CONSENT = "To take part, the patient grants with --take-part. Nobody el
 
 
 def describe_rule_overrides(research: PatientResearch) -> list[str]:
-    """Name the studies that read without the rule, and those that a rule in force cannot join."""
+    """Name the studies that read without the rule or can resume, and those that a rule in force cannot join."""
     joined = {part.study for part in research.studies}
     notes = [_CONSENTED.format(study=study) for study in research.consented or () if study not in joined]
+    notes += [_PAUSED.format(study=study) for study in research.paused or ()]
     if research.rule is None or research.rule.status != "set":
         return notes
     if research.rule_unreadable:
@@ -51,6 +56,8 @@ def describe_grant_to_studies(session: Session, patient: str, studies: list[str]
             notes.append(_EXCLUDED.format(study=study))
         elif study in joined:
             continue
+        elif study in (research.paused or ()):
+            notes.append(_PAUSED.format(study=study))
         elif research.sealed and not research.sealed.opened:
             notes.append(f"unknown whether the exports of {study} have the patient: the research rule is encrypted")
         else:

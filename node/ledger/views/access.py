@@ -90,6 +90,7 @@ from node.ledger.views.roles import (
     leader_role_refusal_code,
     names_reader,
 )
+from node.ledger.views.study_withdrawals import may_override_withdrawal
 
 # --- Past requests ----------------------------------------------------------------------------------------------------
 # Attack: somebody repeats denied requests until they hide everything else in the patient's trail. So repeated requests
@@ -401,6 +402,10 @@ def check_study_may_read(
     consents = (entry for _, entry in applicable_consents(state, record.patient, request))
     if not code and is_export_only(state, study_id, study, consents):
         return _checked("study.export_only")
+    if not code and may_override_withdrawal(state, study_id, study, decision.consent):
+        refused = _checked("consent.denied")
+        refused.hint = LEAVE_OUT_OF_STUDY
+        return refused
     shown = _checked(code or "ok")
     if code == "consent.denied":
         shown.hint = LEAVE_OUT_OF_STUDY

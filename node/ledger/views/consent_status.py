@@ -27,6 +27,7 @@ from node.ledger.contracts.study import participation_consents, withdrawn_ms
 from node.ledger.contracts.study_export import is_export_only
 from node.ledger.views.rendering import format_id
 from node.ledger.views.roles import study_data_refusal_code
+from node.ledger.views.study_withdrawals import may_override_withdrawal
 
 _ENROLMENT_REASONS = {
     "identity.revoked": "revoked",
@@ -99,6 +100,8 @@ def _study_reason(state: StateReader, consent: bytes, entry: ConsentEntry, study
     takes_part = consent in participation_consents(state, study_id, study, entry.patient, time_s)
     if not takes_part and entry.time_ms <= study_grant_cutoff_ms(state, study_id, study, entry.patient):
         return "new-version"
+    if not takes_part and may_override_withdrawal(state, study_id, study, consent):
+        return "needs-patient"
     if code := study_data_refusal_code(state, study, time_s):
         return "study-closed" if code == "study.not_open" else "no-leader"
     if not takes_part and is_export_only(state, study_id, study, [entry]):

@@ -70,7 +70,7 @@ export function permits(rule, study) {
 }
 
 /**
- * The open studies that an opened rule permits, apart from those that the patient has left.
+ * The open and paused studies that an opened rule permits, apart from those that the patient has left.
  * @param {ResearchFile} file
  */
 export const joinedIn = ({ rule, height, setMs, refused, studies, withdrawals }) => studies.filter((study) => rule && !study.hasLeft && permits(rule, study)
@@ -80,7 +80,7 @@ export const joinedIn = ({ rule, height, setMs, refused, studies, withdrawals })
   && (study.version === 1 || height > study.height) && !withdrawals.some(({ content }) => same(content, study.id)));
 
 /**
- * Fetch the open studies and the patient's sealed choices, and open those that this key can.
+ * Fetch the open and paused studies and the patient's sealed choices, and open those that this key can.
  * @param {Patient} me
  * @param {Network} network
  * @param {string} study One more study, which need not be open.

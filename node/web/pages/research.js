@@ -10,7 +10,7 @@ import { choice, doing, h, lead, nothing, part, say, several, summary as fold, s
 /**
  * @typedef {import('../js/research.js').Answers} Answers
  * @typedef {{ me: any, patient: string, network: any, names: any, show: () => Promise<void> }} Here
- * @typedef {{ takesPart: boolean, isGranted: boolean, hasLeft: boolean, lines: any[], consents: any[], enrols: boolean }} Standing
+ * @typedef {{ takesPart: boolean, isPaused: boolean, isGranted: boolean, hasLeft: boolean, lines: any[], consents: any[], enrols: boolean }} Standing
  */
 
 const EXPORT = 'export-for-study';
@@ -44,7 +44,10 @@ export async function show(here) {
     const isGranted = granted.includes(about.study) && !isExcluded;
     const hasLeft = left.has(about.study);
     const lines = given.filter((line) => line.study === about.study);
-    return takesPart || isGranted || hasLeft || lines.length ? [card(here, about, { takesPart, isGranted, hasLeft, lines, consents: standing, enrols })] : [];
+    // Another hospital's node cannot decrypt the rule. One that names studies does not carry over a pause.
+    const isPaused = said.paused?.includes(about.study) || (takesPart && about.status === 'stopped' && !file.rule?.studies.length);
+    const isShown = takesPart || isPaused || isGranted || hasLeft || lines.length;
+    return isShown ? [card(here, about, { takesPart, isPaused, isGranted, hasLeft, lines, consents: standing, enrols })] : [];
   });
   const agreed = agreedStudies(standing, enrols).filter((study) => !left.has(study) || hasOwnConsent(standing, study));
   // Only the patient's own consent to take part undoes a withdrawal.
@@ -206,7 +209,7 @@ function questions(here, isSet, rule, consents) {
  * @param {any} about
  * @param {Standing} standing
  */
-function card(here, about, { takesPart, isGranted, hasLeft, lines, consents, enrols }) {
+function card(here, about, { takesPart, isPaused, isGranted, hasLeft, lines, consents, enrols }) {
   const [exports, reads] = [lines.filter(({ action }) => action === EXPORT), lines.filter(hasRead)];
   const leave = doing(async () => {
     say(words('app.signing'));
@@ -217,14 +220,15 @@ function card(here, about, { takesPart, isGranted, hasLeft, lines, consents, enr
   });
   const exported = about.plan.include.length ? 'research.exportedIf' : 'research.exported';
   const isOpen = ['open', 'approved'].includes(about.status) && !about.leaderless;
+  const mayRead = !about.plan.include.length && consents.some((each) => !each.delegate && studiesOf(each).includes(about.study));
   const isOut = hasLeft && !isGranted;
   return studyCard(here.names, about, consents,
     exports.length > 0 && h('p', { class: 'received' }, h('strong', {}, words(exported, { day: day(exports.at(-1).time) }))),
     reads.length > 0 && h('p', { class: 'received' }, h('strong', {}, words('research.read', { count: reads.length, day: day(reads.at(-1).time) }))),
     !lines.length && h('p', {}, words('research.nothingYet')),
-    !isOut && !(isOpen && (takesPart || isGranted)) && h('p', {}, words('research.noMore')),
+    !isOut && !(isOpen && (takesPart || isGranted)) && h('p', {}, words('research.noMore'), ' ', isPaused && words('research.mayResume')),
     hasLeft && isGranted && !hasOwnConsent(consents, about.study)
-      && h('p', {}, words('research.left'), ' ', isOpen && !about.plan.include.length && words('research.consented')),
+      && h('p', {}, words('research.left'), ' ', isOpen && mayRead && words('research.consented')),
     isGranted && h('p', { class: 'soft' }, words('research.leaveSeen')),
     isOut ? h('p', { class: 'left' }, words('research.left'))
       : sure(`leave-${about.study}`, words('research.leave'), words(enrols ? 'research.leaveNow' : 'research.leaveSure'), leave));
