@@ -4,8 +4,8 @@ If a record is lost with its facts and the key of its commitment, nobody can pro
 compares what the ledger still has: patient, categories, days, the exact length, and a check of the resource's id. The
 content becomes the next version of the lost record, so its id, labels and exclusions stay. Everything here blocks.
 
-The lost record may be an earlier release's, so nothing that a converter decides has to be equal. A derived record is
-found by its id, and an original by its length.
+The lost record may be an earlier release's, whose converter may have worded it differently. So a derived record is
+found by its id and day, and an original by its length.
 """
 
 from collections.abc import Container, Iterable, Iterator
@@ -99,7 +99,7 @@ class LostRecords:
     ) -> list[bytes]:
         """Return the lost versions that have a derived record's id.
 
-        The check is short, so they must also share a category and a day with it; failing that, one of the two.
+        The check is short, and a long chart would often have a false match. So they must also share a day with it.
         """
         if new.address.system != DERIVED_SYSTEM:
             return []
@@ -108,7 +108,7 @@ class LostRecords:
             version: each
             for version, each in lost.items()
             if ConversionRoleFlags.DERIVED in each.role
-            and (_shares_category(each, metadata) or _shares_day(each, metadata))
+            and _shares_day(each, metadata)
             and is_blob_id_of_resource(self._data_keys.digest, each.blob, resource_id)
         }
         return similar_lost_versions(found, metadata) or [*found]

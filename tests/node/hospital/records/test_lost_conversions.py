@@ -7,6 +7,7 @@ import pytest
 
 from caretrace.protocol.ids import IdKind
 from node.hospital.records.conversion.planning import deliveries
+from node.hospital.records.ingest import lost_records
 from node.hospital.records.ingest.chart_view import IngestRecordLookup
 from node.hospital.records.ingest.executor import IngestExecutor
 from node.hospital.records.ingest.lost_records import LostRecords
@@ -54,10 +55,9 @@ def missing(town):
     return town.north.vault_verifier.run(lambda _done, _of: None).damaged
 
 
-@pytest.mark.parametrize("elements", [LONGER, {"effectiveDateTime": "2026-02-28"}])
-async def test_resent_messages_fill_their_lost_facts_and_the_last_one_ends_the_gap(town, elements):
+async def test_resent_messages_fill_their_lost_facts_and_the_last_one_ends_the_gap(town):
     correction = result("Sodium", 128.5, status="C")
-    with converted_differently_and_lost(town, elements):
+    with converted_differently_and_lost(town):
         for message in (SODIUM, UREA, correction):
             await town.ingest(message)
 
@@ -124,3 +124,18 @@ async def test_an_exclusion_holds_if_its_fact_returns_as_a_new_record_of_another
     facts = town.north.held_records.derivations.find_original(load_versions(town.chain.kept.state, message)[0]).records
     assert excluded not in facts.values()
     assert [await town.can_read(fact) for fact in facts.values()] == [False, False]
+
+
+async def test_a_result_of_another_month_that_passes_the_short_check_does_not_fill_a_lost_one(town):
+    with converted_differently_and_lost(town):
+        await town.ingest(UREA)
+        lost = await town.record_of("Observation", "Urea 5")
+        lost_blob = town.north.held_records.locate(lost, require_record(town.chain.kept.state, lost)).blob
+
+    with (
+        patch.object(lost_records, "is_blob_id_of_resource", lambda _digest, blob, _id: blob == lost_blob),
+        patch.object(lost_records, "is_blob_id_of_other_resource", lambda _digest, blob, _id: blob != lost_blob),
+    ):
+        await town.ingest(SODIUM)
+
+    assert [*load_versions(town.chain.kept.state, lost)] == [lost]
