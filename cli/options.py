@@ -281,9 +281,11 @@ def scoped_to_member(function: Function) -> Function:
 
     @wraps(function)
     def limited(session: Session, *, whole_ledger: bool, **values: Any) -> CommandResult:
+        people = list[str]()
         if not whole_ledger:
             typed = {value for value in values.values() if isinstance(value, str)}
-            session.view.viewer = " ".join(["member", *_wallet_people(session, typed)])
+            people = _wallet_people(session, typed)
+            session.view.viewer = " ".join(["member", *people])
         try:
             answer: CommandResult = function(session, **values)
         except CareTraceError as error:
@@ -293,7 +295,8 @@ def scoped_to_member(function: Function) -> Function:
             raise
         if not (member := session.view.only_for):
             return answer
-        note = f"This shows only what concerns {member}. {_WHOLE_LEDGER} shows everything."
+        concerned = f"{member}, or people in your wallet" if people and session.view.was_sent else member
+        note = f"This shows only what concerns {concerned}. {_WHOLE_LEDGER} shows everything."
         return replace(answer, fields=answer.fields | {"only_for": member}, note=f"{answer.note}\n{note}".strip())
 
     return _whole_ledger(limited)

@@ -22,3 +22,10 @@ def test_an_officer_sees_what_concerns_their_hospital_and_is_told_so(network: Op
     assert (len(whole["consents"]), "only_for" in whole, with_her_key) == (2, False, whole)
     assert (len(trail.stdout.splitlines()), "--whole-ledger" in trail.stderr) == (2, True)
     assert (hidden["code"], "--whole-ledger" in hidden["hint"]) == ("consent.not_found", True)
+    assert "only what concerns south." in trail.stderr
+
+
+def test_the_note_says_that_keys_in_the_wallet_show_more(network: Operated) -> None:
+    audit = network.run("audit", "member", "north", "--node", "south")
+
+    assert "only what concerns south, or people in your wallet." in audit.stderr
