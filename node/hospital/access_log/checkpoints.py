@@ -458,6 +458,19 @@ class AccessLog(LogImportStore):
             expected = range(self._note("expired", -1) + 1, self._note("settled", -1) + 1)
             return [*numbers_outside((*self._lost(), *stored_ranges(self._files)), expected)]
 
+    def has_loss_since(self, from_ms: int) -> bool:
+        """Tell whether a lost checkpoint may have had entries from a time on. Nobody knows whose they were."""
+        if not self._has_patients():
+            return False
+        with self._using():
+            last_lost = max((last for _, last in self._lost()), default=-1)
+            if last_lost <= self._note("expired", -1):
+                return False
+            following = self._first_checkpoint_after(last_lost)
+        if following is None or following.receipt is None:
+            return True
+        return from_ms <= RECEIPT.decode(following.receipt).header.time_ms
+
     def _lost(self) -> tuple[tuple[int, int], ...]:
         return tuple(self._files.people.execute("SELECT first, last FROM lost ORDER BY first"))
 

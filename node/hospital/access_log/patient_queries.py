@@ -106,6 +106,7 @@ class EntriesResponse(msgspec.Struct, frozen=True, kw_only=True):
         sources: the days that each of the member's systems has delivered. Release 0.5.0 does not say that.
         matches: the unclaimed charts that the member has matched with this one. Releases up to 0.7.0 know none.
         chart: the matched chart that was asked for. Release 0.8.0 answers for the pass's own patient instead.
+        has_loss: whether the log may have lost entries since the period began. Releases before 0.12.0 do not say that.
     """
 
     lines: tuple[DisclosedEntry, ...]
@@ -118,6 +119,7 @@ class EntriesResponse(msgspec.Struct, frozen=True, kw_only=True):
     sources: Annotated[list[SourceDays], msgspec.Meta(max_length=1000)] = []
     matches: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=MATCHES_MAX)] = ()
     chart: Bytes32 | None = None
+    has_loss: bool = False
 
 
 class _Request(msgspec.Struct, frozen=True):
@@ -276,6 +278,7 @@ class PatientLogService:
                     names=self.policy.names,
                     reason=self.policy.reason,
                     sources=self._log.coverage(self._zone),
+                    has_loss=self._log.has_loss_since(query.from_ms),
                     matches=self.auditable_charts(parse_did(patient)) if is_did(patient) else (),
                 )
             case LogPageQuery():

@@ -791,6 +791,7 @@ class AccessHistoryRoutes:
         else:
             about.state = "no-number"
         about.sources = found.sources
+        about.has_loss = found.has_loss
         about.names = found.names
         about.reason = found.reason or None
         about.logs = list(found.logs)

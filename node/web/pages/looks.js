@@ -102,10 +102,12 @@ export function coverageOf(names, { logs, withheld }, { isOpen = false, state = 
   function sentences(about) {
     const places = { hospital: names.hospital(about.member), since: day(about.since), until: time(about.until) };
     const lacksNames = about.state === 'listed' && about.names !== 'name';
-    return [words(`covered.${about.state}`, places), ...missingDays(about.sources), lacksNames && words(`withheld.${about.names}`),
-      lacksNames && about.reason && words('logs.reason', { reason: about.reason }), ...more(about)].filter(Boolean).join(' ');
+    const all = [words(`covered.${about.state}`, places), ...missingDays(about.sources), lacksNames && words(`withheld.${about.names}`),
+      lacksNames && about.reason && words('logs.reason', { reason: about.reason }), about.has_loss && words('logs.lost'), ...more(about)];
+    return [...new Set(all)].filter(Boolean).join(' ');
   }
-  return checkLine({ id: 'covered', title, hasPassed: state === 'checked' && covered.length > 0 && !silent.length, isOpen }, html`
+  const hasPassed = state === 'checked' && covered.length > 0 && !silent.length && !logs.some((each) => each.has_loss);
+  return checkLine({ id: 'covered', title, hasPassed, isOpen }, html`
     ${shown.map((each) => html`<p data-log=${each.state}>${sentences(each)}</p>`)}<p class="soft">${words('logs.others')}</p>${end}`);
 }
 

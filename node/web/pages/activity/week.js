@@ -66,13 +66,13 @@ async function weekOf(here, sources, proof) {
   };
   const others = found.groups.filter((/** @type {any} */ { newest }) => !isOwn(here, summary.patients, newest));
   await lookUpStudies(here, others.map((/** @type {any} */ { newest }) => newest));
-  const isSilent = summary.logs.some((/** @type {any} */ { state }) => state === 'no-answer');
+  const hasGap = summary.logs.some((/** @type {any} */ log) => log.state === 'no-answer' || log.has_loss);
   return {
     people: lookersOf(others, (did) => !names.isUnnamed(did) && names.person(did).name),
     emergencies: /** @type {Line[]} */ (proof.trail ? provedCases(proof.trail, found.lines, cases) : cases).sort(newestFirst),
     lines: found.lines,
-    checked: [found.checked, isSilent || summary.withheld || unlistedSystems(summary.logs).length ? coverageOf(names, summary) : omitted],
-    isWhole: summary.complete && !isSilent,
+    checked: [found.checked, hasGap || summary.withheld || unlistedSystems(summary.logs).length ? coverageOf(names, summary) : omitted],
+    isWhole: summary.complete && !hasGap,
   };
 }
 

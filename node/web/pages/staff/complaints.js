@@ -157,9 +157,10 @@ function deed(line, same = [line]) {
 }
 
 function coverage({ names }, { logs, patients, history_from: historyFrom, time: now }) {
-  const ofLogs = logs.map(({ member, state, since, until }) => {
+  const ofLogs = logs.map(({ member, state, since, until, has_loss: hasLoss }) => {
     const places = { hospital: names.hospital(member), since: day(since), until: time(until) };
-    return words(state === 'not-asked' ? 'complaints.notAsked' : `covered.${state}`, places);
+    const covered = words(state === 'not-asked' ? 'complaints.notAsked' : `covered.${state}`, places);
+    return hasLoss ? `${covered} ${words('logs.lost')}` : covered;
   });
   return [
     words(patients.length ? 'complaints.ledger' : 'complaints.noKey', { time: time(now) }), historyFrom > 1 && words('seen.newer'),

@@ -157,6 +157,8 @@ async def test_after_a_restore_sealing_goes_on_and_the_lost_seals_are_named(logg
     assert await logged.seal() == 3
     assert (logged.sealed(), logged.pages()[0].lost) == ({0: ["sealed"], 3: ["waiting"]}, ((1, 2),))
     assert logged.inspected() == (2, 2, 0, ((1, 2),), {})
+    assert logged.north.access_log.has_loss_since(0)
+    assert not logged.north.access_log.has_loss_since(logged.chain.wall_ms() + HOUR_S * 1000)
 
 
 async def test_lines_of_several_months_and_pages_are_proved_and_name_no_other_patient(
