@@ -423,12 +423,15 @@ test('where a hospital has given up old blocks, a patient sees the newer part an
 test('whoever judges an emergency sees what was read in it, and nothing else', async () => {
   const emergency = {
     case: 'b-1', patient: PIA, practitioner: BEN, actor: BEN, actor_name: 'Dr Ben Osei', actor_role: 'physician', member: 'north',
-    reviewers: ['north'], time: LINE.time, review_by: LINE.time,
+    reviewers: ['north'], time: LINE.time, review_by: LINE.time, status: 'open',
   };
   const lines = [{ ...LINE, case: 'b-1' }, { ...LINE, case: 'b-2', record: 'r-2' }, { ...LINE, case: 'b-1', record: 'r-3', state: 'denied' }];
   // A trail may be long, and nothing was read because of an emergency before it.
   const accesses = (query) => ({ accesses: query.get('from') === emergency.time ? lines : [] });
-  const answers = { '/v1/cases': { cases: [emergency] }, '/v1/cases/b-1': { words: null }, '/v1/accesses': accesses };
+  const answers = {
+    '/v1/cases': { cases: [emergency] }, '/v1/cases/b-1': { words: null }, '/v1/accesses': accesses,
+    '/v1/status': { protocol: { version: 7 } },
+  };
   const [card] = (await page('staff/judge', answers)).all('article');
   assert.deepEqual(card.all('li').map((line) => line.textContent.slice(0, 19)), ['1 laboratory result']);
   const gone = () => new Response('{"code": "history.incomplete"}', { status: 503 });
