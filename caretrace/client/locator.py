@@ -106,7 +106,7 @@ class NodeAndWalletLocator:
         named = self.wallet_option or path_from_environment("CARETRACE_WALLET")
         if named:
             return named
-        if self.testnet and (not self._home_named or self._names_node_of(self.testnet)):
+        if self.testnet and (self._in_testnet(self._node_named) or not self._home_named):
             return self.testnet.wallet
         return Path("~/.caretrace-wallet").expanduser()
 
@@ -114,11 +114,8 @@ class NodeAndWalletLocator:
     def _home_named(self) -> bool:
         return bool(self._node_named or self.home_option or os.environ.get("CARETRACE_HOME"))
 
-    def _names_node_of(self, testnet: Testnet) -> bool:
-        if self._node_named:
-            return member_named(self._node_named) in testnet.homes
-        homes = {home.resolve() for home in testnet.homes.values()}
-        return self.home_option is not None and self.home_option.resolve() in homes
+    def _in_testnet(self, name: str | None) -> bool:
+        return name is not None and self.testnet is not None and member_named(name) in self.testnet.homes
 
     def node_home(self, wallet_home: Path | None = None) -> tuple[str, Path]:
         """Return the node's name and its home; ``wallet_home`` is the wallet's home node."""

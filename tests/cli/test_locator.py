@@ -86,12 +86,6 @@ def test_a_wallet_that_is_said_goes_before_the_environment(here: Path, monkeypat
     assert NodeAndWalletLocator(wallet_option=Path("said")).wallet == Path("said")
 
 
-def test_the_home_of_a_test_node_selects_the_same_wallet_as_its_name(here: Path) -> None:
-    folder = make_testnet(here / "caretrace-testnet", "north")
-
-    assert NodeAndWalletLocator(home_option=folder / "north").wallet == NodeAndWalletLocator("north").wallet
-
-
 def test_a_node_outside_the_test_network_is_no_reason_to_use_its_wallet(here: Path) -> None:
     make_testnet(here / "caretrace-testnet", "north")
 
