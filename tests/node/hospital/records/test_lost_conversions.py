@@ -139,3 +139,4 @@ async def test_a_result_of_another_month_that_passes_the_short_check_does_not_fi
         await town.ingest(SODIUM)
 
     assert [*load_versions(town.chain.kept.state, lost)] == [lost]
+    assert await town.search("Observation") == ["Sodium 140", "gap"]
