@@ -57,6 +57,7 @@ class OffLedgerImplantDetails(Value, frozen=True):
 
     A ``scanned`` commitment without an opening was recorded for this patient by mistake. Older releases ignore it.
     For such a device that is known by lot, its ``_reference`` takes the place of the commitment.
+    A ``_removal`` names a device that is not in ``by_lot`` because it was explanted or has an opening.
     """
 
     scanned: Annotated[tuple[Bytes32, ...], _AT_MOST]
@@ -74,6 +75,10 @@ NOTES_SERVICE = PeerRpcMethod("trade.implant_notes", RAW, optional_codec(NOTES),
 def _reference(patient: bytes, device: GivenItem) -> bytes:
     """Identify a device that is known by lot. The lot is left out, because its manufacturer may correct it."""
     return tagged_digest(b"CARETRACE/implant-by-lot/1", encode((patient, device.gtin, device.time_ms)))
+
+
+def _removal(patient: bytes, device: GivenItem) -> bytes:
+    return tagged_digest(b"CARETRACE/implant-unlisted/1", _reference(patient, device))
 
 
 class ImplantSharing:
@@ -131,7 +136,7 @@ class ImplantSharing:
     ) -> None:
         """Replace what a hospital has told before. Without ``notes`` its list is incomplete, so nothing is removed.
 
-        A device that the ledger proves stays unless it is called a mistake: the hospital may have lost it in a restore.
+        A device that the hospital no longer mentions stays: it may have lost the entry in a restore.
         """
         told = opened
         if notes:
@@ -146,11 +151,16 @@ class ImplantSharing:
             stored = store.implants(patient)
             earlier = [each for each in stored if notes and each.followed_from == hospital]
             told_ids = {each.id for each in told}
-            mistakes = {*(notes.scanned if notes else ())} - {each.commitment for each in opened}
+            ended = {*(notes.scanned if notes else ())} - {each.commitment for each in opened}
             wrong = [
-                each for each in earlier if (each.commitment if each.series else _reference(patient, each)) in mistakes
+                each for each in earlier if (each.commitment if each.series else _reference(patient, each)) in ended
             ]
-            outdated = [each for each in earlier if each.id in told_ids or not (each.series or each in wrong)]
+            removals = ended | {_removal(patient, each) for each in told if not each.series}
+            outdated = [
+                each
+                for each in earlier
+                if each.id in told_ids or (not each.series and _removal(patient, each) in removals)
+            ]
             kept = {each.id for each in stored} - {each.id for each in outdated}
             new = [each for each in told if each.id not in kept]
             store.change(
@@ -175,10 +185,10 @@ class ImplantSharing:
         committed, others = await in_thread(self._own, patient, reads_only=True)
         scanned = [each.commitment for each in committed if each.serial and not each.is_unconfirmed]
         cancelled = await in_thread(self._cancelled_commitments, patient, reads_only=True)
-        cancelled |= await in_thread(self._cancelled_references, patient, reads_only=True)
+        unlisted = await in_thread(self._unlisted, patient, others, reads_only=True)
         mistakes = sorted(cancelled - {each.commitment for each in committed})
         return OffLedgerImplantDetails(
-            (*scanned, *mistakes)[:IMPLANTS_MAX],
+            (*scanned, *mistakes, *unlisted)[:IMPLANTS_MAX],
             tuple(LotOnlyImplant(each.gtin, each.lot, each.time_ms) for each in others),
         )
 
@@ -187,12 +197,15 @@ class ImplantSharing:
         salts = {each.salt for each in own} - {each.salt for each in own if not each.is_cancelled}
         return {patient_commitment(patient, salt) for salt in salts}
 
-    def _cancelled_references(self, patient: bytes) -> set[bytes]:
+    def _unlisted(self, patient: bytes, by_lot: list[GivenItem]) -> list[bytes]:
+        """Return the ``_reference`` of each mistake, and the ``_removal`` of each other device not in ``by_lot``."""
         recipients = self._recipients
         stored = (each for chart in recipients.charts_of(patient) for each in recipients.store.implants(chart))
         own = [*filter(recipients.is_own, recipients.resolved(stored))]
         valid = {_reference(patient, each) for each in own if not each.is_cancelled}
-        return {_reference(patient, each) for each in own} - valid
+        mistakes = {_reference(patient, each) for each in own} - valid
+        removals = {_removal(patient, each) for each in own if not (each.is_cancelled or each in by_lot)}
+        return [*sorted(mistakes), *sorted(removals)]
 
     def _own(self, patient: bytes) -> tuple[list[GivenItem], list[GivenItem]]:
         """Return the devices that a patient got here: those whose commitment is to her, and the others."""

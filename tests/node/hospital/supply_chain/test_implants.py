@@ -252,6 +252,24 @@ def test_a_followed_device_leaves_a_recall_if_it_was_a_mistake_but_not_if_its_ho
     assert [patient for patient, _ in south.recall_news().misdirected] == ([PIA.key] if is_corrected else [])
 
 
+def test_a_followed_device_that_is_known_by_lot_stays_if_its_hospital_has_lost_it(hospitals: Hospitals) -> None:
+    north, south, west = (hospitals.houses[name] for name in ("north", "south", "west"))
+    hospitals.let(PIA, "west")
+    hospitals.let(PIA, "south")
+
+    async def story() -> None:
+        await hospitals.supplied()
+        await implant_by_lot(west, LOT, PIA.key)
+        await south.implant_sharing.import_from_hospital(PIA.key, "west")
+        west.recipient_store.change(remove=west.recipient_store.implants(PIA.key))
+        await south.implant_sharing.import_from_hospital(PIA.key, "west")
+        await north.dispensing.recall(GTIN, LOT, [], 1)
+
+    hospitals.run(story)
+
+    assert hospitals.recalled().get("south") == [encode_did(PIA.key)]
+
+
 def test_a_followed_device_that_is_known_by_lot_is_retracted_if_it_was_a_mistake(hospitals: Hospitals) -> None:
     north, south, west = (hospitals.houses[name] for name in ("north", "south", "west"))
     for patient, member in ((PIA, "west"), (PIA, "south"), (QUINN, "west")):
