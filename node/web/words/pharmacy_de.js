@@ -117,6 +117,8 @@ export default {
   'implant.correct': 'Die falsche Person ist eingetragen: berichtigen',
   'implant.done': 'Das Implantat ist eingetragen. Scannen Sie das nächste, oder drücken Sie Escape für eine andere Person.',
   'implant.undone': 'Der Eintrag ist zurückgenommen.',
+  'implant.unrecorded': 'Gescannt, aber nicht eingetragen',
+  'implant.scanAgain': 'Wird eines davon implantiert, scannen Sie es erneut und tragen Sie es ein.',
   'implant.recorded': 'Soeben eingetragen',
   'trouble.product.no_consent': 'Nicht eingetragen: Die Person hat diesem Krankenhaus nicht erlaubt, ihre Implantate zu verzeichnen. Das geht auf den Seiten dieses Krankenhauses, bei ihren Unterlagen.',
   'custody.title': 'Lieferkette',

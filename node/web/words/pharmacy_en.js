@@ -117,6 +117,8 @@ export default {
   'implant.correct': 'The wrong patient was recorded: correct it',
   'implant.done': 'The implant is recorded. Scan the next one, or press Escape for another patient.',
   'implant.undone': 'The entry is cancelled.',
+  'implant.unrecorded': 'Scanned, but not recorded',
+  'implant.scanAgain': 'If the patient gets one of these, scan it again and record it.',
   'implant.recorded': 'Recorded just now',
   'trouble.product.no_consent': 'Not recorded: the patient has not allowed this hospital to list their implants. They can do so on this hospital\'s pages, under “Records”.',
   'custody.title': 'Chain of custody',

@@ -52,6 +52,23 @@ def test_a_device_goes_from_the_pharmacy_through_the_theatre_to_its_patient(tmp_
         network.ask("patient", "export", "--as", "pia", "--out", str(tmp_path / "file"), "--node", "north")
         assert json.loads((tmp_path / "file/implants/north.json").read_text())[0]["serial"] == "0001"
 
+        record_screws(staff, network)
+
+
+def record_screws(staff, network):
+    screws = f"--gtin {GTIN} --lot S-1 --node north".split()
+    network.ask("product", "commission", *screws, "--expiry", "900d", "--quantity", "3")
+    network.ask("product", "issue", *screws, "--ward", "Theatre", "--quantity", "1")
+    staff.write("#scan", code_of("0002") + ENTER)
+    staff.see("#verdict.green", "0002")
+    staff.write("#scan", f"(01){GTIN}(10)S-1{ENTER}")
+    staff.see("#verdict.green", "S-1")
+    staff.press("#record")
+    staff.see("#packs", "S-1")
+    assert "S-1" not in staff.see("#unrecorded", "0002")
+    assert network.ask("product", "lot", *screws)["here"]["wards"] == []
+    check(staff)
+
 
 def issue_to_the_theatre(network):
     with browsing() as pc:

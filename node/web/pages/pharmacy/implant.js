@@ -23,6 +23,8 @@ import { packFacts, verdictBox } from './verdict.js';
  * @property {string} sentence shown while there is no device
  * @property {string} colour of that sentence
  * @property {Entry[]} recorded the newest first
+ * @property {Device[]} scanned and not recorded
+ * @property {string | null} ward that the last device without a serial number was taken from
  * @typedef {{ here: Here, state: State, update: (changes: Partial<State>) => void }} Page
  */
 
@@ -31,6 +33,15 @@ const UNCERTAIN = ['implanted', 'cannot-say', 'serial-needed', 'partly-recalled'
 
 /** @param {Device} device */
 const labelOf = ({ gtin, lot, serial, expiry }) => ({ gtin, lot, serial, expiry });
+
+/**
+ * @param {Device[]} devices
+ * @param {Device} device
+ */
+const without = (devices, { gtin, lot, serial }) => devices.filter((each) => each.gtin !== gtin || each.lot !== lot || each.serial !== serial);
+
+/** @param {Device} device */
+const serialOrLot = ({ serial, lot }) => serial ?? words('goods.ofLot', { lot });
 
 /** @param {string} answer */
 function colourOf(answer) {
@@ -46,14 +57,20 @@ function verdict({ device, sentence, colour }) {
   return verdictBox(colourOf(answer), words(keys.find(hasWords)), packFacts(device, 0));
 }
 
-/** @param {Device} device */
-function source({ serial, wards }) {
+/**
+ * @param {Device} device
+ * @param {string | null} lastWard
+ */
+function source({ serial, wards }, lastWard) {
   if (!wards.length) return omitted;
   if (serial) return html`<p class="soft">${words('implant.issuedTo', { ward: wards[0] })}</p>`;
+  // A wrong guess among several wards could leave one of them out of a recall.
+  const likely = wards.length === 1 ? wards[0] : lastWard;
   return html`
     <label class="field">${words('implant.from')}
-      <select name="ward">
-        ${wards.map((ward) => html`<option value=${ward}>${ward}</option>`)}
+      <select name="ward" required>
+        <option value="" hidden></option>
+        ${wards.map((ward) => html`<option value=${ward} ?selected=${ward === likely}>${ward}</option>`)}
         <option value="">${words('implant.fromStock')}</option>
       </select>
     </label>`;
@@ -68,19 +85,34 @@ function recordForm({ here, state, update }) {
   const corrects = device.answer === 'implanted';
   const past = !corrects && !USABLE.includes(device.answer);
   const record = trying(async (/** @type {HTMLFormElement} */ form) => {
-    const ward = new FormData(form).get('ward') || null;
+    const ward = String(new FormData(form).get('ward') ?? '') || null;
     await post(here.me, '/v1/counter/implants', { ...labelOf(device), patient, past, corrects, from_ward: ward });
     const others = state.recorded.filter((each) => !(corrects && each.device.gtin === device.gtin && each.device.serial === device.serial));
-    update({ recorded: [{ device, patient }, ...others] });
+    update({ recorded: [{ device, patient }, ...others], scanned: without(state.scanned, device), ward: ward ?? state.ward });
     // The verdict on a later scan stays.
     if (state.device === device) update({ device: null, colour: '', sentence: words('implant.done') });
   });
   const action = (corrects && 'implant.correct') || (past ? 'implant.recordPast' : 'implant.record');
   return html`
     <form class="stack" @submit=${record}>
-      ${whose}${source(device)}
+      ${whose}${source(device, state.ward)}
       <p><button id="record" class=${corrects || past ? '' : 'main'}>${words(action)}</button></p>
     </form>`;
+}
+
+/**
+ * The devices that a later scan has replaced. Only the last scan is recorded.
+ * @param {State} state
+ */
+function unrecordedList({ scanned, device }) {
+  const skipped = scanned.filter((each) => each !== device);
+  if (!skipped.length) return omitted;
+  return html`
+    <section class="card alarm" id="unrecorded">
+      <h2>${words('implant.unrecorded')}</h2>
+      <ul class="lines">${skipped.map((each) => html`<li><div>${productName(each)} <small>${serialOrLot(each)}</small></div></li>`)}</ul>
+      <p>${words('implant.scanAgain')}</p>
+    </section>`;
 }
 
 /** @param {Page} page */
@@ -94,7 +126,7 @@ function recordedList({ here, state, update }) {
     });
     return html`
       <li>
-        <div>${productName(device)}<small><b>${device.serial ?? words('goods.ofLot', { lot: device.lot })}</b> ${here.names.patient(patient)}</small></div>
+        <div>${productName(device)}<small><b>${serialOrLot(device)}</b> ${here.names.patient(patient)}</small></div>
         <button class="undo" @click=${undo}>${words('counter.undo')}</button>
       </li>`;
   }
@@ -106,7 +138,7 @@ function recordedList({ here, state, update }) {
  * Return a function that takes a device's label or a patient's code. Only the last device gets a verdict.
  * @param {Page} page
  */
-function scanner({ here, update }) {
+function scanner({ here, state, update }) {
   let scans = 0;
   /** @param {string} did */
   function choose(did) {
@@ -126,6 +158,7 @@ function scanner({ here, update }) {
       }
       update({ device: null, colour: '', sentence: words('counter.checking') });
       const device = await get(here.me, '/v1/counter/device', query);
+      if (device.answer !== 'implanted') update({ scanned: [...without(state.scanned, device), device] });
       if (turn === scans) update({ device });
     } catch (/** @type {any} */ error) {
       const sentence = /^(scan|gs1)\./.test(error.code) ? words('implant.unreadable') : why(error);
@@ -151,14 +184,14 @@ export async function show(here) {
   const field = h('input', { id: 'scan', autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' });
   const answer = h('div');
   const list = h('div');
-  const ready = { device: null, patient: null, colour: '', sentence: words('implant.ready') };
+  const ready = { device: null, patient: null, scanned: [], colour: '', sentence: words('implant.ready') };
   /** @type {Page} */
   const page = {
     here,
-    state: { ...ready, recorded: [] },
+    state: { ...ready, recorded: [], ward: null },
     update(changes) {
       Object.assign(page.state, changes);
-      render(html`${verdict(page.state)}${recordForm(page)}`, answer);
+      render(html`${verdict(page.state)}${recordForm(page)}${unrecordedList(page.state)}`, answer);
       render(recordedList(page), list);
     },
   };
