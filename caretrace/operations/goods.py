@@ -136,9 +136,14 @@ class Implant(Single, frozen=True, kw_only=True):
 
 
 class TakeBack(Single, frozen=True, kw_only=True):
-    """A pack that was dispensed here and was brought back. Without a serial number, also the patient who had it."""
+    """A pack that was dispensed here and was brought back.
+
+    Without a serial number, also the ``patient`` or the ``ward`` that had it, and perhaps a ``quantity``.
+    """
 
     patient: _Text | None = None
+    ward: _Text | None = None
+    quantity: Annotated[int, msgspec.Meta(ge=1, le=500)] = 1
 
 
 class Undo(Packs, frozen=True, kw_only=True):

@@ -81,6 +81,21 @@ def test_a_recall_finds_who_really_got_the_packs_and_a_wards_pack_goes_back(netw
     assert south("stock")["lots"] == shelf_tasks(network) == []
 
 
+def test_recalled_screws_come_back_from_the_theatre_and_go_to_their_manufacturer(network):
+    south = partial(product, network, node="south")
+    screws = f"--gtin {GTIN} --lot S-1"
+    product(network, f"commission {screws} --expiry 2060-01-31 --quantity 5")
+    south(f"receive {ship(network, f'{screws} --quantity 5')}")
+    south(f"issue {screws} --quantity 3 --ward Theatre")
+    product(network, f"recall {screws} --yes")
+
+    assert south(f"return {screws} --ward Theatre --quantity 4", 4)["code"] == "product.not_dispensed"
+    assert "Took 3 packs" in on_screen(network, f"product return {screws} --ward theatre --quantity 3 --node south")
+    south(f"ship --to north {screws} --quantity 5")
+
+    assert south("stock")["lots"] == south(f"lot {screws}")["here"]["wards"] == []
+
+
 def test_destroying_a_recalled_lot_leaves_out_a_pack_that_a_patient_has(network):
     south = partial(product, network, node="south")
     register(network, "lena")

@@ -286,15 +286,22 @@ def issue_to_ward(
 )
 @single_device_options
 @click.option("--patient", "who", metavar="PATIENT", help="Without a serial number: the patient who had it.")
+@click.option("--ward", metavar="NAME", help="Without a serial number: the ward that had it.")
+@click.option("--quantity", metavar="N", type=click.IntRange(1, 500), help="Without serial numbers: how many packs.")
 @with_transaction_session
-def accept_returned_pack(session: Session, pack: PackIdentifier, who: str | None) -> CommandResult:
+def accept_returned_pack(
+    session: Session, pack: PackIdentifier, who: str | None, ward: str | None, quantity: int | None
+) -> CommandResult:
     """Take back a pack that was dispensed here. It stays in quarantine until its manufacturer clears it.
 
-    If it has no serial number, or was implanted with --serial-unknown, name its lot and the patient.
+    If it has no serial number, or was implanted with --serial-unknown, name its lot and the patient or ward.
     """
-    if (pack.serial is None) == (who is None):
-        raise usage_error("name the pack", "--gtin GTIN with either --serial SERIAL, or --lot LOT --patient PATIENT")
-    return run_operation(session, "take-back", pack._asdict() | {"patient": who and find_did(session, who)})
+    if sum(each is not None for each in (pack.serial, who, ward)) != 1:
+        raise usage_error(
+            "name the pack", "--gtin GTIN with --serial SERIAL, or with --lot LOT and --patient or --ward"
+        )
+    request = pack._asdict() | {"patient": who and find_did(session, who), "ward": ward, "quantity": quantity}
+    return run_operation(session, "take-back", request)
 
 
 @click.command(
@@ -655,6 +662,7 @@ _OPERATION_SENTENCES = {
     "recall": "Recalled {goods}, class {level}.",
     "resolve": "The quarantine has its finding: {finding}.",
     "ship": "Shipped the goods to {to}.",
+    "take-back": "Took {goods} back, into quarantine.",
     "undo": "Put {goods} back into stock.",
 }
 """The ledger's transactions hide packs and partners, so these sentences come from the request."""

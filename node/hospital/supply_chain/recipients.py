@@ -149,7 +149,8 @@ class RecipientRegister:
             SupplyChainError: there are too few.
         """
         charts = self.charts_of(patient) if patient else [b""]
-        items = [each for each in self.without_serial(label) if each.patient in charts and each.ward == ward]
+        of_lot = self.without_serial(label)
+        items = [each for each in of_lot if each.patient in charts and each.ward.casefold() == ward.casefold()]
         if len(items) >= quantity:
             return items[:quantity]
         if any(map(self._stock.has_serials, self.series_of_lot(label.gtin, label.lot or ""))):

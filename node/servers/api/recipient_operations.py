@@ -200,8 +200,12 @@ async def _record_past(label: PackLabel, recipient: GivenItem, trade: SupplyChai
 
 async def _take_back(operation: goods.TakeBack, trade: SupplyChainComponents) -> list[Submission]:
     (label,) = _labels(operation)
-    if operation.patient and not label.serial:
-        items = await in_thread(_last_given, label, operation.patient, None, 1, trade)
+    if operation.patient and operation.ward:
+        raise SupplyChainError("request.invalid", "give a patient or a ward, never both", "ward")
+    if (operation.patient or operation.ward) and not label.serial:
+        items = await in_thread(_last_given, label, operation.patient, operation.ward, operation.quantity, trade)
+    elif operation.quantity > 1:
+        raise SupplyChainError("request.invalid", "a quantity needs a patient or a ward, and no serial", "quantity")
     else:
         items = await in_thread(_with_serials, [label], trade)
     if items and not (label.serial and items[0].commitment):
