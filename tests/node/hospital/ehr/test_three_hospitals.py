@@ -6,14 +6,23 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.operations.patient_names import SEPARATE_FILES
+from node.hospital.ehr.identity import discovery, matched_charts
 from node.hospital.ehr.identity.discovery import PatientDiscoveryWorker
 from node.hospital.ehr.identity.named_matches import NamedMatchExchange
+from tests.support.patience import PATIENCE_S
 from tests.support.two_ehrs import DIAGNOSIS, HIV, WORKLIST, Site, in_region
 
 pytestmark = pytest.mark.slow
 
 WITHHELD = ["Fracture", "record.in_doubt"]
 EVERYTHING = ["Fracture", "Infection"]
+
+
+@pytest.fixture(autouse=True)
+def unhurried_readers(monkeypatch):
+    """A reader waits only a second for a partner, which a busy machine exceeds. A node that is down fails at once."""
+    for module in (discovery, matched_charts):
+        monkeypatch.setattr(module, "READER_WAIT_S", PATIENCE_S)
 
 
 def open_east(north):
