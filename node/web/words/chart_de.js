@@ -270,6 +270,7 @@ export default {
   'chart.why.copying': { one: '{hospitals} kopiert noch', other: '{hospitals} kopieren noch' },
   'chart.why.outdated': 'die von {hospitals} können veraltet sein',
   'chart.why.missing': 'von {hospitals} fehlen welche',
+  'chart.why.withheld': { one: '{hospitals} hält Einträge zurück', other: '{hospitals} halten Einträge zurück' },
   'chart.why.possibleMatch': 'eine womöglich passende Akte ist nicht bestätigt',
   'chart.why.matching': 'andere Krankenhäuser werden noch gefragt',
   'chart.why.otherChart': 'eine andere Akte kann weitere enthalten',

@@ -270,6 +270,7 @@ export default {
   'chart.why.copying': { one: '{hospitals} is still copying', other: '{hospitals} are still copying' },
   'chart.why.outdated': 'those of {hospitals} may be outdated',
   'chart.why.missing': 'some of {hospitals} are missing',
+  'chart.why.withheld': { one: '{hospitals} withholds some records', other: '{hospitals} withhold some records' },
   'chart.why.possibleMatch': 'a possible match is not confirmed',
   'chart.why.matching': 'other hospitals are still being asked',
   'chart.why.otherChart': 'another chart may have more',
