@@ -158,6 +158,7 @@ def test_she_hides_an_entry_or_a_letter_keeps_her_allergy_and_undoes_it(pilot, p
     phone.press(f"[data-section={section}] button.record", title)
     phone.press("dialog .hide")
     assert ("ceftriaxone" in phone.see("#hiding")) == (section == "notes")
+    phone.see("#hiding", "was recalled")
     for fact in ticked:
         phone.press("#hiding .choice", fact)
     check(phone)

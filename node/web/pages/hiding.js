@@ -145,7 +145,7 @@ export async function askToHide(file, record) {
   closeDialogs();
   ask(words('hiding.title'), h('form', { class: 'stack', id: 'hiding', onsubmit },
     h('p', { class: 'subject' }, title, h('br'), about),
-    [words('hiding.from'), ...notes].map((note) => h('p', {}, note)),
+    [words('hiding.from'), ...notes, words('hiding.recalls')].map((note) => h('p', {}, note)),
     staying.length > 0 && h('fieldset', {}, h('legend', {}, words('hiding.staying')),
       staying.map((fact, place) => several('facts', place, [fact.title, h('small', {}, kindOf(fact))])),
       h('p', { class: 'soft' }, words('hiding.mayHarm'))),
