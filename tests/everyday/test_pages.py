@@ -126,6 +126,12 @@ def test_the_specialist_has_one_line_for_her_and_she_sees_which_letter_was_read(
         pc.press("#open-summary")
         pc.see("#chart[aria-busy=false]", "apixaban")
         pc.see("main", "Difficult airway")  # It is in her other chart.
+        pc.see("#basis", "Recalls may be missing")
+
+        client(pilot, "north", "rosa").consents.revoke_all(to="falk")
+        assert not read_by_specialist(pilot)
+        pc.press("[data-view=timeline]")
+        pc.see("#out-of-date", "You no longer have access")
 
 
 def test_the_privacy_officer_finds_the_specialists_read_and_its_basis(pilot, phone):

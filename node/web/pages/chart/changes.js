@@ -35,9 +35,10 @@ export function changeNotice(hasChanged, refresh) {
     try {
       notice.hidden = !(await hasChanged());
       text.textContent = words('chart.hasChanged');
-    } catch {
+    } catch (error) {
       notice.hidden = false;
-      text.textContent = words('chart.mayHaveChanged');
+      const isRefused = /** @type {{ code?: string }} */ (error).code === 'http.not_yours';
+      text.textContent = words(isRefused ? 'chart.accessEnded' : 'chart.mayHaveChanged');
     }
     if (!notice.hidden && !notice.firstChild) notice.append(text, button);
     checkedMs = Date.now();

@@ -298,5 +298,7 @@ function sourcesOf(contents) {
   return html`<section class="panel" data-section="others"><h2>${words('chart.sources')}</h2><p class="note" id="basis">${[
     records.length && words('chart.basis', { count: records.length, hospitals: listed(hospitals) }),
     lacking.length && words('chart.notOpened', { kinds: lacking.join(', ') }), paperwork && words('chart.paperwork', { count: paperwork }), words('chart.onlyPermitted'),
+    // Every clinician reads this, so it reveals no exclusion.
+    !contents.isPlain && words('chart.recallsLimited'),
   ].filter(Boolean).join(' ')}</p>${linesOf(contents, others.lines, 'others')}${restOf(contents, others)}</section>`;
 }
