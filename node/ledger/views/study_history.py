@@ -1,7 +1,7 @@
 """A study's earlier versions. The state has only the newest one, so their terms come from the blocks."""
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from dataclasses import dataclass, replace
 
 from caretrace.protocol.study import (
     AmendStudy,
@@ -17,7 +17,8 @@ from caretrace.protocol.transaction import decode_transaction
 from storage.ledger import Ledger
 
 
-class PastVersion(NamedTuple):
+@dataclass(frozen=True, kw_only=True)
+class PastVersion:
     """An approved version, which patients saw from ``height`` on, and which ran until ``end_height``."""
 
     study: bytes
@@ -43,13 +44,19 @@ def list_past_versions(ledger: Ledger, study_id: bytes) -> Iterator[PastVersion]
     for height, index in ledger.trail(study_id):
         for event in ledger.outcome(height, index).events:
             if running and isinstance(event, StudyApproved | StudyStopped):
-                yield running._replace(end_height=height)
+                yield replace(running, end_height=height)
                 running = None
             if isinstance(event, StudyRegistered):
                 payload = decode_transaction(ledger.block(height).envelopes[index]).arguments
                 is_amendment = isinstance(payload, AmendStudy)
                 proposed[event.version] = PastVersion(
-                    study_id, event.researcher, event.member, event.version, payload.terms, is_amendment, height
+                    study=study_id,
+                    researcher=event.researcher,
+                    member=event.member,
+                    version=event.version,
+                    terms=payload.terms,
+                    is_amendment=is_amendment,
+                    height=height,
                 )
             elif isinstance(event, StudyApproved) and (approved := proposed.get(event.version)):
-                running = approved._replace(height=height) if approved.is_amendment else approved
+                running = replace(approved, height=height) if approved.is_amendment else approved

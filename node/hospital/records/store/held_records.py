@@ -265,7 +265,13 @@ class OffLedgerRecordFactsReader:
                     else location.blob
                 )
                 return LedgerRecordSummary(
-                    frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms, blob, role
+                    categories=frozenset(categories),
+                    days=days,
+                    size_bytes=location.size_bytes,
+                    height=entry.height,
+                    time_ms=entry.time_ms,
+                    blob=blob,
+                    role=role,
                 )
         return None
 

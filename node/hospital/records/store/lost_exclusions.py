@@ -6,6 +6,7 @@ one of them as if it were. Everything here blocks on the disk.
 """
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
@@ -28,7 +29,8 @@ _PART_TYPES = frozenset({"", "Binary", "DiagnosticReport", "DocumentReference", 
 """The types that reports and letters have as parts. The empty one is a file that is no FHIR resource."""
 
 
-class LedgerRecordSummary(NamedTuple):
+@dataclass(frozen=True, kw_only=True)
+class LedgerRecordSummary:
     """What the ledger tells a custodian about a version, also after its loss."""
 
     categories: frozenset[str]
