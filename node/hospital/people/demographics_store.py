@@ -50,11 +50,13 @@ class _Entry(msgspec.Struct, frozen=True):
         revision: of a patient's entries, the one with the highest revision counts.
         typed_for: the patient for whom somebody typed this number, until a file confirms the name. If the number moves
             to another patient, it was a typing error, and the name does not move with it.
+        is_typed_without_chart: somebody typed this number before it had a chart, as the desk does before its scan.
     """
 
     person: Demographics
     revision: int
     typed_for: bytes = b""
+    is_typed_without_chart: bool = False
 
 
 class _Index(NamedTuple):
@@ -194,6 +196,11 @@ class DemographicsStore:
         entry = self._entry(mrn)
         return bool(entry and entry.typed_for)
 
+    def is_unconfirmed_and_free(self, mrn: str) -> bool:
+        """Tell whether an MRN has no chart, and is unknown or was only typed."""
+        entry = self._entry(mrn)
+        return self._mrn_index.owner(mrn) is None and (entry is None or entry.is_typed_without_chart)
+
     def learn(self, did: bytes, mrns: Sequence[str], stated: Demographics) -> None:
         """Add what a file says of a patient, under those of its MRNs that are theirs."""
         with self._changing:
@@ -225,13 +232,14 @@ class DemographicsStore:
                 death = "no" if day is None else day or "yes"
                 self._keep(mrn, replace(entry, person=replace(entry.person, death=death)))
 
-    def store_manually_entered(self, mrn: str, person: Demographics, *, is_new_link: bool = False) -> None:
+    def store_manually_entered(self, mrn: str, person: Demographics, *, is_new_mrn: bool = False) -> None:
         """Store what somebody has typed. It replaces what was known of the patient."""
         with self._changing, self._data_keys.store.transaction():
             known = self.by_mrn(mrn)
             newest = self._newest(known.mrns if known else ())
-            typed_for = known.did if known and (is_new_link or self.is_manually_entered(mrn)) else None
-            self._keep(mrn, _Entry(person, newest.revision + 1, typed_for or b""))
+            typed_for = known.did if known and (is_new_mrn or self.is_manually_entered(mrn)) else None
+            is_typed_without_chart = is_new_mrn and not typed_for
+            self._keep(mrn, _Entry(person, newest.revision + 1, typed_for or b"", is_typed_without_chart))
 
     def import_all(self, rows: Sequence[tuple[str, Demographics]]) -> list[str]:
         """Add what a table says of some MRNs, in one transaction. Return those that are known as other people's."""

@@ -452,6 +452,7 @@ class PatientNameRoutes:
         async with self._stating:
             mrn = await in_thread(names.qualify_mrn, sanitise_text(stated.number))
             known = await in_thread(names.by_mrn, mrn)
+            is_new_mrn = await in_thread(names.is_unconfirmed_and_free, mrn)
             did, shown = await self._chart_to_name(known.did if known else None, did)
             own = await in_thread(names.by_did, did) if did else None
             if found := tuple({each.number: None for each in (known, own) if each and each.person.name}):
@@ -469,7 +470,7 @@ class PatientNameRoutes:
                     did, [mrn], build_change_attribution(self._services, request, stated.by, "typed")
                 )
                 await self._mrn_index.learn(did, [mrn], traits)
-            await in_thread(partial(names.store_manually_entered, mrn, typed, is_new_link=known is None))
+            await in_thread(partial(names.store_manually_entered, mrn, typed, is_new_mrn=is_new_mrn))
             for each in mistyped:
                 await in_thread(self._mrn_index.unlink, each)
             await in_thread(names.forget, mistyped)
@@ -553,7 +554,7 @@ class PatientNameRoutes:
             raise ProblemError(
                 409,
                 "patient.number_in_use",
-                f"cannot replace MRN {typed}: data was ingested under it",
+                f"cannot replace MRN {typed}: the chart or its data came with it",
                 field="replaces",
                 hint=hint,
             )

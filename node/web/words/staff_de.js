@@ -78,7 +78,7 @@ export default {
   'trouble.objection.not_found': 'Für diese Patientennummer ist kein Widerspruch vermerkt.',
   'trouble.patient.another': 'Diese Patientennummer gehört zu einer anderen Person. Prüfen Sie sie.',
   'trouble.patient.unconfirmed': 'Das Krankenhaus kennt diese Person oder Patientennummer mit einem anderen Namen oder Geburtsdatum. Prüfen Sie die Patientennummer. Wenn es dieselbe Person ist, bestätigen Sie das.',
-  'trouble.patient.number_in_use': 'Mit der Patientennummer, die Sie entfernen wollen, kamen schon Einträge. Bitten Sie den Betreiber des Knotens, sie zu verschieben.',
+  'trouble.patient.number_in_use': 'Mit der Patientennummer, die Sie entfernen wollen, wurde die Akte angelegt, oder es kamen schon Daten. Bitten Sie den Betreiber des Knotens, sie zu verschieben.',
 
   'nav.inbox': 'Eingang',
   'page.inbox': 'Eingang',

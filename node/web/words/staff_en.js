@@ -78,7 +78,7 @@ export default {
   'trouble.objection.not_found': 'No opt-out is recorded for this MRN.',
   'trouble.patient.another': 'This MRN belongs to another patient. Check it.',
   'trouble.patient.unconfirmed': 'The hospital knows this patient or MRN with another name or birth date. Check the MRN. If it is the same person, confirm that.',
-  'trouble.patient.number_in_use': 'Records came with the MRN that you want to remove. Ask the node\'s operator to move it.',
+  'trouble.patient.number_in_use': 'The chart or its data came with the MRN that you want to remove. Ask the node\'s operator to move it.',
 
   'nav.inbox': 'Inbox',
   'page.inbox': 'Inbox',

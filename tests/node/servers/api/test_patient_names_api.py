@@ -169,6 +169,16 @@ async def test_a_mistyped_number_is_corrected_and_then_free_for_its_patient(hosp
         assert (await desk.find(number="4721"), await desk.find("patient", **CARD)) == (["Berta Weiß"], [did(OTTO)])
 
 
+async def test_a_mistyped_number_is_corrected_if_the_name_was_typed_before_the_scan(hospitals: Hospitals) -> None:
+    async with hospitals.desk() as desk:
+        await desk.type("4721", None)
+        await desk.type("4721", None, address="1 High Street")
+        await desk.type("4721")
+
+        assert await desk.type("4712", replaces="4721") == "ok"
+        assert (await desk.find(number="4721"), await desk.find("patient", number="4712")) == ([], [did(OTTO)])
+
+
 async def test_a_moved_number_takes_along_the_name_from_a_file_but_not_a_typed_one(hospitals: Hospitals) -> None:
     async with hospitals.desk() as desk:
         await desk.type("kis|1")
