@@ -108,18 +108,16 @@ class ChartOperationHandlers:
         _require_scopes(request, [kind for kind in kinds if kind in RECORD_TYPES])
         patient = await resolve_operation_patient(request)
 
-        async def search(kind: str, *given: tuple[str, str]) -> tuple[str, SearchPage]:
+        async def search(kind: str, scan: type[ChartSearchScan] = ChartSearchScan) -> tuple[str, SearchPage]:
             newest = (("_sort", "-date"), ("_count", str(RESULTS_MAX))) if kind in _CUT_TYPES else ()
-            typed = replace(
-                request, kind=kind, search=FhirSearch(kind, (("patient", patient.patient), *newest, *given))
-            )
-            return kind, await find_search_page(typed, partial(ChartSearchScan, self._reading), is_unpaged=not newest)
+            typed = replace(request, kind=kind, search=FhirSearch(kind, (("patient", patient.patient), *newest)))
+            return kind, await find_search_page(typed, partial(scan, self._reading), is_unpaged=not newest)
 
         # If a consent limits the number of reads, the safety sections get them.
         pages = await run_concurrently([partial(search, kind) for kind in _SAFETY_TYPES])
         pages += await run_concurrently([partial(search, kind) for kind in kinds if kind not in _SAFETY_TYPES])
         if dict(pages)["Observation"].next_page:  # A day of vital signs must not displace the laboratory results.
-            pages.append(await search("Observation", ("category", "laboratory")))
+            pages.append(await search("Observation", _LaboratoryScan))
         uncopied = {kind: page.gaps.members_with("not_copied") for kind, page in pages}
         for kind, page in pages:
             page.gaps.discard("only_directives")  # A summary has no other orders.
@@ -154,6 +152,16 @@ class ChartOperationHandlers:
             for each in page.matches
             if each["status"] == "current"
         ]
+
+
+class _LaboratoryScan(ChartSearchScan):
+    """Goes by the category on the ledger, because many results state none themselves."""
+
+    def __init__(
+        self, reader: FhirRecordReader, request: FhirRequest, patient: LocalPatient, named: dict[str, str]
+    ) -> None:
+        super().__init__(reader, request, patient, named)
+        self._request = msgspec.structs.replace(self._request, category="laboratory")
 
 
 class _NarrativeScan(ChartSearchScan):

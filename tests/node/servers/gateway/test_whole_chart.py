@@ -200,12 +200,14 @@ async def test_a_summary_has_the_safety_sections_and_never_says_that_nothing_is_
     assert all(each in traced for each in records)
 
 
+@pytest.mark.parametrize("unstated", ["", "category"])
 async def test_a_summary_names_its_gaps_and_the_older_results_that_it_leaves_out(
-    north, south, deposit, consent, monkeypatch
+    north, south, deposit, consent, monkeypatch, unstated
 ):
     monkeypatch.setattr(whole_chart, "RESULTS_MAX", 1)
     pulses = (result(60 + day, f"2026-02-0{day}", "8867-4", category=VITAL) for day in (1, 2))
-    potassium, *_ = await store(north, result(4, "2026-01-01"), *pulses)
+    older = {name: value for name, value in result(4, "2026-01-01").items() if name != unstated}
+    potassium, *_ = await store(north, older, *pulses)
     scan = await deposit(b"\xff\xd8\xff\0", "allergy")
 
     sections = await read_sections(south)
