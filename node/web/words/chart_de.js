@@ -241,6 +241,7 @@ export default {
   'chart.change.possiblyNew': 'Neu oder fortgeführt',
   'chart.change.changed': 'Geändert',
   'chart.change.rewritten': 'Geändert oder umformuliert',
+  'chart.change.held': 'Pausiert',
   'chart.change.stopped': 'Beendet',
   'chart.change.unlisted': 'Nicht mehr aufgeführt',
   'chart.disposition': 'Entlassung: {place}',

@@ -241,6 +241,7 @@ export default {
   'chart.change.possiblyNew': 'New or continued',
   'chart.change.changed': 'Changed',
   'chart.change.rewritten': 'Changed or reworded',
+  'chart.change.held': 'On hold',
   'chart.change.stopped': 'Ended',
   'chart.change.unlisted': 'No longer listed',
   'chart.disposition': 'Discharge: {place}',

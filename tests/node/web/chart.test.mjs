@@ -367,11 +367,14 @@ test("a record that was withdrawn as another patient's leaves no gap", async () 
   assert.equal(await textOf([...own, ...misfiled]), await textOf(own));
 });
 
-test("a stay's changes do not omit a medicine that has no start", async () => {
+test("a stay's changes omit neither a medicine without a start nor a hold", async () => {
   const stay = { resourceType: 'Encounter', status: 'finished', class: { code: 'IMP' }, period: { start: '2026-11-30', end: '2026-12-03' } };
   const started = order({ medicationCodeableConcept: { text: 'Oxycodone' }, dosageInstruction: [{ timing: { repeat: { boundsPeriod: { start: '2026-12-01' } } } }] });
   const changesOf = async (...orders) => [...(await pageOf([stay, ...orders])).summary.querySelectorAll('[data-change] :is(dt, strong)')].map((each) => each.textContent);
 
   assert.deepEqual(await changesOf(order(), started), ['New', 'Oxycodone', 'New or continued', 'Digoxin']);
   assert.deepEqual(await changesOf(order()), []);
+  assert.deepEqual(await changesOf({ ...started, status: 'on-hold' }), ['On hold', 'Oxycodone']);
+  assert.deepEqual(await changesOf(order({ authoredOn: '2026-01-05' }), order({ status: 'on-hold' })), ['On hold', 'Digoxin']);
+  assert.deepEqual(await changesOf(order({ authoredOn: '2026-01-05', status: 'on-hold' })), []);
 });

@@ -73,7 +73,8 @@ function medicineChanges(stay, medicines) {
   const relatedBefore = relating(before, keysOf);
   const relatedAfter = relating(after, keysOf);
 
-  const begun = after.filter(({ firstStated }) => isAround(firstStated, stay)).flatMap((medicine) => {
+  const held = after.filter((each) => each.resource.status === 'on-hold' && (isAround(each, stay) || isAround(each.firstStated, stay)));
+  const begun = after.filter((each) => !held.includes(each) && isAround(each.firstStated, stay)).flatMap((medicine) => {
     /** @type {Medicine[]} */
     const earlier = relatedBefore(medicine);
     if (earlier.some((each) => areSame(each, medicine))) return [];
@@ -92,7 +93,8 @@ function medicineChanges(stay, medicines) {
   const gone = before.filter((each) => !relatedAfter(each).length);
   const stopped = gone.filter((each) => each.hospital === stay.hospital && ENDED.includes(each.state) && isAround(stoppedBy(each), stay));
   const unlisted = gone.filter(({ omission, missingFrom }) => [omission, ...missingFrom].some((each) => each?.hospital === stay.hospital && isAround(each, stay)));
-  const changes = [...begun, ...stopped.map((each) => changeOf('stopped', each)), ...unlisted.map((each) => changeOf('unlisted', each))];
+  const changes = [...begun, ...held.map((each) => changeOf('held', each)),
+    ...stopped.map((each) => changeOf('stopped', each)), ...unlisted.map((each) => changeOf('unlisted', each))];
   // Alone, these would only repeat the list of medicines. Beside a change, their absence would say that they are not new.
   if (changes.every(({ kind }) => kind === 'possiblyNew')) return [];
   return [...grouped(changes, (/** @type {Change} */ { title, value }) => `${title.toLowerCase()}\n${value}`).values()]
