@@ -74,7 +74,7 @@ def prepare_enrolment(
 ) -> PreparedTransaction[Registration]:
     """Return the transaction that enrols a practitioner at the node's member; without ``from_s``, from now on.
 
-    Without ``until_s``, it lasts a year. But a change of role then keeps the enrolment's period.
+    Without ``until_s``, it lasts a year. But a change of role within the enrolment's period keeps that period.
 
     Raises:
         CareTraceError: the end is before the start.
@@ -87,7 +87,8 @@ def prepare_enrolment(
     before = _current_enrolment(session, key) if until_s is None else None
     if before and before.role != role and before.valid_from and before.valid_until:
         from_s = int(datetime.fromisoformat(before.valid_from).timestamp()) if from_s is None else from_s
-        until_s = int(datetime.fromisoformat(before.valid_until).timestamp())
+        end_s = int(datetime.fromisoformat(before.valid_until).timestamp())
+        until_s = end_s if from_s <= end_s else None
     if until_s is None:
         until_s = int(time.time()) + _YEAR_S
     starts_s = int(time.time()) - _CLOCK_S if from_s is None else from_s
