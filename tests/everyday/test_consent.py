@@ -160,6 +160,23 @@ def test_a_new_role_keeps_a_locums_period_and_a_renewal_extends_it(trial):
         start, end = enrol(f"--role nurse {period}")
         assert enrol("--role midwife") == (start, end)
     assert enrol("--role midwife")[1] > end
+    enrol("--role nurse --until 30d")
+    assert enrol("--role midwife --from 40d")[0] > end
+
+
+def test_she_is_told_what_a_study_gets_and_that_her_rule_outlasts_her_consent(trial):
+    trial.join("ada")
+    with research_page(trial.network) as page:
+        assert "This access ends" in page("ada", trial.study, sharing=True)
+
+        trial.do("consent research set --permission HMB", "ada")
+        said = [page("ada", trial.study, node, sharing=True) for node in ("south", "north")]
+        trial.do("consent research end", "ada")
+
+    for each in said:
+        assert "This access ends" not in each
+        assert "may still get your records" in each
+        assert "age group and sex" in each
 
 
 def test_she_sees_that_a_paused_study_can_resume_and_leaves_it(trial):
@@ -174,6 +191,7 @@ def test_she_sees_that_a_paused_study_can_resume_and_leaves_it(trial):
     trial.do("consent research set --permission HMB", "bea")
     trial.do(f"study stop {trial.study}", "board")
     with research_page(trial.network) as page:
+        assert "paused" in page("ada", trial.study, sharing=True)
         for name in ("ada", "bea"):
             assert is_told(name) == {True}
             trial.do(f"study withdraw {trial.study}", name)

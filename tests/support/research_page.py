@@ -13,17 +13,21 @@ from tests.support.source_tree import ROOT
 
 @contextmanager
 def research_page(network: Operated) -> Iterator[Callable[..., str]]:
-    """Yield a function that opens the page, and returns what it says about a study."""
+    """Yield a function that opens the page, and returns what it says about a study.
+
+    With ``sharing``, it opens the study's row of the page Sharing instead.
+    """
     command = [require_nodejs(), ROOT / "tests/node/web/research_page.mjs"]
     wallet = Wallet(network.folder / "wallet")
 
-    def read(patient: str, study: str, node: str = "south", delegate: str = "") -> str:
+    def read(patient: str, study: str, node: str = "south", delegate: str = "", *, sharing: bool = False) -> str:
         request = {
             "socket": str(network.folder / node / "run" / "node.sock"),
             "chainId": network.chain.genesis.chain_id.hex(),
             "keyFile": str(wallet.path_of(delegate or patient)),
             "patient": wallet.did_of(patient),
             "study": study,
+            "sharing": sharing,
         }
         print(json.dumps(request), file=process.stdin, flush=True)
         return json.loads(process.stdout.readline())

@@ -104,8 +104,8 @@ def set_rule(
     restrict it. You join matching studies at once, also those approved later, and leave those that no longer match.
     From protocol version 3 on, only you, your hospital and your delegates can read the rule.
 
-    Studies get no name, identifiers or letters. If its ethics board agrees, a study gets the exact dates of your
-    records.
+    Studies get your age group and sex, but no name, identifiers or letters. If its ethics board agrees, a study gets
+    the exact dates of your records.
     """
     rule = ResearchRule(
         permission=parse_duo_term(permission),

@@ -7,12 +7,14 @@ import { drawn } from './document.mjs';
 
 globalThis.location = { origin: 'http://localhost' };
 const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.url));
-const { loadWords } = await load('words/words.js');
+const { loadWords, loadWordsOf } = await load('words/words.js');
 await loadWords('en', true);
+await loadWordsOf('sharing');
 const { unhex } = await load('js/bytes.js');
 const { openKeyFile } = await load('js/keys.js');
 const { Names } = await load('pages/names.js');
 const { show } = await load('pages/research.js');
+const { show: showSharing } = await load('pages/allowed.js');
 
 const fetchFrom = (socketPath) => async (path) => {
   const response = await new Promise((resolve, reject) => { get({ socketPath, path, agent: false }, resolve).on('error', reject); });
@@ -20,10 +22,10 @@ const fetchFrom = (socketPath) => async (path) => {
 };
 
 for await (const line of createInterface({ input: process.stdin })) {
-  const { socket, chainId, keyFile, patient, study } = JSON.parse(line);
+  const { socket, chainId, keyFile, patient, study, sharing } = JSON.parse(line);
   globalThis.fetch = fetchFrom(socket);
   const me = await openKeyFile(readFileSync(keyFile, 'utf8'), '');
-  const page = drawn(await show({ me, patient, network: { chainId: unhex(chainId) }, names: new Names(me, []) }));
-  const cards = page.all(`[data-study="${study}"]`);
+  const here = { me, patient, network: { chainId: unhex(chainId) }, names: new Names(me, []), offers: () => true, argument: study };
+  const cards = sharing ? [drawn(await showSharing(here))] : drawn(await show(here)).all(`[data-study="${study}"]`);
   process.stdout.write(`${JSON.stringify(cards.map(({ wording }) => wording).join(' '))}\n`);
 }

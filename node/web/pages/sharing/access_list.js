@@ -37,6 +37,18 @@ export async function loadResearch({ me, patient }) {
   return { count: studies.length, sealedAt: sealed && !sealed.opened ? sealed.member : null };
 }
 
+/**
+ * Whether her research rule may keep her in a study without a consent.
+ * @param {any} here
+ */
+export async function mayHaveResearchRule({ me, patient }) {
+  try {
+    return (await get(me, `/v1/research/${patient}`)).rule?.status === 'set';
+  } catch {
+    return true; // Not every delegate may ask, and Stop must work without the answer.
+  }
+}
+
 export class AccessList {
   #names;
   #seesTeams;

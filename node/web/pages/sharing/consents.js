@@ -48,8 +48,9 @@ async function loadLastReads({ me, patient }, list) {
  * @param {any} here
  * @param {AccessList} list
  * @param {string} recipient
+ * @param {boolean} mayStayByRule whether the recipient is a study that her research rule may permit too
  */
-export function consentsPart(here, list, recipient) {
+export function consentsPart(here, list, recipient, mayStayByRule) {
   const consents = list.consentsTo(recipient);
   const standing = list.standingOf(recipient);
   const widest = withoutCovered(consents);
@@ -67,7 +68,7 @@ export function consentsPart(here, list, recipient) {
     leftOutReaders(here, list, recipient),
     isStopping(here, list, recipient)
       ? h('p', { class: 'apart taken-back' }, h('strong', {}, words('allowed.notYet')))
-      : [change, stopping(here, list, recipient, isIdle)]);
+      : [change, stopping(here, list, recipient, { isIdle, mayStayByRule })]);
 }
 
 /**
@@ -165,9 +166,9 @@ export function isStopping({ me }, list, recipient) {
  * @param {any} here
  * @param {AccessList} list
  * @param {string} recipient
- * @param {boolean} isIdle whether the consents let nobody read now
+ * @param {{ isIdle: boolean, mayStayByRule: boolean }} state If it `isIdle`, the consents let nobody read now.
  */
-function stopping(here, list, recipient, isIdle) {
+function stopping(here, list, recipient, { isIdle, mayStayByRule }) {
   async function stop() {
     const after = await stopSharing(here, list, recipient);
     if (!isNameable(recipient)) {
@@ -187,6 +188,8 @@ function stopping(here, list, recipient, isIdle) {
   return consequence('stop', [
     others.size > 0 && h('strong', {}, words('stop.others', { who: listed([...others].map((other) => nameOf(here, other))) })),
     groundsNote(here, list, recipient, 'stop.remains'),
-    [words('then.stop'), unasked, words('then.alreadyRead')].filter(Boolean).join(' '),
+    mayStayByRule && h('strong', {}, words('then.ruleStays')),
+    mayStayByRule && here.patient === here.me.did && h('a', { href: '#research' }, words('then.leaveStudy')),
+    [!mayStayByRule && words('then.stop'), unasked, words('then.alreadyRead')].filter(Boolean).join(' '),
   ], stop);
 }

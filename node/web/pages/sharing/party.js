@@ -5,6 +5,7 @@ import { otherChartLines } from '../own_charts.js';
 import { studyCard } from '../research.js';
 import { factList, rowList, smallPrint } from '../rows.js';
 import { h, lead } from '../view.js';
+import { mayHaveResearchRule } from './access_list.js';
 import { consentsPart } from './consents.js';
 import { delegatePart } from './delegates.js';
 import { blockPart, exclusionPart } from './exclusions.js';
@@ -27,7 +28,7 @@ export async function partyPage(here, list, party) {
   if (kind === 'team' && here.offers('care-team')) await names.teams(patient);
   const elsewhere = await unreachedCharts(here, list);
   const hasRow = list.parties.includes(party) || list.blocksOf(party).length > 0;
-  const content = hasRow || list.mayRead(party) ? presentAccess(here, list, party, hasRow) : await noAccess(here, list, party, elsewhere.length > 0);
+  const content = hasRow || list.mayRead(party) ? await presentAccess(here, list, party, hasRow) : await noAccess(here, list, party, elsewhere.length > 0);
   return [content, elsewhere.map((line) => h('p', { class: 'apart soft' }, line))];
 }
 
@@ -46,7 +47,7 @@ async function unreachedCharts(here, list) {
  * @param {string} party
  * @param {boolean} hasRow
  */
-function presentAccess(here, list, party, hasRow) {
+async function presentAccess(here, list, party, hasRow) {
   const { names } = here;
   const isPerson = kindOf(party) === 'person';
   const who = nameOf(here, party);
@@ -54,6 +55,7 @@ function presentAccess(here, list, party, hasRow) {
   const holders = new Set(grounds.filter(({ kind, holder }) => kind !== 'emergency' && holder !== party).map(({ holder }) => holder));
   const standing = list.standingOf(party);
   const study = names.study(party);
+  const mayStayByRule = kindOf(party) === 'study' && await mayHaveResearchRule(here);
   return [
     h('h1', {}, hasRow ? who : words(isPerson ? 'stop.still' : 'stop.someStill', { who })),
     isPerson && h('p', { class: 'soft' }, names.person(party).about),
@@ -61,7 +63,7 @@ function presentAccess(here, list, party, hasRow) {
     standing === 'delegate' ? delegatePart(here, list, party) : list.blocksOf(party).map((block) => exclusionPart(here, list, block)),
     list.treatmentAt(party) && treatmentPart(here, list, party),
     study && h('div', { class: 'apart' }, studyCard(names, study, list.consents)),
-    list.consentsTo(party).length > 0 && consentsPart(here, list, party),
+    list.consentsTo(party).length > 0 && consentsPart(here, list, party, mayStayByRule),
     rowList([...holders].map((holder) => partyRow(here, list, holder)), { id: 'through', heading: words('stop.through') }),
     blocking(here, list, party),
     names.isUnnamed(party) && naming(here, party),
