@@ -46,7 +46,7 @@ export async function show(here) {
     </div>
     <section class="card tight part" id="limits">
       <h2>${words('private.limits')}</h2>
-      ${limits(['guessed', 'documents', 'ownSystem', 'helpers', ...protocol.version < OWN_KEYS_SINCE ? ['oldVersion'] : []])}
+      ${limits(['guessed', 'documents', 'recalls', 'ownSystem', 'helpers', ...protocol.version < OWN_KEYS_SINCE ? ['oldVersion'] : []])}
       <details><summary>${words('private.moreLimits')}</summary>${limits(['others', 'visible', 'earlier'])}</details>
     </section>`;
 }
