@@ -1,12 +1,32 @@
 """Everyday work with records. A physician at South treats Rosa, whose stay at North came as HL7 v2 and C-CDA."""
 
 from contextlib import closing
+from datetime import date, datetime
+from functools import partial
 
 import pytest
 
 from caretrace.protocol.versions import RELEASED
 from cli.settings_file import with_settings
+from testnet.histories import codes
+from testnet.histories.model import (
+    NORTH,
+    SOUTH,
+    ZONE,
+    Allergy,
+    Concept,
+    History,
+    Medicine,
+    Person,
+    Problem,
+    Summary,
+    Visit,
+    days_before,
+)
+from testnet.pilot.feeds import send_history
+from testnet.pilot.network import await_backlogs
 from tests.support.browser import browsing
+from tests.support.desk_page import CODE_FOR_DESK, add_person
 from tests.support.running_network import running_network
 from tests.support.settled_charts import UnhurriedReader, await_charts
 
@@ -41,6 +61,29 @@ def follow_link(pc, page, address):
     link = {"href": address, "referrerPolicy": "origin"}
     pc.run("Object.assign(document.createElement('a'), arguments[0]).click()", link)
     pc.press("a", "Dr Kenji Ito")
+
+
+def test_the_desk_registers_a_patient_and_corrects_his_mistyped_mrn(sites, pc):
+    pc.open(sites["pages"].replace("127.0.0.1", "localhost"))  # A passkey needs a host name.
+    pc.add_authenticator()
+    pc.press("button, a", "Register")
+    pc.write("#with-passkey [name=name]", "Tom")
+    pc.press("button", "Continue with a passkey")
+    pc.see("#code-for-desk")
+    code = pc.run(CODE_FOR_DESK)
+
+    pc.open(sites["staff_pages"])
+    pc.press("a", "Eva Lang")
+    add_person(pc, "Tom Weiss", "1980-02-01", "S98")
+    pc.write("#desk [name=code]", code)
+    pc.press("#desk button")
+    pc.press("#confirm")
+    pc.press("button", "More for this person")
+    pc.press("button", "Correct name or MRN")
+    pc.write("#visitor .patient-name [name=number]", "S89")
+    pc.press("#visitor .patient-name button", "Save")
+
+    assert "Has an account" in pc.see("#visitor", "MRN S89")
 
 
 def test_her_first_screen_has_the_stay_the_allergy_and_the_change_of_anticoagulant(sites, pc):
@@ -109,3 +152,49 @@ def test_her_summary_has_ward_orders_only_in_its_narrative_beside_the_text_of_th
     assert "enoxaparin" not in str(resources)
     results = {each["reference"] for report in resources for each in report.get("result", ())}
     assert results == {f"Observation/{each['id']}" for each in resources if each["resourceType"] == "Observation"}
+
+
+def history_with_depression():
+    """Only North's discharge summary has Ada's allergy and anticoagulant. South admits her today."""
+    ago = partial(days_before, datetime.now(ZONE).date())
+    since = ago(400).date()
+    ada = Person(
+        given="Ada",
+        family="Marlira",
+        born=date(1955, 4, 8),
+        sex="female",
+        national_id="9990000255",
+        mrns={NORTH: "N25", SOUTH: "S25"},
+        phone="020 7946 0125",
+        street="3 Medlar Row",
+    )
+    depression = Concept(codes.SNOMED, "35489007", "Depressive disorder")
+    summary = Summary(
+        medicines=(Medicine(codes.APIXABAN, 12, since),),
+        allergies=(Allergy(codes.PENICILLIN, codes.ANAPHYLAXIS, since),),
+        problems=(Problem(depression, since), Problem(codes.ATRIAL_FIBRILLATION, since)),
+    )
+    stay = partial(Visit, is_inpatient=True, reason=codes.SYNCOPE)
+    at_north = stay(hospital=NORTH, number="V25", start=ago(12), end=ago(10), summary=summary)
+    return History(ada, (at_north, stay(hospital=SOUTH, number="V26", start=ago(0))))
+
+
+def test_with_west_down_a_new_patients_allergy_and_anticoagulant_are_on_the_first_screen_with_one_notice(sites, pc):
+    """This test is the last, because West stays down."""
+    network = sites["network"]
+    network.kill("west")
+    send_history(network.cluster, history_with_depression())
+    await_backlogs(network.cluster)
+
+    follow_link(pc, sites["ehr_page"], f"{sites['staff_pages']}#patient/S25")
+
+    first_screen = {"#banner [data-mark=danger]": "penicillin", "[data-section=medicines]": "apixaban"}
+    for selector, text in first_screen.items():
+        pc.see(selector, text)
+    pc.see(LOADED)
+    assert "West Hospital" in pc.see("#gaps p:only-child")
+    assert pc.run("return document.querySelectorAll('.alarm:not([hidden])').length") == 1
+    assert max(pc.run(BOTTOM, selector) for selector in first_screen) < LAPTOP[1]
+    pc.see("#banner .lack", "North Hospital withholds some records")
+    # She may keep this topic private at West.
+    assert "Depress" not in pc.see("main")
