@@ -18,6 +18,7 @@ from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.release.copies import RecordCopyError
 from node.hospital.records.store.shared_records import find_versions_left_behind, may_have_left_versions
 from node.hospital.services import NodeServices
+from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE, RECORDS, latest_successor_or_self
 from node.ledger.contracts.record_state import require_record
 from node.ledger.views.record import list_outstanding_erasures, show_erasure
@@ -150,8 +151,8 @@ class CopyAndErasureRoutes:
     async def _add_versions_left_behind(self, request: Request, shown: Erasure, record: bytes) -> None:
         state = self._ledger.state
         custodian = latest_successor_or_self(require_record(state, record).custodian, state)
-        if custodian == self._member:
-            left = await in_thread(find_versions_left_behind, state, self._services.fact_store.data_keys, record)
+        left = await self._versions_left_behind(record) if custodian == self._member else None
+        if left is not None:
             shown.also_stored_as = [
                 IdKind.RECORD.id(version)
                 for version in left
@@ -159,6 +160,15 @@ class CopyAndErasureRoutes:
             ] or msgspec.UNSET
         elif await in_thread(may_have_left_versions, state, record, reads_only=True):
             shown.ask_custodian = custodian
+
+    async def _versions_left_behind(self, record: bytes) -> list[bytes] | None:
+        """Return None while the store cannot be read. That must not keep a patient from requesting an erasure."""
+        data_keys = self._services.fact_store.data_keys
+        try:
+            return await in_thread(find_versions_left_behind, self._ledger.state, data_keys, record)
+        except VaultError as error:
+            log.warning("cannot look for other versions of record %s: %s", record.hex(), error)
+            return None
 
 
 def _show_reader(trail_entry: TrailLine) -> RecordReader:
