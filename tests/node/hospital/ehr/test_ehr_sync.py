@@ -418,7 +418,8 @@ async def test_a_hospital_with_a_source_that_does_not_answer_makes_a_search_inco
     town.grant()
     await town.search(ALLERGY)
     del town.south.peers.nodes["north"]
-    restarted = type(town.south.chart_gaps)(town.south.context, town.south.data_keys, town.south.relation_store)
+    south = town.south
+    restarted = type(south.chart_gaps)(south.context, south.data_keys, south.relation_store, south.pending_allergies)
 
     assert await town.search(ALLERGY) == ([], ["source.unreachable"])
     assert [(each.member, each.cause) for each in (await restarted.find(PIA.key)).gaps] == [("north", "unreachable")]

@@ -336,7 +336,7 @@ async def test_the_other_members_bring_back_the_tables_that_say_so(town):
 
 @pytest.mark.slow
 def test_a_node_loads_each_module_that_declares_a_table():
-    declaring = [path for path in python_files("node") if re.search(r"at_merger=|stored_as =", path.read_text())]
+    declaring = [path for path in python_files("node") if re.search(r"at_merger=|\bstored_as =", path.read_text())]
     program = "import node.runtime.wiring, sys; print(*sys.modules)"
 
     loaded = subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True, capture_output=True, text=True)

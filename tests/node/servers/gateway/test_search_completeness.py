@@ -133,12 +133,18 @@ async def test_letters_count_by_their_sections_and_scans_by_their_category(north
     assert await search(south, "AllergyIntolerance") == []
 
 
-async def test_a_search_does_not_name_a_document_that_is_excluded(north, south, chain):
+async def test_no_warning_of_a_search_names_a_document_that_is_excluded(north, south, nodes, chain):
     exclude(chain, categories=("document",))
-    await store(north, letter(cda(body=ALLERGIES).encode()) | {"subject": PATIENT})
+    (document,) = await store(north, letter(cda(body=ALLERGIES).encode()) | {"subject": PATIENT})
     await store(north, {"resourceType": "Condition", "subject": PATIENT, "code": coded("1")})
 
-    assert await search(south, "AllergyIntolerance") == []
+    while_converting = await search(south, "AllergyIntolerance")
+    await nodes["north"].conversions.step()
+    allergy, outcome = await search(south, "AllergyIntolerance")
+
+    assert "source.copying" in warning_in(while_converting)
+    assert allergy["code"] == {"text": "Penicillin"}
+    assert document not in json.dumps([while_converting, outcome])
 
 
 async def test_a_prescription_that_was_stored_apart_from_its_medicine_names_it_or_says_that_it_cannot(
