@@ -218,12 +218,11 @@ def format_draft_summary(draft: GenesisDraft) -> str:
     ]
     lines += [f"  {each.name}: {', '.join((*each.roles, *each.addresses))}" for each in body.members]
     lines += [f"  unusual limit: {name} = {value}" for name, value in _unusual_limits(draft).items()]
-    if versions_of_first_vote(body.version):
+    if versions := versions_of_first_vote(body.version):
         lines.append(f"Your key signs this, and votes for protocol version {RELEASED} once the nodes run.")
     elif body.version != RELEASED:
         lines.append(f"It begins with protocol version {body.version}.")
-    if body.version == OLDER_FOUNDING:
-        lines += [limits for version, limits in LIMITS_OF_OLDER_PROGRAMS.items() if version <= RELEASED]
+    lines += [limits for version, limits in LIMITS_OF_OLDER_PROGRAMS.items() if version in versions]
     return "\n".join(lines)
 
 
