@@ -166,6 +166,23 @@ def test_the_latest_record_is_not_a_misfiled_one(shared, chart):
     assert "record.misfiled" in chart.get("--latest").stderr
 
 
+def test_the_latest_record_is_not_a_withdrawn_one(shared, chart):
+    right, wrong = (chart.add("note.txt", text) for text in (b"sleeps well", b"potassium 41"))
+    chart.grant()
+    shared.ask("record", "withdraw", wrong, "--node", "north")
+
+    latest = chart.get("--latest")
+
+    assert (latest.exit_code, latest.stdout) == (0, "sleeps well")
+    assert "does not count: it was withdrawn" in latest.stderr
+
+    shared.ask("record", "withdraw", right, "--node", "north")
+    out = chart.folder / "latest.txt"
+
+    assert "record.not_found" in chart.get("--latest", "--out", str(out)).stderr
+    assert not out.exists()
+
+
 def test_a_second_export_names_the_corrected_and_misfiled_files_of_the_first(shared, chart):
     right, wrong, misfiled = (chart.add("note.txt", text) for text in (b"fine", b"potassium 41", b"Dear Otto"))
     chart.grant()

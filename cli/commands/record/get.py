@@ -2,6 +2,7 @@
 
 import sys
 from codecs import getincrementaldecoder
+from collections.abc import Callable
 from operator import attrgetter
 from pathlib import Path
 
@@ -95,7 +96,14 @@ def read_record_content(
 
     def read(record: str) -> CommandResult:
         request = ReadRequest(
-            record=record, purpose=code, study=study_id, case=case_id, access=access, out=place, views=views
+            record=record,
+            purpose=code,
+            study=study_id,
+            case=case_id,
+            access=access,
+            out=place,
+            views=views,
+            skips_withdrawn=latest,
         )
         reading = read_record(session, key, resolve_read_request(session, key, request))
         fields = _reading_fields(reading, out, views.fields if views else {})
@@ -112,15 +120,25 @@ def read_record_content(
             lambda: _reading_summary(reading, out, format_fields(views.fields.items()) if views else "")
         )
 
-    # Only the custodian knows that a record is misfiled, so another hospital still lists it.
-    for record in chosen[:-1]:
+    return _read_latest(session, chosen, read) if latest else at_current_id(chosen[0], read)
+
+
+def _read_latest(session: Session, chosen: list[str], read: Callable[[str], CommandResult]) -> CommandResult:
+    """Read the first record that is neither misfiled nor withdrawn. Only its custodian knows that."""
+    for record in chosen:
         try:
-            return at_current_id(record, read)
+            answer = at_current_id(record, read)
         except CareTraceError as error:
-            if error.code != "record.misfiled":
+            if error.code != "record.misfiled" or record == chosen[-1]:
                 raise
-            remarks.append(f"{short_id(record)} does not count: it belongs to another patient.")
-    return at_current_id(chosen[-1], read)
+            why = "it belongs to another patient"
+        else:
+            if not answer.fields["withdrawn"]:
+                return answer
+            why = "it was withdrawn as entered in error"
+        # At once, because the next read may be refused.
+        session.feedback.note(f"{short_id(record)} does not count: {why}.")
+    raise CareTraceError("record.not_found", "all matching records that you may read are withdrawn")
 
 
 def _require_in_chart(session: Session, record: str, patient: str) -> None:
