@@ -663,7 +663,7 @@ def _coverage(session: Session, found: PatientAccessReport, *, is_short: bool = 
             withheld = "names" if each.names == "role" else "names and roles"
             yield f"  It withholds {withheld}. Its reason: {each.reason or 'none given'}"
         if each.has_loss:
-            yield f"{hospital} has lost a part of its node's log. Any entries in that part are missing here."
+            yield f"{hospital} may have lost a part of its node's log, so entries may be missing here."
         if each.logs:
             if is_short and each.state != "listed":
                 yield f"The entries without a TX that {hospital} reports are from its node's log."

@@ -70,8 +70,8 @@ class LogCoverage(Struct, kw_only=True):
     """How much of a member's access log a list of access events covers.
 
     The ``state`` is ``listed``, ``no-number``, ``no-log``, ``not-asked`` or ``no-answer``. ``names`` says whether the
-    member shows the names of its staff, and ``reason`` why not. ``has_loss``: the member has lost a part of its log,
-    as after a restore, so the list may lack entries.
+    member shows the names of its staff, and ``reason`` why not. ``has_loss``: the member may have lost a part of its
+    log, as after a restore, so the list may lack entries.
     """
 
     member: str

@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -21,10 +22,17 @@ from cli.preflight import force_option
 from cli.progress import Progress
 from cli.service import find_stored_passphrase
 from cli.session import resolve_home
+from node.hospital.access_log.restore_time import write_restore_time
 from node.hospital.backup.backups import RestoredHome, restore_file
 from node.hospital.backup.backups import restore_home as restore_set
 from node.hospital.backup.encryption import load_backup_key
-from node.hospital.backup.sets import BackupFolder, backup_set_start_time, restore_marker_file, write_restored_status
+from node.hospital.backup.sets import (
+    OWN_LOG,
+    BackupFolder,
+    backup_set_start_time,
+    restore_marker_file,
+    write_restored_status,
+)
 from node.settings.home import Home, load_config
 
 _UNLISTED_LOSSES = """\
@@ -178,6 +186,7 @@ def _restore_home(backups: BackupFolder, name: str, identities: Sequence[Identit
     with Progress("restored", "records") as progress:
         restored = restore_set(backups, name, identities, home, progress.tell)
     write_private(restore_marker_file(home), f"{name}\n".encode(), replace=True)
+    write_restore_time(home.access_log_folder, int(time.time() * 1000))
     write_restored_status(home, backups.ledger_height(name))
     return restored
 
@@ -270,6 +279,12 @@ def _recover(
     )
 
 
+def _may_lack_log_entries(name: str, backup: str) -> bool:
+    """Tell whether a file belongs to the access log, and is not a month that had ended before its backup."""
+    folder, _, file = name.partition("/")
+    return folder == OWN_LOG and (file == "people.db" or file >= f"{backup_set_start_time(backup):%Y-%m}")
+
+
 def _restore_file(
     backups: BackupFolder, newest: str, identities: Sequence[Identity], home: Home, name: str
 ) -> CommandResult:
@@ -278,6 +293,8 @@ def _restore_file(
         raise usage_error(f"a node runs in {home.path}", f"caretrace stop {format_home_option(home.path)}")
     with run_as_home_owner(home.path):
         chosen, aside, missing = restore_file(backups, newest, identities, home, config, name)
+        if _may_lack_log_entries(name, chosen):
+            write_restore_time(home.access_log_folder, int(time.time() * 1000))
     fields = {"backup": chosen, "member": config.name, "home": str(home.path), "file": name}
     words = f"{name} lacks what came after that backup. Start the node, and run: caretrace health"
     if aside:

@@ -30,6 +30,7 @@ from node.hospital.access_log.daily_tree import (
     sort_leaves,
     tree_above,
 )
+from node.hospital.access_log.databases import month_file_name
 from node.hospital.access_log.deliveries import LogImportStore
 from node.hospital.access_log.entries import (
     HOUR_DEPTH,
@@ -52,6 +53,7 @@ from node.hospital.access_log.entries import (
     log_entry_id,
     repeated_read_entry,
 )
+from node.hospital.access_log.restore_time import read_restore_time
 from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.access_log.verification import LogSnapshot, LogVerificationReport, LogVerifier
 from node.hospital.member.context import MemberContext
@@ -459,7 +461,19 @@ class AccessLog(LogImportStore):
             return [*numbers_outside((*self._lost(), *stored_ranges(self._files)), expected)]
 
     def has_loss_since(self, from_ms: int) -> bool:
-        """Tell whether a lost checkpoint may have had entries from a time on. Nobody knows whose they were."""
+        """Tell whether entries from a time on may be lost. Nobody knows whose they were."""
+        return self._is_restored_since(from_ms) or self._has_lost_checkpoint_since(from_ms)
+
+    def _is_restored_since(self, from_ms: int) -> bool:
+        with self._using():
+            restored_ms = read_restore_time(self._files.folder)
+            if restored_ms is None or restored_ms < from_ms:
+                return False
+            oldest_month = min(self._files.months(), default="")
+            has_expired = month_file_name(restored_ms) < oldest_month and self._note("expired", -1) >= 0
+            return not has_expired
+
+    def _has_lost_checkpoint_since(self, from_ms: int) -> bool:
         if not self._has_patients():
             return False
         with self._using():

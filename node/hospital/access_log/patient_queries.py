@@ -37,6 +37,7 @@ from node.hospital.people.person import person_of
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import PEOPLE
 from node.ledger.contracts.signers import is_unclaimed_patient, may_read_as_patient_or_delegate
+from node.ledger.views.people import registration_time_ms
 
 log = logging.getLogger("caretrace.own_log")
 
@@ -278,7 +279,7 @@ class PatientLogService:
                     names=self.policy.names,
                     reason=self.policy.reason,
                     sources=self._log.coverage(self._zone),
-                    has_loss=self._log.has_loss_since(query.from_ms),
+                    has_loss=self._has_loss(patient, mrns, query.from_ms),
                     matches=self.auditable_charts(parse_did(patient)) if is_did(patient) else (),
                 )
             case LogPageQuery():
@@ -287,6 +288,15 @@ class PatientLogService:
             case EntryProofQuery():
                 proofs = (self._log.prove(each, query.line, with_name=with_names) for each in masks)
                 return next((encode(proof) for proof in proofs if proof), None)
+
+    def _has_loss(self, patient: str, mrns: Sequence[str], from_ms: int) -> bool:
+        """Tell whether the log may have lost entries about a patient from a time on."""
+        if not self._log.has_loss_since(from_ms):
+            return False
+        # The hospital's systems log by MRN, also before a patient is registered.
+        if not is_did(patient) or (mrns and self._log.ehr_period()):
+            return True
+        return self._log.has_loss_since(registration_time_ms(self._context.ledger, parse_did(patient)) or 0)
 
     def auditable_charts(self, chart: bytes) -> tuple[bytes, ...]:
         """Return the unclaimed charts of a patient with a key. For any other, only guardians can ask. This blocks."""

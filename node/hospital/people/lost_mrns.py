@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from typing_extensions import override
 
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.people import PatientRegistered
 from node.hospital.member.context import MemberContext
 from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import SingleJobWorker
@@ -23,7 +22,7 @@ from node.hospital.vault.table_rules import NO_NAMES, ONLY, SINGLE, Import, Merg
 from node.hospital.vault.tables import ValueFamily
 from node.ledger.contracts.entries import is_member_or_successor
 from node.ledger.contracts.signers import is_unclaimed_patient
-from node.ledger.views.people import all_patients
+from node.ledger.views.people import all_patients, registration_time_ms
 
 
 class _LostMrns(msgspec.Struct, frozen=True):
@@ -159,8 +158,7 @@ class ChartsMissingMrnScanner(SingleJobWorker):
     def _is_older(self, patient: bytes, time_ms: int) -> bool:
         """Tell whether the stored blocks show that a patient was registered before a time."""
         ledger = self._context.ledger
-        for height, place in ledger.trail(patient, limit=1):
-            if any(isinstance(each, PatientRegistered) for each in ledger.outcome(height, place).events):
-                return ledger.header(height).time_ms < time_ms
+        if (registered_ms := registration_time_ms(ledger, patient)) is not None:
+            return registered_ms < time_ms
         # Right after a snapshot, no block is stored.
         return ledger.history_from <= ledger.head.height and ledger.header(ledger.history_from).time_ms < time_ms

@@ -28,7 +28,7 @@ from caretrace.protocol.consent import ConsentRequested
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyDenied, EmergencyOpened
 from caretrace.protocol.members import Succeed
-from caretrace.protocol.people import DESK_RECOVERY_SINCE
+from caretrace.protocol.people import DESK_RECOVERY_SINCE, PatientRegistered
 from node.ledger.contracts.entries import (
     ARRIVAL_COUNTS,
     ARRIVALS,
@@ -453,6 +453,14 @@ def show_represented_patient(
         requests=len(waiting) if may_answer else 0,
         activated=is_activated_by(state, patient, delegate) or UNSET,
     )
+
+
+def registration_time_ms(ledger: Ledger, patient: bytes) -> int | None:
+    """Return when a patient was registered; None if this node lacks that block. This blocks on the disk."""
+    for height, place in ledger.trail(patient, limit=1):
+        if any(isinstance(each, PatientRegistered) for each in ledger.outcome(height, place).events):
+            return ledger.header(height).time_ms
+    return None
 
 
 def all_patients(ledger: Ledger) -> Iterator[tuple[bytes, Patient]]:

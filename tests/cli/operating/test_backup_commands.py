@@ -13,6 +13,8 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from cli.passphrases import CliPassphraseSource
+from node.hospital.access_log.databases import MONTH_SCHEMA
+from node.hospital.access_log.restore_time import read_restore_time
 from node.hospital.vault.folder import PrivateFolder
 from node.hospital.vault.vault import Vault
 from tests.support.fixtures.homes_and_founding_fixtures import founded
@@ -86,7 +88,21 @@ def test_a_home_is_backed_up_verified_and_restored_by_three_commands(place: Path
     assert restored.returncode == 0
     assert "members rekey --home other" in restored.stdout
     assert "local recalls" in restored.stdout
+    assert read_restore_time(place / "other" / "own_log")
     assert (place / "other" / "config.toml").read_bytes() == (place / "north" / "config.toml").read_bytes()
+
+
+def test_a_restored_month_of_the_access_log_may_lack_entries_unless_it_had_ended(place: Path) -> None:
+    folder = place / "north" / "own_log"
+    may_lack_entries = {"2026-01.db": False, "2999-01.db": True}
+    for month in may_lack_entries:
+        MONTH_SCHEMA.open(folder / month).close()
+    answer_of(caretrace("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json", folder=place))
+    restoring = ("restore", "b", "--key", "backup.key", *SEALED, "--home", "north", "--json")
+
+    for month, expected in may_lack_entries.items():
+        answer_of(caretrace(*restoring, "--file", f"own_log/{month}", folder=place))
+        assert bool(read_restore_time(folder)) == expected
 
 
 @only_for_root

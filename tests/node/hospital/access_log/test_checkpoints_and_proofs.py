@@ -25,6 +25,7 @@ from node.hospital.access_log.entries import (
     LogMismatchError,
     verify_log_pages,
 )
+from node.hospital.access_log.restore_time import write_restore_time
 from tests.support.api_server import operating, services_of
 from tests.support.fixtures.checkpoints_and_proofs_fixtures import DID, HOUR_S, NUMBER, Logged
 from tests.support.hospitals import BEN, PIA, refusal_of
@@ -159,6 +160,21 @@ async def test_after_a_restore_sealing_goes_on_and_the_lost_seals_are_named(logg
     assert logged.inspected() == (2, 2, 0, ((1, 2),), {})
     assert logged.north.access_log.has_loss_since(0)
     assert not logged.north.access_log.has_loss_since(logged.chain.wall_ms() + HOUR_S * 1000)
+
+
+async def test_a_restore_counts_as_a_loss_until_the_entries_of_its_time_expire(logged: Logged) -> None:
+    access_log = logged.north.access_log
+    restored_ms = logged.chain.wall_ms()
+    write_restore_time(logged.north.home.access_log_folder, restored_ms)
+    logged.look("old")
+    await logged.seal()
+    logged.chain.wait(800 * 24 * HOUR_S)
+    logged.look("new")
+    assert (access_log.has_loss_since(restored_ms), access_log.has_loss_since(restored_ms + 1)) == (True, False)
+
+    access_log.expire(logged.chain.time_ms, 1)
+
+    assert not access_log.has_loss_since(0)
 
 
 async def test_lines_of_several_months_and_pages_are_proved_and_name_no_other_patient(
