@@ -84,7 +84,7 @@ def prepare_enrolment(
         return Registration(encode_did(receipt.event(PractitionerEnrolled).practitioner), receipt)
 
     key = session.key(name_or_did)
-    before = _current_enrolment(session, key) if until_s is None else None
+    before = current_enrolment(session, key) if until_s is None else None
     if before and before.role != role and before.valid_from and before.valid_until:
         from_s = int(datetime.fromisoformat(before.valid_from).timestamp()) if from_s is None else from_s
         end_s = int(datetime.fromisoformat(before.valid_until).timestamp())
@@ -99,7 +99,7 @@ def prepare_enrolment(
     )
 
 
-def _current_enrolment(session: Session, key: Key) -> Person | None:
+def current_enrolment(session: Session, key: Key) -> Person | None:
     """Return somebody whom the node's member has enrolled, unless that has expired."""
     try:
         person = fetch_person(session, encode_did(key.did))

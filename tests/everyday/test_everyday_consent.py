@@ -5,7 +5,7 @@ import pytest
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS
 from tests.support.operated_nodes import operated
 from tests.support.research_page import research_page
-from tests.support.terminal import on_screen
+from tests.support.terminal import as_if_in_a_terminal, on_screen
 from tests.support.trials import BY_RULE, RESULTS, Trial
 
 pytestmark = pytest.mark.slow
@@ -164,6 +164,19 @@ def test_a_new_role_keeps_a_locums_period_and_a_renewal_extends_it(trial):
     assert enrol("--role midwife --from 40d")[0] > end
 
 
+def test_a_later_start_interrupts_a_working_practitioner_only_after_a_confirmation(trial):
+    command = ("practitioner", "enrol", "max", "--role=midwife", "--from=3d", "--node=south")
+    trial.enrol("max", "nurse")
+
+    with as_if_in_a_terminal("<stdin>", "<stdout>", "<stderr>"):
+        assert "Interrupt their access?" in trial.network.run(*command).stderr
+    assert trial.operate("practitioner show max")["status"] == "valid"
+
+    assert "can read nothing until" in trial.network.run(*command, "--yes").stderr
+    assert trial.operate("practitioner show max")["status"] == "not_yet_valid"
+    assert "can read nothing until" not in trial.network.run(*command).stderr
+
+
 def test_she_is_told_what_a_study_gets_and_that_her_rule_outlasts_her_consent(trial):
     trial.join("ada")
     with research_page(trial.network) as page:
@@ -206,6 +219,8 @@ def test_she_sees_that_a_paused_study_can_resume_and_leaves_it(trial):
 def test_a_delegates_consent_releases_nothing_to_a_study_that_she_has_left(trial, name, delegate):
     def reads_by_delegates_consent():
         trial.do(f"consent grant --to {trial.study} --purpose HRESCH --take-part --patient {name}", delegate)
+        # Until an export, custodians cannot tell which study an encrypted withdrawal means.
+        assert trial.reads("ren", name, f"--study {trial.study}") == (name == "ada" and trial.study != left)
         trial.export()
         return RESULTS[name] in trial.values(), trial.reads("ren", name, f"--study {trial.study}")
 
