@@ -48,6 +48,12 @@ test('somebody counts once in a week, whatever they did and wherever it was logg
   assert.deepEqual(people.map(({ came, count }) => [came, count]), [['read', 1], ['ehr', 2]]);
 });
 
+test('a study counts once in a week, also after a change of its leader', () => {
+  const exported = (leader, day, study) => read(leader, at(day, 9), { action: 'export-for-study', state: 'done', study });
+  const lines = [exported('did:jon', 3, 's-one'), exported('did:ren', 2, 's-one'), exported('did:uma', 1, 's-two')];
+  assert.deepEqual(lookersOf(summarized(lines), () => false).map(({ newest }) => newest.study), ['s-one', 's-two']);
+});
+
 test('a proof adds whom a summary leaves out, and drops whom it invents within the proved time', () => {
   const [honest, hidden, invented, earlier] = [read('did:a', at(5, 9)), read('did:b', at(5, 8)), read('did:c', at(5, 7)), read('did:d', at(1, 7))];
   const proof = { patient: PIA, fromMs: Date.parse(at(3, 0)), untilMs: Date.parse(at(6, 0)) };

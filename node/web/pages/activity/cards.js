@@ -1,5 +1,4 @@
 // The rows of the page Activity: one for a person and day, and one for the team of a stay.
-import { LETTERS, typedId } from '../../js/bytes.js';
 import { isRefusedOpening } from '../../js/looks.js';
 import { hasWords, locale, number, time, words, wordsWith } from '../../words/words.js';
 import { deedOf, staffMember } from '../looks.js';
@@ -10,7 +9,7 @@ import { doing, h, rows } from '../view.js';
 import { unfolding, unfoldingRow } from './folds.js';
 import { lettersButton } from './letters.js';
 import { blockLink, wrongButton } from './notices.js';
-import { cameOf, isEmergencyRead } from './visits.js';
+import { cameOf, isEmergencyRead, studyOf } from './visits.js';
 
 /**
  * @typedef {import('./visits.js').Line} Line
@@ -30,13 +29,6 @@ export function personOf(names, line) {
   const study = line.action === 'export-for-study' && names.study(studyOf(line));
   return study ? { name: study.title ?? words('who.study'), about: words('activity.withoutName') } : names.person(line.actor);
 }
-
-/**
- * The id of the study for which a line was made. A line from a proof has it as bytes.
- * @param {Line} line
- * @returns {string | undefined}
- */
-const studyOf = ({ study, said }) => (said?.study ? typedId(LETTERS.study, said.study) : study);
 
 /**
  * If this fails, the rows name the researchers instead.

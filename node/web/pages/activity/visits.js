@@ -1,4 +1,5 @@
 // Turns the lines of a patient's list into people and days. Nothing here draws or asks the node.
+import { LETTERS, typedId } from '../../js/bytes.js';
 import { employerOf, foldOf, personKey } from '../../js/looks.js';
 import { hasRead } from '../names.js';
 
@@ -193,6 +194,13 @@ export function lookOf(line) {
 }
 
 /**
+ * The id of the study for which a line was made. A line from a proof has it as bytes.
+ * @param {Line} line
+ * @returns {string | undefined}
+ */
+export const studyOf = ({ study, said }) => (said?.study ? typedId(LETTERS.study, said.study) : study);
+
+/**
  * Everybody who looked, once, with the group that shows the most of each chart. The newest come first.
  * @param {Group[]} groups
  * @param {(did: string) => string | false} nameOf
@@ -206,7 +214,7 @@ export function lookersOf(groups, nameOf) {
   const dids = new Map(withKeys.map((line) => [personKey(line.actor_member ?? line.member, nameOf(line.actor)), line.actor]));
   /** @param {typeof looks[0]} look */
   const rank = ({ came, newest }) => 2 * LOOKS.indexOf(came) + Number(newest.origin === 'repeat');
-  return groupsOf(looks, ({ newest }) => dids.get(whoOf(newest)) ?? whoOf(newest)).map((own) => {
+  const people = groupsOf(looks, ({ newest }) => dids.get(whoOf(newest)) ?? whoOf(newest)).map((own) => {
     const sorted = [...own].sort((a, b) => rank(a) - rank(b) || b.count - a.count);
     const [best] = sorted;
     const alike = sorted.filter((each) => rank(each) === rank(best));
@@ -217,6 +225,8 @@ export function lookersOf(groups, nameOf) {
     for (const [kind, count] of counted.flatMap((each) => Object.entries(each.all_records ?? each.records))) records[kind] = (records[kind] ?? 0) + count;
     return { ...best, records, count: counted.reduce((sum, { count }) => sum + count, 0) };
   });
+  // An export's row names the study, which may have had several leaders.
+  return groupsOf(people, ({ came, newest }) => (came === 'exported' && studyOf(newest)) || whoOf(newest)).map(([first]) => first);
 }
 
 /**
