@@ -1,6 +1,7 @@
 """Tells a treating clinician which recalled products a patient got. Only the dispensing hospital knows that.
 
-A product's name can reveal a diagnosis, and has no labels. So it goes only to a reader whom no exclusion limits.
+A product's name can reveal a diagnosis, and has no labels. So a reader whom anything limits gets a recall only if they
+may read a record that names the product. What the closed records say never changes that response.
 """
 
 import logging
@@ -12,8 +13,10 @@ from caretrace.answers.messages import RecalledProduct, RecalledProducts
 from caretrace.protocol.codec import Form
 from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
+from node.hospital.member.threads import in_thread
 from node.hospital.member.workers import run_jobs_concurrently
-from node.hospital.messages.store import MessageStore
+from node.hospital.messages.product_mentions import mentions_product
+from node.hospital.messages.store import MessageStore, PrivateMessageDetails
 from node.hospital.records.search.record_search import RecordRelevanceRequest, RecordSearchService
 from node.hospital.vault.errors import VaultError
 from node.ledger.contracts.entries import CUSTODIANS
@@ -89,11 +92,24 @@ class PatientRecallNoticeLookup:
     async def _own_recalls(self, peer: str, request: RecordRelevanceRequest) -> _Explained:
         """Return the newest notice about each lot; None if this node cannot tell."""
         try:
-            is_permitted = await self._records.offers_all(peer, request, {"medication", "device"})
-            messages = await self._store.of(request.patient) if is_permitted else []
+            offers_all = await self._records.offers_all(peer, request, {"medication", "device"})
+            if offers_all is None:
+                return None
+            notices = [each.details for each in await self._store.of(request.patient) if each.kind == "recall"]
+            if notices and not offers_all:
+                notices = await in_thread(self._about_readable_products, request, notices, reads_only=True)
         except VaultError as error:
             log.error("a patient's recalls cannot be read: %s", error)
             return None
-        notices = (each.details for each in messages if each.kind == "recall")
         lots = {(each.about, each.reference): (each.is_uncertain, each.reasons) for each in notices}
-        return None if is_permitted is None else tuple((*lot, *rest) for lot, rest in lots.items())[-RECALLS_MAX:]
+        return tuple((*lot, *rest) for lot, rest in lots.items())[-RECALLS_MAX:]
+
+    def _about_readable_products(
+        self, request: RecordRelevanceRequest, notices: list[PrivateMessageDetails]
+    ) -> list[PrivateMessageDetails]:
+        unnamed = set(notices)
+        for resource in self._records.offered_resources(request, {"medication", "device", "immunization"}):
+            unnamed = {each for each in unnamed if not mentions_product(resource, each.about, each.reference)}
+            if not unnamed:
+                break
+        return [each for each in notices if each not in unnamed]

@@ -143,7 +143,7 @@ export default {
   'hiding.alsoTexts': 'Die Briefe und Nachrichten, aus denen es stammt, werden mit verborgen. Deren andere Einträge bleiben.',
   'hiding.alsoFacts': 'Diagnosen und Befunde, die zuerst damit kamen, werden mit verborgen, ebenso Briefe, die sie erneut aufführen.',
   'hiding.staying': 'Das bleibt sichtbar, außer Sie kreuzen es an',
-  'hiding.recalls': 'Solange Sie etwas verbergen, sehen Behandelnde womöglich nicht, dass eines Ihrer Medikamente oder Implantate zurückgerufen wurde. Sie selbst erhalten die Nachricht weiterhin: Geben Sie sie weiter.',
+  'hiding.recalls': 'Behandelnde sehen den Rückruf eines Medikaments oder Implantats weiterhin, wenn sie dessen Eintrag bei dem Krankenhaus lesen dürfen, von dem Sie es haben.',
   'hiding.mayHarm': 'Wer eine Allergie, einen Warnhinweis, ein Implantat oder ein Medikament nicht sieht, kann Ihnen schaden.',
   'hiding.onlyInText': 'Eine Allergie oder ein Medikament, das nur im Text steht, wird mit verborgen.',
   'hiding.allergies': 'Allergie',

@@ -143,7 +143,7 @@ export default {
   'hiding.alsoTexts': 'The letters and messages that it came from are hidden too. Their other entries stay.',
   'hiding.alsoFacts': 'The diagnoses and results that first came with it are hidden too, and so are letters that list them again.',
   'hiding.staying': 'These stay visible, unless you tick them',
-  'hiding.recalls': 'While you hide anything, clinicians may not see that a medicine or implant of yours was recalled. You still get the message: tell them.',
+  'hiding.recalls': 'Clinicians still see that a medicine or implant was recalled, if they may read its entry at the hospital that gave it to you.',
   'hiding.mayHarm': 'A clinician who cannot see an allergy, alert, implant or medicine may harm you.',
   'hiding.onlyInText': 'An allergy or a medicine that only its text mentions is hidden with it.',
   'hiding.allergies': 'Allergy',

@@ -46,7 +46,7 @@ export default {
   'private.limits': 'Was Sie wissen sollten',
   'private.moreLimits': 'Was das noch bedeutet',
   'private.limit.guessed': 'Krankenhäuser kennzeichnen Einträge nach Thema, oder ein Programm errät das Thema aus Wörtern und Codes. Es übersieht manche und kann keine Scans oder Bilder lesen. Prüfen Sie die Einträge unter jedem Thema. Befunde, die man Ihnen erst erklären will, sind erfasst, stehen aber nicht in der Liste.',
-  'private.limit.recalls': 'Solange Sie etwas verbergen, sehen Behandelnde womöglich nicht, dass eines Ihrer Medikamente oder Implantate zurückgerufen wurde. Sie selbst erhalten die Nachricht weiterhin: Geben Sie sie weiter.',
+  'private.limit.recalls': 'Behandelnde sehen den Rückruf eines Medikaments oder Implantats weiterhin, wenn sie dessen Eintrag bei dem Krankenhaus lesen dürfen, von dem Sie es haben.',
   'private.limit.ownSystem': 'Das gilt nur für CareTrace. Das Personal des Krankenhauses, das einen Eintrag geschrieben hat, etwa {hospital}, sieht ihn weiter im eigenen System.',
   'private.limit.others': 'Andere Krankenhäuser als {hospital} können solche Einträge dann weder hinzufügen noch kopieren. Das gilt auch für Krankenhäuser, die später beitreten.',
   'private.limit.visible': 'Ihr Krankenhaus und andere, die Einträge von Ihnen gekennzeichnet haben, können erkennen, welche Themen Sie verbergen.',

@@ -46,7 +46,7 @@ export default {
   'private.limits': 'What you should know',
   'private.moreLimits': 'What else this means',
   'private.limit.guessed': 'Hospitals label records by topic, or a program guesses the topic from their words and codes. It misses some, and cannot read scans or pictures. Check the records under each topic. Results that a clinician wants to explain first are covered, but not listed.',
-  'private.limit.recalls': 'While you hide anything, clinicians may not see that a medicine or implant of yours was recalled. You still get the message: tell them.',
+  'private.limit.recalls': 'Clinicians still see that a medicine or implant was recalled, if they may read its entry at the hospital that gave it to you.',
   'private.limit.ownSystem': 'This applies only to CareTrace. Staff of the hospital that wrote a record, such as {hospital}, still see it in their own system.',
   'private.limit.others': 'Hospitals other than {hospital} can then neither add nor copy such records. This includes hospitals that join later.',
   'private.limit.visible': 'Your hospital, and others that have labelled records of yours, can tell which topics you hide.',

@@ -61,6 +61,19 @@ test('the note of a specimen stands beside the value', async () => {
   assert.match(entriesIn(page, 'results')[0], /6\.8.*Haemolysed/);
 });
 
+test('a clinician sees the recalls of all matched charts, each once', async () => {
+  const { chart, file, page } = await openChart([{ hospital: 'North', content: METFORMIN }]);
+  const valsartan = { product: 'Valsartan', lot: 'B2' };
+  file.overview.charts = ['north', 'south'];
+  globalThis.fetch = async (address) =>
+    Response.json({ recalls: String(address).endsWith('south') ? [valsartan, { product: 'Metformin', lot: 'B1' }] : [valsartan], unanswered: [] });
+
+  await chart.loadRecalls();
+
+  assert.match(entriesIn(page, 'medicines')[0], /Recalled: Metformin, batch B1/);
+  assert.equal(sightOf(page).text.match(/Recalled: Valsartan/g).length, 1);
+});
+
 test('a disputed entry and a recalled medicine are marked, and so is a recall without a prescription', async () => {
   const recalls = [{ product: 'METFORMIN 500 mg', lot: 'B1', reasons: ['impurity'] }, { product: 'Valsartan', lot: 'B2' }];
   const page = await pageOf([{ content: LATEX, dispute: 'open' }, { content: METFORMIN }], { recalls });

@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, 
 from functools import cache, partial
 from itertools import chain as joined
 from itertools import islice
-from typing import Annotated, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
 import msgspec
 import trio
@@ -41,6 +41,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.peer_service import PeerRpcMethod
 from node.hospital.member.priorities import Priority
 from node.hospital.member.threads import in_thread
+from node.hospital.people.person import person_of
 from node.hospital.records.ingest.uploads import is_entered_in_error_version
 from node.hospital.records.release.policy_factory import ReleasePolicyFactory, RequestPolicies
 from node.hospital.records.release.raw_messages import NOT_CONVERTED, RAW_MESSAGE
@@ -478,6 +479,35 @@ class RecordSearchService:
                 refusal(each, known) in ("", RAW_MESSAGE) for each in wanted if load_versions(state, each)[-1] == each
             )
         )
+
+    def offered_resources(self, request: RecordRelevanceRequest, categories: set[str]) -> Iterator[dict[str, Any]]:
+        """Decrypt this member's records of some categories that a reader may read, in all the person's charts.
+
+        Raises:
+            VaultError: the vault cannot be reached, or the chart's restrictions cannot be read.
+        """
+        state = self._context.state
+        policies = self._release_policies.for_request()
+        if not isinstance(PEOPLE.get(state, request.reader), Practitioner) or policies.is_damaged(request.patient):
+            return
+        if not policies.rights_of(request.reader, request.patient).may_read:
+            return
+        names = member_and_predecessors(self._context.member, state)
+        known = self._held.knowledge().known
+        person = person_of(self._release_policies.relation_store, state, request.patient)
+        for chart in dict.fromkeys((*person.charts, *person.linked)):
+            refusal = self._refusals(msgspec.structs.replace(request, patient=chart), policies)
+            for entry in reversed(self.index.entries_of(chart)):
+                if entry.custodian not in names or categories.isdisjoint(entry.categories):
+                    continue
+                try:
+                    if not refusal(entry.record, known) and (resource := self.index.read_resource(entry)):
+                        yield resource
+                except VaultUnreachableError:
+                    raise
+                except (BlobError, FhirError, SealError, VaultError) as error:
+                    # The reader learns of this gap when they open the record.
+                    log.error("record %s cannot be read: %s", entry.record.hex(), type(error).__name__)
 
     async def conversions(self, patient: bytes, reader: bytes) -> ConversionStatus:
         """Ask all custodians about converted originals. Those of one that does not answer count as unconverted."""

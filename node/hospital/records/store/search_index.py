@@ -12,6 +12,7 @@ from importlib.metadata import version
 from itertools import chain as joined
 from itertools import count, takewhile
 from threading import Lock
+from typing import Any
 from zlib import crc32
 
 import msgspec
@@ -228,13 +229,22 @@ class SearchIndex(Worker[bytes]):
         )
         return facts
 
-    def _opened(self, index_entry: SearchIndexEntry) -> SearchFields:
+    def read_resource(self, index_entry: SearchIndexEntry) -> dict[str, Any] | None:
+        """Decrypt a record, and return it as a resource if it is one.
+
+        Raises:
+            BlobError, SealError, VaultError: the record cannot be decrypted.
+            FhirError: it has a duplicate JSON key.
+        """
         pieces = self._held.content(index_entry.record, self._entry(index_entry.record))
         first = next(filter(None, pieces), b"")
         chunks = joined([first], pieces)
+        # A search does not look into PDFs, and no chart may wait until gigabytes of images are unpacked.
+        return None if first.startswith(PDF) else read_stream_as_resource(chunks, skips_large_zip=True)
+
+    def _opened(self, index_entry: SearchIndexEntry) -> SearchFields:
         try:
-            # A search does not look into PDFs, and no chart may wait until gigabytes of images are unpacked.
-            resource = None if first.startswith(PDF) else read_stream_as_resource(chunks, skips_large_zip=True)
+            resource = self.read_resource(index_entry)
         except FhirError:
             return AMBIGUOUS
         return search_fields_of(resource, index_entry.categories)

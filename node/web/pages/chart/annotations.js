@@ -13,10 +13,16 @@ import { unique, wordsIn } from '../summary/entries.js';
  * @param {any} me
  * @param {string} patient
  * @param {boolean} isForPatient
+ * @param {string[]} charts The matched charts that a clinician reads together.
  * @returns {Promise<Recalls>}
  */
-export async function fetchRecalls(me, patient, isForPatient) {
-  if (!isForPatient) return get(me, '/v1/patient-recalls', { patient });
+export async function fetchRecalls(me, patient, isForPatient, charts = [patient]) {
+  if (!isForPatient) {
+    /** @type {Recalls[]} */
+    const told = await Promise.all(charts.map((chart) => get(me, '/v1/patient-recalls', { patient: chart })));
+    const byText = new Map(told.flatMap(({ recalls }) => recalls).map((recall) => [formatRecall(recall), recall]));
+    return { recalls: [...byText.values()], unanswered: unique(told.flatMap(({ unanswered }) => unanswered)) };
+  }
   const status = await get(me, '/v1/status');
   const { messages, unanswered } = await fetchMessages(me, status, patient);
   const notices = await Promise.all(messages.filter((each) => each.kind === 'recall' && each.person === patient).map((each) => detailsOf(me, status, each)));

@@ -44,7 +44,7 @@ function stampPrintout() {
 
 /** @type {(file: RecordFile, isForPatient: boolean) => Promise<import('./annotations.js').Recalls>} After an error, no hospital has answered. */
 export const recallsOf = ({ here, patient, overview }, isForPatient) =>
-  fetchRecalls(here.me, patient, isForPatient).catch(() => ({ recalls: [], unanswered: overview.custodians }));
+  fetchRecalls(here.me, patient, isForPatient, overview.charts).catch(() => ({ recalls: [], unanswered: overview.custodians }));
 
 export class Chart {
   place = Object.assign(placeOf('chart'), { id: 'chart' });

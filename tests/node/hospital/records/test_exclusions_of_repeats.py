@@ -4,10 +4,13 @@ import json
 
 import pytest
 
+from node.hospital.messages.notices import build_notice
+from node.hospital.messages.store import PrivateMessageDetails
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.ingest.service import IngestService
+from node.ledger.contracts.entries import NEWEST_PRACTITIONERS
 from node.ledger.contracts.record_state import load_versions
-from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message, letter
+from tests.support.clinical_files import ccd, cda_allergy, cda_code, cda_medicine, hl7_message, letter
 from tests.support.converting_town import converting_town
 from tests.support.fhir_gateways import PIA
 
@@ -115,6 +118,22 @@ async def test_a_label_that_only_a_fact_shows_spares_the_allergy(town):
     await assert_hidden_by(exclude_hiv, town, await town.ingest(summary(1, HEPARIN, INFECTION)))
 
     assert await town.search("AllergyIntolerance") == ["Heparin"]
+
+
+@pytest.mark.parametrize(("exclude", "told"), [(exclude_hiv, []), (exclude_the_fact, ["Dolutegravir"])])
+async def test_a_hidden_summary_spares_the_recalls_of_its_readable_medicines(town, exclude, told):
+    names = ("Dolutegravir", "Metformin")
+    await town.ingest(summary(1, INFECTION, *(("10160-0", cda_medicine(name)) for name in names)))
+    for name in names:
+        await town.north.messaging.store.add(
+            PIA.key, build_notice("recall", PrivateMessageDetails(about=name), 0, name)
+        )
+    await exclude(town)
+
+    assert sorted(await town.search("MedicationStatement")) == [*told, "Metformin"]
+    reader = NEWEST_PRACTITIONERS.get(town.north.context.state, "south")
+    found = await town.town.south.messaging.recall_lookup.find(PIA.key, reader)
+    assert [each.product for each in found.recalls] == [*told, "Metformin"]
 
 
 async def test_a_later_version_has_its_facts_categories_before_its_conversion(town):

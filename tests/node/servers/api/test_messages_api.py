@@ -14,7 +14,7 @@ import pytest
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.encryption import Words, find_words, open_message, seal_message, seal_words
 from caretrace.protocol.consent import Exclude
-from caretrace.protocol.emergency import SealedWords
+from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import ChooseMember, Delegate
 from caretrace.protocol.record import RequestCorrection
@@ -25,12 +25,14 @@ from node.hospital.messages import exchange
 from node.hospital.messages.announcements import AnnouncementWorker
 from node.hospital.messages.notices import build_notice
 from node.hospital.messages.store import PrivateMessageDetails
+from node.hospital.people.linked_charts import ChartLink
 from node.hospital.people.mrn_index import ChangeAttribution
 from node.hospital.records.ingest.uploads import RecordMetadata
 from node.hospital.supply_chain.stock import SupplyChainError
 from node.ledger.contracts.entries import MEMBERS
 from node.ledger.views.record import show_newest_correction_request
 from tests.support.api_server import operating, services_of
+from tests.support.break_glass_ledger import JUSTIFICATION
 from tests.support.fixtures.guardian_limits_fixtures import DAD, Family
 from tests.support.fixtures.mailer_fixtures import HERS
 from tests.support.fixtures.mailer_fixtures import Town as MailTown
@@ -109,6 +111,27 @@ class Office(Family):
                 content_of(b"made up"), RecordMetadata(patient=PIA.key, categories=("note",))
             )
         ).record
+
+    async def fact(self, category: str, resource: dict[str, Any], chart: Actor = PIA) -> bytes:
+        about = RecordMetadata(patient=chart.key, categories=(category,))
+        return (await self.north.uploads.upload(content_of(json.dumps(resource).encode()), about)).record
+
+    async def prescribe(self, name: str, chart: Actor = PIA) -> bytes:
+        resource = {"resourceType": "MedicationRequest", "medicationCodeableConcept": {"text": name}}
+        return await self.fact("medication", resource, chart)
+
+    async def recall(self, product: str, lot: str = LOT) -> None:
+        details = PrivateMessageDetails(about=product, reference=lot)
+        await self.north.messaging.store.add(PIA.key, build_notice("recall", details, 0, product))
+
+    def hide(self, record: bytes, *, in_emergencies: bool = False) -> None:
+        exclusion = Exclude(provision("deny", records=(record,)), in_emergencies, None)
+        assert self.chain.do("consent.exclude", exclusion, [PIA]).code == "ok"
+
+    async def recalls_for_dora(self) -> list[str]:
+        answer = (await self.people["south"].get(f"/v1/patient-recalls?patient={HERSELF}", auth=By(DORA))).json()
+        assert not answer["unanswered"]
+        return [each["product"] for each in answer["recalls"]]
 
 
 @pytest.fixture
@@ -296,7 +319,7 @@ async def test_an_exclusion_in_the_persons_other_chart_hides_a_recall(office: Of
     assert (await office.people["south"].get(path, auth=By(DORA))).json()["recalls"] == []
 
 
-async def test_a_recall_reaches_only_a_clinician_who_may_read_all_medicines(office: Office) -> None:
+async def test_a_recall_that_no_record_names_needs_access_to_all_medicines(office: Office) -> None:
     async def lots() -> Any:
         answer = (await office.people["south"].get(f"/v1/patient-recalls?patient={HERSELF}", auth=By(DORA))).json()
         return answer.get("code") or [*answer["unanswered"], *(each["lot"] for each in answer["recalls"])]
@@ -312,6 +335,76 @@ async def test_a_recall_reaches_only_a_clinician_who_may_read_all_medicines(offi
     assert await lots() == [LOT]
     office.chain.do("consent.exclude", Exclude(provision("deny", categories=("medication",)), False, None), [PIA])
     assert await lots() == []
+
+
+async def test_a_clinician_gets_the_recalls_of_just_the_products_that_she_may_read(office: Office) -> None:
+    office.chain.enrol(DORA, "south")
+    office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
+    await office.prescribe("metformin 500 MG Oral Tablet")
+    await office.fact("device", {"resourceType": "Device", "lotNumber": "H-2207"})
+    sertraline = await office.prescribe("Sertraline")
+    tenofovir = await office.prescribe("Tenofovir")
+    await office.recall("Hip stem", "H2207")
+    for product in ("Metformin tablets", "Sertraline", "Tenofovir"):
+        await office.recall(product)
+
+    office.hide(await office.fact("condition", {"resourceType": "Condition"}))
+    assert await office.recalls_for_dora() == ["Hip stem", "Metformin tablets", "Sertraline", "Tenofovir"]
+
+    office.hide(sertraline)
+    office.hide(tenofovir, in_emergencies=True)
+    await office.recall("Viread")  # A brand of tenofovir.
+    assert await office.recalls_for_dora() == ["Hip stem", "Metformin tablets"]
+
+    emergency = OpenEmergency(PIA.key, "OVRER", (), JUSTIFICATION)
+    assert office.chain.do("access.emergency", emergency, [DORA], "south").code == "ok"
+    assert await office.recalls_for_dora() == ["Hip stem", "Metformin tablets", "Sertraline"]
+
+    await office.north.chart_holds.freeze(PIA.key, ChangeAttribution(1, "Ruth", "claimed by the wrong person"))
+    assert await office.recalls_for_dora() == []
+
+
+async def test_a_prescription_in_her_other_chart_opens_a_recall_once_it_is_shared(office: Office) -> None:
+    other = Actor("other chart")
+    consent = provision(practitioners=(DORA.key,), purposes=("TREAT",))
+    office.chain.register(other)
+    office.chain.enrol(DORA, "south")
+    office.chain.grant(PIA, consent)
+    match = ChartLink(chart=other.key, grade="match")
+    office.north.release_policies.relation_store.change(PIA.key, lambda known: known.with_link(match, restricts=False))
+    office.hide(await office.prescribe("Metformin"))
+    await office.prescribe("Metformin 500 mg", other)
+    await office.recall("Metformin")
+    assert await office.recalls_for_dora() == []
+
+    office.chain.grant(other, consent)
+
+    assert await office.recalls_for_dora() == ["Metformin"]
+
+
+@pytest.mark.parametrize(
+    ("prescribed", "recalled", "is_told"),
+    [
+        ("metformin 1000 MG Oral Tablet", "METFORMIN HCl film-coated tablets, 500mg", True),
+        ("Levothyroxin", "Levothyroxin 50 µg Tabletten", True),
+        ("9521234000013", "GTIN 09521234000013", True),
+        ("GTIN 09521234000020", "GTIN 09521234000013", False),
+        ("Metformin", "Metformin 500 mg / sitagliptin 50 mg", False),
+        ("Sodium chloride", "Sodium valproate", False),
+        ("Calcium citrate", "Calcium acetate", False),
+        ("Vitamin B6", "Vitamin B12", False),
+        ("Metformin tablets", "Tablets", False),
+    ],
+)
+async def test_a_consent_for_one_prescription_opens_no_recall_of_a_similar_name(
+    office: Office, prescribed: str, recalled: str, is_told: bool
+) -> None:
+    office.chain.enrol(DORA, "south")
+    record = await office.prescribe(prescribed)
+    office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",), records=(record,)))
+    await office.recall(recalled)
+
+    assert await office.recalls_for_dora() == ([recalled] if is_told else [])
 
 
 @pytest.mark.parametrize(("unknown_service", "reasons"), [("", ["impurity"]), ("custody.recalls_with_reasons", [])])
