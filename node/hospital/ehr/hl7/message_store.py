@@ -111,6 +111,7 @@ class Hl7MessageStore:
         self._ingest = IngestService(components)
         self._discarded = DiscardedMessages(self._data_keys)
         self._repeats = RepeatedAdtFilter(self._data_keys)
+        self._arriving_after_move = set[tuple[bytes, str]]()
         self.embedded_cda_count = 0
 
     async def store_message(self, message: bytes, notice: Hl7Event, patients: Sequence[_Patient]) -> str:
@@ -233,14 +234,29 @@ class Hl7MessageStore:
         """Ingest a message. If its visit has moved to another patient, withhold it before it is converted."""
         move = await in_thread(self._moved_visits.find_move, mrns[0], notice, reads_only=True)
         if move is None:
+            self._arriving_after_move.discard((chart, clinical.name))
             return await self._ingest_message(clinical, chart, mrns)
+        # After an error, this stays until the inbox tries again: the ledger may get the record meanwhile.
+        self._arriving_after_move.add((chart, clinical.name))
         with _translate_conversion_errors():
             async with self._components.patient_locks.converting(chart):
                 made = await self._ingest_message(clinical, chart, mrns)
                 if made:
                     self._require_committed(IdKind.RECORD.parse(made.first))
                     await self._moved_visits.withhold_later_message(move, chart, made.first)
-                return made
+        self._arriving_after_move.discard((chart, clinical.name))
+        return made
+
+    async def is_arriving_after_move(self, chart: bytes, version: bytes) -> bool:
+        """Tell whether a record is, or is only stated by, a moved visit's message that the desk does not have yet."""
+        names = [name for its_chart, name in self._arriving_after_move if its_chart == chart]
+        return bool(names) and await in_thread(self._comes_only_from, names, chart, version)
+
+    def _comes_only_from(self, names: Sequence[str], chart: bytes, version: bytes) -> bool:
+        records = IngestRecordLookup(self._components.fact_store, chart)
+        messages = {message for name in names for message in records.ids(records.named(name))}
+        _, originals = self._components.held.derivations.originals_of(version)
+        return messages.issuperset(originals or [version])
 
     def _require_committed(self, record: bytes) -> None:
         if RECORDS.get(self._components.ledger.state, record) is None:

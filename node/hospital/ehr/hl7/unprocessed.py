@@ -18,7 +18,7 @@ from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import ReleaseRefusedError
 from node.hospital.member.threads import in_thread
 from node.hospital.people.protections import PROTECTED
-from node.hospital.records.release.release_policy import MISFILED, refusal_for_reader, refusal_message
+from node.hospital.records.release.release_policy import IN_DOUBT, MISFILED, refusal_for_reader, refusal_message
 from node.ledger.contracts.entries import AccessEntry, RecordEntry
 from node.ledger.contracts.signers import is_unclaimed_patient
 from node.settings.config import EhrSettings
@@ -91,8 +91,10 @@ class UnprocessedMessageEffects:
         """Refuse now what a message will refuse once it is carried out.
 
         Raises:
-            ReleaseRefusedError: the message protects the patient, or says that the record is another patient's.
+            ReleaseRefusedError: the message protects the patient, or says that the record may be another patient's.
         """
+        if await self._messages.is_arriving_after_move(record.patient, permit.record):
+            raise ReleaseRefusedError(IN_DOUBT, refusal_message(IN_DOUBT))
         queue = await self._inbox.load()
         if not queue.restricting:
             return

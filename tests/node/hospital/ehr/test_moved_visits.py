@@ -1,7 +1,10 @@
 """Eva's visit was entered under Ada's MRN. The EHR moves it."""
 
+from unittest.mock import patch
+
 import pytest
 
+from node.hospital.ehr.hl7.moved_visits import MovedVisits
 from node.settings.config import EhrSettings
 from tests.support.two_ehrs import DIAGNOSIS, in_region
 
@@ -82,6 +85,28 @@ async def test_later_messages_of_a_moved_visit_under_the_old_mrn_are_withheld_to
     await send_visit(north, "101", 4, "Migraine")
     await send_visit(north, "102", 2, "Sepsis")
     assert await both_charts(north) == [["Gout", "Migraine"], ["Asthma", "Sepsis"]]
+
+
+@in_region
+async def test_a_later_message_of_a_moved_visit_is_not_readable_before_the_desk_has_its_task(north):
+    await misfile(north)
+    await north.send("A45", north.pid("102"), "MRG|101||||V2")
+    await both_charts(north)
+    gateway = await north.gateway()
+    withhold = MovedVisits.withhold_later_message
+    responses = []
+
+    async def read_first(visits, move, chart, record):
+        responses.append(await gateway.send("ito", "GET", f"/Binary/{record}"))
+        await withhold(visits, move, chart, record)
+        responses.append(await gateway.send("ito", "GET", f"/Binary/{record}"))
+
+    with patch.object(MovedVisits, "withhold_later_message", read_first):
+        await north.send("A08", north.pid("101"), f"PV1|1|I{'|' * 17}V2", "DG1|1||^Sepsis|||F")
+
+    assert [response.status_code for response in responses] == [403, 403]
+    await north.decide("moved_visit", "staying")
+    assert "Sepsis" in (await both_charts(north))[0]
 
 
 @in_region
