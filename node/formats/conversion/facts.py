@@ -16,6 +16,8 @@ EXCERPT_PREFIX = "excerpt-"
 """Begins the resource id of an excerpt."""
 GAP_NOTICE_PREFIX = f"{EXCERPT_PREFIX}gap-"
 DISPUTED = "it contradicts another document or message, and is no correction; its sender must correct one of them"
+LEDGER_REFUSAL = "the ledger has refused a record"
+"""Begins the reason of such a gap. Stored: do not reword it."""
 ENDED_STATUSES = ("stopped", "cancelled", "completed")
 FACTS_MAX = 10_000
 ANY_TYPE = "*"
@@ -75,7 +77,7 @@ class OrderHalt(NamedTuple):
 
 
 class StatedList(NamedTuple):
-    """A list of ``medicines`` or ``allergies``. Only a complete one says something about what it omits."""
+    """A list of medicines, allergies or one visit's diagnoses. Only a complete one says something by an omission."""
 
     subject: str
     kind: str
@@ -98,6 +100,7 @@ class _FactContext:
         reported: when a result in HL7 v2 was issued, or else sent.
         is_in_corrected_report: it is a result whose report is a correction, whatever its own status.
         may_continue_at_home: it is a prescription in HL7 v2 that does not say where it is taken.
+        is_status_change: it repeats a prescription to stop, hold or release it, and has the date of that event.
         amended_key: it begins with an addendum, and would have this key otherwise.
         also_sent: its further texts. They stand apart, because they make it neither another fact nor a dispute.
     """
@@ -113,6 +116,7 @@ class _FactContext:
     reported: str = ""
     is_in_corrected_report: bool = False
     may_continue_at_home: bool = False
+    is_status_change: bool = False
     amended_key: tuple[str, ...] = ()
     also_sent: tuple[str, ...] = ()
 

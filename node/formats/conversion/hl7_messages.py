@@ -1,9 +1,11 @@
 """Maps an HL7 v2 message to FHIR R4: allergies, diagnoses, procedures, vaccines, prescriptions and documents."""
 
 import re
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 
 from node.formats.analysis.classification import coded_categories, find_context_topics
+from node.formats.analysis.identity_keys import new_content_hasher
 from node.formats.conversion.datatypes import (
     build_coding,
     build_hl7_concept,
@@ -119,10 +121,10 @@ def _find_service_topics(visit: Hl7Segment) -> frozenset[str]:
 
 
 def _map_segments(segments: Sequence[Hl7Segment], found: Conversion) -> None:
-    """Map the segments that mean the same in all messages. Only an ADT message has all allergies in AL1."""
+    """Map the segments that mean the same in all messages."""
     visit = find_segment(segments, "PV1").value(19)
     is_plan = segments[0].value(9, 2).upper() in _PLANNING_EVENTS or find_segment(segments, "PV1").code(2) == "P"
-    listed = list[ClinicalFact]()
+    mapped = defaultdict[str, list[ClinicalFact]](list)
     for segment in (each for each in segments if each.name in _SEGMENT_MAPPERS):
         kind, mapper = _SEGMENT_MAPPERS[segment.name]
         with found.gap_on_failure(kind):
@@ -134,15 +136,29 @@ def _map_segments(segments: Sequence[Hl7Segment], found: Conversion) -> None:
             if kind == "AllergyIntolerance":
                 found.facts += separate_sensitive_text(fact)
             keep_unread(fact, read_unread_fields([segment]), found)
-            listed += [fact] if segment.name == "AL1" else []
-    if listed:
-        date = find_segment(segments, "EVN").time(2).value or segments[0].time(7).value
-        has_all = len(listed) == sum(each.name in ("AL1", "IAM") for each in segments)
-        found.lists.append(
-            StatedList("allergies", "current", date, has_all and bool(date) and segments[0].code(9) == "ADT")
-        )
-        for fact in listed:
+            mapped[segment.name].append(fact)
+    _add_lists(segments, mapped["AL1"], mapped["DG1"], found)
+
+
+def _add_lists(
+    segments: Sequence[Hl7Segment], allergies: list[ClinicalFact], diagnoses: list[ClinicalFact], found: Conversion
+) -> None:
+    """Only an ADT message has all allergies, and all diagnoses of its visit. One with action codes has only changes."""
+    date = find_segment(segments, "EVN").time(2).value or segments[0].time(7).value
+    is_snapshot = bool(date) and segments[0].code(9) == "ADT"
+
+    def add(subject: str, facts: list[ClinicalFact], *, has_all: bool) -> None:
+        found.lists.append(StatedList(subject, "current", date, is_snapshot and has_all))
+        for fact in facts:
             fact.listed = found.lists[-1]
+
+    if allergies:
+        add("allergies", allergies, has_all=len(allergies) == sum(each.name in ("AL1", "IAM") for each in segments))
+    if diagnoses and is_snapshot and (visit := find_segment(segments, "PV1").value(19)):
+        actions = [each.code(21) for each in segments if each.name == "DG1"]
+        # The subject is stored, and must not keep the number of an erased visit.
+        subject = f"diagnoses-{new_content_hasher(visit.encode(errors='replace')).hexdigest()[:16]}"
+        add(subject, diagnoses, has_all=len(diagnoses) == len(actions) and {*actions} <= {"", "S"})
 
 
 def _map_admission(segments: Sequence[Hl7Segment], found: Conversion) -> None:

@@ -12,6 +12,7 @@ from functools import partial
 
 from node.formats.conversion.datatypes import (
     Hl7Time,
+    build_extension,
     build_notes,
     build_period,
     concept_key,
@@ -43,6 +44,7 @@ from node.formats.conversion.hl7_values import (
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.conversion.stays import is_in_hospital, refer_to_stay
 from node.formats.fhir.elements import values_at
+from node.formats.fhir.extensions import STATUS_CHANGED
 from node.summary_definition import SINGLE_DOSE_NAMES
 
 _ORDER_CONTROLS = {
@@ -54,6 +56,7 @@ _RELEASES = ("RL", "OE", "OR")
 _CHANGES = ("XO", "XX", "XR")
 _NEW_ORDERS = ("NW", "OK", "RO")
 _ACTIVE_CONTROLS = (*_NEW_ORDERS, *_CHANGES, *_RELEASES)
+_STATUS_CONTROLS = (*_ORDER_CONTROLS, *_RELEASES, "SC")
 _ORDER_STATUSES = {
     "CM": "completed",
     "DC": "stopped",
@@ -117,6 +120,7 @@ def map_prescriptions(segments: Sequence[Hl7Segment], found: Conversion, setting
                     fact.resource.setdefault("note", []).extend(general_notes)
                 fact.topics = topics
                 fact.may_continue_at_home = not control.code(29)
+                fact.is_status_change = control.code(1) in _STATUS_CONTROLS
                 fact.inherits_labels = has_private_indication
                 found.facts.append(fact)
                 keep_unread(fact, (*_read_unread(ordered, group), *read_order_observations(group, settings)), found)
@@ -171,6 +175,16 @@ def apply_halt(prescription: Json, halt: OrderHalt) -> Json:
         notes = (*notes, halt.report_day)
     halted["note"] = [*build_notes(notes), *halted.get("note", ())]
     return drop_empty(halted)
+
+
+def apply_order_date(changed: Json, prescribed: Json) -> Json:
+    """Return a status change with the date of its prescription. Its own date moves to an extension."""
+    own_date = changed.get("authoredOn")
+    order_date = prescribed.get("authoredOn")
+    if own_date == order_date:
+        return changed
+    extension = build_extension(STATUS_CHANGED, date=("DateTime", own_date)) if own_date else None
+    return drop_empty(changed | {"authoredOn": order_date, "extension": [*changed.get("extension", ()), extension]})
 
 
 def _is_before(one: str, other: str) -> bool:

@@ -6,7 +6,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from node.formats.fhir.elements import values_at
-from node.formats.fhir.extensions import DISCHARGED, LIST, OMITTED
+from node.formats.fhir.extensions import DISCHARGED, LIST, OMITTED, STATUS_CHANGED
 from node.formats.summary.entries import Json, StatedDate, SummaryEntry, name_concept
 from node.formats.summary.repeats import comparable, regimen_of
 from node.formats.summary.single_doses import due_date_of, is_single_dose
@@ -96,6 +96,8 @@ class MedicineEntry:
         self.first_list = read_list(entry, LIST)
         self.stated = StatedDate.read(entry.resource, "dateAsserted", "authoredOn", "effective[x]")
         self.since = StatedDate.read(entry.resource, "effective[x]", "authoredOn", "dateAsserted")
+        if status_change := entry.extension(STATUS_CHANGED):
+            self.stated = self.since = StatedDate.read(status_change, "date.valueDateTime")
         if self.first_list and not self.stated.text:
             self.stated = self.since = self.first_list.date
 

@@ -258,13 +258,14 @@ class ChartGapExchange:
         if query.is_own or self._context.member not in self._hospitals_of(patient):
             return found
         is_read = query.reads(_ALLERGY)
-        if await self._allergies.convert(patient, CONVERSION_WAIT_S if is_read else 0):
+        cause = await self._allergies.convert(patient, CONVERSION_WAIT_S if is_read else 0)
+        if not cause:
             return found
         found = found or ChartSyncCoverage()
         lacks = found.lacks
-        if not any(gap.cause == "copying" and gap.concerns([_ALLERGY]) for gap in lacks):
-            lacks += (CoverageGap("copying", (_ALLERGY,)),)
-        return replace(found, lacks=lacks, is_rereading=found.is_rereading or is_read)
+        if not any(gap.cause == cause and gap.concerns([_ALLERGY]) for gap in lacks):
+            lacks += (CoverageGap(cause, (_ALLERGY,)),)
+        return replace(found, lacks=lacks, is_rereading=found.is_rereading or (is_read and cause == "copying"))
 
     async def _ask(self, member: str, request: ChartCoverageRequest) -> ChartCoverageResponse | None:
         """Return a member's response, even from release 0.6.0. Earlier releases have no EHR connection."""

@@ -83,6 +83,7 @@ export default {
   'chart.activeYetEnded': 'als aktiv vermerkt, aber beendet am {day}',
   'chart.endInWords': 'Ende: {text}',
   'chart.neverClosed': 'vor langer Zeit erfasst und nie abgeschlossen',
+  'chart.noLongerListed': 'nicht mehr aufgeführt',
   'chart.provisional': 'vorläufig',
   'chart.suspected': 'Verdacht, nicht bestätigt',
   'chart.flag.HH': 'kritisch hoch',

@@ -83,6 +83,7 @@ export default {
   'chart.activeYetEnded': 'marked active, yet ended {day}',
   'chart.endInWords': 'end: {text}',
   'chart.neverClosed': 'recorded long ago and never closed',
+  'chart.noLongerListed': 'no longer listed',
   'chart.provisional': 'provisional',
   'chart.suspected': 'suspected, not confirmed',
   'chart.flag.HH': 'critically high',

@@ -367,6 +367,10 @@ test("a record that was withdrawn as another patient's leaves no gap", async () 
   assert.equal(await textOf([...own, ...misfiled]), await textOf(own));
 });
 
+const changedTo = (status) => order({
+  status, authoredOn: '2026-01-05', extension: [{ url: 'urn:caretrace:status-changed', extension: [{ url: 'date', valueDateTime: '2026-12-01' }] }],
+});
+
 test("a stay's changes omit neither a medicine without a start nor a hold", async () => {
   const stay = { resourceType: 'Encounter', status: 'finished', class: { code: 'IMP' }, period: { start: '2026-11-30', end: '2026-12-03' } };
   const started = order({ medicationCodeableConcept: { text: 'Oxycodone' }, dosageInstruction: [{ timing: { repeat: { boundsPeriod: { start: '2026-12-01' } } } }] });
@@ -377,4 +381,9 @@ test("a stay's changes omit neither a medicine without a start nor a hold", asyn
   assert.deepEqual(await changesOf({ ...started, status: 'on-hold' }), ['On hold', 'Oxycodone']);
   assert.deepEqual(await changesOf(order({ authoredOn: '2026-01-05' }), order({ status: 'on-hold' })), ['On hold', 'Digoxin']);
   assert.deepEqual(await changesOf(order({ authoredOn: '2026-01-05', status: 'on-hold' })), []);
+  assert.deepEqual(await changesOf(changedTo('on-hold')), ['On hold', 'Digoxin']);
+});
+
+test('a stopped medicine is not called ordered on the day of its stop', async () => {
+  assert.match((await pageOf([changedTo('stopped')])).summary.textContent, /ordered (5 )?Jan/);
 });

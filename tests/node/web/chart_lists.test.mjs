@@ -336,3 +336,8 @@ test('a superseded document without a converted successor is a gap in the sectio
   assert.match(medicinesWith(['MedicationStatement']), /replaced document/);
   assert.equal(medicinesWith([]), '');
 });
+
+test('a stay says which of its diagnoses a later list omits', async () => {
+  const embolism = { resourceType: 'Condition', code: { text: 'Embolism' }, encounter: VISIT, extension: [{ url: 'urn:caretrace:omitted' }] };
+  assert.match((await seen([STAY, embolism].map(north))).text, /Embolism \(no longer listed\)/);
+});

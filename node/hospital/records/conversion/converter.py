@@ -12,7 +12,7 @@ from caretrace.protocol.record import REGISTERED_MAX, AmendRecord, AmendRecordOf
 from caretrace.protocol.transaction import calls_of, registered_records
 from node.formats.analysis.identity_keys import RESULTS
 from node.formats.conversion.excerpts import categories_for_original
-from node.formats.conversion.facts import ConversionGap
+from node.formats.conversion.facts import LEDGER_REFUSAL, ConversionGap
 from node.formats.conversion.originals import WRAPPING_CATEGORIES
 from node.formats.fhir.search import DOCUMENT
 from node.hospital.member.context import MemberContext
@@ -100,7 +100,7 @@ class RecordConverter:
                 row
                 and row.is_done
                 and row.version == newest
-                and not (again or self._components.fact_store.is_erased(newest))
+                and not (again or row.has_refused_allergy or self._components.fact_store.is_erased(newest))
             ):
                 return row
             outdated = list[bytes]()
@@ -183,7 +183,7 @@ class RecordConverter:
                 if refusal[0].startswith("tx."):
                     raise IngestError(IngestErrorKind.TIMED_OUT, *refusal)
                 kinds = {kind for kind, each in made if each and each.transaction == transaction}
-                why = f"the ledger has refused a record ({refusal[0]})"
+                why = f"{LEDGER_REFUSAL} ({refusal[0]})"
                 plan.converted.gaps += (ConversionGap(each, why) for each in kinds)
                 plan.records.clear()
         # A new allergy may have inherited a label, which is checked like that of a stored one.

@@ -1,4 +1,4 @@
-"""Marks the medicines and allergies that their sender's next complete list omits. Pure.
+"""Marks the medicines, allergies and diagnoses that their sender's next complete list omits. Pure.
 
 A sender's lists have a history in the derivation table, as orders have. Only the next list matters to an original:
 if that one has the fact, its own statement is the later one, and the list after it decides.
@@ -38,7 +38,7 @@ class ListSnapshot(msgspec.Struct, array_like=True):
 def encode_snapshot(
     conversion: Conversion, subject: str, names: Mapping[ClinicalFact, str], *, is_restricted: bool
 ) -> str:
-    """Return what an original lists of ``medicines`` or ``allergies``."""
+    """Return what an original lists of one subject."""
     lists = [each for each in conversion.lists if each.subject == subject]
     facts = [each for each in conversion.facts if each.listed in lists and each.has_content and not each.is_excerpt]
     current = [each for each in facts if each.listed and each.listed.kind not in ("admission", "administered")]
@@ -120,21 +120,25 @@ def _is_open(fact: ClinicalFact) -> bool:
     resource = fact.resource
     if fact.is_excerpt or not fact.has_content or not fact.listed or fact.listed.kind == "administered":
         return False
+    if fact.type == "Condition":
+        return True
     if fact.type == "AllergyIntolerance":
         return concept_key(resource["clinicalStatus"]) == "active"
     return resource["status"] in _OPEN_STATUSES and not resource.get("doNotPerform")
 
 
 def _mark(fact: ClinicalFact, omitting: ListSnapshot, *, is_relisted: bool) -> Json:
-    """A list can be partial, so an omission stops no medicine and ends no allergy."""
+    """A list can be partial, so an omission stops no medicine and ends no allergy or diagnosis."""
     extension = build_extension(
         OMITTED, kind=("Code", omitting.kind), date=("DateTime", omitting.date), relisted=("Boolean", is_relisted)
     )
     verdict = "Replaced by an entry" if is_relisted else "Not"
     name = "discharge list" if omitting.kind == "discharge" else "list"
+    if fact.type == "Condition":
+        name = "visit's list of diagnoses"
     resource = add_mark(fact.resource, extension, f"{verdict} on the {name} of {omitting.date[:10]}.")
-    if fact.type != "AllergyIntolerance":
+    if fact.type.startswith("Medication"):
         resource["status"] = "unknown"
-    elif is_no_known_allergy(fact.concept):
+    elif fact.type == "AllergyIntolerance" and is_no_known_allergy(fact.concept):
         resource["clinicalStatus"] = build_hl7_concept("allergyintolerance-clinical", "inactive")
     return resource

@@ -5,7 +5,7 @@ The answer is the same for all readers, so it reveals no exclusion.
 
 import logging
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 import trio
 
@@ -33,11 +33,15 @@ CHARTS_KEPT = 10_000
 
 
 class _Checked(NamedTuple):
-    """How many versions of a chart were checked, the newest of them, and those that awaited their conversion."""
+    """How many versions of a chart were checked, the newest of them, and those that awaited their conversion.
+
+    ``started`` are those that a read has had converted. Each further refusal would be an entry in the patient's trail.
+    """
 
     size: int = 0
     newest: bytes | None = None
     waiting: tuple[bytes, ...] = ()
+    started: tuple[bytes, ...] = ()
 
 
 class PendingAllergies:
@@ -57,25 +61,35 @@ class PendingAllergies:
         self._may_convert = may_convert
         self._checked = BoundedCache[bytes, _Checked](CHARTS_KEPT)
 
-    async def convert(self, patient: bytes, wait_s: float) -> bool:
-        """Have a chart's hidden allergies converted. Return False if that is not done after ``wait_s``."""
+    async def convert(self, patient: bytes, wait_s: float) -> Literal["", "copying", "refused"]:
+        """Have a chart's hidden allergies converted. Return the cause of the gap that remains after ``wait_s``."""
         person = PEOPLE.get(self._components.ledger.state, patient)
         checked = self._checked.get(patient) or _Checked()
         if not isinstance(person, Patient) or (person.newest_record == checked.newest and not checked.waiting):
-            return True
-        pending = self._worker.pending
-        checked = checked._replace(waiting=tuple(version for version in checked.waiting if version in pending))
+            return ""
         checked = await in_thread(self._check, patient, checked, reads_only=True)
         if checked.waiting and not await in_thread(self._may_convert, patient, reads_only=True):
-            return True
+            self._checked.put(patient, checked._replace(started=()))
+            return "refused"
+        pending = self._worker.pending
+        self._worker.enqueue(*(each for each in checked.waiting if each not in pending and each not in checked.started))
+        checked = checked._replace(started=checked.waiting)
         self._checked.put(patient, checked)
-        self._worker.enqueue(*(version for version in checked.waiting if version not in pending))
+        if not checked.waiting:
+            return ""
         deadline = trio.current_time() + wait_s
         while any(version in pending for version in checked.waiting):
             if trio.current_time() >= deadline:
-                return False
+                return "copying"
             await trio.sleep(POLL_S)
-        return True
+        refused = await in_thread(lambda: tuple(filter(self._is_refused, checked.waiting)), reads_only=True)
+        self._checked.put(patient, checked._replace(waiting=refused))
+        return "refused" if refused else ""
+
+    def _is_refused(self, version: bytes) -> bool:
+        first = load_versions(self._components.ledger.state, version)[0]
+        row = self._components.held.derivations.find_original(first)
+        return row is not None and row.has_refused_allergy
 
     def _check(self, patient: bytes, before: _Checked) -> _Checked:
         state = self._components.ledger.state
@@ -93,7 +107,7 @@ class PendingAllergies:
                     waiting.append(version)
             except (*UNREADABLE, DataKeyDamagedError) as error:
                 log.error("record %s is not converted; see caretrace vault verify: %s", version.hex(), error)
-        return _Checked(len(entries), entries[-1].record, tuple(waiting))
+        return _Checked(len(entries), entries[-1].record, tuple(waiting), before.started)
 
     def _awaits_conversion(self, version: bytes) -> bool:
         components = self._components
@@ -103,7 +117,7 @@ class PendingAllergies:
             return False
         row = table.find_original(versions[0])
         if row and row.is_done and row.version == version:
-            return False
+            return row.frees_allergies and row.has_refused_allergy
         entry = require_record(components.ledger.state, version)
         if role := table.role_of(entry):
             return role == ConversionRoleFlags.ORIGINAL

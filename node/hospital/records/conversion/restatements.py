@@ -1,11 +1,11 @@
-"""Adds to a fact what other originals say of it: the other values of a result, or the stop of an order. Pure."""
+"""Adds to a fact what other originals say of it: the other values of a result, or the dates of an order. Pure."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from node.formats.conversion.changed_results import mark_changed, mark_disputed
 from node.formats.conversion.facts import ClinicalFact, Conversion, Json
-from node.formats.conversion.hl7_prescriptions import apply_halt
+from node.formats.conversion.hl7_prescriptions import apply_halt, apply_order_date
 from node.hospital.records.conversion.order_status import decode_order_event, digest_order_numbers
 from node.hospital.records.store.derivation_rules import FactResolution, SourceFactStatement
 
@@ -35,19 +35,41 @@ def restate_result(result: ClinicalFact, name: str, resolution: FactResolution, 
     for statement in dropped:
         if statement.value in earlier or result.type != "Observation":
             continue
-        for message, names in read(statement.original):
-            fact = next((each for each in names if names[each] == name), None)
-            if fact and (fact.issued_s or message.issued_s, message.sent_s) == (statement.issued_s, statement.sent_s):
-                earlier[statement.value] = fact
-                quoted.append(statement.original)
-                topics |= fact.topics | message.topics
-                break
+        if found := _find_stated(statement, name, read):
+            message, fact = found
+            earlier[statement.value] = fact
+            quoted.append(statement.original)
+            topics |= fact.topics | message.topics
     resource = result.resource
     if resolution.replaced:
         resource = mark_changed(resource, [*earlier.values()], has_only_grown=not dropped)
     if resolution.disputes:
         resource = mark_disputed(resource, result.reported)
     return Restatement(resource, (*quoted,), frozenset(topics))
+
+
+def _find_stated(
+    statement: SourceFactStatement, name: str, read: QuotableReader
+) -> tuple[Conversion, ClinicalFact] | None:
+    for message, names in read(statement.original):
+        fact = next((each for each in names if names[each] == name), None)
+        if fact and (fact.issued_s or message.issued_s, message.sent_s) == (statement.issued_s, statement.sent_s):
+            return message, fact
+    return None
+
+
+def restate_order_date(
+    order: Restatement, name: str, history: Iterable[SourceFactStatement], read: QuotableReader
+) -> Restatement:
+    """Give a status change the date of its order's first message, if that has prescribed it."""
+    first = min((each for each in history if each.is_current), key=lambda each: each.rank)
+    if (found := _find_stated(first, name, read)) is None:
+        return order
+    _, prescription = found
+    resource = apply_order_date(order.resource, prescription.resource)
+    if prescription.is_status_change or resource == order.resource:
+        return order
+    return order._replace(resource=resource, quoted=(*order.quoted, first.original))
 
 
 def restate_halted_order(order: Json, change: SourceFactStatement, sender: str, read: QuotableReader) -> Restatement:

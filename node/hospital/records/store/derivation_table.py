@@ -17,7 +17,7 @@ import msgspec
 from caretrace.keys.encryption import Location, SealError
 from caretrace.protocol.declaring import StateReader
 from node.formats.analysis.identity_keys import DeduplicationKeys
-from node.formats.conversion.facts import DISPUTED, EXCERPT_PREFIX, GAP_NOTICE_PREFIX, ConversionGap
+from node.formats.conversion.facts import DISPUTED, EXCERPT_PREFIX, GAP_NOTICE_PREFIX, LEDGER_REFUSAL, ConversionGap
 from node.formats.conversion.retractions import Retraction
 from node.hospital.records.store.derivation_rules import SourceFactStatement
 from node.hospital.records.store.identity_index import FACTS
@@ -112,6 +112,11 @@ class SourceConversionState(msgspec.Struct, omit_defaults=True, kw_only=True):
     def is_replaced(self) -> bool:
         """Whether it is superseded, so that it states at most its allergies."""
         return any(name.startswith(DOCUMENT_HISTORY) for name in self.outdated)
+
+    @property
+    def has_refused_allergy(self) -> bool:
+        """Whether the ledger has refused one of its allergies. After a new consent, it may accept it."""
+        return any(gap.type == "AllergyIntolerance" and gap.why.startswith(LEDGER_REFUSAL) for gap in self.gaps)
 
     def all_gaps(self) -> list[ConversionGap]:
         """Return the gaps of the conversion, and those of open contradictions."""

@@ -51,6 +51,9 @@ export const isMessage = ({ text = '' }) => /^(MSH|FHS|BHS)\W/.test(text);
 /** @type {(entry: Entry) => boolean} Such a message is only the source of other records. */
 export const isConvertedMessage = (entry) => isMessage(entry) && entry.unconverted?.length === 0;
 
+/** @type {(entry: Entry) => string} When a prescription was stopped, held or released. */
+export const statusChangeOf = ({ resource }) => string(partOf(extensionsOf(resource, 'status-changed')[0] ?? {}, 'date').valueDateTime);
+
 /** @type {(entry: Entry, extensions: Fhir[]) => ListMark | undefined} */
 const readMark = (entry, [extension]) => extension && {
   ...dated(string(partOf(extension, 'date').valueDateTime), entry.now),

@@ -1,6 +1,7 @@
 // What happened at a stay: why the patient was there, its letter, and what became of the medicines.
+import { words } from '../../words/words.js';
 import { isBefore } from './dates.js';
-import { excerptOf, extensionsOf, originalOf, rankOf } from './derived.js';
+import { excerptOf, extensionsOf, omissionOf, originalOf, rankOf } from './derived.js';
 import { dosagesIn, regimenOf } from './dosage.js';
 import { grouped, inOrderOfAge, isRefuted, isWithdrawn, line, list, named, relating, string, unique } from './entries.js';
 import { stoppedBy } from './medicines.js';
@@ -102,7 +103,10 @@ function medicineChanges(stay, medicines) {
 }
 
 /** @type {(diagnosis: Entry) => string} */
-const diagnosisName = (diagnosis) => named(diagnosis.resource.code) + (certaintyOf(diagnosis) ? ` (${certaintyOf(diagnosis)})` : '');
+function diagnosisName(diagnosis) {
+  const doubts = unique([certaintyOf(diagnosis), omissionOf(diagnosis) && words('chart.noLongerListed')]).join(', ');
+  return named(diagnosis.resource.code) + (doubts && ` (${doubts})`);
+}
 
 /** @type {(stay: Entry, entries: Entry[], find: import('./stays.js').Find) => string[]} Why the patient was there. */
 export function reasonsOf(stay, entries, find) {

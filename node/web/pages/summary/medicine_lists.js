@@ -3,7 +3,7 @@
 import { WARD_ORDER_DAYS } from '../../js/summary_definition.js';
 import { words } from '../../words/words.js';
 import { dated, isBefore, yearsOld } from './dates.js';
-import { excerptOf, extensionsOf, firstListOf, isDerived, newestLists, omissionOf, senderOf } from './derived.js';
+import { excerptOf, extensionsOf, firstListOf, isDerived, newestLists, omissionOf, senderOf, statusChangeOf } from './derived.js';
 import { dosagesIn } from './dosage.js';
 import { day, dayAndHospital, hasCode, list, string } from './entries.js';
 import { namesStay, stayDates, stayOf } from './stays.js';
@@ -31,7 +31,7 @@ export function withContext(entry, lists, stays, find) {
   /** @type {Medicine} */
   const medicine = {
     ...entry, firstList, isInpatient,
-    ...dated(entry.when || firstList?.when || '', now),
+    ...dated(statusChangeOf(entry) || entry.when || firstList?.when || '', now),
     start: dated(bounds('start')[0] ?? '', now),
     end: dated(bounds('end').at(-1) ?? '', now),
     omission: omissionOf(entry),

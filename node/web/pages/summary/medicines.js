@@ -243,7 +243,7 @@ function medicineLine(same, related, find, now) {
     isUnlisted: missingFrom.length > 0,
     mark: state === 'forbidden' ? 'danger' : doubts.length || !entry.name || isContradicted ? 'check' : '',
     // Without this word, the day of the order reads as the day of the stop.
-    date: state === 'single' ? dayWords(dueDateOf(entry)) : isStop && !isDatedByStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
+    date: state === 'single' ? dayWords(dueDateOf(entry)) : isStop && !isDatedByStop && resource.authoredOn && words('chart.ordered', { day: dayWords(resource.authoredOn) }),
     notes: [entry.form, entry.contents, status, ['current', 'single'].includes(state) && entry.isInpatient && words('chart.wardOrder'), isReported(resource) && words('chart.reported'),
       ...same.map((each) => each.facts.reason), ...said, ...doubts, ...related.filter(isRoutineWardStop).map(saidBy), ...otherWordings, ...state === 'current' ? orderNotes(same) : [], age, since, prescriber],
     stressed: [!['given', 'ward', 'single'].includes(state) && !(entry.lastList && resource.status === 'unknown') && facts.state,

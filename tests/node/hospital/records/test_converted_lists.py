@@ -232,3 +232,36 @@ async def test_converting_again_gives_a_stored_result_its_time_in_the_hospitals_
         "2",
         [],
     )
+
+
+def diagnoses(day, *names, visit="V1", kind="ADT^A08", action=""):
+    segments = (f"DG1|1||^{name}|||W{'|' * 15}{action}" for name in names)
+    return hl7_message(kind, f"PV1|1|I{'|' * 17}{visit}", *segments, sent=f"2026030{day}1200")
+
+
+LATER_DIAGNOSES = {
+    "omitted": ([diagnoses(2, "Gout")], ["Not on the visit's list of diagnoses of 2026-03-02."]),
+    "listed again": ([diagnoses(2, "Gout"), diagnoses(3, "Gout", "Embolism")], []),
+    "no complete list of its visit": (
+        [
+            diagnoses(2),
+            diagnoses(3, "Gout", visit="V2"),
+            diagnoses(4, "Gout", action="A"),
+            diagnoses(5, "Gout", kind="ORU^R01"),
+            diagnoses(6, "Gout", ""),
+        ],
+        [],
+    ),
+}
+
+
+@pytest.mark.parametrize("order", [1, pytest.param(-1, marks=slow)])
+@pytest.mark.parametrize("case", LATER_DIAGNOSES)
+async def test_a_diagnosis_is_marked_if_the_next_list_of_its_visit_omits_it(town, case, order):
+    later, notes = LATER_DIAGNOSES[case]
+    for message in [diagnoses(1, "Embolism", "Gout"), *later][::order]:
+        await town.ingest(message)
+
+    found = {each["code"]["text"]: notes_of(each) for each in await valid(town, "Condition")}
+
+    assert found == {"Embolism": notes, "Gout": []}

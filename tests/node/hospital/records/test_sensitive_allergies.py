@@ -7,6 +7,7 @@ from unittest.mock import patch
 import pytest
 from starlette.datastructures import Headers
 
+from caretrace.protocol.consent import Exclude, Revoke
 from caretrace.protocol.ids import IdKind
 from node.formats.analysis.identity_keys import NO_IDENTITY_KEYS
 from node.formats.conversion import cda, hl7_messages
@@ -23,8 +24,11 @@ from node.hospital.records.ingest.uploads import RecordMetadata
 from node.servers.api.uploaded_files import with_file_name
 from tests.support.clinical_files import ccd, cda_allergy, cda_code, hl7_message, letter
 from tests.support.converting_town import converting_town
+from tests.support.ehr_network import FOR_SOUTH
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import entry
+from tests.support.provisions import provision
+from tests.support.small_ledger import Actor
 from tests.support.two_ehrs import HIV
 
 ALLERGY = "AllergyIntolerance"
@@ -284,3 +288,37 @@ def test_neither_a_stand_in_nor_its_id_tells_the_substance_or_the_topic():
         return stand_in.resource, own_id
 
     assert stand_in_of("Abacavir") == stand_in_of("Clozapine")
+
+
+@pytest.mark.parametrize("is_tried", [False, True])
+@pytest.mark.parametrize(
+    "content",
+    [fhir_allergy(code={"text": "Abacavir"}), hl7_message("ADT^A60", "IAM|1||^Abacavir", person="")],
+    ids=["FHIR", "HL7"],
+)
+async def test_a_stand_in_that_its_hospital_may_not_add_is_a_gap_for_every_reader_until_it_may(town, content, is_tried):
+    async def gaps():
+        _, outcomes = await town.resources(ALLERGY, guest.key)
+        codes = (code for each in outcomes for code in values_at(each, "issue.details.coding.code"))
+        return [code for code in codes if code.startswith("source.")]
+
+    adding = provision("permit", members=("north",), actions=("correct",), purposes=("TREAT",))
+    town.chain.register(guest := Actor("Guest"), "south")
+    town.chain.grant(guest, FOR_SOUTH, "south")
+    consent = town.chain.grant(guest, adding, "south")
+    town.stop()
+    await town.ingest(content, patient=guest)
+    private = provision("deny", actions=("read",), tags=await town.north.label_tags.for_record(guest.key, ("HIV",)))
+    assert town.chain.do("consent.revoke", Revoke(consent), [guest], "south").code == "ok"
+    if is_tried:
+        await town.start_workers()
+
+    assert await gaps() == ["source.refused"]
+    assert town.chain.do("consent.exclude", Exclude(private, emergency=False), [guest], "south").code == "ok"
+    assert await gaps() == ["source.refused"]
+
+    town.chain.grant(guest, adding, "south")
+    with patch("node.hospital.ehr.gaps.REREAD_S", 0):
+        assert await gaps() == ["source.copying"]
+    await town.start_workers()
+    assert await town.search(ALLERGY, guest.key) == [UNNAMED_SUBSTANCE]

@@ -12,7 +12,7 @@ from caretrace.protocol.ids import IdKind
 from node.formats.conversion import ward_orders
 from node.formats.conversion.datatypes import add_mark
 from node.formats.conversion.facts import DERIVED_TYPES
-from node.formats.fhir.elements import URI_SYSTEM
+from node.formats.fhir.elements import URI_SYSTEM, values_at
 from node.hospital.records.conversion.converter import RecordConverter
 from node.hospital.records.conversion.planning import restating, statements
 from node.hospital.records.corrections.withdrawal import withdraw_record
@@ -162,6 +162,60 @@ async def test_a_search_has_the_senders_last_word_and_converting_again_changes_n
 
     assert town.chain.kept.head.height == height
     assert await search(town, "Observation" if history in RESULTS else "MedicationRequest") == expected
+
+
+def warfarin(day, control, number=7):
+    return on(day, "RDE^O11", f"ORC|{control}|{number}|||||||2026030{day}", "RXE||^Warfarin|5||mg")
+
+
+async def order_dates(town):
+    (found,), gaps = await town.resources("MedicationRequest")
+    assert (faults(found), gaps) == ([], [])
+    return found["status"], found["authoredOn"], *values_at(found, "extension.extension.valueDateTime")
+
+
+@EITHER_ORDER
+@pytest.mark.parametrize(("controls", "status"), [("DC", "stopped"), ("HD", "on-hold"), ("HD RL", "active")])
+async def test_a_new_status_keeps_the_date_of_its_prescription(town, controls, status, order):
+    messages = [warfarin(day, control) for day, control in enumerate(["NW", *controls.split()], 1)]
+
+    originals = [await town.ingest(message) for message in messages[::order]]
+    height = town.chain.kept.head.height
+    await convert_again(town, originals)
+
+    assert town.chain.kept.head.height == height
+    assert await order_dates(town) == (status, "2026-03-01", f"2026-03-0{len(messages)}")
+
+
+async def test_a_stored_stop_gets_the_date_of_its_prescription_until_that_is_erased(town):
+    with patch.object(restating, "_restate"):
+        first, stop = [await town.ingest(message) for message in (warfarin(1, "NW"), warfarin(4, "DC"))]
+
+    await convert_again(town, [stop])
+    assert await order_dates(town) == ("stopped", "2026-03-01", "2026-03-04")
+
+    await town.erase(first)
+    assert await order_dates(town) == ("stopped", "2026-03-04")
+
+
+async def test_a_summary_warns_of_the_later_stop_of_an_older_prescription(town):
+    for message in (warfarin(1, "NW"), warfarin(2, "NW", number=8), warfarin(4, "DC")):
+        await town.ingest(message)
+
+    query = {"identifier": f"{URI_SYSTEM}|{encode_did(PIA.key)}"}
+    summary = await town.town.gateway.ask("ito", "GET", "/Patient/$summary", params=query)
+
+    assert "Check: Stopped at north" in str(summary)
+
+
+async def test_the_whole_report_leads_to_the_value_of_a_partial_correction(town):
+    await town.ingest(report(1, NORMAL, "NM|Na||140||||||F"))
+    await town.ingest(report(2, CRITICAL, status="C"))
+
+    found, _ = await town.resources("DiagnosticReport", filters={"status": "final"})
+    results = [await town.town.gateway.ask("ito", "GET", f"/{each['reference']}") for each in found[0]["result"]]
+
+    assert [*map(describe, results)] == [CHANGED, "final | 140"]
 
 
 async def test_converting_again_removes_the_sentence_about_home(town):

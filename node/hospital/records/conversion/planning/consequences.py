@@ -31,6 +31,9 @@ def mark_originals(workspace: PlanningWorkspace, name: str, now: FactResolution)
         workspace.convert_again((before.disputed ^ now.disputed) | unfinished)
         if now.current and (before.disputes or before.replaced or now.disputes or now.replaced):
             workspace.convert_again([now.current.original])
+    if name.startswith("MedicationRequest/"):
+        # The last message of an order may take its date from the first one.
+        workspace.convert_again(each.original for each in statements if each.is_current and now.upholds(each))
 
 
 def reconcile(workspace: PlanningWorkspace, history: ClinicalFactHistory, resolution: FactResolution) -> None:

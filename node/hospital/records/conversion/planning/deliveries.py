@@ -29,11 +29,11 @@ def build_delivery(
     sender = workspace.chart.digest(f"sender {patient.hex()} {conversion.sender}")[:16]
     tags = [{"system": DERIVED_SYSTEM, "code": conversion.format}, {"system": SENDER_SYSTEM, "code": sender}]
     meta: Json = {"source": source, "tag": tags}
-    if fact.listed:
+    if fact.rank:
+        meta["extension"] = [{"url": RANK, "valuePositiveInt": fact.rank}]
+    elif fact.listed:
         # Comparisons ignore ``meta``, so a list that repeats a fact adds no version.
         meta["extension"] = [describe_list(fact.listed, is_restricted=workspace.topics.is_restricted(conversion))]
-    elif fact.rank:
-        meta["extension"] = [{"url": RANK, "valuePositiveInt": fact.rank}]
     content = encode_resource(
         {
             "resourceType": fact.type,

@@ -1,4 +1,4 @@
-"""Enters an original's lists of medicines and allergies."""
+"""Enters an original's lists of medicines, allergies and diagnoses."""
 
 from node.formats.conversion.facts import ClinicalFact, Conversion
 from node.hospital.records.conversion.list_status import (

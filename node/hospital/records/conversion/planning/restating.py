@@ -2,7 +2,6 @@
 
 import dataclasses
 import logging
-from collections.abc import Callable
 from functools import partial
 
 from msgspec.structs import replace
@@ -23,6 +22,7 @@ from node.hospital.records.conversion.restatements import (
     NamedConversion,
     Restatement,
     restate_halted_order,
+    restate_order_date,
     restate_result,
 )
 from node.hospital.records.store.derivation_rules import resolve_fact_statements
@@ -47,11 +47,7 @@ def restate_results(
         if own in disputes:
             disputed.append(fact)
         elif own == resolution.current and fact.has_content:
-            has_erased = resolution.replaced and any(
-                map(is_erased, workspace.chart.ids(workspace.chart.named(names[fact])))
-            )
-            read: Callable[[bytes], list[NamedConversion]]
-            read = (lambda _: []) if has_erased else partial(_read_quotable, workspace)
+            read = partial(_read_earlier_statement, workspace, names[fact])
             shown = dataclasses.replace(fact, resource=workspace.revised[fact]) if fact in workspace.revised else fact
             marked = restate_result(shown, names[fact], resolution._replace(disputes=disputes), read)
             _restate(workspace, conversion, fact, names, marked)
@@ -82,17 +78,20 @@ def _enter_disputes(
 def restate_orders(
     workspace: PlanningWorkspace, conversion: Conversion, names: dict[ClinicalFact, str], scope: str
 ) -> None:
-    """Add the end of its stay, or the day and reason of its stop, to each order."""
+    """Add the end of its stay, or the day and reason of its stop, to each order. It keeps its first date."""
     for fact in conversion.facts:
         order = workspace.revised.get(fact, fact.resource)
+        restated = Restatement(order)
         if (visit := find_ward_visit(order)) and (end := find_discharge(workspace, visit)):
-            discharged = mark_discharged(order, end, may_continue=fact.may_continue_at_home)
-            _restate(workspace, conversion, fact, names, Restatement(discharged))
+            restated = Restatement(mark_discharged(order, end, may_continue=fact.may_continue_at_home))
         elif change := workspace.order_changes.get(fact):
-            halted = restate_halted_order(
+            restated = restate_halted_order(
                 order, change, digest_sender(conversion, scope), partial(_read_quotable, workspace)
             )
-            _restate(workspace, conversion, fact, names, halted)
+        if fact.is_status_change:
+            read = partial(_read_earlier_statement, workspace, names[fact])
+            restated = restate_order_date(restated, names[fact], workspace.histories[names[fact]].statements, read)
+        _restate(workspace, conversion, fact, names, restated)
 
 
 def _restate(
@@ -118,6 +117,12 @@ def _restate(
     for original in new.quoted:
         # Its erasure must find the quotation.
         workspace.row_of(original).facts.add(history.name)
+
+
+def _read_earlier_statement(workspace: PlanningWorkspace, name: str, version: bytes) -> list[NamedConversion]:
+    """Convert another original of a fact, unless a quotation could bring back an erased version of that fact."""
+    versions = workspace.chart.ids(workspace.chart.named(name))
+    return [] if any(map(workspace.components.fact_store.is_erased, versions)) else _read_quotable(workspace, version)
 
 
 def _read_quotable(workspace: PlanningWorkspace, version: bytes) -> list[NamedConversion]:
