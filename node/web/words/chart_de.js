@@ -290,7 +290,7 @@ export default {
   'chart.message': 'HL7-Nachricht',
   'chart.recalled': 'Rückruf: {product}, Charge {lot}',
   'chart.possiblyRecalled': 'Möglicher Rückruf: {product}, Charge {lot}',
-  'chart.recallsLimited': 'Rückrufe können fehlen, wenn eine Person ihre Freigabe in irgendeiner Weise einschränkt.',
+  'chart.recallsLimited': 'Rückrufe können fehlen, wenn kein freigegebener Eintrag des abgebenden Krankenhauses das Produkt nennt.',
   'chart.noRecalls': 'Rückrufe konnten nicht geprüft werden bei: {hospitals}.',
   'chart.dispute.open': 'Von Patientenseite bestritten',
   'chart.dispute.declined': 'Von Patientenseite bestritten; Berichtigung abgelehnt',

@@ -290,7 +290,7 @@ export default {
   'chart.message': 'HL7 message',
   'chart.recalled': 'Recalled: {product}, batch {lot}',
   'chart.possiblyRecalled': 'Possibly recalled: {product}, batch {lot}',
-  'chart.recallsLimited': 'Recalls may be missing if a patient limits sharing in any way.',
+  'chart.recallsLimited': 'Recalls may be missing for products that no shared record of the dispensing hospital names.',
   'chart.noRecalls': 'Recalls could not be checked at {hospitals}.',
   'chart.dispute.open': 'Disputed by patient',
   'chart.dispute.declined': 'Disputed by patient; correction declined',
