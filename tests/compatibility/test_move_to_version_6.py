@@ -155,7 +155,8 @@ def test_no_write_is_lost_and_every_node_proves_every_read(upgraded: UpgradedNet
 
 def test_a_node_of_0_7_0_is_named_to_the_voters_stops_and_serves_after_its_upgrade(upgraded: UpgradedNetwork) -> None:
     assert (upgraded.proposal["left_behind"], upgraded.ending_of_west["code"]) == (["west"], "program.too_old")
-    assert "install CareTrace 0." in upgraded.network.log("west")
+    # It would name a release only if version 6 were the newest that a peer supports.
+    assert "install a newer CareTrace" in upgraded.network.log("west")
     upgraded.read("west")
 
 
