@@ -53,12 +53,14 @@ class PendingAllergies:
         index: SearchIndex,
         worker: ConversionWorker,
         may_convert: Callable[[bytes], bool],
+        has_opted_out: Callable[[bytes], bool],
     ) -> None:
-        """``may_convert`` tells whether this member may add records to a chart. It blocks."""
+        """``may_convert`` tells whether the ledger lets this member add records to a chart. Both functions block."""
         self._components = components
         self._index = index
         self._worker = worker
         self._may_convert = may_convert
+        self._has_opted_out = has_opted_out
         self._checked = BoundedCache[bytes, _Checked](CHARTS_KEPT)
 
     async def convert(self, patient: bytes, wait_s: float) -> Literal["", "copying", "refused"]:
@@ -68,6 +70,8 @@ class PendingAllergies:
         if not isinstance(person, Patient) or (person.newest_record == checked.newest and not checked.waiting):
             return ""
         checked = await in_thread(self._check, patient, checked, reads_only=True)
+        if checked.waiting and await in_thread(self._has_opted_out, patient, reads_only=True):
+            return ""  # An opt-out is silent.
         if checked.waiting and not await in_thread(self._may_convert, patient, reads_only=True):
             self._checked.put(patient, checked._replace(started=()))
             return "refused"

@@ -136,6 +136,20 @@ async def test_an_unfinished_conversion_is_the_same_gap_for_every_reader(north, 
 
 
 @in_region
+async def test_no_gap_reveals_an_unconverted_allergy_of_a_patient_who_has_opted_out(north, south):
+    north.start(discovery_partners=("south",))
+    south.start(discovery_partners=("north",))
+    with patch.object(RecordConverter, "convert", return_value=None):
+        await admit_with_allergies(north, south, "FHIR", "nowhere")
+        await north.node.conversions.step()
+    chart = north.chart("4711")
+
+    await north.desk("/v1/patient-files/objections", number="4711", by="Kim")
+
+    assert [gap for gap in (await south.node.chart_gaps.find(chart)).gaps if gap.types == [ALLERGY]] == []
+
+
+@in_region
 async def test_the_first_search_converts_what_an_earlier_release_has_stored_and_waits_for_that(north, south):
     north.start(discovery_partners=("south",))
     south.start(discovery_partners=("north",))
