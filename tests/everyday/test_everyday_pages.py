@@ -220,3 +220,25 @@ def test_her_son_at_another_hospital_sees_her_allergy_once_and_no_raw_message(pi
         phone.press("#chart[aria-busy=false] [data-section=allergies] h2")
 
         assert "not summarised" not in phone.see("[data-section=allergies]", "Anaphylaxis")
+
+
+def test_the_specialist_sees_her_medicines_recall_although_she_hides_a_diagnosis(pilot, phone):
+    lot = ("--gtin", "04012345123456", "--lot", "K7", *NORTH)
+    notice = ("--name", "Apixaban 5 mg tablets", "--reference", "D-17")
+    pilot.ask("product", "dispense", *lot, "--serial", "9001", "--patient", "rosa", "--unverified")
+    pilot.ask("product", "recall", "--local", *lot, *notice, "--yes")
+    share(phone, "All my records")
+    phone.press("nav a", "Records")
+    phone.press("#chart[aria-busy=false] [data-section=problems] h2")
+    phone.press("[data-section=problems] button.record", "Essential hypertension")
+    phone.press("dialog .hide")
+    phone.press("#hiding button")
+    phone.see("#hidden")
+
+    with browsing() as pc:
+        sign_in(pc, pilot.place("east").web, pilot, "falk")
+        pc.press("#patients a")
+        pc.press("#open-summary")
+        pc.see("#chart[aria-busy=false] [data-section=medicines]", "K7")
+
+        assert "hypertension" not in pc.see("#chart").lower()
