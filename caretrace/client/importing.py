@@ -34,11 +34,15 @@ class ImportedEntry(Struct, frozen=True, kw_only=True):
 
 
 class ImportedBundle(Struct, frozen=True, kw_only=True):
-    """The result of an import. ``derived`` are the records that were converted from C-CDA or HL7 v2."""
+    """The result of an import. ``derived`` are the records that were converted from C-CDA or HL7 v2.
+
+    ``unread_files`` are the subfolders of a folder, and its files in other formats. Nothing of them was stored.
+    """
 
     entries: list[ImportedEntry] = field(name="records")
     derived: list[DerivedRecord] = []
     notes: list[str]
+    unread_files: list[str] = []
 
     @property
     def left_out(self) -> list[ImportedEntry]:
@@ -74,4 +78,6 @@ def import_bundle(
     imported = convert_response(fields, ImportedBundle)
     for note in imported.notes:
         session.feedback.note(note)
+    if imported.unread_files:
+        session.feedback.note("a part of the folder was not imported: see the result's unread_files")
     return imported

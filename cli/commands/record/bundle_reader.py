@@ -66,6 +66,7 @@ from node.formats.fhir.patient_matching import (
 # --- Reading files ----------------------------------------------------------------------------------------------------
 
 
+OTHER_FILES_HINT = "store other files with caretrace record add, and import each subfolder by itself"
 _BUNDLE_BYTES_MAX = 64 << 20
 _LINES = (".ndjson", ".jsonl")
 _COMPRESSED = (b"\x1f\x8b", b"PK\x03\x04", b"7z\xbc\xaf", b"Rar!")
@@ -138,12 +139,13 @@ class ParsedFhirFiles:
     """The content of files.
 
     ``labels`` belong to a whole Bundle, and no entry has them, so each entry may be meant. ``notes`` are for the user:
-    guesses, and warnings of the server that wrote the file.
+    guesses, and warnings of the server that wrote the file. ``unread`` are a folder's other files, and its subfolders.
     """
 
     entries: list[RawResource] = field(default_factory=list)
     labels: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
+    unread: list[Path] = field(default_factory=list)
 
 
 def _read_entries(path: Path) -> ParsedFhirFiles:
@@ -153,14 +155,20 @@ def _read_entries(path: Path) -> ParsedFhirFiles:
         BundleError: there is none, it is too large, or one is neither FHIR nor CDA.
     """
     suffixes = (".json", ".xml", ".hl7", *_LINES)
-    paths = sorted(each for each in path.iterdir() if each.suffix.lower() in suffixes) if path.is_dir() else [path]
+    paths = [path]
+    unread = []
+    if path.is_dir():
+        listed = sorted(path.iterdir())
+        paths = [each for each in listed if each.suffix.lower() in suffixes]
+        # Hidden files, such as .DS_Store, are in many folders, and nobody means them.
+        unread = [each for each in listed if each.suffix.lower() not in suffixes and not each.name.startswith(".")]
     if not paths:
-        raise BundleError(f"{path} contains no .json, .ndjson, .xml or .hl7 file")
+        raise BundleError(f"{path} contains no .json, .ndjson, .xml or .hl7 file", hint=OTHER_FILES_HINT)
     if any(not each.is_file() for each in paths):
         raise BundleError(f"{next(each for each in paths if not each.is_file())} is not a file")
     if sum(each.stat().st_size for each in paths) > _BUNDLE_BYTES_MAX:
         raise BundleError(f"{path} is larger than {_BUNDLE_BYTES_MAX} bytes")
-    read = ParsedFhirFiles()
+    read = ParsedFhirFiles(unread=unread)
     for each in paths:
         try:
             _read_file(each, read, is_alone=len(paths) == 1)
@@ -415,6 +423,7 @@ class PatientBundle(StatedPatientIdentity):
     """One patient's files: the first name for a wallet name, the physician they name, and the records.
 
     ``withdrawn`` are the resources that their source marks as entered in error. ``notes`` are for the user.
+    ``unread`` are the files and subfolders of a folder that were not opened.
     """
 
     path: Path
@@ -423,6 +432,7 @@ class PatientBundle(StatedPatientIdentity):
     resources: tuple[ClassifiedResource, ...]
     withdrawn: tuple[ClassifiedResource, ...] = ()
     notes: tuple[str, ...] = ()
+    unread: tuple[Path, ...] = ()
 
 
 def read_patient_bundles(folder: Path, on_skipped: Callable[[str], None]) -> list[PatientBundle]:
@@ -477,6 +487,7 @@ def read_patient_bundle(path: Path) -> PatientBundle:
         resources=tuple(each for each in resources if not each.classification.is_withdrawn),
         withdrawn=tuple(each for each in resources if each.classification.is_withdrawn),
         notes=tuple(read.notes),
+        unread=tuple(read.unread),
         person=_described(person, names),
         numbers=(
             *sorted(

@@ -22,7 +22,7 @@ def pack_study(folder: Path) -> Iterator[Path]:
     """
     paths = sorted(each for each in folder.rglob("*") if each.is_file())
     if not any(map(_is_dicom_file, paths)):
-        hint = f"name its files, as in {folder / '*'}, or use caretrace record import"
+        hint = f"name its files, as in {folder / '*'}; for FHIR, C-CDA or HL7 v2, use caretrace record import"
         raise usage_error(f"{folder} is a folder without DICOM files", hint)
     with TemporaryDirectory() as temporary:
         packed = Path(temporary) / f"{folder.resolve().name}.zip"

@@ -23,7 +23,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX
 from cli.command import CliCommand, CommandResult
 from cli.commands.patient.names import verify_patient_identity
-from cli.commands.record.bundle_reader import ClassifiedResource, PatientBundle, read_patient_bundle
+from cli.commands.record.bundle_reader import OTHER_FILES_HINT, ClassifiedResource, PatientBundle, read_patient_bundle
 from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
 from cli.commands.record.options import build_reingest_query, reingest_options
 from cli.layout import format_table, is_brief, printable
@@ -48,6 +48,7 @@ T = TypeVar("T")
 # A node reads a whole batch into memory.
 _BATCH_BYTES_MAX = 8 << 20
 _SINGLE_RECORDS_MAX = 16
+_UNREAD_SHOWN_MAX = 10
 _AGAIN = "run the command again: it does not add a record twice"
 _NEW = "new"
 _NOW = {"same": "was here", "older": "a later version is here", "erased": "erased by the patient", "ask": "question"}
@@ -138,6 +139,9 @@ def import_bundle(
     them, about one patient. Resources inside other JSON, such as the export of a patient's app, are found too. A CDA
     document or a message is stored as it is, and its allergies, medicines, results and so on become FHIR records.
 
+    In a folder, it reads the .json, .ndjson, .xml and .hl7 files. It lists the other files and the subfolders as not
+    imported.
+
     You can import a file again, after an interruption or with new entries. A later version of a resource corrects its
     record. Resources that were entered in error, or that the patient has erased, are left out.
 
@@ -166,14 +170,29 @@ def import_bundle(
     fields = {"patient": patient, "records": records, "labels_left_out": left_out, "dry_run": dry_run}
     fields["withdrawn"] = [_filed_fields(resource) for resource in bundle.withdrawn]
     fields["unconfirmed_person"] = bundle.person if compared.is_unconfirmed else None
+    fields["unread_files"] = [str(each) for each in bundle.unread]
     notes += _notes(bundle, left_out, is_planned=dry_run and is_brief())
     if dry_run:
         plan = format_classification_table([(resource.title, resource.classification) for resource in bundle.resources])
         sentence = (
             f"Nothing is stored. An import would classify {format_count(len(records), 'entry', 'entries')} like this."
         )
-        return CommandResult(fields, plan, "\n".join(notes)).listing(records, sentence)
-    return _report(session, rows, fields, notes).with_summary(lambda: _summary(session.wallet.shown(patient), rows))
+        result = CommandResult(fields, plan, "\n".join(notes)).listing(records, sentence)
+    else:
+        result = _report(session, rows, fields, notes)
+        result = result.with_summary(lambda: _summary(session.wallet.shown(patient), rows))
+    # Not among the notes: the library logs those, and a file's name may tell as much as its content.
+    return result.with_warnings(_unread_warnings(bundle.unread))
+
+
+def _unread_warnings(unread: Sequence[Path]) -> list[str]:
+    """Name what an import of a folder has not opened."""
+    if not unread:
+        return []
+    lines = [f"not imported: {each}{'/' if each.is_dir() else ''}" for each in unread[:_UNREAD_SHOWN_MAX]]
+    if len(unread) > _UNREAD_SHOWN_MAX:
+        lines.append(f"not imported: {len(unread) - _UNREAD_SHOWN_MAX:,} more, which --json lists")
+    return [*lines, f"  try: {OTHER_FILES_HINT}"]
 
 
 def _report(session: Session, rows: Sequence[_Row], fields: Json, notes: list[str]) -> CommandResult:
