@@ -136,6 +136,7 @@ def add_record(
 
 def _prepare(path: Path, name: str | None, stated: ClassificationHints) -> _Upload:
     context = click.get_current_context()
+    given = "the input" if path == _STANDARD_INPUT else printable(str(path))
     if path == _STANDARD_INPUT:
         # It is read twice: to classify it, and to send it.
         path = Path(context.with_resource(TemporaryDirectory())) / "input"
@@ -145,6 +146,9 @@ def _prepare(path: Path, name: str | None, stated: ClassificationHints) -> _Uplo
     elif path.is_dir():
         path = context.with_resource(pack_study(path))
     name = FileName.cleaned(path.name if name is None else name, "").name
+    # The node refuses it too, but only after the files before it have been added.
+    if path.is_file() and not path.stat().st_size:
+        raise CareTraceError("record.empty", f"{given} is empty, so nothing was added")
     return _Upload(path, name, _with_guesses_from(name, _classify(path, stated)))
 
 
@@ -253,7 +257,12 @@ def _add_several(session: Session, uploads: Sequence[_Upload], patient: str, que
             added = _add_one(session, upload, patient, query)
         except CareTraceError as error:
             done = format_count(len(records), "file")
-            error.message = f"stopped at file {number} of {len(uploads)}, after adding {done}: {error.message}"
+            error.message = (
+                f"stopped at file {number} of {len(uploads)}, after adding {done}: {upload.title}: {error.message}"
+            )
+            if records:
+                again = f"leave out the files before {upload.title}, or they are added twice"
+                error.hint = f"{error.hint}; {again}" if error.hint else again
             error.facts |= {"records": records}
             raise
         records.append({"name": upload.name or None} | added.fields)
