@@ -28,6 +28,7 @@ from cli.options import (
 from cli.summary import StatusMark, Summary, format_size
 
 _CHOICES_SHOWN = 10
+_SNIFFED_BYTES = 8000
 
 
 @click.command(
@@ -110,6 +111,8 @@ def read_record_content(
         text = format_fields(fields.items())
         notes = [*remarks, *warnings_about(reading), views.warning if views else ""]
         screen.end_line()
+        if screen.is_binary:
+            notes.append("It is not text, so it is not shown. To save it, repeat the command with --out FILE.")
         if out is None and not is_brief():
             # The content has taken standard output.
             text, notes = "", [text, *notes]
@@ -195,14 +198,23 @@ def _reading_summary(reading: Reading, out: Path | None, body: str = "") -> Summ
 
 
 class _StandardOutput:
-    """Writes a record's content. Another hospital chose these bytes, so they must not control a terminal."""
+    """Writes a record's content. Another hospital chose these bytes, so they must not control a terminal.
+
+    A terminal gets nothing of a binary file, such as a PDF or a picture: ``is_binary`` then says so.
+    """
 
     def __init__(self) -> None:
         self._decoder = getincrementaldecoder("utf-8")("replace")
         self._is_in_line = False
+        self.is_binary: bool | None = None
 
     def write(self, data: bytes, /) -> None:
         if sys.stdout.isatty():
+            if self.is_binary is None and data:
+                # Text in an old encoding is no valid UTF-8 either, and stays readable. So only a NUL counts.
+                self.is_binary = data.startswith(b"%PDF-") or b"\0" in data[:_SNIFFED_BYTES]
+            if self.is_binary:
+                return
             data = printable(self._decoder.decode(data).replace("\r\n", "\n").expandtabs()).encode()
             if data:
                 self._is_in_line = not data.endswith(b"\n")
