@@ -1,6 +1,7 @@
 """Somebody adds their own files, reads them without an id, and withdraws a mistake."""
 
 import json
+import shlex
 import subprocess
 import time
 from dataclasses import dataclass
@@ -8,6 +9,7 @@ from itertools import count
 from pathlib import Path
 from unittest.mock import Mock
 
+import click
 import httpx
 import pytest
 
@@ -15,7 +17,7 @@ from caretrace import CareTraceError, Client, Wallet
 from tests.cli.conftest import enrol
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import PATIENCE_S
-from tests.support.terminal import on_screen
+from tests.support.terminal import as_if_in_a_terminal, on_screen
 
 BEN = ("--as", "ben", "--purpose", "TREAT", "--node", "south")
 PICTURE = b"\xff\xd8\xff\xe0\0" * 99
@@ -126,13 +128,63 @@ def test_files_and_standard_input_are_added_together_under_their_own_categories(
     assert [listed[each] for each in added] == ["allergy", "document"]
 
 
-def test_a_file_that_fails_says_which_were_added_before(shared, chart):
-    files = [chart.file("a.txt", b"one"), chart.file("b.txt", b""), chart.file("c.txt", b"three")]
+def test_a_file_that_fails_is_named_and_says_which_were_added_before(shared, chart):
+    erased = chart.add("old.txt", b"Please erase this letter about my knee.")
+    shared.ask("record", "erase", erased, "--as", chart.patient, "--yes", "--node", "north")
+    contents = {"a.txt": b"one", "b.txt": b"Please erase this letter about my knee.", "c.txt": b"three"}
+    files = [chart.file(name, content) for name, content in contents.items()]
 
-    result = shared.ask("record", "add", *files, *chart.options, exit_code=1)
+    result = json.loads(shared.run("record", "add", *files, *chart.options, "--json").stdout)
 
-    assert "stopped at file 2 of 3, after adding 1 file" in result["error"]["message"]
+    assert "stopped at file 2 of 3, after adding 1 file: b.txt: " in result["error"]["message"]
+    assert "leave out the files before b.txt" in result["error"]["hint"]
     assert [each["name"] for each in result["records"]] == ["a.txt"]
+
+
+@pytest.mark.parametrize("options", [(), ("--dry-run",)])
+def test_an_empty_file_is_named_before_any_file_is_added(shared, chart, options):
+    files = [chart.file("a.txt", b"one"), chart.file("b.txt", b"")]
+
+    error = shared.ask("record", "add", *files, *chart.options, *options, exit_code=1)["error"]
+
+    assert (error["code"], "b.txt is empty" in error["message"]) == ("record.empty", True)
+    assert shared.ask("record", "list", *chart.options)["records"] == []
+
+
+def allergy_of(patient):
+    resources = [
+        {"resourceType": "Patient", "id": patient},
+        {"resourceType": "AllergyIntolerance", "id": patient, "patient": {"reference": f"Patient/{patient}"}},
+    ]
+    return "\n".join(map(json.dumps, resources)).encode()
+
+
+def test_an_import_of_a_folder_names_what_it_has_not_read(shared, chart):
+    chart.file("allergy.ndjson", allergy_of(chart.patient))
+    chart.file(".DS_Store", b"\0")
+    letter = chart.file("letter.pdf", b"%PDF-1.4")
+    older = chart.folder / "2025"
+    older.mkdir()
+    command = ("record", "import", str(chart.folder), *chart.options)
+
+    planned = shared.run(*command, "--dry-run")
+    screen = on_screen(shared, shlex.join(command))
+
+    assert f"not imported: {older}/\nnot imported: {letter}\n" in planned.stderr
+    assert screen.startswith("! Added 1 of 1 entry")
+    assert shared.ask(*command)["unread_files"] == [str(older), letter]
+
+
+@pytest.mark.slow
+def test_the_library_lists_a_folders_unread_files_and_logs_no_name(chart, library, caplog):
+    chart.file("allergy.ndjson", allergy_of(chart.patient))
+    letter = chart.file("hiv-result.pdf", b"%PDF-1.4")
+
+    imported = library.records.import_bundle(chart.folder, patient=chart.patient)
+
+    assert imported.unread_files == [letter]
+    assert "not imported" in caplog.text
+    assert "hiv-result" not in caplog.text
 
 
 def test_a_withdrawal_says_that_the_record_stays_readable_and_how_to_close_it(shared, chart):
@@ -221,6 +273,21 @@ def test_a_terminal_shows_the_check_mark_on_the_line_after_the_content(shared, c
     screen = on_screen(shared, f"record get {record} --as {chart.patient} --node north")
 
     assert screen.startswith("sleeps well\n✓ Read note.txt (11 bytes)")
+
+
+@pytest.mark.parametrize(
+    ("content", "beginning"),
+    [(PICTURE, "✓ Read"), (b"%PDF-1.4\n", "✓ Read"), ("Kalium erhöht".encode("latin-1"), "Kalium erh")],
+    ids=["picture", "pdf", "latin-1"],
+)
+def test_a_terminal_shows_text_in_any_encoding_and_says_how_to_save_other_files(shared, chart, content, beginning):
+    record = chart.add("result", content)
+
+    with as_if_in_a_terminal("<stdout>"):
+        result = shared.run("record", "get", record, "--as", chart.patient, "--node", "north")
+
+    assert click.unstyle(result.stdout).startswith(beginning)
+    assert ("--out FILE" in result.output) == (beginning == "✓ Read")
 
 
 def test_a_reader_gets_names_and_extensions_which_no_list_log_or_disk_shows(shared, chart, caplog):
