@@ -263,7 +263,11 @@ def list_emergencies(
     is_open: bool,
     limit: int,
 ) -> CommandResult:
-    """List emergencies, the newest first, with the deadline of each review."""
+    """List emergencies, the newest first, with the deadline of each review.
+
+    Unless you name a person or a member, these are the emergencies that the node's member was informed of. With
+    --whole-ledger, they are those of all current members.
+    """
     if [patient_name, practitioner_name, member].count(None) < 2:
         raise usage_error("choose whose emergencies to list", "give only one of --patient, --practitioner, --member")
     question = EmergenciesQuestion(
@@ -272,13 +276,37 @@ def list_emergencies(
         member=member,
         open=is_open,
     )
-    found = list(islice(iter_list_entries(session, EMERGENCIES, question, Emergency), limit))
+    questions = [question]
+    notes = []
+    # Over the network, the node decides what the caller may see.
+    if not (patient_name or practitioner_name or member or session.caller):
+        if click.get_current_context().params["whole_ledger"]:
+            questions = [EmergenciesQuestion(member=each["name"], open=is_open) for each in session.members()]
+        else:
+            notes.append(f"This shows only what {session.status.member} was informed of. --whole-ledger shows more.")
+    found = _newest_emergencies(session, questions, limit + 1)
+    if len(found) > limit:
+        found = found[:limit]
+        notes.append("Older emergencies are left out. Raise --limit, or name a patient or a practitioner.")
     rows = [_emergency_row(session, each) for each, _ in found]
     columns = ["CASE", "STATUS", "PATIENT", "BY", "MEMBER", "REASON", "OPENED", "UNTIL", "REVIEW BY", "REVIEWED BY"]
-    text = format_table(columns, rows, "no emergencies", minor=("UNTIL", "REASON", "MEMBER"))
+    empty = "no emergencies wait for a review" if is_open else "no emergencies"
+    text = format_table(columns, rows, empty, minor=("UNTIL", "REASON", "MEMBER"))
     waiting = sum(each.status == "open" for each, _ in found)
     sentence = f"Found {format_count(len(rows), 'emergency', 'emergencies')}. Not reviewed yet: {waiting or 'none'}."
-    return CommandResult({"cases": [fields for _, fields in found]}, text).listing(rows, sentence)
+    return CommandResult({"cases": [fields for _, fields in found]}, text, "\n".join(notes)).listing(rows, sentence)
+
+
+def _newest_emergencies(
+    session: Session, questions: list[EmergenciesQuestion], count: int
+) -> list[tuple[Emergency, Json]]:
+    """Merge several lists of emergencies, the newest first. An emergency is in the list of each informed member."""
+    found = {
+        case.case: (case, fields)
+        for question in questions
+        for case, fields in islice(iter_list_entries(session, EMERGENCIES, question, Emergency), count)
+    }
+    return sorted(found.values(), key=lambda each: each[0].height, reverse=True)[:count]
 
 
 def _emergency_row(session: Session, case: Emergency) -> list[object]:

@@ -71,6 +71,16 @@ def test_an_emergency_that_is_typed_twice_is_one_unless_another_is_meant(network
     assert [each["case"] for each in listed] == [another, wider, first]
 
 
+def test_a_list_of_emergencies_says_when_its_limit_leaves_some_out(network: Operated) -> None:
+    opened(network)
+    newest = opened(network, "--another")
+    listing = ("access", "cases", "--node", "north", "--limit")
+
+    assert [each["case"] for each in network.ask(*listing, "1")["cases"]] == [newest]
+    assert "Older emergencies are left out" in network.run(*listing, "1").stderr
+    assert "left out" not in network.run(*listing, "2").stderr
+
+
 @pytest.mark.parametrize("protocol_version", [0])
 def test_an_emergency_that_permits_nothing_any_more_is_not_taken_for_an_open_one(network: Operated) -> None:
     judged = opened(network)
