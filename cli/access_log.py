@@ -311,6 +311,12 @@ class PatientAccessReport:
         return f"Found {format_count(sum(len(row.entries) for row in self.rows), 'access', 'accesses')}."
 
     @property
+    def hospital_names(self) -> dict[str, str]:
+        """The names of the members that the report mentions."""
+        of_logs = {each.member: each.hospital for each in self.logs if each.hospital}
+        return of_logs | {each["member"]: each["hospital"] for each in self.entries if each.get("hospital")}
+
+    @property
     def rows(self) -> list[PersonDayAccesses]:
         """One row for each person and day in ``zone``."""
         return group_by_person_and_day(self.entries, lambda time: local_time(time, self.zone)[:10])
@@ -494,22 +500,39 @@ def build_access_report_output(
         text = format_access_report(session, report, is_unfolded=is_unfolded) + format_hospital_contacts(entries)
         return CommandResult(report.fields, text).with_summary(lambda: Summary(report.sentence, body=text, mark=None))
     note = "\n".join(_coverage(session, report))
-    entries = with_local_times(entries, report.zone)
+    hospitals = report.hospital_names
+    entries = with_local_times([_with_employer(each, hospitals) for each in entries], report.zone)
     if output_format == "excel":
         return CommandResult(report.fields, note=note, data=as_excel_tsv(entries, _LIST_FIELDS))
     return CommandResult(report.fields, as_csv(entries, _LIST_FIELDS), note)
 
 
+def _with_employer(entry: Json, hospitals: Mapping[str, str]) -> Json:
+    """Return an entry as a spreadsheet's row, whose ``hospital`` is the actor's. ``member`` still has the log."""
+    access_event = parse_access_event(entry)
+    employer = _employer(access_event)
+    if not employer:
+        return entry
+    return entry | {
+        "actor_member": employer,
+        "hospital": hospitals.get(employer, employer),
+        "purpose": _purpose(access_event),
+    }
+
+
 def format_access_report(session: Session, report: PatientAccessReport, *, is_unfolded: bool = False) -> str:
     """Write the list for people: one row for each person and day, and then what it covers."""
     rows = report.rows
+    hospitals = report.hospital_names
     parts = ["Who looked, the newest first"]
     for folded, title in _FOLDED.items():
         some = [row for row in rows if row.folded == folded]
         if folded and some and not is_unfolded:
             parts.append(_folded_line(folded, sum(len(row.entries) for row in some)))
         elif some or not folded:
-            cells = [each for row in some for each in _cells(session, row, report.zone, is_unfolded=is_unfolded)]
+            cells = [
+                each for row in some for each in _cells(session, row, report.zone, hospitals, is_unfolded=is_unfolded)
+            ]
             parts.append(f"{title}\n{format_table(_LIST_COLUMNS, cells, 'No access is listed.')}".lstrip("\n"))
     return "\n\n".join([*parts, "\n".join(_coverage(session, report))])
 
@@ -518,14 +541,13 @@ def accesses_beside_trail(session: Session, report: PatientAccessReport, trail: 
     """Yield what a trail lacks, as one row for each person and day: from hospitals' logs, and from linked charts."""
     entries = list(map(parse_trail_entry, trail))
     in_trail = {each.transaction for each in entries}
-    hospital_names = {each.member: each.hospital for each in entries if each.hospital}
+    hospitals = report.hospital_names | {each.member: each.hospital for each in entries if each.hospital}
     for row in report.rows:
         others = [each for each in row.entries if "same_as" not in each and each.get("transaction") not in in_trail]
         if others and not row.folded:
             ((_, who, hospital, what),) = _cells(
-                session, PersonDayAccesses(row.day, None, others), report.zone, is_unfolded=False
+                session, PersonDayAccesses(row.day, None, others), report.zone, hospitals, is_unfolded=False
             )
-            hospital = hospital_names.get(str(hospital), hospital)
             first = min(map(parse_access_event, others), key=lambda each: each.time)
             transaction = short_id(first.transaction) if isinstance(first, AnnotatedTrailEntry) else ""
             yield BriefRow(first.time, ", ".join(dict.fromkeys((str(who), str(hospital)))), str(what), transaction)
@@ -543,12 +565,16 @@ def _folded_line(folded: str, count: int) -> str:
     return f"{_FOLDED[folded]}: {count}. --unfold shows them."
 
 
-def _cells(session: Session, row: PersonDayAccesses, zone: Zone, *, is_unfolded: bool) -> Iterator[list[object]]:
+def _cells(
+    session: Session, row: PersonDayAccesses, zone: Zone, hospitals: Mapping[str, str], *, is_unfolded: bool
+) -> Iterator[list[object]]:
     looks = [(parse_access_event(each), each) for each in row.entries]
     head, fields = min(looks, key=lambda each: not isinstance(each[0], AnnotatedTrailEntry))
     deeds = Counter(_describe_action(access_event, each) for access_event, each in looks if "same_as" not in each)
     said = "; ".join(deed if count == 1 else f"{deed} ({count} times)" for deed, count in deeds.items())
-    yield [row.day, _who(session, head, fields), _employer(head) or head.hospital or head.member, said]
+    employer = _employer(head)
+    hospital = hospitals.get(employer, employer) if employer else head.hospital or hospitals.get(head.member)
+    yield [row.day, _who(session, head, fields), hospital or head.member, said]
     if not is_unfolded:
         return
     for access_event, each in looks:
@@ -556,7 +582,7 @@ def _cells(session: Session, row: PersonDayAccesses, zone: Zone, *, is_unfolded:
         about = [
             _describe_action(access_event, each),
             what,
-            format_purpose(access_event.purpose or ""),
+            format_purpose(_purpose(access_event) or ""),
             _proof_of(access_event),
         ]
         yield [f"  {local_time(access_event.time, zone)[11:]}", " ", " ", ", ".join(filter(None, about))]
@@ -566,8 +592,17 @@ def _employer(access_event: _AccessEvent) -> str | None:
     """Return the actor's member, for the entries that a hospital also logs about the staff of others."""
     if isinstance(access_event, RepeatLook):
         return access_event.actor_member
+    return access_event.purpose if _is_refused_opening(access_event) else None
+
+
+def _purpose(access_event: _AccessEvent) -> str | None:
+    """Return the purpose of an access. A refused opening has none: its field holds the actor's member."""
+    return None if _is_refused_opening(access_event) else access_event.purpose
+
+
+def _is_refused_opening(access_event: _AccessEvent) -> bool:
     is_notice = isinstance(access_event, EhrLook) and access_event.source.endswith(OFFICES_SOURCE)
-    return access_event.purpose if is_notice and access_event.action in _REFUSED_OPENINGS else None
+    return is_notice and access_event.action in _REFUSED_OPENINGS
 
 
 def _who(session: Session, access_event: _AccessEvent, entry: Json) -> str:

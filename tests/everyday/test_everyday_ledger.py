@@ -141,6 +141,45 @@ def test_an_auditor_finds_a_read_and_proves_it_without_a_node(network: RunningNe
     assert network.ask("access", "list", "--practitioner", "ben", *until_its_second, "--node", "west")["accesses"]
 
 
+def test_a_spreadsheet_of_a_trail_says_that_it_lacks_the_hospitals_logs(network: RunningNetwork, reads) -> None:
+    auditing = ("audit", "patient", "pia", "--node", "north", "--format")
+
+    for form in ("csv", "fhir"):
+        assert "For all accesses, use --looks" in network.run(*auditing, form).stderr
+    assert "use --looks" not in network.run(*auditing, "csv", "--looks").stderr
+    assert "use --looks" not in network.run(*auditing, "csv", "--without", "reads").stderr
+
+
+def test_a_spreadsheet_names_the_hospital_of_a_physician_who_had_no_access(network: RunningNetwork, reads) -> None:
+    network.ask("staff", "hospital", "West Clinic", "--node", "west")
+    network.run("record", "get", "--patient", "pia", "--purpose", "TREAT", "--as", "ida", "--node", "west")
+    auditing = ("audit", "patient", "pia", "--looks", "--node", "north")
+
+    def attempts() -> list[tuple[str, ...]]:
+        rows = csv.DictReader(network.run(*auditing, "--format", "csv").stdout.splitlines())
+        return [
+            (each["member"], each["hospital"], each["purpose"])
+            for each in rows
+            if each["action"] == "open-without-access" and each["member"] == "north"
+        ]
+
+    # West tells north of the attempt, and of its name, in the background.
+    until(lambda: attempts() == [("north", "West Clinic", "")])
+    assert re.search(r"West Clinic +.*had no access", network.run(*auditing).stdout)
+
+
+def test_an_auditor_lists_the_emergencies_of_other_hospitals_each_once(network: RunningNetwork, reads) -> None:
+    opening = ("access", "emergency", "--patient", "olga", "--reason", "OVRER", "--words", "unconscious", "--another")
+    first, second = (network.ask(*opening, "--as", "ida", "--node", "west")["case"] for _ in range(2))
+    network.settle()
+    listing = ("access", "cases", "--node", "north")
+
+    assert network.ask(*listing)["cases"] == []
+    assert "only what north was informed of. --whole-ledger" in network.run(*listing).stderr
+    for more in ((), ("--open",)):
+        assert [each["case"] for each in network.ask(*listing, "--whole-ledger", *more)["cases"]] == [second, first]
+
+
 def test_an_auditor_compares_exported_blocks_with_another_members(network: RunningNetwork) -> None:
     network.ask("ledger", "export", "--blocks", "blocks", "--node", "west")
     network.settle()

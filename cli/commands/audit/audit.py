@@ -112,6 +112,10 @@ _SUCCESSIONS = {
     "proposed": "The members vote until {time} on whether {successor} takes over from {member}.",
 }
 _EXCLUSION_STAYS = " The exclusion of {successor} stays, and after a takeover also applies to the staff from {member}."
+_ONLY_THE_LEDGER = (
+    "This file has only the ledger's entries, and lacks the accesses in hospitals' logs. "
+    "For all accesses, use --looks with --format csv or excel."
+)
 _KINDS = _kinds()
 
 
@@ -177,7 +181,8 @@ def show_patient_trail(
 
     Accesses in linked charts, and in the logs of the hospitals that have records of the patient, get one row for each
     person and day. Other hospitals answer only if the wallet has the key of the patient, or the requester.
-    A pipe, or --verbose, gets each record of an import, and all accesses as a second list.
+    A pipe, or --verbose, gets each record of an import, and all accesses as a second list. The formats csv, excel and
+    fhir have only the ledger's entries. For a spreadsheet of all accesses, add --looks.
 
     Without --prove, you rely on the node. With it, the exit code is 6 if an entry differs from the ledger or from its
     checkpoint, or if the trail cannot be proved complete. That proof needs protocol version 3, and
@@ -205,7 +210,9 @@ def show_patient_trail(
         else _fetch_trail(session, PATIENT_TRAIL.path(did=did), query, without)
     )
     report = None
-    if looks or (form in ("table", "json") and not _KINDS["reads"] <= without):
+    wants_accesses = not _KINDS["reads"] <= without
+    is_with_accesses = looks or (wants_accesses and form in ("table", "json"))
+    if is_with_accesses:
         report = _fetch_accesses(session, history, query, trail["entries"], proved, is_required=looks)
     is_one_table = is_brief() and not (looks or unfold)
     accesses = [*accesses_beside_trail(session, report, trail["entries"])] if report and is_one_table else []
@@ -216,6 +223,8 @@ def show_patient_trail(
     if form in ("table", "json") and session.status.protocol.version >= 3:
         shown = _with_successions(session, shown, did)
     if report is None:
+        if wants_accesses and not is_with_accesses:
+            return replace(shown, note=f"{shown.note}\n{_ONLY_THE_LEDGER}".strip())
         return shown
     if looks:
         return _with_proof_of_trail(build_access_report_output(session, report, form, is_unfolded=unfold), shown, form)
@@ -309,7 +318,10 @@ def show_record_trail(
 def show_practitioner_trail(
     session: Session, who: str, form: str, without: frozenset[str], **bounds: int | None
 ) -> CommandResult:
-    """Show what a practitioner requested, read and was refused, oldest first."""
+    """Show what a practitioner requested, read and was refused, oldest first.
+
+    These are the ledger's entries. caretrace officer person also shows accesses in the hospital's own systems.
+    """
     path = PRACTITIONER_TRAIL.path(did=find_practitioner(session, who))
     return _trail_output(session, _fetch_trail(session, path, period_query(**bounds), without), form, OF_PRACTITIONER)
 
