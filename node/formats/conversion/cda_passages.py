@@ -25,6 +25,8 @@ _NAME_HEADING = re.compile(
 _STEM = re.compile(r"[^,:;(\[]*?(?= [0-9]|[,:;(\[]|\Z)")
 _CODE = re.compile(r"\b(?:[0-9]{5,18}|[A-Z][0-9]{2}\.[0-9A-Z]{1,4}|[0-9]{3,6}-[0-9])(?![\w-])")
 """A code among words. A shorter number may be a year or a dose."""
+_NEXT_SENTENCE = re.compile(r"[.;] +[^\W\d]")
+_WORD = re.compile(r"[^\W\d]+")
 _CANDIDATES_MAX = 16
 """A name that more passages have identifies none of them. Comparing them all would take quadratic time."""
 
@@ -130,6 +132,15 @@ def _split_blocks(element: Element) -> Iterator[Element]:
     yield line
 
 
+def _links_of(statement: Element) -> list[str]:
+    return [each.get("value", "").strip().removeprefix("#") for each in statement.iter("reference")]
+
+
+def _first_word(names: Sequence[str]) -> list[str]:
+    """Return the first word of a statement's name, if it has one."""
+    return _WORD.findall(name_stem(names[0]))[:1] if names else []
+
+
 class PassageMatching:
     """Matches the statements of one section with its passages: by link, or else by name or code."""
 
@@ -148,9 +159,13 @@ class PassageMatching:
         self._claims = Counter(passage for each in self._matches.values() for passage in each)
         self._unmatched = [statement for statement, found in self._matches.items() if not found]
         self._unclaimed = [each for each in passages if each.is_listed and each not in self._claims]
+        self._unmatched_words = {word for each in self._unmatched for word in _first_word(names[each])}
+        # A line that ends with a colon only introduces others.
+        spare = sum(not (each in self._claims or each.is_heading or each.text.endswith(":")) for each in passages)
+        self._lacks_passages = spare < len(self._unmatched)
 
     def _find(self, statement: Element, names: Sequence[str]) -> list[Passage]:
-        links = [each.get("value", "").strip().removeprefix("#") for each in statement.iter("reference")]
+        links = _links_of(statement)
         ways = {"id": links, "name": [*map(str.casefold, names)], "stem": [*map(name_stem, names)], "code": [*names]}
         for way, keys in ways.items():
             candidates = (self._index.get((way, key), []) for key in keys)
@@ -161,7 +176,21 @@ class PassageMatching:
     def own_passage(self, statement: Element) -> Passage | None:
         """Return the one passage that is about a statement, and about no other."""
         found = self._matches[statement]
-        return found[0] if len(found) == 1 and self._claims[found[0]] == 1 else None
+        if len(found) != 1 or self._claims[found[0]] != 1:
+            return None
+        (passage,) = found
+        is_linked = any(passage in self._index.get(("id", each), ()) for each in _links_of(statement))
+        return passage if is_linked or not self._may_describe_others(passage) else None
+
+    def _may_describe_others(self, passage: Passage) -> bool:
+        """Tell whether prose that begins with one statement's name may go on about those that have no passage."""
+        if passage.is_row or not self._unmatched:
+            return False
+        if not self._unmatched_words.isdisjoint(_WORD.findall(passage.text.casefold())[1:]):
+            return True
+        # The text may call them by a brand or a synonym.
+        has_room = len(self._claims) == 1 or bool(_NEXT_SENTENCE.search(passage.text))
+        return self._lacks_passages and has_room and not passage.is_listed
 
     def named_passages(self, statement: Element, name: str) -> list[Passage]:
         """Return those of a statement's passages that have exactly its name. Several tables may list it."""

@@ -127,3 +127,33 @@ def test_a_medicine_whose_row_says_continue_is_marked(status, is_marked):
     found = first_resource("10160-0", table("Ramipril", "Status", status), cda_medicine("Ramipril"))
 
     assert ("urn:caretrace:continued" in str(found)) == is_marked
+
+
+def weekly_methotrexate(text, other="Paracetamol", link=""):
+    weekly = cda_medicine("Methotrexate", f'{link}<effectiveTime><period value="1" unit="wk"/></effectiveTime>')
+    return first_resource("10160-0", f"<text>{text}</text>", weekly, cda_medicine(other))["dosage"][0]
+
+
+@pytest.mark.parametrize("other", ["Paracetamol", "Acetaminophen"])
+@pytest.mark.parametrize("heading", ["", "At home:<br/>"])
+@pytest.mark.parametrize("separator", [".", ",", " and"])
+def test_a_medicine_does_not_get_the_directions_of_the_next_one_in_its_paragraph(other, heading, separator):
+    dosage = weekly_methotrexate(f"{heading}Methotrexate 10 mg weekly{separator} Paracetamol 1 g as needed.", other)
+
+    assert dosage == {"timing": {"repeat": {"frequency": 1, "period": 1, "periodUnit": "wk"}}}
+
+
+@pytest.mark.parametrize(
+    ("text", "link"),
+    [
+        ("Methotrexate 10 mg. Take it daily.<br/>Tylenol 1 g", ""),
+        ("Methotrexate 10 mg daily, not with paracetamol<br/>Paracetamol 1 g", ""),
+        ("<list><item>Methotrexate 10 mg. Take it daily.</item></list>", ""),
+        ('<paragraph ID="m">Methotrexate 10 mg. Take it daily.</paragraph>', '<text><reference value="#m"/></text>'),
+    ],
+)
+def test_a_line_about_one_medicine_still_overrules_its_coded_schedule(text, link):
+    dosage = weekly_methotrexate(text, link=link)
+
+    assert "daily" in dosage["text"]
+    assert "timing" not in dosage
