@@ -92,6 +92,8 @@ class PatientMatch(Struct, kw_only=True):
     """In such a search: the EHR protects the patient."""
     identified_as: Omittable[str] = UNSET
     """In such a search: the name is a placeholder, and the chart is merged with that of this MRN."""
+    merged_with: Omittable[list[str]] = UNSET
+    """In a search: the MRNs of the other results that this hospital has merged with this one. They are one person."""
 
 
 class PatientDeath(Struct, kw_only=True):

@@ -616,7 +616,18 @@ class PatientNameRoutes:
                 if match.did:
                     is_held = await in_thread(self._services.ehr.index.store.is_held, match.did, reads_only=True)
                     patient.held = is_held or UNSET
+        if len(found) > 1:
+            merges = await in_thread(self._merges_among, found, reads_only=True)
+            for patient, mrns in zip(shown, merges, strict=True):
+                patient.merged_with = mrns or UNSET
         return PatientMatches(patients=shown, unanswered=silent)
+
+    def _merges_among(self, found: Sequence[MatchedPatient]) -> list[list[str]]:
+        """Return for each match the MRNs of the others that this hospital has merged with it. This blocks."""
+        # Only this hospital's matches have an MRN.
+        mrns = {each.did: each.number for each in found if each.did and each.number}
+        merged = {chart: self._services.ehr.index.person_of(chart).merged for chart in mrns}
+        return [[mrns[other] for other in merged.get(each.did or b"", ()) if other in mrns] for each in found]
 
     def _show_to_desk(self, match: MatchedPatient) -> PatientMatch:
         """Show one of this hospital's patients with their death, protection and merge. This blocks."""

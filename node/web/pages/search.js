@@ -1,7 +1,7 @@
 // A clinician finds a patient by the hospital's number, or by name and birth date; in an emergency at all hospitals.
 import { mrnValue } from '../js/mrn.js';
 import { post } from '../js/node.js';
-import { words } from '../words/words.js';
+import { loadWordsOf, words } from '../words/words.js';
 import { nameAndBirth, shortName } from './names.js';
 import { doing, h, present, say } from './view.js';
 
@@ -20,10 +20,12 @@ export function searchForm(here) {
       await here.go('patient', only.patient);
       return;
     }
+    if (patients.some((each) => each.merged_with)) await loadWordsOf('desk');
+    const isOnePerson = patients.length <= 1 + (only?.merged_with?.length ?? 0);
     say('');
     found.replaceChildren(...present([
-      h('h2', {}, words(patients.length ? 'search.found' : everywhere || isForConsent ? 'search.nobodyAnywhere' : 'search.nobody', { count: patients.length })),
-      patients.length > 1 && h('p', {}, words('search.several')),
+      h('h2', {}, words(patients.length ? 'search.found' : everywhere || isForConsent ? 'search.nobodyAnywhere' : 'search.nobody', { count: isOnePerson && only ? 1 : patients.length })),
+      !isOnePerson && h('p', {}, words('search.several')),
       isForConsent && !patients.length && h('p', {}, words('search.onlyExact')),
       everywhere && !/\p{L}[\s,.]+\p{L}/u.test(typed.name) && h('p', { role: 'alert', id: 'needs-given' }, words('search.needsGiven')),
       unanswered.length > 0 && h('p', { role: 'alert' }, words('search.silent', { hospitals: here.names.hospitals(unanswered) })),
@@ -43,13 +45,14 @@ export function searchForm(here) {
 }
 
 function foundLine({ names }, found, isEmergency, isForConsent) {
-  const { patient, member, name, number, address, exact } = found;
+  const { patient, member, name, number, address, exact, merged_with: merged } = found;
   const title = name ? nameAndBirth(found) : shortName(patient);
   const about = [names.hospital(member), number?.indexOf('|') > 0 && words('search.numbered', { number: mrnValue(number) }), address];
   const to = (page) => `#${page}/${encodeURIComponent(patient)}`;
   return h('li', {},
     h('div', { class: 'tight' }, h('p', {}, patient ? h('a', { href: to('patient') }, title) : title),
       h('p', { class: 'soft' }, about.filter(Boolean).join(' · ')),
+      merged && h('p', {}, words('desk.merged', { number: merged.map(mrnValue).join(', ') })),
       !exact && h('p', {}, h('span', { class: 'mark' }, words('search.similar'))), !patient && h('p', {}, words('search.noKey'))),
     patient && isForConsent && h('div', { class: 'row' }, h('a', { class: 'button ask', href: to('ask') }, words('page.ask'))),
     patient && isEmergency && h('div', { class: 'row' }, h('a', { class: 'button glass', href: to('glass') }, words('patient.breakGlass'))));

@@ -11,6 +11,7 @@ const { loadWords, loadWordsOf } = await load('words/words.js');
 await loadWords('en', true);
 await loadWordsOf('desk');
 const { show } = await load('pages/staff/desk.js');
+const { searchForm } = await load('pages/search.js');
 
 const TOM = { patient: 'did:key:tom', name: 'Tom <b>Berg', birth_date: '1960-01-02', number: 'urn:north|1', exact: true };
 const UNKNOWN = { patient: 'did:key:unknown', name: 'MALE UNKNOWN', number: 'urn:north|2', exact: true, identified_as: TOM.number };
@@ -54,3 +55,21 @@ test('the merged MRN of an unidentified patient is listed under the real name', 
 
   assert.match(page.querySelector('.people').wording, /^Tom <b>Berg.*Merged with MRN 2/);
 });
+
+const MERGED = [{ ...TOM, merged_with: ['urn:north|3'] }, { ...TOM, patient: 'did:key:again', number: 'urn:north|3', merged_with: [TOM.number] }];
+const NAMESAKE = { ...TOM, patient: 'did:key:namesake', number: 'urn:north|4' };
+
+for (const [who, patients, heading] of [
+  ['are one patient', MERGED, /^One patient found\s*Tom/],
+  ['may differ from a namesake', [...MERGED, NAMESAKE], /^3 patients found\s*These may be different people/],
+]) {
+  test(`in a clinician's search, two merged charts ${who}`, async () => {
+    globalThis.fetch = async () => Response.json({ patients, unanswered: [] });
+    const page = drawn(searchForm({ me: { kind: 'staff', member: 'north' }, names: { hospital: () => 'North' } }));
+
+    await page.querySelector('form').happens('submit');
+
+    assert.match(page.querySelector('[id=found]').wording, heading);
+    assert.match(page.querySelector('[id=found]').wording, /Merged with MRN 3.*Merged with MRN 1/);
+  });
+}

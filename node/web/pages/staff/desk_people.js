@@ -1,4 +1,5 @@
 // The desk finds a person, or types a new one.
+import { mrnValue } from '../../js/mrn.js';
 import { get, post } from '../../js/node.js';
 import { birthday, words } from '../../words/words.js';
 import { plainField } from '../search.js';
@@ -64,7 +65,7 @@ async function findIdentified(here, typed) {
   const people = new Map();
   for (const found of await findPeople(here, typed)) {
     const [named] = found.identified_as ? await findPeople(here, { number: found.identified_as }) : [];
-    const person = named ? { ...named, exact: found.exact, merged: numberOf(found) } : found;
+    const person = named ? { ...named, exact: found.exact, merged: numberOf(found) } : { ...found, merged: found.merged_with?.map(mrnValue).join(', ') };
     if (!people.has(person.number)) people.set(person.number, person);
   }
   return [...people.values()];

@@ -58,6 +58,23 @@ async def test_a_merged_placeholder_leads_to_its_patient_and_shares_a_death_and_
 
 
 @in_region
+async def test_a_search_by_name_says_which_of_its_results_are_merged(north):
+    async def merges():
+        found = await north.desk("/v1/patient-names/find", name="Tom Berg", birth_date="1960-01-02")
+        return {each["number"].partition("|")[2]: each.get("merged_with") for each in found["patients"]}
+
+    north.start(source=FEED_ONLY)
+    for mrn in "123":
+        await north.admit(mrn, "Tom Berg")
+
+    await north.merge("2", "1")
+    assert await merges() == {"1": [f"{north.system}|2"], "2": [f"{north.system}|1"], "3": None}
+
+    await north.unmerge("1", "2")
+    assert await merges() == dict.fromkeys("123")
+
+
+@in_region
 async def test_neither_a_merge_nor_a_discharge_nor_a_late_update_takes_a_death_back(north):
     north.start(source=FEED_ONLY)
     await north.admit("1", "Tom Berg")
