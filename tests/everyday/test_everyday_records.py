@@ -121,6 +121,7 @@ def test_a_filed_report_has_its_name_and_date_and_a_misfiled_one_is_gone(sites, 
     follow_link(pc, sites["ehr_page"], f"{sites['staff_pages']}#patient/S8001")
 
     pc.see(LOADED)
+    assert "2023" in pc.see("[data-section=notes] li", "Überweisung.pdf")
     pc.press("button", "Timeline")
     assert "22" in pc.see("#events tr", "Echo report.txt")
     assert "2023" in pc.see("#events tr", "Überweisung.pdf")

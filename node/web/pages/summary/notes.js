@@ -53,7 +53,7 @@ export function notes(entries, find) {
       ...newest.details?.hasFailed && { date: words('chart.noFileDetails') },
       title, text, blocks: newest.blocks, attachedTo: resource, value: opening(text) === title || isMessage(newest) || resource.section ? '' : opening(text), stressed: unique([words('chart.outdated'), dispute]),
       notes: [dispute, byWhom(find, newest, resource.author, resource.performer, resource.assessor), resource.docStatus === 'preliminary' && words('chart.preliminary'),
-        newest.isOutdated && words('chart.outdated'), !text && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],
+        newest.isOutdated && words('chart.outdated'), !text && !newest.details && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],
     });
   }));
   return section.done();

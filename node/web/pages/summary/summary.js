@@ -72,7 +72,7 @@ export function summarise(records, now) {
   }
   const isNote = (entry) => !excerptOf(entry) || (excerptOf(entry) === 'also-sent' && !quoted.has(entry.record))
     || !(LIST_SECTIONS.includes(excerptOf(entry)) || shown.has(originalOf(entry)) || quoted.has(entry.record));
-  const letters = notes([...inSection('notes').filter(isNote), ...of('').filter((entry) => entry.text && !isConvertedMessage(entry)),
+  const letters = notes([...inSection('notes').filter(isNote), ...of('').filter((entry) => (entry.text || entry.details) && !isConvertedMessage(entry)),
     ...reports.filter((entry) => (isWithdrawn(entry) && !isFormerReport(entry)) || list(entry.resource.presentedForm).length)], find);
   sections.push(letters);
   const handled = new Set(sections.flatMap(({ lines, leftOut }) => [...lines, ...leftOut]).flatMap((each) => each.records));
