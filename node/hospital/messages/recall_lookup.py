@@ -19,7 +19,7 @@ from node.hospital.messages.product_mentions import mentions_product
 from node.hospital.messages.store import MessageStore, PrivateMessageDetails
 from node.hospital.records.search.record_search import RecordRelevanceRequest, RecordSearchService
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import CUSTODIANS
+from node.ledger.contracts.entries import CUSTODIANS, PEOPLE
 from node.ledger.contracts.signers import active_members_or_successors
 
 log = logging.getLogger("caretrace.custody")
@@ -42,7 +42,7 @@ REASONS_SERVICE: PeerRpcMethod[RecordRelevanceRequest, _Explained] = PeerRpcMeth
 
 
 class PatientRecallNoticeLookup:
-    """Asks a patient's custodians for their recall notices, and responds to such requests."""
+    """Asks a patient's hospitals for their recall notices, and responds to such requests."""
 
     def __init__(self, context: MemberContext, store: MessageStore, records: RecordSearchService) -> None:
         """``records`` decides what a reader may learn."""
@@ -51,7 +51,7 @@ class PatientRecallNoticeLookup:
         self._records = records
 
     async def find(self, patient: bytes, reader: bytes) -> RecalledProducts:
-        """Return what the custodians tell a practitioner of this member."""
+        """Return what the patient's hospitals tell a practitioner of this member."""
         context = self._context
         found = list[RecalledProduct]()
         request = RecordRelevanceRequest(patient, reader, context.ledger.head.height, ())
@@ -66,9 +66,11 @@ class PatientRecallNoticeLookup:
                 )
             return told is not None
 
-        silent = await run_jobs_concurrently(
-            active_members_or_successors(CUSTODIANS.get(context.state, patient), context.state), ask
-        )
+        # A pack or an implant is no record, so the hospital that gave it out need not be a custodian.
+        members = [*CUSTODIANS.get(context.state, patient), context.member]
+        if registered := PEOPLE.get(context.state, patient):
+            members.append(registered.member)
+        silent = await run_jobs_concurrently(active_members_or_successors(members, context.state), ask)
         return RecalledProducts(recalls=sorted(found, key=msgspec.structs.astuple), unanswered=sorted(silent))
 
     async def _fetch(self, member: str, request: RecordRelevanceRequest) -> _Explained:

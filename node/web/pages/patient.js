@@ -5,8 +5,9 @@ import { splitByChart } from './matched_charts.js';
 import { canAsk, requestsOf } from '../js/requests.js';
 import { isTestNetwork, testPerson } from '../js/testpeople.js';
 import { birthday, day, time, words } from '../words/words.js';
+import { formatRecall } from './chart/annotations.js';
 import { details } from './chart/banner.js';
-import { Chart } from './chart/chart.js';
+import { Chart, recallsOf } from './chart/chart.js';
 import { codeField, didIn } from './codes.js';
 import { arrivingRecords } from './gaps.js';
 import { takeLaunch } from './launch.js';
@@ -188,7 +189,7 @@ function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, o
     const file = new RecordFile(here, patient, purposeOf, overview);
     const chart = file.kinds.length > 0 && new Chart(file);
     warnings.replaceChildren(...present([chart && chart.warnings]));
-    if (!chart) return [!overview.incomplete && nothing(words('patient.nothing'))];
+    if (!chart) return [!overview.incomplete && nothing(words('patient.nothing')), productsWithoutRecords(file)];
     others?.then(({ linked, unanswered }) => chart.addGaps([
       ...linked.map(({ member }) => ({ member, cause: 'unknown', types: [] })), ...unanswered.map((member) => ({ member, cause: 'unreachable', types: [] })),
     ]));
@@ -199,6 +200,16 @@ function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, o
     chart.loadRecalls();
     return [chart.place];
   });
+}
+
+/** A pack or an implant is no record, so a chart without records can have recalls. They are added when known. */
+function productsWithoutRecords(file) {
+  const place = h('div', { class: 'stack', id: 'recalls' }, h('p', { class: 'soft' }, words('chart.scannedProducts'), ' ', words('chart.recallsLimited')));
+  recallsOf(file, false).then(({ recalls, unanswered }) => {
+    place.prepend(...recalls.map((recall) => h('p', { class: 'card alarm', role: 'alert' }, formatRecall(recall))));
+    if (unanswered.length) place.append(h('p', {}, words('chart.noRecalls', { hospitals: file.here.names.hospitals(unanswered) })));
+  });
+  return place;
 }
 
 /** The patient's linked files, which an emergency does not open. They are added when known: allergies must not wait. */

@@ -291,6 +291,7 @@ export default {
   'chart.recalled': 'Rückruf: {product}, Charge {lot}',
   'chart.possiblyRecalled': 'Möglicher Rückruf: {product}, Charge {lot}',
   'chart.recallsLimited': 'Rückrufe können fehlen, wenn kein freigegebener Eintrag des abgebenden Krankenhauses das Produkt nennt.',
+  'chart.scannedProducts': 'Implantate und Packungen, die nur im OP oder in der Apotheke gescannt wurden, erscheinen nicht, außer bei einem Rückruf.',
   'chart.noRecalls': 'Rückrufe konnten nicht geprüft werden bei: {hospitals}.',
   'chart.dispute.open': 'Von Patientenseite bestritten',
   'chart.dispute.declined': 'Von Patientenseite bestritten; Berichtigung abgelehnt',

@@ -291,6 +291,7 @@ export default {
   'chart.recalled': 'Recalled: {product}, batch {lot}',
   'chart.possiblyRecalled': 'Possibly recalled: {product}, batch {lot}',
   'chart.recallsLimited': 'Recalls may be missing for products that no shared record of the dispensing hospital names.',
+  'chart.scannedProducts': 'Implants and packs that were only scanned in the theatre or pharmacy are not listed, except in a recall.',
   'chart.noRecalls': 'Recalls could not be checked at {hospitals}.',
   'chart.dispute.open': 'Disputed by patient',
   'chart.dispute.declined': 'Disputed by patient; correction declined',

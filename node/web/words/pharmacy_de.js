@@ -116,6 +116,7 @@ export default {
   'implant.recordPast': 'Es ist schon implantiert: eintragen',
   'implant.correct': 'Die falsche Person ist eingetragen: berichtigen',
   'implant.done': 'Das Implantat ist eingetragen. Scannen Sie das nächste, oder drücken Sie Escape für eine andere Person.',
+  'implant.notInChart': 'Dieser Eintrag dient Rückrufen und steht nicht in der Akte, die Behandelnde lesen. Dokumentieren Sie das Implantat auch im KIS.',
   'implant.undone': 'Der Eintrag ist zurückgenommen.',
   'implant.unrecorded': 'Gescannt, aber nicht eingetragen',
   'implant.scanAgain': 'Wird eines davon implantiert, scannen Sie es erneut und tragen Sie es ein.',

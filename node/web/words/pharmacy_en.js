@@ -116,6 +116,7 @@ export default {
   'implant.recordPast': 'It is already implanted: record it',
   'implant.correct': 'The wrong patient was recorded: correct it',
   'implant.done': 'The implant is recorded. Scan the next one, or press Escape for another patient.',
+  'implant.notInChart': 'This entry is for recalls, and is not in the chart that clinicians read. Document the implant in your hospital\'s own system too.',
   'implant.undone': 'The entry is cancelled.',
   'implant.unrecorded': 'Scanned, but not recorded',
   'implant.scanAgain': 'If the patient gets one of these, scan it again and record it.',

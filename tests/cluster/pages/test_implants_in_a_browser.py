@@ -44,6 +44,7 @@ def test_a_device_goes_from_the_pharmacy_through_the_theatre_to_its_patient(tmp_
         phone.see("#implants-allowed")
         staff.press("#record")
         staff.see("#verdict", "The implant is recorded")
+        staff.see("#not-in-chart", "not in the chart")
         check(staff)
         phone.run("location.reload()")
         phone.see("#implants li", "Hip stem")
@@ -53,6 +54,16 @@ def test_a_device_goes_from_the_pharmacy_through_the_theatre_to_its_patient(tmp_
         assert json.loads((tmp_path / "file/implants/north.json").read_text())[0]["serial"] == "0001"
 
         record_screws(staff, network)
+        see_the_recall_in_a_chart_without_records(staff, network, pia)
+
+
+def see_the_recall_in_a_chart_without_records(staff, network, pia):
+    network.ask("consent", "grant", "--patient", "pia", "--to", "nina", "--purpose", "TREAT", "--node", "north")
+    network.ask("product", "recall", "--gtin", GTIN, "--lot", "S-1", "--yes", "--node", "north")
+    staff.run("location.hash = arguments[0]", f"#patient/{pia}")
+    staff.see("#recalls", "only scanned in the theatre")
+    staff.see("#recalls [role=alert]", "Recalled: Hip stem, batch S-1")
+    check(staff)
 
 
 def record_screws(staff, network):

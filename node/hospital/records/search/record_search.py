@@ -471,13 +471,18 @@ class RecordSearchService:
         groups = self.index.groups_of(request.patient)
         own = [key for key in groups if key.custodian in names]
         wanted = (each for key in own if categories.issuperset(key.kinds.categories) for each in groups[key])
-        return (
-            not policies.is_damaged(request.patient)
-            and policies.rights_of(request.reader, request.patient).covers_all_of(categories)
-            and not all(refusal(each, known) for key in reversed(own) if key.is_current for each in groups[key])
-            and all(
-                refusal(each, known) in ("", RAW_MESSAGE) for each in wanted if load_versions(state, each)[-1] == each
-            )
+        if policies.is_damaged(request.patient):
+            return False
+        rights = policies.rights_of(request.reader, request.patient)
+        if not rights.covers_all_of(categories):
+            return False
+        if current := [key for key in reversed(own) if key.is_current]:
+            is_open = not all(refusal(each, known) for key in current for each in groups[key])
+        else:
+            # A hospital may have given out a product without adding a record. Then no record shows a freeze or opt-out.
+            is_open = rights.may_read and not enrolment_refusal_code(reader, self._context.wall_ms() // 1000, state)
+        return is_open and all(
+            refusal(each, known) in ("", RAW_MESSAGE) for each in wanted if load_versions(state, each)[-1] == each
         )
 
     def offered_resources(self, request: RecordRelevanceRequest, categories: set[str]) -> Iterator[dict[str, Any]]:

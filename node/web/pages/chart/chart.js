@@ -44,7 +44,7 @@ function stampPrintout() {
 
 /** @type {(file: RecordFile, isForPatient: boolean) => Promise<import('./annotations.js').Recalls>} After an error, no hospital has answered. */
 export const recallsOf = ({ here, patient, overview }, isForPatient) =>
-  fetchRecalls(here.me, patient, isForPatient, overview.charts).catch(() => ({ recalls: [], unanswered: overview.custodians }));
+  fetchRecalls(here.me, patient, isForPatient, overview.charts).catch(() => ({ recalls: [], unanswered: overview.custodians?.length ? overview.custodians : [here.me.member] }));
 
 export class Chart {
   place = Object.assign(placeOf('chart'), { id: 'chart' });
@@ -300,5 +300,6 @@ function sourcesOf(contents) {
     lacking.length && words('chart.notOpened', { kinds: lacking.join(', ') }), paperwork && words('chart.paperwork', { count: paperwork }), words('chart.onlyPermitted'),
     // Every clinician reads this, so it reveals no exclusion.
     !contents.isPlain && words('chart.recallsLimited'),
+    !contents.isPlain && words('chart.scannedProducts'),
   ].filter(Boolean).join(' ')}</p>${linesOf(contents, others.lines, 'others')}${restOf(contents, others)}</section>`;
 }

@@ -131,7 +131,12 @@ function recordedList({ here, state, update }) {
       </li>`;
   }
   if (!state.recorded.length) return omitted;
-  return html`<section class="card"><h2>${words('implant.recorded')}</h2><ol id="packs" class="lines">${state.recorded.map(line)}</ol></section>`;
+  return html`
+    <section class="card">
+      <h2>${words('implant.recorded')}</h2>
+      <ol id="packs" class="lines">${state.recorded.map(line)}</ol>
+      <p class="soft" id="not-in-chart">${words('implant.notInChart')}</p>
+    </section>`;
 }
 
 /**

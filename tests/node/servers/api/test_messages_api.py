@@ -337,6 +337,30 @@ async def test_a_recall_that_no_record_names_needs_access_to_all_medicines(offic
     assert await lots() == []
 
 
+@pytest.mark.parametrize("dispenser", ["north", "south"])
+async def test_a_hospital_without_records_of_the_patient_tells_of_its_recall(office: Office, dispenser: str) -> None:
+    office.chain.enrol(DORA, "south")
+    notice = build_notice("recall", PrivateMessageDetails(about="Hip stem", reference=LOT), 0)
+    await office.nodes[dispenser].messaging.store.add(PIA.key, notice)
+
+    office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",), categories=("note",)))
+    assert await office.recalls_for_dora() == []
+    office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
+    assert await office.recalls_for_dora() == ["Hip stem"]
+    office.chain.do("consent.exclude", Exclude(provision("deny", categories=("device",)), False, None), [PIA])
+    assert await office.recalls_for_dora() == []
+
+
+async def test_a_freeze_hides_the_recall_of_a_chart_without_records(office: Office) -> None:
+    office.chain.enrol(DORA, "south")
+    office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
+    await office.recall("Hip stem")
+
+    await office.north.chart_holds.freeze(PIA.key, ChangeAttribution(0, "desk", "claim in doubt"))
+
+    assert await office.recalls_for_dora() == []
+
+
 async def test_a_clinician_gets_the_recalls_of_just_the_products_that_she_may_read(office: Office) -> None:
     office.chain.enrol(DORA, "south")
     office.chain.grant(PIA, provision(practitioners=(DORA.key,), purposes=("TREAT",)))
