@@ -138,3 +138,4 @@ FIND_PATIENTS = Operation("POST /v1/patient-names/find", NameSearch, answers.Pat
 SEARCHES = Operation("GET /v1/patient-names/searches", SearchesQuestion, answers.PatientSearchNotes)
 REGISTER_FILE = Endpoint("POST /v1/patient-files")
 COMPARE_NUMBERS = Endpoint("POST /v1/patient-numbers")
+SHOW_NAMES = Endpoint("POST /v1/patient-names/show")

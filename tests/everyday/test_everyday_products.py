@@ -81,6 +81,20 @@ def test_a_recall_finds_who_really_got_the_packs_and_a_wards_pack_goes_back(netw
     assert south("stock")["lots"] == shelf_tasks(network) == []
 
 
+def test_a_terminal_lists_the_patients_of_a_recall_by_their_mrn(network, tmp_path):
+    south = partial(product, network, node="south")
+    jon = register(network, "jon")
+    network.ask(*f"patient name M200 --given Jon --family Berg --born 1950-05-06 --patient {jon} --node south".split())
+    south(f"receive {ship(network, f'{OF_LOT} --serial 1')}")
+    south(f"implant {OF_LOT} --serial 1 --patient M200")
+    product(network, f"recall {OF_LOT} --yes")
+    as_operator = f"--node south --wallet {tmp_path / 'no-patients'}"
+
+    for command in (f"lot {OF_LOT}", "implants --recalled"):
+        assert "MRN M200" in on_screen(network, f"product {command} {as_operator}")
+    assert jon[-8:] in network.run(*f"product implants {as_operator}".split()).stdout
+
+
 def test_recalled_screws_come_back_from_the_theatre_and_go_to_their_manufacturer(network):
     south = partial(product, network, node="south")
     screws = f"--gtin {GTIN} --lot S-1"

@@ -1,5 +1,6 @@
 """``caretrace product``: track and trace of medicines and devices.
 
 ``product`` has the command group. ``queries`` verifies and lists goods, ``operations`` changes them on the ledger,
-``epcis`` exchanges events, and ``catalog`` imports product names. ``packs`` has the options that select goods.
+``epcis`` exchanges events, and ``catalog`` imports product names. ``packs`` has the options that select goods,
+and ``patients`` names who got them.
 """

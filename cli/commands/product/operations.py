@@ -1,7 +1,7 @@
 """The commands of ``caretrace product`` that commission, ship, dispense, implant and recall goods."""
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, get_args
 
@@ -29,10 +29,11 @@ from cli.commands.product.packs import (
     single_device_options,
     single_pack_options,
 )
+from cli.commands.product.patients import fetch_patient_labels
 from cli.commands.product.queries import fetch_pack_verdict
 from cli.layout import format_table, is_terminal
 from cli.options import normalise_id_or_member_name, with_read_only_session, with_transaction_session
-from cli.summary import StatusMark, format_count
+from cli.summary import StatusMark, Summary, format_count
 from cli.times import END, EXPIRY, PRINTED_EXPIRY
 from cli.writing import await_commit_result, with_summary_sentence
 
@@ -576,10 +577,10 @@ def track_transferred_implants(session: Session, who: str, hospital: str) -> Com
     return _implants_output(session, *call_operation(session, operations.FOLLOW_IMPLANTS, source))
 
 
-def _implants_output(session: Session, found: answers.ImplantList, fields: Json) -> CommandResult:
+def _implants_table(found: answers.ImplantList, label_of: Callable[[str], str]) -> str:
     rows = [
         [
-            session.wallet.shown(each.patient) if each.patient else None,
+            label_of(each.patient) if each.patient else None,
             each.gtin,
             each.lot,
             f"{each.serial} (not confirmed)" if each.serial and not each.scanned else each.serial,
@@ -589,13 +590,24 @@ def _implants_output(session: Session, found: answers.ImplantList, fields: Json)
         ]
         for each in found.implants
     ]
-    text = format_table(["PATIENT", "GTIN", "LOT", "SERIAL", "HOSPITAL", "IMPLANTED", "RECALLED"], rows, "no implants")
+    return format_table(["PATIENT", "GTIN", "LOT", "SERIAL", "HOSPITAL", "IMPLANTED", "RECALLED"], rows, "no implants")
+
+
+def _implants_summary(session: Session, found: answers.ImplantList) -> Summary:
+    if not found.implants:
+        return Summary("No implants.", mark=None)
+    labels = fetch_patient_labels(session, (each.patient for each in found.implants if each.patient))
     recalled = sum(bool(each.recalled or each.possibly) for each in found.implants)
-    sentence = f"Found {format_count(len(rows), 'implant')}." + f" Recalled or possibly recalled: {recalled}." * bool(
-        recalled
-    )
+    sentence = f"Found {format_count(len(found.implants), 'implant')}."
+    if recalled:
+        sentence += f" Recalled or possibly recalled: {recalled}."
+    return Summary(sentence, body=_implants_table(found, labels.__getitem__), mark=StatusMark.BAD if recalled else None)
+
+
+def _implants_output(session: Session, found: answers.ImplantList, fields: Json) -> CommandResult:
+    text = _implants_table(found, session.wallet.shown)
     shown = CommandResult(fields, text, _NO_NOTES if found.complete is False else "")
-    return shown.listing(rows, sentence, StatusMark.BAD if recalled else None)
+    return shown.with_summary(lambda: _implants_summary(session, found))
 
 
 _NO_NOTES = (

@@ -27,6 +27,7 @@ from cli.commands.product.packs import (
     single_device_options,
     single_pack_options,
 )
+from cli.commands.product.patients import fetch_patient_labels
 from cli.layout import format_action_or_status, format_field_name, format_fields, format_table, short_id
 from cli.options import FILE, with_read_only_session
 from cli.summary import StatusMark, Summary, format_count, format_local_time
@@ -198,14 +199,16 @@ def _format_step(step: answers.PackStep) -> str:
 
 
 def _lot_here(session: Session, here: answers.LotHere, *, is_counted: bool) -> str:
+    returned = here.returned or []
+    labels = fetch_patient_labels(session, [*here.patients, *here.possibly, *returned])
     about = {
         "shipped of these": here.packs_in_transit and f"{here.packs_in_transit:,}, not accepted yet",
         "recalled of these": here.recalled_packs,
         "their serials": here.recalled,
-        "given to": list(map(session.wallet.shown, here.patients)),
-        "possibly recalled in": list(map(session.wallet.shown, here.possibly)),
+        "given to": [labels[did] for did in here.patients],
+        "possibly recalled in": [labels[did] for did in here.possibly],
         "issued to": here.wards,
-        "returned by": list(map(session.wallet.shown, here.returned or ())),
+        "returned by": [labels[did] for did in returned],
         "to unnamed patients": here.unnamed and format_count(here.unnamed, "pack"),
     }
     return format_fields(
