@@ -17,9 +17,9 @@ from storage.files import make_folder
 
 log = logging.getLogger("caretrace.state")
 
-_POSITION = META + b"position/2"
-_OLDER_POSITION = META + b"position"
-"""Releases that derive fewer keys read and advance only this one. So their blocks are indexed again."""
+_POSITION = META + b"position/3"
+_OLDER_POSITIONS = (META + b"position", META + b"position/2")
+"""Releases that derive fewer keys read and advance only these. So their blocks are indexed again."""
 _CACHED = META + b"cached/"
 _DAMAGES_MAX = 3
 
@@ -56,7 +56,7 @@ class IndexStore:
     def read_position(self) -> bytes | None:
         """Return the position that was written last. An index that only an older release has written is cleared."""
         with self._opened() as database:
-            if (position := database.get(_POSITION)) is None and database.get(_OLDER_POSITION):
+            if (position := database.get(_POSITION)) is None and any(map(database.get, _OLDER_POSITIONS)):
                 self.clear()
             return position
 
@@ -72,8 +72,8 @@ class IndexStore:
             batch = database.batch(sync=False)
             for key in keys:
                 batch.put(TRAIL + key, b"")
-            batch.put(_POSITION, position)
-            batch.put(_OLDER_POSITION, position)
+            for name in (_POSITION, *_OLDER_POSITIONS):
+                batch.put(name, position)
             database.write(batch)
 
     def read_cached(self, name: bytes) -> bytes | None:

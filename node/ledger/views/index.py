@@ -7,6 +7,7 @@
 | ``r`` | a member, and a record that it has held |
 | ``b`` | a member, and the height of a block that may concern it |
 | ``e`` | the height of a block, and a patient whose research choices or hospital it has changed |
+| ``n`` | a practitioner, the time of a block that has enrolled them, and the role |
 
 ``product_index`` has the keys about products.
 Keys are only added. So the index says where to look, and the state decides what is still valid.
@@ -29,7 +30,13 @@ from caretrace.protocol.block import Event, Outcome
 from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import CareTeamChanged, ConsentGranted
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.people import DelegationMade, GuardianAppointed, PatientMoved, PatientRegistered
+from caretrace.protocol.people import (
+    DelegationMade,
+    GuardianAppointed,
+    PatientMoved,
+    PatientRegistered,
+    PractitionerEnrolled,
+)
 from caretrace.protocol.product import LotCorrected, UnitsCommissioned, lot_id
 from caretrace.protocol.record import RecordAddedAgain, RecordAmended, RecordHeld, RecordRegistered
 from caretrace.protocol.study import (
@@ -71,6 +78,8 @@ _GRANTEES = b"g"
 _RECORDS = b"r"
 _BLOCKS = b"b"
 _RESEARCH = b"e"
+_ENROLMENTS = b"n"
+_TIME_BYTES = 8
 _ResearchChange = (
     ResearchRuleSet | ResearchRuleSealed | ResearchRuleEnded | StudyWithdrawn | WithdrawalSealed | PatientMoved
 )
@@ -236,6 +245,26 @@ class LedgerIndex:
 
         return self._attempt(find, LOCK_WAIT_S)
 
+    def find_enrolments(self, practitioner: bytes) -> list[tuple[int, str]] | None:
+        """Return the time and role of each enrolment, oldest first. It indexes no block, so the loop may call it."""
+        ledger = self._ledger
+
+        def find() -> list[tuple[int, str]] | None:
+            position = self._load_position()
+            places = list(ledger.trail(practitioner, from_height=position.last + 1, limit=WORK_PER_TURN))
+            if len(places) == WORK_PER_TURN:
+                return None
+            keys = self._store.read_keys(_ENROLMENTS + practitioner, b"", sys.maxsize)
+            indexed = [(int.from_bytes(key[:_TIME_BYTES], "big"), key[_TIME_BYTES:].decode()) for key in keys]
+            return indexed + [
+                (ledger.header(height).time_ms, event.role)
+                for height, index in places
+                for event in ledger.outcome(height, index).events
+                if isinstance(event, PractitionerEnrolled) and event.practitioner == practitioner
+            ]
+
+        return self._attempt(find, LOCK_WAIT_S)
+
     def list_unsettled(
         self, purpose: str, subject: bytes, tables: NumberedTables, is_settled: Callable[[bytes], bool]
     ) -> dict[int, bytes]:
@@ -374,6 +403,9 @@ class LedgerIndex:
                     keys.update(_keys_of_event(ledger, event))
                     if isinstance(event, _ResearchChange):
                         keys.add(_RESEARCH + height_key(height) + event.patient)
+                    elif isinstance(event, PractitionerEnrolled):
+                        time = ledger.header(height).time_ms.to_bytes(_TIME_BYTES, "big")
+                        keys.add(_ENROLMENTS + event.practitioner + time + event.role.encode())
                     _add_parties(ledger.state, event, members, people)
                 members.add(_decode_body(_decode_envelope(envelope).body).payer)
             members.update(person.member for did in people if (person := PEOPLE.get(ledger.state, did)))

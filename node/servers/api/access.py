@@ -70,7 +70,7 @@ from node.servers.api.routes import (
     filtered_view_policy,
     route,
 )
-from node.servers.api.trail import ActorNameCache, After, RequestedPeriod, add_actor_names, yield_periodically
+from node.servers.api.trail import ActorNameCache, After, RequestedPeriod, yield_periodically
 
 log = logging.getLogger("caretrace.http")
 
@@ -175,7 +175,9 @@ class ReadRequestListRoutes:
             shown.transaction = disclosure.transaction.hex()
         else:
             shown.transaction = await find_creating_transaction(self._services, raw, shown.height)
-        return add_actor_names(self._services, shown, shown.requester, shown.member)
+        is_stored = shown.height >= self._ledger.history_from
+        permitted = format_time_ms(self._ledger.header(shown.height).time_ms if is_stored else 0)
+        return ActorNameCache(self._services).add_as_of(shown, shown.requester, shown.member, permitted)
 
     def _unreachable(self) -> dict[str, str]:
         """Return the members that this node cannot reach, and since when."""

@@ -863,6 +863,8 @@ class AccessHistoryRoutes:
                     self._add_terms(entry)
             elif isinstance(entry, RepeatLook):
                 entry.actor_name, entry.actor_role, entry.actor_member = reader(entry.actor)
+                if entry.actor_role:
+                    entry.actor_role = names.role_at(entry.actor, entry.time) or entry.actor_role
                 entry.category = self._category(entry.record)
 
     def _add_terms(self, change: LedgerLook) -> None:

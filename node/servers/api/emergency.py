@@ -44,7 +44,7 @@ from node.servers.api.routes import (
     filtered_view_policy,
     route,
 )
-from node.servers.api.trail import add_actor_names
+from node.servers.api.trail import ActorNameCache, add_actor_names
 
 Open = Annotated[bool, Query(alias="open", description="only those without a review")]
 Number = Annotated[str, Path(max_length=128, description="the number that the refusal names, or its transaction")]
@@ -126,7 +126,7 @@ class EmergencyRoutes:
     def _named(self, shown: Emergency) -> Emergency:
         """Add the name and role of the person who opened an emergency, as trails show them."""
         shown.actor = shown.practitioner
-        return add_actor_names(self._services, shown, shown.practitioner, shown.member)
+        return ActorNameCache(self._services).add_as_of(shown, shown.practitioner, shown.member, shown.time)
 
     @route(
         operations.LINKED_FILES.name, reveals=DisclosureLevel.TRAIL, people=authorization.allow_emergency_practitioners

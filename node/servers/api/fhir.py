@@ -60,7 +60,7 @@ from node.servers.api.routes import (
     filtered_view_policy,
     route,
 )
-from node.servers.api.trail import add_actor_names, yield_periodically
+from node.servers.api.trail import ActorNameCache, yield_periodically
 
 ONLY_FOR = "urn:caretrace:only-for"
 LOST_PERIOD = "urn:caretrace:lost-period"
@@ -324,9 +324,8 @@ class FhirRoutes:
     def _written(self, entries: Sequence[TrailLine]) -> list[Any]:
         members = {name for entry in entries for name in (entry.member, entry.custodian) if name}
         shown = [show_member(self._ledger.state, name) for name in members]
-        told = [
-            msgspec.to_builtins(add_actor_names(self._services, entry, entry.actor, entry.member)) for entry in entries
-        ]
+        names = ActorNameCache(self._services)
+        told = [msgspec.to_builtins(names.add(entry)) for entry in entries]
         return list(
             audit_event_bundle(told, self._genesis, [msgspec.to_builtins(each) for each in shown if each])["entry"]
         )

@@ -38,7 +38,7 @@ from node.servers.api.responses import (
     parse_id_param,
 )
 from node.servers.api.routes import PACKED, DisclosureLevel, route
-from node.servers.api.trail import add_actor_names, yield_periodically
+from node.servers.api.trail import ActorNameCache, yield_periodically
 
 log = logging.getLogger("caretrace.custody")
 
@@ -133,6 +133,7 @@ class CopyAndErasureRoutes:
             raise hidden_from_delegate_error()
         is_excluded = caller_if_restricted_delegate(request, self._services, parse_did_param(shown.patient, "patient"))
         height = self._ledger.head.header.height
+        names = ActorNameCache(self._services)
         readers = []
         for holder in shown.holders:
             is_gone = holder.member in shown.never_answered
@@ -140,9 +141,7 @@ class CopyAndErasureRoutes:
         for index, trail_entry in enumerate(audit_trail(self._ledger, raw, height)):
             await yield_periodically(index)
             if trail_entry.action == "read" and trail_entry.served and not (is_excluded and trail_entry.study):
-                readers.append(
-                    _show_reader(add_actor_names(self._services, trail_entry, trail_entry.actor, trail_entry.member))
-                )
+                readers.append(_show_reader(names.add(trail_entry)))
         shown.readers = readers
         shown.height = height
         await self._add_versions_left_behind(request, shown, raw)

@@ -331,17 +331,16 @@ class AuditTrailRoutes:
         head = self._ledger.head.header.height
         period = page_request.period
         entries = find(head, from_ms=period.from_ms, until_ms=period.until_ms, after=page_request.after)
-        shown = (
-            (height, entry and add_actor_names(self._services, entry, entry.actor, entry.member))
-            for height, entry in entries
-        )
+        names = ActorNameCache(self._services)
+        shown = ((height, entry and names.add(entry)) for height, entry in entries)
         return await _page_of(self._ledger, shown, page_request.limit)
 
 
 def add_actor_names(services: NodeServices, response: N, actor: str, member: str) -> N:
     """Add the names of somebody who acted at a member to a response, and return it.
 
-    If a member itself acted, this is the name of its hospital. The role comes from the practitioner's newest enrolment.
+    If a member itself acted, this is the name of its hospital. The role is the practitioner's present one:
+    for a past act, use ``ActorNameCache``.
     """
     hospital = services.staff_lists.of(member).hospital or None
     state = services.ledger.state
@@ -359,13 +358,35 @@ def add_actor_names(services: NodeServices, response: N, actor: str, member: str
 
 
 class ActorNameCache:
-    """Caches ``add_actor_names`` for one response, whose thousands of entries are about a few people."""
+    """Names those who have acted, in their role of that time. One response has thousands of entries of a few people."""
 
     def __init__(self, services: NodeServices) -> None:
         self._names = cache(lambda actor, member: add_actor_names(services, ActorNames(), actor, member))
+        self._index: LedgerIndex | None = LedgerIndex(services.ledger)
+        self._enrolments = cache(self._find_enrolments)
 
-    def add(self, entry: TrailLine) -> None:
-        """Add the names of an entry's actor."""
-        names = self._names(entry.actor, entry.member)
+    def add(self, entry: TrailLine) -> TrailLine:
+        """Add the names of an entry's actor, and return it."""
+        return self.add_as_of(entry, entry.actor, entry.member, entry.time)
+
+    def add_as_of(self, response: N, actor: str, member: str, time: str) -> N:
+        """Add the names of somebody who acted at a time, and return the response."""
+        names = self._names(actor, member)
         for field in ActorNames.__struct_fields__:
-            setattr(entry, field, getattr(names, field))
+            setattr(response, field, getattr(names, field))
+        if names.actor_role:
+            response.actor_role = self.role_at(actor, time) or names.actor_role
+        return response
+
+    def role_at(self, practitioner: str, time: str) -> str | None:
+        """Return a practitioner's role at a time, or else the first known one; None if the index knows of none."""
+        enrolments = self._enrolments(practitioner)
+        # ``format_time_ms`` gives times that sort as text.
+        earlier = [role for since, role in enrolments if since <= time]
+        return earlier[-1] if earlier else next((role for _, role in enrolments), None)
+
+    def _find_enrolments(self, practitioner: str) -> list[tuple[str, str]]:
+        found = self._index.find_enrolments(parse_did(practitioner)) if self._index else None
+        if found is None:
+            self._index = None  # It is being built. Waiting for it once for each person would hold up consensus.
+        return [(format_time_ms(time_ms), role) for time_ms, role in found or ()]

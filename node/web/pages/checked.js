@@ -93,6 +93,9 @@ class CheckedList {
     this.misstated = misstated(seen.filter(({ height, action }) => height > kept && action !== 'refused-often'), this.#listed);
     const categories = new Map(this.#listed.map(({ record, category }) => [record, category]));
     for (const line of proved) line.category ??= categories.get(line.record) ?? null;
+    // A proof has no roles, and the person's present one may be another.
+    const roles = new Map(this.#listed.map((line) => [`${line.height} ${line.actor}`, line.actor_role]));
+    for (const line of seen) line.actor_role ??= roles.get(`${line.height} ${line.actor}`);
     [this.#trail, this.#proved, this.#hasLinks] = [trail, proved, links.length > 0 || provesLink(proved)];
     this.lines = [...earlier, ...proved];
   }
@@ -167,7 +170,10 @@ export function provedCases(trail, proved, listedCases) {
   const opened = casesOf(proved).filter(({ patient }) => patient === trail.patient);
   const isOutside = ({ patient, time: moment }) => patient !== trail.patient || Date.parse(moment) <= sinceMs(trail) || Date.parse(moment) > trail.head.timeMs;
   const all = new Map(listedCases.filter(isOutside).map((each) => [each.case, each]));
-  for (const each of opened) all.set(each.case, { ...each, reviewers: theirs.get(each.case)?.reviewers ?? [], reviewer: null });
+  for (const each of opened) {
+    const { reviewers = [], actor_role: role } = theirs.get(each.case) ?? {};
+    all.set(each.case, { ...each, reviewers, reviewer: null, ...role && { actor_role: role } });
+  }
   for (const { case: id, actor, said } of proved.filter(({ action }) => action === 'review')) {
     if (all.has(id)) all.set(id, { ...all.get(id), reviewer: actor, status: said.verdict });
   }

@@ -190,11 +190,12 @@ export class Names {
     return this.hasPatient(did) ? nameAndBirth(this.#patients.get(did)) : this.given.get(did) ?? shortName(did);
   }
 
-  /** `name` begins a sentence, `about` is the line below it, `initials` stand for a picture. */
-  person(did) {
+  /** `name` begins a sentence, `about` is the line below it, `initials` stand for a picture. A past act has `roleThen`. */
+  person(did, roleThen = null) {
     if (!did.startsWith('did:')) return { name: this.hospital(did), about: '', initials: initials(this.hospital(did)) };
     if (did === this.me?.did) return { name: words('who.you'), about: '', initials: '' };
-    const { name: told, role, member } = this.#people.get(did) ?? {};
+    const { name: told, role: knownRole, member } = this.#people.get(did) ?? {};
+    const role = roleThen ?? knownRole;
     const name = told ?? this.given.get(did);
     const hospital = member ? this.hospital(member) : '…';
     const roleKey = `role.${role}`;

@@ -27,7 +27,7 @@ const REFUSALS = ['refused', 'turnedAway', 'noEmergency', 'often'];
 export function personOf(names, line) {
   if (line.origin === 'ehr') return staffMember(names, /** @type {any} */ (line));
   const study = line.action === 'export-for-study' && names.study(studyOf(line));
-  return study ? { name: study.title ?? words('who.study'), about: words('activity.withoutName') } : names.person(line.actor);
+  return study ? { name: study.title ?? words('who.study'), about: words('activity.withoutName') } : names.person(line.actor, line.actor_role);
 }
 
 /**
@@ -125,7 +125,7 @@ export const sentenceOf = ({ came, first, lines }, { name }) => wordsWith(`seen.
 function openedVisit(here, visit) {
   const { came, first, lines } = visit;
   // The row has a study's title, and this its researcher.
-  const person = came === 'exported' ? here.names.person(first.actor) : personOf(here.names, first);
+  const person = came === 'exported' ? here.names.person(first.actor, first.actor_role) : personOf(here.names, first);
   return html`<p>${sentenceOf(visit, person)}</p>${standingOf(here, visit)}${lettersButton(here, visit)}${timeRows(here, lines)}`;
 }
 

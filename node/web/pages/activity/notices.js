@@ -60,7 +60,7 @@ async function emergencyRow(here, emergency, isUnfolded) {
   const judge = { hospital: names.hospitals(reviewer ? [reviewer] : reviewers), day: day(emergency.review_by) };
   const verdict = reviewer ? `seen.${status}` : reviewers.length ? 'seen.toJudge' : 'seen.notJudged';
   const isOver = Date.parse(until) <= nowS() * 1000;
-  const { name, about } = names.person(practitioner);
+  const { name, about } = names.person(practitioner, emergency.actor_role);
   const row = {
     badge: iconBadge('alert'),
     title: words(isOver || status === 'unjustified' ? 'seen.emergencyEnded' : 'seen.emergency'),

@@ -176,14 +176,17 @@ async def test_an_index_that_cannot_be_opened_is_no_error_of_the_ledger_and_is_t
     await check_lists(story, kept(story))
 
 
+@pytest.mark.parametrize("name", [b"position", b"position/2"])
 @pytest.mark.parametrize("was_upgraded", [False, True])
-async def test_blocks_that_an_older_release_has_indexed_are_indexed_again(story: Story, was_upgraded: bool) -> None:
+async def test_blocks_that_an_older_release_has_indexed_are_indexed_again(
+    story: Story, was_upgraded: bool, name: bytes
+) -> None:
     if was_upgraded:
         next(LedgerIndex(kept(story)).update())
     head = restart(story).head
     with closing(Database.open(kept(story).index_store.path, create=True)) as database:
         batch = database.batch()
-        batch.put(META + b"position", encode((1, head.height, head.digest, None)))
+        batch.put(META + name, encode((1, head.height, head.digest, None)))
         database.write(batch)
 
     await check_lists(story, kept(story))
