@@ -13,7 +13,7 @@ from caretrace.operations.people import CHANGE_STAFF, STAFF, OfMember, StaffChan
 from cli.command import CommandGroup, CommandResult
 from cli.layout import format_fields, format_table
 from cli.options import normalise_id_or_member_name, scoped_to_member, with_read_only_session
-from cli.practitioner_names import find_practitioner
+from cli.practitioner_names import find_practitioner, format_earlier_key_warnings
 
 # What nodes accept (docs/spec/staff.md): control characters, and separators of lines and paragraphs, are refused.
 _STAFF_TEXT_MAX = 200
@@ -35,12 +35,11 @@ def set_staff_display_name(session: Session, who: str, name: str) -> CommandResu
     The node signs the list and sends it to the nodes of the other members. Everybody who has a key on this network can
     ask for the name that belongs to a practitioner's code.
     """
-    done = change_staff(
-        session, StaffChange(names={find_practitioner(session, who): check_staff_name_or_contact(name)})
-    )
+    did = find_practitioner(session, who)
+    done = change_staff(session, StaffChange(names={did: check_staff_name_or_contact(name)}))
     return done.with_sentence(
         f"Patients now see {who} as {name}." if name.strip() else f"Patients see no name for {who}."
-    )
+    ).with_warnings(format_earlier_key_warnings(session, did, name))
 
 
 @staff.command(
