@@ -2,6 +2,7 @@
 
 import pytest
 
+from node.ledger.views.index import LedgerIndex
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS
 from tests.support.operated_nodes import operated
 from tests.support.research_page import research_page
@@ -178,13 +179,14 @@ def test_a_later_start_interrupts_a_working_practitioner_only_after_a_confirmati
 
 
 def test_she_is_told_what_a_study_gets_and_that_her_rule_outlasts_her_consent(trial):
-    trial.join("ada")
+    # Ada must never have a rule: her withdrawals would be encrypted from then on.
+    trial.join("bea")
     with research_page(trial.network) as page:
-        assert "This access ends" in page("ada", trial.study, sharing=True)
+        assert "This access ends" in page("bea", trial.study, sharing=True)
 
-        trial.do("consent research set --permission HMB", "ada")
-        said = [page("ada", trial.study, node, sharing=True) for node in ("south", "north")]
-        trial.do("consent research end", "ada")
+        trial.do("consent research set --permission HMB", "bea")
+        said = [page("bea", trial.study, node, sharing=True) for node in ("south", "north")]
+        trial.do("consent research end", "bea")
 
     for each in said:
         assert "This access ends" not in each
@@ -213,6 +215,83 @@ def test_she_sees_that_a_paused_study_can_resume_and_leaves_it(trial):
     trial.amend()
     assert trial.export()["patients"] == 5
     trial.do("consent research end", "bea")
+
+
+def test_a_changed_study_asks_her_again_on_its_own_card(trial):
+    trial.join("ada")
+    trial.export()
+    trial.amend("--ask-again")
+
+    assert "because the study has changed" in screen(trial, f"study enrolled {trial.study} --patient ada")
+    with research_page(trial.network) as page:
+        asked = page("ada", trial.study)
+        trial.join("ada")
+        assert "has changed" not in page("ada", trial.study)
+    assert "This study has changed" in asked
+    assert asked.count("leads this study") == 1
+    assert asked.index("Take part") < asked.index("Stop taking part")
+
+
+def test_her_page_shows_where_the_returned_results_are(trial):
+    trial.join("ada")
+    trial.export()
+    # The ledger does not name her, because no export has had her.
+    trial.do("consent research set --permission HMB", "bea")
+    with research_page(trial.network) as page:
+        assert "its results" not in page("ada", trial.study)
+        trial.do(f"study return-results {trial.study} {trial.protocol} --place https://south.example/r/1")
+        assert "https://south.example/r/1" in page("bea", trial.study)
+        trial.do("consent research end", "bea")
+        trial.do(f"study stop {trial.study}")
+
+        assert "https://south.example/r/1" in page("ada", trial.study)
+
+
+def test_an_extension_keeps_the_number_of_participants(trial):
+    def count():
+        return trial.operate(f"study show {trial.study}")["participants"]
+
+    trial.join("ada")
+    trial.do("consent research set --permission HMB", "bea")
+    trial.export()
+    assert count() == 7
+
+    trial.amend("--until 900d")
+    assert count() == 7
+
+    trial.do("consent research end", "bea")
+    assert count() == 6
+
+
+@pytest.mark.parametrize("is_indexed", [False, True])
+def test_her_trail_keeps_the_role_in_which_somebody_has_read(trial, is_indexed):
+    name = f"amal-{is_indexed}".lower()
+    trial.enrol(name, "nurse")
+    assert not trial.reads(name, "ada")
+
+    changed = trial.network.run("practitioner", "enrol", name, "--role=midwife", "--node=south")
+    assert not trial.reads(name, "ada")
+    if is_indexed:
+        list(LedgerIndex(trial.chain.kept).update())
+
+    did = trial.operate(f"practitioner show {name}")["did"]
+    entries = trial.operate("audit patient ada")["entries"]
+    assert [each["actor_role"] for each in entries if each["actor"] == did] == ["nurse", "midwife"]
+    assert "midwife replaces nurse" in changed.stderr
+
+
+def test_the_administrator_learns_that_exclusions_do_not_follow_a_lost_key(trial):
+    def said(*words):
+        return trial.network.run(*words, "--node=south").stderr
+
+    for key in ("lost", "spare"):
+        trial.network.ask("key", "new", key, "--kind", "practitioner", "--no-passphrase")
+    assert "block" not in said("practitioner", "enrol", "lost", "--role=nurse", "--name=Eva Roth")
+    assert "block" not in said("practitioner", "enrol", "lost", "--role=nurse", "--name=Eva Roth")
+
+    assert "exclusions that name them do not apply" in said("practitioner", "revoke", "lost")
+    assert "must block it again" in said("practitioner", "enrol", "spare", "--role=nurse", "--name=Eva Roth")
+    assert "must block it again" in said("staff", "name", "spare", "eva roth")
 
 
 @pytest.mark.parametrize(("name", "delegate"), [("ada", "bea"), ("bea", "ada")], ids=["public", "encrypted"])

@@ -5,7 +5,7 @@ import { hex, join, parseDid, random, same, sha256, unhex, utf8 } from './bytes.
 import { Trouble } from './errors.js';
 import { commit, verified } from './ledger.js';
 import { pack, unpack } from './msgpack.js';
-import { ask, get } from './node.js';
+import { ask, get, getAll } from './node.js';
 import { need, verifyState } from './receipt.js';
 import { hmac, openSeal, seal } from './seals.js';
 
@@ -220,6 +220,33 @@ export async function setRule(me, network, answers) {
   const content = pack(file.withdrawals.length ? [fields, file.withdrawals.map(({ secret }) => secret)] : fields);
   const choice = await sealChoice(me, network, proven, content, (id) => joined.some((study) => same(study.id, id)));
   return commit(me, network, 'consent.set_research_rule/2', { choice });
+}
+
+/**
+ * The newest results that a study has returned to the patient, or null. The node learns which study this is.
+ * @param {Patient} me
+ * @param {string} name The study's id as people write it.
+ * @param {Uint8Array} study
+ * @returns {Promise<{ place: string | null, time: string } | null>} `place` is null if it was encrypted to an earlier key.
+ */
+export async function fetchResults(me, name, study) {
+  /** @param {{ pointer: string, sha256: string, time: string }} results */
+  async function decrypt({ pointer, sha256: digest, time }) {
+    const about = join(utf8('CARETRACE/results/1'), study, parseDid(me.did), unhex(digest));
+    const place = await openSeal(me, unhex(pointer), about).catch(() => null);
+    return { place: place && new TextDecoder().decode(place), time };
+  }
+  const participation = await get(me, `/v1/studies/${name}/participants/${me.did}`).catch((error) => {
+    if (error instanceof Trouble && error.code === 'study.not_participant') return null;
+    throw error;
+  });
+  if (participation?.results) return decrypt(participation.results);
+  // Until the ledger names a participant, their results are among those for all others, the newest first.
+  for (const results of await getAll(me, `/v1/studies/${name}/results`, {}, 'results', 'before')) {
+    const found = await decrypt(results);
+    if (found.place !== null) return found;
+  }
+  return null;
 }
 
 /**

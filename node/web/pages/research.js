@@ -1,16 +1,17 @@
 // Research: a patient answers three questions, and sees each study that may use their records or has received some.
 import { LETTERS, rawId, typedId } from '../js/bytes.js';
 import { get, getAccesses, getAll, nowS } from '../js/node.js';
-import { fetchFile, GENERAL, isNonProfit, joinedIn, MEDICAL, NO_PROFIT, setRule, UNRESTRICTED, withdraw } from '../js/research.js';
+import { fetchFile, fetchResults, GENERAL, isNonProfit, joinedIn, MEDICAL, NO_PROFIT, setRule, UNRESTRICTED, withdraw } from '../js/research.js';
 import { day, listed, words } from '../words/words.js';
 import { hasRead, isStanding, namedKinds } from './names.js';
-import { consentsEnrol, consentTo, endStudyConsents, studiesOf } from './study_consents.js';
+import { changedStudiesOf, consentsEnrol, consentTo, endStudyConsents, studiesOf } from './study_consents.js';
 import { choice, doing, h, lead, nothing, part, say, several, summary as fold, sure } from './view.js';
 
 /**
  * @typedef {import('../js/research.js').Answers} Answers
  * @typedef {{ me: any, patient: string, network: any, names: any, show: () => Promise<void> }} Here
- * @typedef {{ takesPart: boolean, isPaused: boolean, isGranted: boolean, hasLeft: boolean, lines: any[], consents: any[], enrols: boolean }} Standing
+ * @typedef {{ takesPart: boolean, isPaused: boolean, isGranted: boolean, hasLeft: boolean, hasChanged: boolean, lines: any[] }} Standing
+ * @typedef {{ consents: any[], enrols: boolean, offer: unknown, results: Awaited<ReturnType<typeof fetchResults>> }} CardContext
  */
 
 const EXPORT = 'export-for-study';
@@ -38,7 +39,8 @@ export async function show(here) {
   const standing = consents.filter((each) => each.kind === 'consent' && isStanding(each));
   const granted = standing.flatMap(studiesOf);
   const given = accesses.lines.filter((line) => line.study && (line.action === EXPORT || hasRead(line)));
-  const cards = all.flatMap((about) => {
+  const changed = standing.flatMap(changedStudiesOf);
+  const own = all.flatMap((about) => {
     const isExcluded = said.excluded?.includes(about.study);
     const takesPart = joined.has(about.study) && !isExcluded;
     const isGranted = granted.includes(about.study) && !isExcluded;
@@ -46,8 +48,11 @@ export async function show(here) {
     const lines = given.filter((line) => line.study === about.study);
     // Another hospital's node cannot decrypt the rule. One that names studies does not carry over a pause.
     const isPaused = said.paused?.includes(about.study) || (takesPart && about.status === 'stopped' && !file.rule?.studies.length);
-    const isShown = takesPart || isPaused || isGranted || hasLeft || lines.length;
-    return isShown ? [card(here, about, { takesPart, isPaused, isGranted, hasLeft, lines, consents: standing, enrols })] : [];
+    // She may have come back after a withdrawal, which only her own consent undoes.
+    const hers = standing.filter(({ delegate }) => !(hasLeft && delegate));
+    const hasChanged = hers.flatMap(changedStudiesOf).includes(about.study) && !(takesPart || isGranted || isExcluded);
+    const isShown = takesPart || isPaused || isGranted || hasLeft || hasChanged || lines.length;
+    return isShown ? [{ about, takesPart, isPaused, isGranted, hasLeft, hasChanged, lines }] : [];
   });
   const agreed = agreedStudies(standing, enrols).filter((study) => !left.has(study) || hasOwnConsent(standing, study));
   // Only the patient's own consent to take part undoes a withdrawal.
@@ -55,13 +60,24 @@ export async function show(here) {
   const [isSet, rule] = [said.rule?.status === 'set', file.rule ?? ruleSaid(said.rule)];
   // A patient has one rule. It can name studies only if it does not already permit a kind of research.
   const chosen = !enrols && (!isSet || rule?.studies.length) ? all.filter(({ study }) => joined.has(study)) : null;
+  // A study that she has not left asks for her consent on its own card, where she looks for it.
+  const asking = own.filter(({ isGranted, hasLeft, hasChanged }) => hasChanged || !(isGranted || hasLeft))
+    .map(({ about }) => about).filter((about) => others.includes(about));
+  const knownToNode = [...said.studies.map((/** @type {any} */ { study }) => study), ...said.paused ?? [], ...granted, ...changed];
+  const cards = await Promise.all(own.map(async ({ about, ...itsStanding }) => {
+    const { study } = about;
+    const mayAsk = itsStanding.lines.length > 0 || knownToNode.includes(study);
+    const results = mayAsk ? await fetchResults(me, study, rawId(LETTERS.study, study)) : null;
+    const offer = asking.includes(about) && offerOf(here, about, chosen, enrols);
+    return card(here, about, itsStanding, { consents: standing, enrols, offer, results });
+  }));
   return [
     h('h1', {}, words('page.research')), lead(words('research.lead')), h('p', { class: 'card', id: 'research-facts' }, words('research.facts')),
     said.rule_unreadable && h('p', { class: 'card alarm' }, words('research.unreadable')),
     questions(here, isSet, rule, standing),
     part(words('research.studies')), h('div', { class: 'stack' }, cards.length ? cards : nothing(words('research.none'))),
     !accesses.isWhole && h('p', { class: 'soft' }, words('seen.newer')),
-    offers(here, others, chosen, enrols),
+    offers(here, others.filter((about) => !asking.includes(about)), chosen, enrols),
   ];
 }
 
@@ -122,20 +138,36 @@ async function refusedStudies({ me, patient }) {
  * @param {boolean} enrols Whether exports follow such a consent.
  */
 function offers(here, studies, chosen, enrols) {
+  const cards = studies.flatMap((about) => {
+    const offer = offerOf(here, about, chosen, enrols);
+    return offer ? [studyCard(here.names, about, [], ...offer)] : [];
+  });
+  return cards.length > 0 && h('div', { class: 'part', id: 'open-studies' }, fold(words('research.open', { number: cards.length }),
+    h('div', { class: 'stack' }, h('p', { class: 'soft' }, words(chosen || enrols ? 'research.joinFacts' : 'research.consentFacts')), cards)));
+}
+
+/**
+ * What taking part in a study means, and the button for it; null if nobody can join it now.
+ * @param {Here} here
+ * @param {any} about
+ * @param {any[] | null} chosen
+ * @param {boolean} enrols
+ */
+function offerOf(here, about, chosen, enrols) {
   const isInExports = Boolean(chosen) || enrols;
+  const isOpen = ['open', 'approved'].includes(about.status) && Date.parse(about.end) > nowS() * 1000 && !about.leaderless;
   // A study with criteria reads no single records.
-  const open = studies.filter(({ status, end, leaderless, plan }) => ['open', 'approved'].includes(status) && Date.parse(end) > nowS() * 1000
-    && !leaderless && (isInExports || !plan.include.length));
-  const joining = (/** @type {any} */ about) => doing(async () => {
+  if (!isOpen || (!isInExports && about.plan.include.length)) return null;
+  const join = doing(async () => {
     say(words('app.signing'));
     await (chosen ? permitOnly(here, [...chosen, about]) : consentTo(here, about, enrols));
     await here.show();
     say(words(isInExports ? 'research.joined' : 'research.consented'));
   });
-  return open.length > 0 && h('div', { class: 'part', id: 'open-studies' }, fold(words('research.open', { number: open.length }),
-    h('div', { class: 'stack' }, h('p', { class: 'soft' }, words(isInExports ? 'research.joinFacts' : 'research.consentFacts')), open.map((about) =>
-      studyCard(here.names, about, [], enrols && h('p', {}, words('research.enrolFacts')),
-        sure(`join-${about.study}`, words('research.join'), words('research.joinSure'), joining(about)))))));
+  return [
+    enrols && h('p', {}, words('research.enrolFacts')),
+    sure(`join-${about.study}`, words('research.join'), words('research.joinSure'), join),
+  ];
 }
 
 /** @type {(here: Here, studies: any[]) => Promise<unknown>} */
@@ -208,8 +240,9 @@ function questions(here, isSet, rule, consents) {
  * @param {Here} here
  * @param {any} about
  * @param {Standing} standing
+ * @param {CardContext} context
  */
-function card(here, about, { takesPart, isPaused, isGranted, hasLeft, lines, consents, enrols }) {
+function card(here, about, { takesPart, isPaused, isGranted, hasLeft, hasChanged, lines }, { consents, enrols, offer, results }) {
   const [exports, reads] = [lines.filter(({ action }) => action === EXPORT), lines.filter(hasRead)];
   const leave = doing(async () => {
     say(words('app.signing'));
@@ -221,17 +254,30 @@ function card(here, about, { takesPart, isPaused, isGranted, hasLeft, lines, con
   const exported = about.plan.include.length ? 'research.exportedIf' : 'research.exported';
   const isOpen = ['open', 'approved'].includes(about.status) && !about.leaderless;
   const mayRead = !about.plan.include.length && consents.some((each) => !each.delegate && studiesOf(each).includes(about.study));
-  const isOut = hasLeft && !isGranted;
+  const isOut = hasLeft && !isGranted && !hasChanged;
   return studyCard(here.names, about, consents,
     exports.length > 0 && h('p', { class: 'received' }, h('strong', {}, words(exported, { day: day(exports.at(-1).time) }))),
     reads.length > 0 && h('p', { class: 'received' }, h('strong', {}, words('research.read', { count: reads.length, day: day(reads.at(-1).time) }))),
     !lines.length && h('p', {}, words('research.nothingYet')),
+    results && returnedResults(results),
     !isOut && !(isOpen && (takesPart || isGranted)) && h('p', {}, words('research.noMore'), ' ', isPaused && words('research.mayResume')),
+    hasChanged && offer && h('p', {}, h('strong', {}, words('research.changed'))),
+    offer,
     hasLeft && isGranted && !hasOwnConsent(consents, about.study)
       && h('p', {}, words('research.left'), ' ', isOpen && mayRead && words('research.consented')),
     isGranted && h('p', { class: 'soft' }, words('research.leaveSeen')),
     isOut ? h('p', { class: 'left' }, words('research.left'))
       : sure(`leave-${about.study}`, words('research.leave'), words(enrols ? 'research.leaveNow' : 'research.leaveSure'), leave));
+}
+
+/**
+ * Where a study's results are. The researcher has typed the place, so only a web address becomes a link.
+ * @param {{ place: string | null, time: string }} results
+ */
+function returnedResults({ place, time }) {
+  if (place === null) return h('p', { class: 'results' }, words('research.resultsClosed', { day: day(time) }));
+  const link = /^https:\/\/\S+$/.test(place) && h('a', { href: place, target: '_blank', rel: 'noopener noreferrer' }, place);
+  return h('p', { class: 'results' }, h('strong', {}, words('research.results', { day: day(time) })), ' ', link || place);
 }
 
 /**

@@ -27,6 +27,17 @@ export function studiesOf(consent) {
 }
 
 /**
+ * The studies that have changed since a consent, and need a new one.
+ * @param {any} consent
+ * @returns {string[]}
+ */
+export function changedStudiesOf(consent) {
+  /** @type {{ recipient: string, reason: string }[]} */
+  const dormant = consent.dormant_for ?? [];
+  return dormant.filter(({ reason }) => reason === 'new-version').map(({ recipient }) => recipient);
+}
+
+/**
  * Give a study a consent. One that enrols has the participation clause, and no end, so that it covers an extension.
  * @param {any} here
  * @param {{ study: string, version: number, categories: string[], end: string }} about

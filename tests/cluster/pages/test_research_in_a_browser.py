@@ -154,10 +154,11 @@ def test_under_version_7_she_takes_part_by_consent_leaves_rejoins_and_is_asked_a
         def takes_part():
             return network.ask("study", "enrolled", study, "--patient", "hedda", "--node", "north")["takes_part"]
 
-        def take_part():
+        def take_part(*, is_asked_again=False):
             open_page(phone)
-            phone.press("#open-studies summary")
-            phone.see("#open-studies", "All hospitals will see")
+            if not is_asked_again:
+                phone.press("#open-studies summary")
+            phone.see(f"[data-study={study}]" if is_asked_again else "#open-studies", "All hospitals will see")
             phone.press(f"#join-{study}")
             phone.press(f"#join-{study}-sure")
             phone.see("#said", "You take part")
@@ -176,4 +177,4 @@ def test_under_version_7_she_takes_part_by_consent_leaves_rejoins_and_is_asked_a
         assert not takes_part()
         phone.run("location.hash = '#messages'")
         phone.see("[data-message=study-changed]", "agree again")
-        take_part()
+        take_part(is_asked_again=True)
