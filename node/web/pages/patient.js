@@ -150,7 +150,9 @@ async function explainRefusal(me, patient, place) {
   const found = await post(me, '/v1/patient-names/show', { patients: [patient], details: true }).catch(() => ({}));
   if (found.cannot_answer) place.querySelector('#ask-patient')?.replaceWith(words('patient.cannotAnswer'));
   if (found.access_ended) place.querySelector('h2').textContent = words('patient.accessEnded', { time: time(found.access_ended) });
-  if (found.visit_ended) {
+  // Name what ended last. After the end of a consent, the advice to register a visit would lead around the patient's decision.
+  const hasConsentEndedLast = found.access_ended && found.access_ended >= found.visit_ended;
+  if (found.visit_ended && !hasConsentEndedLast) {
     place.querySelector('h2').replaceWith(h('h2', {}, words('patient.visitEnded', { day: birthday(found.visit_ended) })), h('p', {}, words('patient.followUp')));
   }
 }

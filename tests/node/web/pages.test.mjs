@@ -492,6 +492,37 @@ test('a code that is cut off is refused where it was typed', async () => {
   assert.match(document.getElementById('heard').textContent, /a part of it is missing/);
 });
 
+test('a patient sees each ground of a reader, also her own consent', async () => {
+  const row = async (...lines) => {
+    const answers = { ...own, '/v1/status': status, ...listing(...lines.map((line) => ({ ...LINE, ...line }))) };
+    return (await page('seen', answers)).all('article')[0];
+  };
+  const both = await row({ consent: 'c-1', height: 2 }, { ground: 'treatment', category: 'medication', record: 'r-2', height: 2 });
+  assert.match(both.all('p').map(({ wording }) => wording).join(), /With your consent,In a treatment/);
+  assert.match(both.all('li').map(({ wording }) => wording).join(), /laboratory results, With your consent.*medicines, In a treatment/);
+  assert.doesNotMatch((await row({ consent: null, purpose: 'FAMRQT' })).wording, /With your consent/);
+  assert.doesNotMatch((await row({ consent: 'c-1', state: 'denied', code: 'consent.denied' })).wording, /With your consent/);
+});
+
+test('a refused clinician is told what ended last, the consent or the visit', async () => {
+  const refusal = async (ended) => {
+    const drawing = await page('patient', {
+      '/v1/status': status,
+      '/v1/records': () => Response.json({ code: 'http.not_yours' }, { status: 403 }),
+      '/v1/patient-names/show': { patients: [{ patient: 'did:key:uma', name: 'Uma Roy' }], unanswered: [], ...ended },
+      '/v1/people/did:key:uma': { kind: 'patient' },
+    }, { argument: 'did:key:uma' });
+    await new Promise((resolve) => { setTimeout(resolve, 50); });
+    return drawing.all('[id=not-let-in]')[0].wording;
+  };
+  const consent = { access_ended: '2026-05-01T10:00:00Z' };
+  for (const day of ['2026-04-28', '2026-05-01']) {
+    assert.match(await refusal({ ...consent, visit_ended: day }), /^Your access by consent ended on 1 May 2026(?!.*new visit)/);
+  }
+  assert.match(await refusal({ ...consent, visit_ended: '2026-05-02' }), /^The last visit ended on 2 May 2026.*new visit/);
+  assert.match(await refusal({ visit_ended: '2026-04-28' }), /^The last visit ended on 28 April 2026.*new visit/);
+});
+
 test('a clinician sees what they did, each patient by name', async () => {
   const line = { ...LINE, actor: PIA, patient: 'did:key:uma-uma' };
   const earlier = { ...line, time: '2026-05-01T08:00:00Z' };

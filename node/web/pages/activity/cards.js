@@ -73,6 +73,13 @@ const allowsSince = ({ time: given, provision: { categories, records } }, refuse
   given > line.time && (!categories.length || categories.includes(line.category)) && (!records.length || records.includes(line.record)));
 
 /**
+ * What has permitted a read, unless that was an emergency, or the reader acts for the patient.
+ * @param {Line} line
+ * @returns {string | null}
+ */
+const basisOf = (line) => line.ground ?? (line.consent && cameOf(line, '') === 'read' ? 'consent' : null);
+
+/**
  * On what ground somebody acted and whether they still may, as sentences; and what the patient can do about it.
  * @param {any} here
  * @param {Visit} visit
@@ -92,7 +99,7 @@ function standingOf(here, visit) {
   const ended = !isLetIn && !grounds.length && !isHelper && !wasRefused && !isEmergencyRead(visit) && allowing.map(endOf).sort().at(-1);
   const stopAt = `#allowed/${encodeURIComponent(actor)}`;
   const notes = [
-    ...grounds.map((ground) => words(`ground.${ground}`)),
+    ...[...new Set(lines.map(basisOf))].filter(Boolean).map((basis) => words(`ground.${basis}`)),
     ...new Set(lines.filter((line) => came === 'read' && !line.ground && !isEmergencyRead(visit)).map(({ purpose }) => `readFor.${purpose}`).filter(hasWords).map((key) => words(key))),
     isRefusedOpening(/** @type {any} */ (first)) && words('activity.fromLog', { hospital: names.hospital(first.member) }),
     isEmergencyRead(visit) && words('seen.byEmergency'),
@@ -170,7 +177,7 @@ export function teamRow(here, { member, people }, isUnfolded) {
  * @param {Line[]} lines
  */
 export function timeRows(here, lines) {
-  const groups = together(lines, (/** @type {Line} */ { emergency, ground, height, line }) => line ?? `${height} ${ground ?? emergency}`);
+  const groups = together(lines, (/** @type {Line} */ each) => each.line ?? `${each.height} ${basisOf(each) ?? each.emergency}`);
   return rows(groups, (/** @type {Line[]} */ same) => h('li', {}, same[0].line ? logRow(here, same) : blockRow(here, same)));
 }
 
@@ -197,8 +204,9 @@ function logRow({ looks }, same) {
  */
 function blockRow(here, same) {
   const [line] = same;
-  const { record, emergency, ground, transaction } = line;
+  const { record, emergency, transaction } = line;
+  const basis = basisOf(line);
   const isOneCall = here.offers('receipt') && same.every((each) => each.transaction === transaction);
-  return html`${timeAnd(line.time, [record && words('activity.kinds', { what: kindsOf(same) }), emergency && words('seen.inEmergency'), ground && words(`ground.${ground}`)])}
+  return html`${timeAnd(line.time, [record && words('activity.kinds', { what: kindsOf(same) }), emergency && words('seen.inEmergency'), basis && words(`ground.${basis}`)])}
     ${isOneCall ? html`<a class="to-receipt" href="#receipt/${transaction}">${words('seen.proof')}</a>` : blockLink(here, line)}`;
 }
