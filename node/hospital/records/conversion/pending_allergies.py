@@ -70,11 +70,12 @@ class PendingAllergies:
         if not isinstance(person, Patient) or (person.newest_record == checked.newest and not checked.waiting):
             return ""
         checked = await in_thread(self._check, patient, checked, reads_only=True)
-        if checked.waiting and await in_thread(self._has_opted_out, patient, reads_only=True):
-            return ""  # An opt-out is silent.
-        if checked.waiting and not await in_thread(self._may_convert, patient, reads_only=True):
-            self._checked.put(patient, checked._replace(started=()))
-            return "refused"
+        if checked.waiting:
+            if await in_thread(self._has_opted_out, patient, reads_only=True):
+                return ""  # An opt-out is silent.
+            if not await in_thread(self._may_convert, patient, reads_only=True):
+                self._checked.put(patient, checked._replace(started=()))
+                return "refused"
         pending = self._worker.pending
         self._worker.enqueue(*(each for each in checked.waiting if each not in pending and each not in checked.started))
         checked = checked._replace(started=checked.waiting)
