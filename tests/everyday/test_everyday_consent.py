@@ -247,6 +247,16 @@ def test_her_page_shows_where_the_returned_results_are(trial):
         assert "https://south.example/r/1" in page("ada", trial.study)
 
 
+def test_she_can_leave_a_study_while_its_results_cannot_be_fetched(trial):
+    trial.join("ada")
+
+    with research_page(trial.network) as page:
+        card = page("ada", trial.study, failing="/participants/")
+
+    assert "could not check whether it has sent you its results" in card
+    assert "Stop taking part" in card
+
+
 def test_an_extension_keeps_the_number_of_participants(trial):
     def count():
         return trial.operate(f"study show {trial.study}")["participants"]

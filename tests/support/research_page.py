@@ -15,12 +15,14 @@ from tests.support.source_tree import ROOT
 def research_page(network: Operated) -> Iterator[Callable[..., str]]:
     """Yield a function that opens the page, and returns what it says about a study.
 
-    With ``sharing``, it opens the study's row of the page Sharing instead.
+    With ``sharing``, it opens the study's row of the page Sharing instead. Paths with ``failing`` in them fail.
     """
     command = [require_nodejs(), ROOT / "tests/node/web/research_page.mjs"]
     wallet = Wallet(network.folder / "wallet")
 
-    def read(patient: str, study: str, node: str = "south", delegate: str = "", *, sharing: bool = False) -> str:
+    def read(
+        patient: str, study: str, node: str = "south", delegate: str = "", *, sharing: bool = False, failing: str = ""
+    ) -> str:
         request = {
             "socket": str(network.folder / node / "run" / "node.sock"),
             "chainId": network.chain.genesis.chain_id.hex(),
@@ -28,6 +30,7 @@ def research_page(network: Operated) -> Iterator[Callable[..., str]]:
             "patient": wallet.did_of(patient),
             "study": study,
             "sharing": sharing,
+            "failing": failing,
         }
         print(json.dumps(request), file=process.stdin, flush=True)
         return json.loads(process.stdout.readline())

@@ -11,7 +11,7 @@ import { choice, doing, h, lead, nothing, part, say, several, summary as fold, s
  * @typedef {import('../js/research.js').Answers} Answers
  * @typedef {{ me: any, patient: string, network: any, names: any, show: () => Promise<void> }} Here
  * @typedef {{ takesPart: boolean, isPaused: boolean, isGranted: boolean, hasLeft: boolean, hasChanged: boolean, lines: any[] }} Standing
- * @typedef {{ consents: any[], enrols: boolean, offer: unknown, results: Awaited<ReturnType<typeof fetchResults>> }} CardContext
+ * @typedef {{ consents: any[], enrols: boolean, offer: unknown, results: unknown }} CardContext
  */
 
 const EXPORT = 'export-for-study';
@@ -67,7 +67,7 @@ export async function show(here) {
   const cards = await Promise.all(own.map(async ({ about, ...itsStanding }) => {
     const { study } = about;
     const mayAsk = itsStanding.lines.length > 0 || knownToNode.includes(study);
-    const results = mayAsk ? await fetchResults(me, study, rawId(LETTERS.study, study)) : null;
+    const results = mayAsk && await resultsLine(me, study);
     const offer = asking.includes(about) && offerOf(here, about, chosen, enrols);
     return card(here, about, itsStanding, { consents: standing, enrols, offer, results });
   }));
@@ -259,7 +259,7 @@ function card(here, about, { takesPart, isPaused, isGranted, hasLeft, hasChanged
     exports.length > 0 && h('p', { class: 'received' }, h('strong', {}, words(exported, { day: day(exports.at(-1).time) }))),
     reads.length > 0 && h('p', { class: 'received' }, h('strong', {}, words('research.read', { count: reads.length, day: day(reads.at(-1).time) }))),
     !lines.length && h('p', {}, words('research.nothingYet')),
-    results && returnedResults(results),
+    results,
     !isOut && !(isOpen && (takesPart || isGranted)) && h('p', {}, words('research.noMore'), ' ', isPaused && words('research.mayResume')),
     hasChanged && offer && h('p', {}, h('strong', {}, words('research.changed'))),
     offer,
@@ -272,9 +272,18 @@ function card(here, about, { takesPart, isPaused, isGranted, hasLeft, hasChanged
 
 /**
  * Where a study's results are. The researcher has typed the place, so only a web address becomes a link.
- * @param {{ place: string | null, time: string }} results
+ * @param {any} me
+ * @param {string} study
  */
-function returnedResults({ place, time }) {
+async function resultsLine(me, study) {
+  let results;
+  try {
+    results = await fetchResults(me, study, rawId(LETTERS.study, study));
+  } catch {
+    return h('p', { class: 'results' }, words('research.resultsUnknown')); // She must still be able to leave the study.
+  }
+  if (!results) return null;
+  const { place, time } = results;
   if (place === null) return h('p', { class: 'results' }, words('research.resultsClosed', { day: day(time) }));
   const link = /^https:\/\/\S+$/.test(place) && h('a', { href: place, target: '_blank', rel: 'noopener noreferrer' }, place);
   return h('p', { class: 'results' }, h('strong', {}, words('research.results', { day: day(time) })), ' ', link || place);

@@ -16,14 +16,15 @@ const { Names } = await load('pages/names.js');
 const { show } = await load('pages/research.js');
 const { show: showSharing } = await load('pages/allowed.js');
 
-const fetchFrom = (socketPath) => async (path) => {
+const fetchFrom = (socketPath, failing) => async (path) => {
+  if (failing && path.includes(failing)) return Response.json({ code: 'node.busy' }, { status: 500 });
   const response = await new Promise((resolve, reject) => { get({ socketPath, path, agent: false }, resolve).on('error', reject); });
   return new Response(await buffer(response), { status: response.statusCode });
 };
 
 for await (const line of createInterface({ input: process.stdin })) {
-  const { socket, chainId, keyFile, patient, study, sharing } = JSON.parse(line);
-  globalThis.fetch = fetchFrom(socket);
+  const { socket, chainId, keyFile, patient, study, sharing, failing } = JSON.parse(line);
+  globalThis.fetch = fetchFrom(socket, failing);
   const me = await openKeyFile(readFileSync(keyFile, 'utf8'), '');
   const here = { me, patient, network: { chainId: unhex(chainId) }, names: new Names(me, []), offers: () => true, argument: study };
   const cards = sharing ? [drawn(await showSharing(here))] : drawn(await show(here)).all(`[data-study="${study}"]`);
