@@ -13,6 +13,8 @@ from caretrace.protocol.people import IdentityEvidence
 NameText = Annotated[str, Meta(max_length=401)]
 """Has room for a given and a family name of 200 characters each."""
 Reason = Annotated[str, Meta(max_length=512, pattern=r"\S")]
+PATIENTS_MAX = 100
+"""How many patients one request for names may have."""
 
 
 class OneNumber(Struct, frozen=True):
@@ -113,6 +115,13 @@ class NameSearch(Struct, forbid_unknown_fields=True):
     for_consent: bool = False
 
 
+class PatientsToName(Struct, forbid_unknown_fields=True):
+    """The DIDs of the patients whose names somebody wants. ``details`` adds sex, MRN and death."""
+
+    patients: Annotated[tuple[ShortText, ...], Meta(max_length=PATIENTS_MAX)]
+    details: bool = False
+
+
 class SearchesQuestion(Struct, frozen=True, omit_defaults=True):
     """Filters the search log: by the MRN of a patient who was found, and by first and last day."""
 
@@ -135,7 +144,7 @@ OTHER_FILES = Operation("GET /v1/patient-files/other-files", OfPatient, answers.
 SEPARATE_FILES = Operation("POST /v1/patient-files/separations", Separation, answers.OtherFileList)
 NAME_PATIENT = Operation("POST /v1/patient-names", TypedName, answers.PatientMatch)
 FIND_PATIENTS = Operation("POST /v1/patient-names/find", NameSearch, answers.PatientMatches)
+SHOW_NAMES = Operation("POST /v1/patient-names/show", PatientsToName, answers.PatientMatches)
 SEARCHES = Operation("GET /v1/patient-names/searches", SearchesQuestion, answers.PatientSearchNotes)
 REGISTER_FILE = Endpoint("POST /v1/patient-files")
 COMPARE_NUMBERS = Endpoint("POST /v1/patient-numbers")
-SHOW_NAMES = Endpoint("POST /v1/patient-names/show")

@@ -2,13 +2,11 @@
 
 from collections.abc import Iterable
 
-from caretrace.answers.patient_names import PatientMatches
 from caretrace.client.errors import CareTraceError
+from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
-from caretrace.operations.patient_names import SHOW_NAMES
+from caretrace.operations.patient_names import PATIENTS_MAX, SHOW_NAMES, PatientsToName
 from cli.layout import format_mrn
-
-_PATIENTS_PER_REQUEST = 100
 
 
 def fetch_patient_labels(session: Session, dids: Iterable[str]) -> dict[str, str]:
@@ -18,10 +16,10 @@ def fetch_patient_labels(session: Session, dids: Iterable[str]) -> dict[str, str
     """
     labels = {did: session.wallet.shown(did) for did in dids}
     unnamed = [did for did in labels if did not in session.wallet.names_by_did]
-    for start in range(0, len(unnamed), _PATIENTS_PER_REQUEST):
-        request = {"patients": unnamed[start : start + _PATIENTS_PER_REQUEST]}
+    for start in range(0, len(unnamed), PATIENTS_MAX):
+        request = PatientsToName(tuple(unnamed[start : start + PATIENTS_MAX]))
         try:
-            found = session.node.post(SHOW_NAMES.path(), request, PatientMatches)
+            found, _ = call_operation(session, SHOW_NAMES, request)
         except CareTraceError:
             break  # The list of a recall must not fail for lack of MRNs.
         for each in found.patients:

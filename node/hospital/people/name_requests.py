@@ -6,7 +6,7 @@ from typing import Annotated
 import msgspec
 import trio
 
-from caretrace.operations.patient_names import NameText
+from caretrace.operations.patient_names import PATIENTS_MAX, NameText
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from node.formats.fhir.patient_matching import (
     CONTACTS_MAX,
@@ -24,7 +24,6 @@ from node.ledger.contracts.signers import enrolment_refusal_code
 
 # A clinician at a bedside waits for this.
 REQUEST_TIMEOUT_S = 3.0
-PATIENTS_MAX = 100
 
 
 class PatientQuery(Value, frozen=True):

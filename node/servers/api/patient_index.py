@@ -48,7 +48,7 @@ from node.hospital.member.threads import in_thread
 from node.hospital.people.demographics_store import PatientWithDemographics
 from node.hospital.people.identity_rules import compare
 from node.hospital.people.mrn_index import ChangeAttribution
-from node.hospital.people.name_requests import PATIENTS_MAX, MatchedPatient, PatientQuery, is_clinician
+from node.hospital.people.name_requests import MatchedPatient, PatientQuery, is_clinician
 from node.hospital.people.search_log import SearchLogEntry, SearchLogError
 from node.hospital.people.search_quotas import PatientSearchError
 from node.hospital.people.unclaimed import PatientRegistrationError
@@ -419,13 +419,6 @@ NOTES_MAX = 10_000
 _DAYS_SHOWN = 30
 
 
-class PatientsToName(msgspec.Struct, forbid_unknown_fields=True):
-    """The DIDs of the patients whose names somebody wants. ``details`` adds sex, MRN and death."""
-
-    patients: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=PATIENTS_MAX)]
-    details: bool = False
-
-
 def _days_later(day: date, days: int) -> date:
     return date.fromordinal(min(max(1, day.toordinal() + days), date.max.toordinal()))
 
@@ -643,16 +636,16 @@ class PatientNameRoutes:
         return shown
 
     @route(
-        "POST /v1/patient-names/show",
+        operations.SHOW_NAMES.name,
         reveals=DisclosureLevel.IDENTITY,
         people=authorization.allow_anyone_filtered,
         with_login="any app",
         offices=[OFFICER],
-        body=JSON.of(PatientsToName),
+        body=JSON.of(operations.PatientsToName),
     )
     async def show(self, request: Request) -> PatientMatches:
         """The names and birth dates of ``patients``, as far as they are known and the caller may learn them."""
-        wanted = await read_body(request, PatientsToName)
+        wanted = await read_body(request, operations.PatientsToName)
         dids = [parse_did_param(each, "patients") for each in wanted.patients]
         context: AuthorizationContext | None = request.scope.get("asked")
         own = [each for each in dids if context is None or context.is_trusted_by(each)]
