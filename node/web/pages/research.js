@@ -63,10 +63,13 @@ export async function show(here) {
   // A study that she has not left asks for her consent on its own card, where she looks for it.
   const asking = own.filter(({ isGranted, hasLeft, hasChanged }) => hasChanged || !(isGranted || hasLeft))
     .map(({ about }) => about).filter((about) => others.includes(about));
-  const knownToNode = [...said.studies.map((/** @type {any} */ { study }) => study), ...said.paused ?? [], ...granted, ...changed];
+  // Only participants get results, and a consent to single records does not make her one.
+  /** @type {{ study: string }[]} */
+  const participations = [...said.studies, ...said.by_consent ?? []];
+  const knownToNode = [...participations.map(({ study }) => study), ...said.paused ?? [], ...changed];
   const cards = await Promise.all(own.map(async ({ about, ...itsStanding }) => {
     const { study } = about;
-    const mayAsk = itsStanding.lines.length > 0 || knownToNode.includes(study);
+    const mayAsk = itsStanding.lines.some((line) => line.action === EXPORT || !line.consent) || knownToNode.includes(study);
     const results = mayAsk && await resultsLine(me, study);
     const offer = asking.includes(about) && offerOf(here, about, chosen, enrols);
     return card(here, about, itsStanding, { consents: standing, enrols, offer, results });
