@@ -118,7 +118,7 @@ def test_her_pages_name_a_duplicate_until_the_desk_has_moved_its_records(town, d
         phone.run("location.hash = '#seen'")
         phone.press("#checked summary")
         assert "Another account" not in phone.see("#checked", "No entry is missing")
-        phone.see("main", "opened your records without asking you")
+        phone.see("main", "Opened your records in an emergency")
         phone.run("location.hash = '#allowed'")
         phone.press("#close-file summary")
         phone.see("#not-erased", "This erases only this health record")
