@@ -15,7 +15,7 @@ from starlette.responses import Response
 
 from caretrace.keys.did import is_did
 from node.formats.fhir.elements import URI_SYSTEM, without_empty_elements
-from node.formats.fhir.mrn import Mrn, is_resource_id
+from node.formats.fhir.mrn import DESK_SYSTEM, Mrn, is_resource_id
 from node.formats.fhir.patient_matching import (
     group_same_people,
     merge_links_of,
@@ -495,17 +495,31 @@ async def read_patient(request: FhirRequest) -> Response:
 async def search_patients(request: FhirRequest) -> Response:
     """Find patients by their MRNs, or by the ids of the resources."""
     identifiers = request.search.any_of("identifier")
-    if system := request.configuration.mrn_system:
-        # Only here is a bare MRN taken for this hospital's, because the response shows who has it.
-        identifiers = [each if "|" in each or is_did(each) else f"{system}|{each}" for each in identifiers]
     ids = request.search.any_of("_id")
     if not identifiers and not ids:
         raise ProblemError(400, "fhir.not_enforced", "give an identifier: patients are not listed", field="identifier")
     by_id = [await find_patient(request, id=each) for each in ids]
-    by_mrn = [await _find_identified(request, each, national="true") for each in identifiers]
+    by_mrn = [await _find_searched(request, each) for each in identifiers]
     found = [each for each in dict.fromkeys(by_id if ids else by_mrn) if each and (not identifiers or each in by_mrn)]
     shown = [] if request.search.only_counts else [await build_patient_resource(request, each) for each in found]
     return fhir_response(build_searchset(request.base, request.search, shown, total=len(found)))
+
+
+async def _find_searched(request: FhirRequest, identifier: str) -> LocalPatient | None:
+    """Return the patient with an identifier of a search for Patients.
+
+    Only here is a bare MRN taken for this hospital's, because the response shows who has it.
+    """
+    if "|" in identifier or is_did(identifier):
+        return await _find_identified(request, identifier, national="true")
+    if system := request.configuration.mrn_system:
+        return await _find_identified(request, f"{system}|{identifier}", national="true")
+    if typed := await _find_identified(request, f"{DESK_SYSTEM}|{identifier}"):
+        return typed
+    # A file may have brought this MRN with any system, so an empty result could be false.
+    detail = f"{identifier[:100]}: no chart is found by this MRN without its system"
+    hint = "search by identifier=SYSTEM|VALUE, or have the operator set patient_number_system"
+    raise ProblemError(400, "fhir.not_enforced", detail, hint=hint)
 
 
 async def _find_identified(request: FhirRequest, identifier: str, **more: str) -> LocalPatient | None:
