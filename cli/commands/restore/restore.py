@@ -42,6 +42,7 @@ Enter these again before staff use the node:
   patients' names and MRNs, and the desk's decisions about them
   opt-outs and protections: until then, these charts may be shared
   withdrawals of records
+  names of staff, the hospital's contact, and texts of studies: see staff list
   changes to settings: a sender or program that was removed has access again
 Also lost: labels of new containers, terms of sales, access log entries and reviews, \
 patients' messages and changes of e-mail addresses, and new keys of labels and of staff."""
