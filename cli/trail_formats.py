@@ -108,7 +108,7 @@ _COLUMNS: dict[str, Callable[[Session, AnnotatedTrailEntry], object]] = {
     "RECORD": lambda _, line: short_id(line.record),
     "CATEGORY": lambda _, line: line.category,
     "PURPOSE": lambda _, line: format_purpose(line.purpose or ""),
-    "ABOUT": lambda _, line: short_id(line.case or line.record),
+    "ABOUT": lambda _, line: short_id(line.record or line.case),
     "CONSENT": lambda _, line: short_id(line.consent),
     "OUTCOME": lambda session, line: (
         _delegation(session.wallet, line) or _agreement(session, line) or format_outcome(line, hospital_zone(session))

@@ -93,7 +93,13 @@ def check_staff_name_or_contact(text: str) -> str:
 def _staff_output(session: Session, found: StaffNames, fields: Json) -> CommandResult:
     rows = [[name, session.wallet.names_by_did.get(did, did)] for did, name in found.names.items()]
     about = format_fields([("member", found.member), ("hospital", found.hospital), ("contact", found.contact)])
-    people = format_table(["NAME", "PRACTITIONER"], rows, "there are no names yet: caretrace staff name WHO NAME")
+    if found.member == session.status.member:
+        empty = "there are no names yet: caretrace staff name WHO NAME"
+    elif session.view.only_for:
+        empty = "the names of another hospital's people are left out"
+    else:
+        empty = f"this node has no names from {found.member}"
+    people = format_table(["NAME", "PRACTITIONER"], rows, empty)
     sentence = f"Patients see {found.member} as {found.hospital or found.member}."
     return CommandResult(fields, f"{about}\n\n{people}").with_sentence(
         sentence, found.contact and f"they can ask: {found.contact}", body=people, mark=None

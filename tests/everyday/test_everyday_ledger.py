@@ -180,6 +180,44 @@ def test_an_auditor_lists_the_emergencies_of_other_hospitals_each_once(network: 
         assert [each["case"] for each in network.ask(*listing, "--whole-ledger", *more)["cases"]] == [second, first]
 
 
+def test_a_finding_names_the_record_that_was_read_in_an_emergency(network: RunningNetwork, reads) -> None:
+    ida = ("--as", "ida", "--node", "west")
+    opening = ("access", "emergency", "--patient", "olga", "--reason", "OVRER", "--words", "unconscious")
+    case = network.ask(*opening, *ida)["case"]
+    record = network.ask("record", "get", "--patient", "olga", "--case", case, "--out", "urgent.json", *ida)["record"]
+    network.settle()
+
+    findings = network.run("audit", "member", "--node", "east").stdout.splitlines()
+
+    (read,) = (line for line in findings if "ETREAT" in line)
+    assert record[:12] in read
+    assert any(case[:12] in line for line in findings)
+
+
+def test_an_auditor_without_keys_names_another_hospitals_physician(network: RunningNetwork, reads, tmp_path) -> None:
+    network.ask("staff", "name", "ben", "Dr Ben Osei", "--node", "south")
+    auditor = (*at(network, "east"), "--wallet", str(tmp_path))
+    until(lambda: network.ask("staff", "list", "south", "--whole-ledger", *auditor)["names"])
+    (did,) = network.ask("staff", "list", "south", "--whole-ledger", *auditor)["names"]
+
+    for command, field in (
+        (("audit", "practitioner"), "entries"),
+        (("access", "list", "--practitioner"), "accesses"),
+    ):
+        expected = network.ask(*command, did, "--whole-ledger", *auditor)[field]
+        assert expected
+        for typed in ("Dr Ben Osei", f"did:..{did[-8:]}"):
+            assert network.ask(*command, typed, "--whole-ledger", *auditor)[field] == expected
+    assert "add --whole-ledger" in network.run("audit", "practitioner", "Dr Ben Osei", *auditor).stderr
+    assert "no names yet" not in network.run("staff", "list", "south", *auditor).stdout
+
+    network.ask("staff", "name", "ida", "Dr Ben Osei", "--node", "west")
+    until(lambda: network.ask("staff", "list", "west", "--whole-ledger", *auditor)["names"])
+    namesakes = network.run("audit", "practitioner", "Dr Ben Osei", "--whole-ledger", *auditor)
+    assert f"{did} (south)" in namesakes.stderr
+    assert network.ask("audit", "practitioner", "Dr Ben Osei", "--node", "south")["entries"]
+
+
 def test_an_auditor_compares_exported_blocks_with_another_members(network: RunningNetwork) -> None:
     network.ask("ledger", "export", "--blocks", "blocks", "--node", "west")
     network.settle()

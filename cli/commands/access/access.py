@@ -106,7 +106,7 @@ def list_accesses(
         raise usage_error("choose --patient or --practitioner", "--patient PATIENT or --practitioner WHO")
     question = AccessesQuestion(
         patient=find_did(session, patient_name) if patient_name else None,
-        practitioner=find_practitioner(session, practitioner_name) if practitioner_name else None,
+        practitioner=find_practitioner(session, practitioner_name, of_any_member=True) if practitioner_name else None,
         from_=None if from_s is None else rfc3339_from_ms(from_s * 1000),
         to=None if until_s is None else rfc3339_from_ms(until_s * 1000 + 999),  # A second includes its end.
         fold=not is_whole,

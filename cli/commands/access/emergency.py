@@ -272,7 +272,7 @@ def list_emergencies(
         raise usage_error("choose whose emergencies to list", "give only one of --patient, --practitioner, --member")
     question = EmergenciesQuestion(
         patient=find_did(session, patient_name) if patient_name else None,
-        practitioner=find_practitioner(session, practitioner_name) if practitioner_name else None,
+        practitioner=find_practitioner(session, practitioner_name, of_any_member=True) if practitioner_name else None,
         member=member,
         open=is_open,
     )

@@ -322,7 +322,7 @@ def show_practitioner_trail(
 
     These are the ledger's entries. caretrace officer person also shows accesses in the hospital's own systems.
     """
-    path = PRACTITIONER_TRAIL.path(did=find_practitioner(session, who))
+    path = PRACTITIONER_TRAIL.path(did=find_practitioner(session, who, of_any_member=True))
     return _trail_output(session, _fetch_trail(session, path, period_query(**bounds), without), form, OF_PRACTITIONER)
 
 
