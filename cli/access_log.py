@@ -671,8 +671,8 @@ def _proof_of(access_event: _AccessEvent) -> str:
     return f"line {access_event.line}{' (not sealed)' if access_event.seal is None else ''}"
 
 
-def _coverage(session: Session, found: PatientAccessReport, *, is_short: bool = False) -> Iterator[str]:
-    """Say which trails and logs the list covers, and what was checked of the logs."""
+def _trail_coverage(session: Session, found: PatientAccessReport, *, is_short: bool) -> Iterator[str]:
+    """Say what the entries from the ledger cover."""
     if not found.patients:
         yield "This number has no key, so nobody can read its records through CareTrace."
     elif len(found.patients) > 1 or not is_short:
@@ -683,6 +683,13 @@ def _coverage(session: Session, found: PatientAccessReport, *, is_short: bool = 
         yield "Some accesses may be hidden from you."
     if not found.is_whole:
         yield "This node lacks old blocks. Ask the node of another member for earlier accesses."
+    if any(name_export(each).get("action") == EXPORT_ACTION for each in found.entries):
+        yield "An export's entry covers all that the study fetches in the next 24 hours, also records added meanwhile."
+
+
+def _coverage(session: Session, found: PatientAccessReport, *, is_short: bool = False) -> Iterator[str]:
+    """Say which trails and logs the list covers, and what was checked of the logs."""
+    yield from _trail_coverage(session, found, is_short=is_short)
     for each in _relevant(found.logs):
         hospital = each.hospital or each.member
         whose = f" for {session.wallet.shown(each.patient or '')}" if len(found.patients) > 1 else ""

@@ -1,11 +1,14 @@
 """Everyday work in research: a researcher, an ethics board, participants, and staff who come and go."""
 
+import json
+
 import pytest
 
 from node.ledger.views.index import LedgerIndex
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS
 from tests.support.operated_nodes import operated
 from tests.support.research_page import research_page
+from tests.support.studies import result
 from tests.support.terminal import as_if_in_a_terminal, on_screen
 from tests.support.trials import BY_RULE, RESULTS, Trial
 
@@ -140,6 +143,23 @@ def test_her_trail_names_the_study_that_got_her_records(trial):
 
     assert f"export for study {trial.study[:12]}" in screen(trial, "audit patient ada")
     assert "exported 6 under this version" in screen(trial, f"study show {trial.study}")
+
+
+def test_her_trail_says_that_an_export_also_covers_records_added_after_its_entry(trial):
+    trial.network.ask("key", "new", "ivy", "--no-passphrase")
+    trial.do("patient register", "ivy")
+    trial.join("ivy")
+    assert "24 hours" not in screen(trial, "audit patient ivy")
+    trial.export()
+    path = trial.network.folder / "later.json"
+    path.write_text(json.dumps(result("ivy", 23.0)))
+    trial.operate(f"record add {path} --patient ivy --category laboratory")
+
+    trial.export()
+
+    assert 23.0 in trial.values()
+    for options in ("", "--prove"):
+        assert "next 24 hours, also records added meanwhile" in screen(trial, f"audit patient ivy {options}")
 
 
 def test_whoever_takes_over_is_reminded_whom_participants_ask(trial):
