@@ -114,8 +114,12 @@ def screen(trial, words):
     return " ".join(on_screen(trial.network, f"{words} --node south").split())
 
 
+def notes(trial, words):
+    return trial.network.run(*words.split(), "--node", "south").stderr
+
+
 def amendment_notes(trial, options, who="ren"):
-    return trial.network.run(*f"study amend {trial.study} {options} --as {who} --node south".split()).stderr
+    return notes(trial, f"study amend {trial.study} {options} --as {who}")
 
 
 def test_a_second_amendment_names_what_it_drops_of_the_waiting_one(trial):
@@ -160,6 +164,27 @@ def test_her_trail_says_that_an_export_also_covers_records_added_after_its_entry
     assert 23.0 in trial.values()
     for options in ("", "--prove"):
         assert "next 24 hours, also records added meanwhile" in screen(trial, f"audit patient ivy {options}")
+
+
+def test_the_board_is_told_that_the_leader_of_a_paused_study_has_left(trial):
+    missing = "its leader is not enrolled for research by south now"
+    trial.enrol("ingrid", "researcher")
+    trial.amend(who="ingrid")
+    trial.do(f"study stop {trial.study}", "board")
+    trial.do(f"study amend {trial.study} --until 90d", "ingrid")
+    assert missing not in screen(trial, f"study show {trial.study}")
+
+    trial.operate("practitioner revoke ingrid")
+
+    running, _, waiting = screen(trial, f"study show {trial.study}").partition("waits for approval")
+    assert "is stopped." in running
+    assert missing in running
+    assert missing in waiting
+    approve = f"study approve {trial.study} --protocol {trial.protocol} --as board --yes"
+    assert f"gets no data: {missing}" in notes(trial, approve)
+    assert f"{trial.study[:12]} gets no data" in notes(trial, "study list --limit 1")
+    trial.amend(who="ren")
+    assert missing not in notes(trial, "study list --limit 1")
 
 
 def test_whoever_takes_over_is_reminded_whom_participants_ask(trial):

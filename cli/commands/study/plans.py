@@ -61,6 +61,11 @@ def parse_criteria(typed: Sequence[str], categories: Sequence[str]) -> tuple[tup
     return criteria
 
 
+def format_missing_leader(version: Study) -> str:
+    """Say why a version that is ``leaderless`` gets no data."""
+    return f"its leader is not enrolled for research by {version.member} now"
+
+
 def format_amendment(session: Session, study: Study) -> str:
     """Say who would lead a study after its pending amendment, what changes, and who stays in it."""
     amendment = study.amendment
@@ -84,6 +89,8 @@ def format_amendment(session: Session, study: Study) -> str:
     new = facts(amendment)
     rows = {"led by": new["led by"]}
     rows |= {name: f"{new[name]} (was: {old[name]})" for name in new if new[name] != old[name]}
+    if amendment.leaderless:
+        rows["warning"] = format_missing_leader(amendment)
     rows["consents"] = "participants must agree again" if study.asks_again else "those to take part stay"
     rows["rules"] = "are matched again; one that names this study must be set again"
     resumes = ", and resumes the study" if study.status in ("stopped", "over") else ""

@@ -11,7 +11,7 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.entries import ConsentEntry, StudyEntry
 from node.ledger.contracts.policy import PolicyRequest, RecordFacts, decide_as_holder, evaluate_consents
-from node.ledger.contracts.study_export import researcher_of, study_refusal_code
+from node.ledger.contracts.study_export import leader_enrolment_refusal_code, researcher_of, study_refusal_code
 
 _NEITHER_RESEARCHERS_NOR_CLINICIANS = ("clerk", "ethics-board")
 
@@ -21,6 +21,11 @@ def study_data_refusal_code(state: StateReader, study: StudyEntry, time_s: int) 
     if code := study_refusal_code(state, study, time_s):
         return code
     return leader_role_refusal_code(state, study)
+
+
+def is_leaderless(state: StateReader, study: StudyEntry, time_s: int) -> bool:
+    """Tell whether the researcher of a study's version could get no data, even if that version were open."""
+    return bool(leader_enrolment_refusal_code(state, study, time_s) or leader_role_refusal_code(state, study))
 
 
 def leader_role_refusal_code(state: StateReader, study: StudyEntry) -> str:
