@@ -1,5 +1,6 @@
 """A pharmacist issues a device to the theatre, a nurse records it, and its patient sees it."""
 
+import csv
 import json
 
 import pytest
@@ -8,6 +9,7 @@ from benchmarks.cluster.measure_dispensing import code_of, open_counter
 from tests.support.browser import browsing
 from tests.support.fixtures.delegates_in_a_browser_fixtures import sign_in
 from tests.support.fixtures.pages_in_a_browser_fixtures import DESKTOP, check
+from tests.support.patience import until
 from tests.support.product_ledger import GTIN
 from tests.support.running_network import running_network
 
@@ -25,7 +27,7 @@ def test_a_device_goes_from_the_pharmacy_through_the_theatre_to_its_patient(tmp_
         network.ask("patient", "register", "--as", "pia", "--node", "north")
         network.ask("key", "new", "nina", "--kind", "practitioner", "--no-passphrase")
         network.ask("practitioner", "enrol", "nina", "--role", "nurse", "--node", "north")
-        issue_to_the_theatre(network)
+        issue_to_the_theatre(network, tmp_path)
 
         sign_in(staff, pages, network, "nina")
         staff.resize(*DESKTOP)
@@ -81,7 +83,7 @@ def record_screws(staff, network):
     check(staff)
 
 
-def issue_to_the_theatre(network):
+def issue_to_the_theatre(network, folder):
     with browsing() as pc:
         open_counter(pc, network, ["0001", "0002"])
         pc.write("#choose-ward input", "Theatre" + ENTER)
@@ -93,3 +95,13 @@ def issue_to_the_theatre(network):
         pc.write("#stock-search", "hip")
         pc.see("#stock li", "1 pack")
         check(pc)
+        save_the_stock_for_a_spreadsheet(pc, folder)
+
+
+def save_the_stock_for_a_spreadsheet(pc, folder):
+    pc.keep_downloads(folder)
+    pc.press("#stock-download")
+    until((folder / "stock-list.csv").exists)
+    (row,) = csv.DictReader((folder / "stock-list.csv").read_text("utf-16").splitlines(), delimiter="\t")
+    assert (row["Product"], row["GTIN"]) == ("Hip stem", f"'{GTIN}")
+    assert (row["Packs"], row["Of these expired"], row["Of these recalled"]) == ("1", "0", "0")
