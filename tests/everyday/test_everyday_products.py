@@ -187,6 +187,18 @@ def test_one_command_corrects_the_expiry_of_all_commissions_of_a_lot(network):
     assert (lot["lot"], lot["expiry"][:10], lot["packs"]) == (LOT, "2061-01-31", 4)
 
 
+def test_the_lot_number_is_enough_to_correct_the_expiry_of_packs_with_serial_numbers(network):
+    said = on_screen(network, f"product correct-lot {OF_LOT} --new-expiry 2061-01-31 --node north")
+
+    assert said.startswith("✓ All packs of this lot now expire on 2061-01-31.")
+    assert product(network, f"verify {OF_LOT} --serial 3 --expiry 2061-01-31")["verdict"] == "genuine"
+
+
+def test_a_commission_with_serial_numbers_is_named_by_one_of_its_packs(network):
+    for command in (f"correct-lot {OF_LOT} --new-lot B-2", f"uncommission {OF_LOT}"):
+        assert "add --serial with any pack" in product(network, command, 1)["hint"]
+
+
 def test_both_partners_see_what_was_partly_received_or_cancelled(network):
     first = ship(network, f"{OF_LOT} --serial 1 --serial 2 --serial 3")
     product(network, f"receive {first} {OF_LOT} --serial 1 --serial 2", node="south")

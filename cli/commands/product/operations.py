@@ -13,6 +13,7 @@ from caretrace.client.goods import submit_goods_operation
 from caretrace.client.http import Json
 from caretrace.client.lookup import call_operation, find_did, resolve_id_prefix
 from caretrace.client.session import Session
+from caretrace.client.times import datetime_from_ms
 from caretrace.client.writing import await_commit
 from caretrace.operations import product as operations
 from caretrace.protocol.ids import IdKind
@@ -375,7 +376,11 @@ def correct_lot(session: Session, pack: PackIdentifier, new_lot: str | None, new
     """
     if new_lot is None and new_expiry_s is None:
         raise usage_error("there is nothing to correct", "--new-lot LOT, or --new-expiry DATE")
-    return run_operation(session, "correct-lot", pack._asdict() | {"new_lot": new_lot, "new_expiry_s": new_expiry_s})
+    done = run_operation(session, "correct-lot", pack._asdict() | {"new_lot": new_lot, "new_expiry_s": new_expiry_s})
+    if new_lot is None and new_expiry_s is not None:
+        day = datetime_from_ms(new_expiry_s * 1000).date()
+        return with_summary_sentence(done, lambda: f"All packs of this lot now expire on {day}.")
+    return done
 
 
 @click.command(

@@ -101,9 +101,10 @@ class LotStockLocator:
             )
             raise SupplyChainError("product.serials", f"the other packs of lot {lot} have {theirs}", "serials")
 
-    def _unnumbered(self, gtin: str, lot: str) -> dict[bytes, SeriesEntry]:
+    def _unnumbered(self, gtin: str, lot: str, hint: str = "") -> dict[bytes, SeriesEntry]:
         if self.has_serials(gtin, lot):
-            raise SupplyChainError("product.serial_needed", f"the packs of lot {lot} have serial numbers", "serial")
+            detail = f"the packs of lot {lot} have serial numbers"
+            raise SupplyChainError("product.serial_needed", detail, "serial", hint)
         return self.series(gtin, lot)
 
     def is_partly_recalled(self, gtin: str, lot: str) -> bool:
@@ -258,7 +259,7 @@ class LotStockLocator:
         Raises:
             SupplyChainError: the packs of this lot have serial numbers.
         """
-        series = self._unnumbered(gtin, lot)
+        series = self._unnumbered(gtin, lot, "add --serial with any pack of the commission that you mean")
         return self.pack_of(gtin, lot, LedgerUnitId(max(series, key=lambda each: series[each].height), 0))
 
     def pack_of(self, gtin: str, lot: str, unit: LedgerUnitId) -> Pack:

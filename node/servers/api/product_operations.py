@@ -140,11 +140,14 @@ async def _uncommission(operation: goods.Uncommission, trade: SupplyChainCompone
 
 @submit_operation.register
 async def _correct_lot(operation: goods.CorrectLot, trade: SupplyChainComponents) -> list[Submission]:
-    pack = _one_pack(operation, trade.lot_stock.commissioned_last)
-    _, old = trade.stock.series_and_lot(trade.stock.unit(pack).series)
+    if operation.serial is None:
+        old = trade.lot_stock.entry(*_lot_of_pack(operation))
+    else:
+        _, old = trade.stock.series_and_lot(trade.stock.unit(_one_pack(operation)).series)
     lot = old.lot if operation.new_lot is None else gs1.lot(operation.new_lot)
     if lot == old.lot and operation.new_expiry_s is not None and operation.new_expiry_s != old.expiry_s:
         return await trade.lots.correct_expiry(old, operation.new_expiry_s)
+    pack = _one_pack(operation, trade.lot_stock.commissioned_last)
     return [await trade.lots.correct(pack, lot, operation.new_expiry_s)]
 
 
