@@ -72,7 +72,15 @@ _UNKNOWN_STATUS = (
     "Medicines of unknown status are not included, although the patient may take them. "
     "Search with status=active,unknown, or use $summary."
 )
-_NO_CATEGORY = "Records whose sender has stated no category are not included. Search without category to get them."
+_UNSTATED_NOTES = {
+    "category": "search.no_category",
+    "clinical-status": "search.no_clinical_status",
+    "criticality": "search.no_criticality",
+    "status": "search.unknown_status",
+    "type": "search.no_type",
+    "verification-status": "search.no_verification_status",
+}
+"""The parameters whose element senders often leave out, each with the code of the note that says so."""
 _ASK_FOR_WITHDRAWN = (*_STATUSES, "_id", "identifier")
 _IN_LETTERS = ("category", "date", "identifier", "type")
 """The parameters that are compared with a letter's own elements."""
@@ -223,15 +231,9 @@ class ChartSearchScan:
         except FhirError as error:
             raise ProblemError(400, error.code, str(error), field=error.field) from None
         tokens = {name: paths for name, paths in TOKENS[kind].items() if search.get(name)}
-        self._has_codes = all_of_filters(
-            token_search_filter(search.get(name), *paths) for name, paths in tokens.items()
-        )
-        self._has_other_codes = all_of_filters(
-            token_search_filter(search.get(name), *paths) for name, paths in tokens.items() if name != "category"
-        )
-        self._has_status = all_of_filters(
-            token_search_filter(search.get(name), *tokens[name]) for name in _STATUSES if name in tokens
-        )
+        self._filters = {name: token_search_filter(search.get(name), *paths) for name, paths in tokens.items()}
+        self._has_codes = all_of_filters(self._filters.values())
+        self._has_status = all_of_filters(self._filters[name] for name in _STATUSES if name in tokens)
         self._hides_withdrawn = kind != DOCUMENT and not search.all(*_ASK_FOR_WITHDRAWN)
         self._hides_ended_denials = self._hides_withdrawn and not (
             search.all("clinical-status") or self._timing.is_poll
@@ -332,12 +334,18 @@ class ChartSearchScan:
                 result.add(candidate, rank[0], self._without_withdrawn_content(resource))
 
     def _note_unstated(self, resource: Resource, result: SearchResult) -> None:
-        """Add a note if the search filters by a status or a category, and the resource's sender has stated none."""
+        """Add notes if a resource fails the search's filters only by what its sender has not stated."""
+        unstated = [name for name in self._filters if _is_unstated(resource, self._asked.kind, name)]
+        if not unstated or is_entered_in_error(resource):
+            return
+        failed = [name for name, passes in self._filters.items() if not passes(resource)]
+        if all(name in unstated for name in failed):
+            for name in failed:
+                text = f"Records whose sender has stated no {name} are not included. Search without {name} to get them."
+                result.gaps.add_note(_UNSTATED_NOTES[name], text)
+        # Medicines get a plainer warning, which replaces the general one.
         if resource.get("status") == "unknown" and _omits_unknown_medicines(self._asked):
-            result.gaps.add_note("search.unknown_status", _UNKNOWN_STATUS)
-        lacks_category = self._asked.search.get("category") and not resource.get("category")
-        if lacks_category and self._has_other_codes(resource) and not is_entered_in_error(resource):
-            result.gaps.add_note("search.no_category", _NO_CATEGORY)
+            result.gaps.add_note(_UNSTATED_NOTES["status"], _UNKNOWN_STATUS)
 
     def _without_withdrawn_content(self, match: Resource) -> Resource:
         if self._hides_withdrawn and is_entered_in_error(match):
@@ -407,6 +415,14 @@ class ChartSearchScan:
 def _is_withdrawn_letter(candidate: Candidate) -> bool:
     is_corrected = candidate.entry is not None and len(candidate.entry.versions) > 1
     return is_corrected and candidate.status == "entered-in-error" and candidate.kind in (DOCUMENT, "Composition", "")
+
+
+def _is_unstated(resource: Resource, kind: str, parameter: str) -> bool:
+    """Tell whether a resource leaves open what a search parameter asks, so that it may be one that the caller wants."""
+    if parameter == "status":
+        # FHIR requires most statuses, so a missing one is written as "unknown".
+        return resource.get("status") in (None, "unknown")
+    return parameter in _UNSTATED_NOTES and not any(resource.get(element) for element in TOKENS[kind][parameter])
 
 
 def _omits_unknown_medicines(request: FhirRequest) -> bool:

@@ -476,6 +476,31 @@ async def test_a_search_by_category_notes_that_a_result_without_one_is_missing(t
         assert (bundle["total"], "search.no_category" in str(bundle)) == expected
 
 
+async def test_a_search_notes_each_diagnosis_allergy_or_visit_that_it_passes_over_for_an_unstated_element(town):
+    outpatient = visit().replace("|I|", "|O|")
+    await town.ingest(on(1, "ADT^A04", outpatient, "AL1|1|DA|^Penicillin", "DG1|1||I10^Hypertension^I10|||F"))
+    both = {"clinical-status": "active", "verification-status": "confirmed"}
+    for kind, filters, expected in (
+        ("Condition", {}, (1, [])),
+        ("Condition", {"clinical-status": "active"}, (0, ["search.no_clinical_status"])),
+        ("Condition", both, (0, ["search.no_clinical_status", "search.no_verification_status"])),
+        ("Condition", {"clinical-status": "active", "code": "N17.9"}, (0, [])),
+        ("AllergyIntolerance", {"clinical-status": "active"}, (1, [])),
+        ("AllergyIntolerance", {"clinical-status": "resolved"}, (0, [])),
+        ("AllergyIntolerance", both, (0, ["search.no_verification_status"])),
+        ("AllergyIntolerance", {"criticality": "high"}, (0, ["search.no_criticality"])),
+        ("AllergyIntolerance", {"type": "allergy"}, (0, ["search.no_type"])),
+        ("Encounter", {"status": "in-progress"}, (0, ["search.unknown_status"])),
+        ("Encounter", {"status": "in-progress,unknown"}, (1, [])),
+    ):
+        query = {"patient": encode_did(PIA.key), **filters}
+
+        bundle = await town.town.gateway.ask("ito", "GET", f"/{kind}", params=query)
+
+        notes = values_at(bundle, "entry.resource.issue.details.coding.code")
+        assert (bundle["total"], sorted(notes)) == expected, (kind, filters)
+
+
 async def test_a_search_for_active_medicines_notes_that_those_of_unknown_status_are_missing(town):
     for message, status, expected in (
         (prescription(), "active", (1, [])),

@@ -163,10 +163,11 @@ async def test_only_the_current_version_is_found_under_its_lasting_id(
 async def test_diagnoses_medicines_and_allergies_are_found(north: Hospital, south: Hospital, chain: LiveChain) -> None:
     diagnosis = {"resourceType": "Condition", "subject": PATIENT}
     medicine = {"resourceType": "MedicationRequest", "subject": PATIENT, "intent": "order"}
+    ended = {"clinicalStatus": coded("resolved", f"{TERMS}condition-clinical")}
     active, resolved, new, old, allergy = await store(
         north,
         diagnosis | {"code": coded("a"), "clinicalStatus": coded("active", f"{TERMS}condition-clinical")},
-        diagnosis | {"code": coded("b"), "onsetDateTime": "1965", "recordedDate": "2024-01-01"},
+        diagnosis | ended | {"code": coded("b"), "onsetDateTime": "1965", "recordedDate": "2024-01-01"},
         medicine | {"status": "active", "medicationCodeableConcept": coded("c"), "authoredOn": "2025-01-01"},
         medicine | {"status": "stopped", "medicationCodeableConcept": coded("d"), "authoredOn": "2024-01-01"},
         {"resourceType": "AllergyIntolerance", "patient": PATIENT, "code": coded("e"), "category": ["food"]},
