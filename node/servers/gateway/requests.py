@@ -394,7 +394,9 @@ def parse_search(kind: str, query: str, form: bytes = b"") -> FhirSearch:
     supported = SUPPORTED[kind]
     if unknown := sorted({name for name, _ in given} - supported.parameters):
         known = ", ".join(supported.search_parameters) or "nothing"
-        raise _not_applied(f"{', '.join(unknown)}: a {kind} can be searched by {known}")
+        detail = f"{', '.join(unknown)}: a {kind} can be searched by {known}"
+        hint = "to find a patient by name and birth date, use POST Patient/$match" if kind == "Patient" else ""
+        raise ProblemError(400, "fhir.not_enforced", detail, hint=hint)
     repeatable = {name for name, each in supported.search_parameters.items() if each.type == "date"}
     names = [name for name, _ in given]
     if twice := sorted({name for name in names if names.count(name) > 1} - repeatable):

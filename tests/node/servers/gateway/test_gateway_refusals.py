@@ -38,6 +38,7 @@ REQUESTS = [
     ("ito", "POST", "/Patient/1/$merge", 405, "fhir.not_supported", "$merge"),
     ("ito", "GET", "", 405, "fhir.not_supported", "server's address"),
     ("ito", "GET", "/Patient?family=x", 400, "fhir.not_enforced", "family"),
+    ("ito", "GET", "/Patient?family=x&birthdate=1954-07-22", 400, "fhir.not_enforced", "Patient/$match"),
     ("ito", "GET", "/Patient", 400, "fhir.not_enforced", "not listed"),
     ("ito", "GET", "/Patient?identifier=N-1", 400, "fhir.not_enforced", "SYSTEM|VALUE"),
     ("ito", "GET", "/Patient/17", 404, "patient.unknown", "no such Patient"),
