@@ -82,6 +82,13 @@ def wallet_with_display_names(session: Session, people: Iterable[str]) -> Wallet
     return wallet
 
 
+def describe_chart(session: Session, patient: str, typed: str) -> str:
+    """Name the chart of a DID for a sentence. Whoever has typed an MRN can check that, but not the end of a DID."""
+    if not is_did(typed) and patient not in session.wallet.names_by_did:
+        return f"the chart with the MRN {typed}"
+    return f"{wallet_with_display_names(session, [patient]).shown(patient)}'s chart"
+
+
 def practitioners_in(provision: Provision) -> Iterator[str]:
     """Return the DIDs that a provision and those in it name."""
     yield from provision.practitioners

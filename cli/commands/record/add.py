@@ -35,7 +35,7 @@ from cli.commands.record.record_import import (
 )
 from cli.consent_text import format_categories
 from cli.layout import format_table, printable
-from cli.lookup import wallet_with_display_names
+from cli.lookup import describe_chart
 from cli.options import (
     with_transaction_session,
 )
@@ -130,8 +130,8 @@ def add_record(
     patient = find_did(session, who)
     query = build_reingest_query(session, again, basis) | {"by": by} if again or basis else {}
     if len(uploads) == 1:
-        return _add_one(session, uploads[0], patient, query)
-    return _add_several(session, uploads, patient, query)
+        return _add_one(session, uploads[0], patient, who, query)
+    return _add_several(session, uploads, patient, who, query)
 
 
 def _prepare(path: Path, name: str | None, stated: ClassificationHints) -> _Upload:
@@ -196,7 +196,7 @@ def _dry_run_result(uploads: Sequence[_Upload]) -> CommandResult:
     )
 
 
-def _add_one(session: Session, upload: _Upload, patient: str, query: Json) -> CommandResult:
+def _add_one(session: Session, upload: _Upload, patient: str, who: str, query: Json) -> CommandResult:
     filed = upload.classification
     with upload.path.open("rb") as file:
         made = upload_new_record(
@@ -231,7 +231,7 @@ def _add_one(session: Session, upload: _Upload, patient: str, query: Json) -> Co
     else:
         kinds = format_categories(filed.categories)
         added = with_summary_sentence(
-            added, lambda: f"Added {upload.title} to {_chart_of(session, patient)}, under {kinds}."
+            added, lambda: f"Added {upload.title} to {describe_chart(session, patient, who)}, under {kinds}."
         )
     converted = await_conversions(session, [made.record]) if made.converts and made.record and session.waits else []
     return replace(
@@ -247,14 +247,14 @@ def _describe_guesses(filed: Classification) -> list[str]:
     return [f"guessed: {guess}" for guess in filed.guesses if guess not in usual]
 
 
-def _add_several(session: Session, uploads: Sequence[_Upload], patient: str, query: Json) -> CommandResult:
+def _add_several(session: Session, uploads: Sequence[_Upload], patient: str, who: str, query: Json) -> CommandResult:
     """Add files in their order, and stop at the first that fails."""
     records = list[Json]()
     rows = list[list[object]]()
     notes = list[str]()
     for number, upload in enumerate(uploads, 1):
         try:
-            added = _add_one(session, upload, patient, query)
+            added = _add_one(session, upload, patient, who, query)
         except CareTraceError as error:
             done = format_count(len(records), "file")
             error.message = (
@@ -271,9 +271,5 @@ def _add_several(session: Session, uploads: Sequence[_Upload], patient: str, que
     table = format_table(["RECORD", "FILE", "CATEGORY"], rows, "")
     verb = "Added" if session.waits else "Sent"
     return CommandResult({"records": records}, table, "\n".join(notes)).with_summary(
-        lambda: Summary(f"{verb} {len(records):,} files to {_chart_of(session, patient)}.", body=table)
+        lambda: Summary(f"{verb} {len(records):,} files to {describe_chart(session, patient, who)}.", body=table)
     )
-
-
-def _chart_of(session: Session, patient: str) -> str:
-    return f"{wallet_with_display_names(session, [patient]).shown(patient)}'s chart"

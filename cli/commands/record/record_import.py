@@ -27,6 +27,7 @@ from cli.commands.record.bundle_reader import OTHER_FILES_HINT, ClassifiedResour
 from cli.commands.record.conversion import await_conversions, conversion_fields, conversion_notes
 from cli.commands.record.options import build_reingest_query, reingest_options
 from cli.layout import format_table, is_brief, printable
+from cli.lookup import describe_chart
 from cli.options import with_transaction_session
 from cli.progress import Progress
 from cli.summary import StatusMark, Summary, format_count
@@ -180,7 +181,7 @@ def import_bundle(
         result = CommandResult(fields, plan, "\n".join(notes)).listing(records, sentence)
     else:
         result = _report(session, rows, fields, notes)
-        result = result.with_summary(lambda: _summary(session.wallet.shown(patient), rows))
+        result = result.with_summary(lambda: _summary(describe_chart(session, patient, who), rows))
     # Not among the notes: the library logs those, and a file's name may tell as much as its content.
     return result.with_warnings(_unread_warnings(bundle.unread))
 
@@ -214,7 +215,7 @@ def _report(session: Session, rows: Sequence[_Row], fields: Json, notes: list[st
     )
 
 
-def _summary(patient: str, rows: Sequence[_Row]) -> Summary:
+def _summary(chart: str, rows: Sequence[_Row]) -> Summary:
     """Count the entries by their main category, and by outcome."""
     results = [_COUNTED_AS.get(row.now[0], row.now[0]) for row in rows]
     counts = Counter(zip((row.resource.category for row in rows), results, strict=True))
@@ -222,7 +223,7 @@ def _summary(patient: str, rows: Sequence[_Row]) -> Summary:
     kinds = sorted({kind for kind, _ in counts})
     columns = sorted(totals, key=lambda each: (each != "added", each))
     lines = [[kind, *(counts[kind, each] or None for each in columns)] for kind in kinds]
-    sentence = f"Added {totals['added']:,} of {format_count(len(rows), 'entry', 'entries')} to {patient}'s chart."
+    sentence = f"Added {totals['added']:,} of {format_count(len(rows), 'entry', 'entries')} to {chart}."
     mark = (
         StatusMark.WARNING if not rows or any(row.made.answer in ("ask", "erased") for row in rows) else StatusMark.GOOD
     )

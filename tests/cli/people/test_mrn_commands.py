@@ -14,6 +14,7 @@ from node.hospital.vault.errors import VaultFullError
 from tests.support.operated_nodes import Operated
 from tests.support.patient_match_cases import CASES, SYSTEM, TUNDE, Step, link, person
 from tests.support.small_ledger import Actor
+from tests.support.terminal import on_screen
 
 pytestmark = pytest.mark.slow
 
@@ -107,6 +108,21 @@ def test_another_person_is_noticed_by_a_dry_run_by_record_add_and_after_a_confir
     added = desk.ask("record", "add", file, "--category", "note", "--patient", nora, exit_code=1)
 
     assert desk.refusal(nora, file, "--dry-run") == added["error"]["code"] == "patient.unconfirmed"
+
+
+def test_adding_by_mrn_confirms_the_mrn_and_not_the_end_of_a_did(desk: Desk) -> None:
+    nora = desk.register("nora")
+    desk.add(nora, desk.file([person("4711")]), "--confirm", "4711")
+    mrn = f"{desk.system}|4711"
+    letter = desk.network.folder / "letter.txt"
+    letter.write_text("a letter")
+    # Staff do not have their patients' keys.
+    options = f"--patient '{mrn}' --wallet {desk.network.folder / 'staff-wallet'} --node north"
+
+    for command in (f"add {letter}", f"add {letter} {letter}", f"import {desk.file([person('4711')])}"):
+        shown = on_screen(desk.network, f"record {command} {options}")
+
+        assert f"to the chart with the MRN {mrn}" in " ".join(shown.split())
 
 
 def test_a_second_number_is_confirmed_once(desk: Desk) -> None:
