@@ -187,6 +187,17 @@ def test_the_board_is_told_that_the_leader_of_a_paused_study_has_left(trial):
     assert missing not in notes(trial, "study list --limit 1")
 
 
+def test_the_number_of_participants_says_that_it_is_an_estimate_until_the_first_export(trial):
+    trial.do(f"study stop {trial.study}", "board")
+    assert "(an estimate)" in screen(trial, f"study show {trial.study}")
+    trial.amend()
+    assert "participants (an estimate)." in screen(trial, f"study enrolled {trial.study}")
+
+    trial.export()
+
+    assert "has 5 participants." in screen(trial, f"study enrolled {trial.study}")
+
+
 def test_whoever_takes_over_is_reminded_whom_participants_ask(trial):
     trial.enrol("jon", "researcher")
     trial.operate(f"study describe {trial.study} --contact Ren")
