@@ -1,9 +1,9 @@
-// The name and the date of a file, which only its custodian knows (docs/spec/records.md, File names).
+// The name, the media type and the date of a file, which only its custodian knows (docs/spec/records.md, File names).
 import { secretbox } from '../vendor/noble-ciphers/salsa.js';
 import { LETTERS, text, typedId, unhex } from './bytes.js';
 import { get } from './node.js';
 
-/** @typedef {{ name: string, date: string, hasFailed?: boolean }} FileDetails Name and date are empty if its sender has stated none. */
+/** @typedef {{ name: string, type: string, date: string, hasFailed?: boolean }} FileDetails Each is empty if its sender has stated none. */
 
 const NONCE_BYTES = 24;
 const NAME_BYTES = 255; // The media type follows.
@@ -14,12 +14,14 @@ const NAME_BYTES = 255; // The media type follows.
  */
 function decrypt(key, hex) {
   const box = unhex(hex);
-  const padded = secretbox(key, box.slice(0, NONCE_BYTES)).open(box.slice(NONCE_BYTES));
-  return text(padded.slice(0, NAME_BYTES)).replace(/\0+$/, '');
+  return secretbox(key, box.slice(0, NONCE_BYTES)).open(box.slice(NONCE_BYTES));
 }
 
+/** @param {Uint8Array} padded */
+const unpadded = (padded) => text(padded).replace(/\0+$/, '');
+
 /**
- * The content does not depend on them, so a failure is only noted. Another hospital has written both, so they are checked.
+ * The content does not depend on them, so a failure is only noted. Another hospital has written them, so they are checked.
  * @param {any} me
  * @param {{ access: Uint8Array, fileNameKey: Uint8Array }} read
  * @returns {Promise<FileDetails>}
@@ -27,10 +29,14 @@ function decrypt(key, hex) {
 export async function fetchFileDetails(me, { access, fileNameKey }) {
   try {
     const sent = await get(me, `/v1/accesses/${typedId(LETTERS.access, access)}/file-details`);
-    const name = sent.file_name ? decrypt(fileNameKey, sent.file_name) : '';
-    const date = decrypt(fileNameKey, sent.date);
-    return { name: name.replace(/[\p{C}/\\]/gu, '_'), date: Number.isNaN(Date.parse(date)) ? '' : date };
+    const nameAndType = sent.file_name ? decrypt(fileNameKey, sent.file_name) : new Uint8Array();
+    const date = unpadded(decrypt(fileNameKey, sent.date));
+    return {
+      name: unpadded(nameAndType.slice(0, NAME_BYTES)).replace(/[\p{C}/\\]/gu, '_'),
+      type: unpadded(nameAndType.slice(NAME_BYTES)),
+      date: Number.isNaN(Date.parse(date)) ? '' : date,
+    };
   } catch {
-    return { name: '', date: '', hasFailed: true };
+    return { name: '', type: '', date: '', hasFailed: true };
   }
 }

@@ -4,12 +4,12 @@ import { resourceShown } from '../js/fhir_xml.js';
 import { get } from '../js/node.js';
 import { blocksOfFile, plainText, textOf } from '../js/note_text.js';
 import { stated, words } from '../words/words.js';
-import { attachmentButtons, drawBlocks } from './narrative.js';
+import { attachmentButtons, drawBlocks, saveRecord } from './narrative.js';
 import { factsOf } from './record_facts.js';
 import { entriesOf } from './summary/contents.js';
 import { isDerived, originalOf } from './summary/derived.js';
 import { finder, momentOf } from './summary/entries.js';
-import { ask, doing, h, rows, save } from './view.js';
+import { ask, doing, h, rows } from './view.js';
 
 /** @typedef {Record<string, any>} RecordFile The class of record_list.js, which has no types. */
 
@@ -162,13 +162,14 @@ function originalButton(file, original) {
  * @param {boolean} isOpen
  */
 function recordOf(file, record, isOpen) {
-  const { content } = file.here.opened.get(record);
+  const opened = file.here.opened.get(record);
+  const { content } = opened;
   const resource = resourceShown(content);
   const heading = headingOf(file, record, resource);
   const body = h('div', { class: 'stack' });
   const original = resource && isDerived(resource) ? originalOf({ resource }) : '';
   const actions = () => h('p', { class: 'row' }, requestButtons(file, record, heading), original ? originalButton(file, original) : null,
-    h('button', { class: 'plain', onclick: () => save(content, record.slice(0, 12)) }, words(original ? 'whole.saveConverted' : 'whole.save')));
+    h('button', { class: 'plain', onclick: () => saveRecord(record, opened) }, words(original ? 'whole.saveConverted' : 'whole.save')));
   const fill = () => body.replaceChildren(...(resource
     ? [...inWords(file, record), h('details', { class: 'source-fold' }, h('summary', {}, words(original ? 'whole.converted' : 'whole.source')), elementsOf(resource, 0))]
     : [h('p', { class: 'written' }, textOf(content) || words('whole.inFile'))]), actions());
