@@ -68,7 +68,7 @@ function rowOf(entry, find, now) {
   // A report only names results that stand elsewhere by themselves, unless it says something of its own.
   const isIndex = type === 'DiagnosticReport' && list(resource.result).length + attachments.length > 0 && !notes.length && resource.status === 'final';
   return {
-    ...entry, ...resultOf(valid), title: ownName || title, detail: ownName ? '' : detail, moment: moment || entry.when, status, notes, isIndex,
+    ...entry, ...resultOf(valid), title: ownName || entry.details?.name || title, detail: ownName ? '' : detail, moment: moment || entry.when, status, notes, isIndex,
     isFinal: resource.status === 'final', isCancelled: resource.status === 'cancelled', parts: list(valid.component).filter(Boolean).map(resultOf),
   };
 }

@@ -7,6 +7,7 @@ import { drawn } from './document.mjs';
 import { ageWords } from '../../../node/web/pages/chart/banner.js';
 import { entriesOf } from '../../../node/web/pages/summary/contents.js';
 import { eventsOf, timelineOf } from '../../../node/web/pages/summary/events.js';
+import { wholeRecords } from '../../../node/web/pages/whole_record.js';
 
 /** The page with these resources or texts open, and `unopened` more records of each category. */
 async function pageOf(contents, unopened = 0, options = {}) {
@@ -248,6 +249,54 @@ test('a search finds all its words in any spelling, also in letters, and says wh
   assert.match(searched(page, 'AMOXI').found.join('|'), /^Amoxicillin · ruled out[^|]*\|[^|]*had a rash after Amoxicillin\.$/);
   assert.deepEqual(['mueller rash', 'muller', '6,8', 'rash urea', '(', 'resourceType'].map((query) => searched(page, query).found.length), [1, 1, 1, 0, 0, 0]);
   assert.match(searched(page, 'nothing').told, /No match.*6 older records were not searched.*cannot read 1 file/s);
+});
+
+const filed = (name, content, type = '') => ({ hospital: 'North', content, details: { name, type, date: '2026-12-22' } });
+
+test('a search finds a file by its name, and calls it so', async () => {
+  const { page } = await openChart([filed('Discharge letter.txt', 'Please check the potassium.'), filed('Echo report.pdf', '%PDF-1.4')]);
+
+  assert.match(searched({ summary: page }, 'discharge').found.join('|'), /^Discharge letter\.txt · 22 Dec 2026 · North$/);
+  assert.match(searched({ summary: page }, 'echo report').found.join('|'), /^Echo report\.pdf/);
+  assert.match(searched({ summary: page }, 'potassium').found.join('|'), /^Discharge letter\.txt.*Please check/);
+});
+
+test('a patient finds a test by the lay name that her summary shows', async () => {
+  const haemoglobin = result({ code: { text: 'Haemoglobin', coding: [{ system: 'http://loinc.org', code: '718-7' }] } });
+  const [patient, clinician] = [await pageOf([haemoglobin], 0, { isPlain: true }), await pageOf([haemoglobin])];
+
+  assert.match(searched(patient, 'oxygen carrier').found.join('|'), /^Oxygen carrier in the blood \(Haemoglobin\)/);
+  assert.deepEqual(searched(clinician, 'oxygen carrier').found, []);
+});
+
+test('a saved record has the extension of its content or media type, and never one that runs', async (context) => {
+  const saved = [];
+  context.mock.method(document.defaultView.HTMLAnchorElement.prototype, 'click', function click() { saved.push(this.download); });
+  context.mock.method(globalThis, 'setTimeout', () => 0); // It would keep the download's address, and so this process, for a minute.
+  const pressSave = (place) => place.all('button').find((each) => each.textContent.startsWith('Save')).click();
+  const word = 'application/vnd.openxmlformats-officedocument.wordprocessingml.document';
+  const cases = [
+    [filed('Echo report', '%PDF-1.4'), 'r-0.pdf'],
+    [filed('Letter.docx', 'PK\x03\x04', word), 'r-0.docx'],
+    [filed('Letter.bat', 'Dear colleague'), 'r-0.txt'],
+    [filed('Letter.html', '<script></script>', 'text/html'), 'r-0'],
+  ];
+  for (const [record, name] of cases) {
+    const { chart, file } = await openChart([record]);
+    const lists = drawn(chart.place.all('[data-kind]'));
+    await lists.all('.show')[0].happens('click');
+    pressSave(lists);
+    pressSave(drawn(wholeRecords(file, ['r-0'])));
+    assert.deepEqual(saved.splice(0), [name, name]);
+  }
+  const { file } = await openChart([{ hospital: 'North', content: result({}) }]);
+  pressSave(drawn(wholeRecords(file, ['r-0'])));
+  assert.deepEqual(saved, ['r-0.json']);
+});
+
+test('a section that shows a letter says which other kind the consent does not cover', async () => {
+  const { summary } = await pageOf(['Dear colleague'], 0, { scope: ['document'] });
+  assert.match(summary.all('[data-section=notes]')[0].wording, /Visits and notes: Not covered by the consent.*Dear colleague/);
 });
 
 test('a search counts closed questionnaires apart from older records, and opens them only on request', async () => {

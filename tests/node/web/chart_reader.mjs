@@ -12,7 +12,7 @@ const CATEGORIES = { Allergy: 'allergy', Medication: 'medication', Condition: 'c
 const categoryOf = ({ resourceType = '' }) => Object.entries(CATEGORIES).find(([start]) => resourceType.startsWith(start))?.[1] ?? 'document';
 
 /**
- * Open the summary of some records, each `{hospital, content}` with a resource or a text, and perhaps its own `record` and `category`.
+ * Open the summary of some records, each `{hospital, content}` with a resource or a text, and perhaps its own `record`, `category` and file `details`.
  * The `silent` hospital hands nothing over, each category has `unopened` more records, and `incomplete` are the node's gaps.
  * `Drawing` is another version of the chart's class.
  */
@@ -21,8 +21,8 @@ export async function openChart(records, { silent, refusal = 'custodian.unreacha
     ({ record: record ?? `r-${place}`, custodian: hospital, category: category ?? categoryOf(content), earlier: [], ...listed }));
   const kinds = [...new Set(rows.map(({ category }) => category))]
     .map((category) => ({ category, count: rows.filter((each) => each.category === category).length + unopened }));
-  const opened = new Map(records.flatMap(({ hospital, content }, place) =>
-    (hospital === silent ? [] : [[rows[place].record, { content: new TextEncoder().encode(typeof content === 'string' ? content : JSON.stringify(content)) }]])));
+  const opened = new Map(records.flatMap(({ hospital, content, details }, place) =>
+    (hospital === silent ? [] : [[rows[place].record, { content: new TextEncoder().encode(typeof content === 'string' ? content : JSON.stringify(content)), details }]])));
   globalThis.fetch = async (address) => new Response(JSON.stringify({
     kinds, incomplete, scope, ehr_copies: copies, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)).sort((a, b) => a.category.localeCompare(b.category)),
   }));

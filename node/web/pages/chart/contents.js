@@ -4,12 +4,13 @@ import { listed, words } from '../../words/words.js';
 import { concerns } from '../gaps.js';
 import { entriesOf } from '../summary/contents.js';
 import { isDenial as saysNone } from '../summary/denials.js';
-import { finder, grouped, unique } from '../summary/entries.js';
+import { codes, finder, grouped, unique } from '../summary/entries.js';
 import { eventsOf } from '../summary/events.js';
 import { summarise } from '../summary/summary.js';
 import { searchIn } from '../summary/text_search.js';
 import { rowsOf } from '../record_rows.js';
 import { annotate, mayConcern } from './annotations.js';
+import { plainTitle } from './lines.js';
 
 /** @typedef {import('../record_list.js').RecordFile & Record<string, any>} RecordFile */
 /** @typedef {Record<string, any>} Line As `line` in summary/entries.js makes it. */
@@ -162,7 +163,13 @@ export class Contents {
   }
 
   get search() {
-    this.#search ??= searchIn(rowsOf(this.entries, finder(this.entries), this.now, this.summary.sections));
+    this.#search ??= searchIn(this.#searchedRows());
     return this.#search;
+  }
+
+  /** People search for the titles that they see. */
+  #searchedRows() {
+    const rows = rowsOf(this.entries, finder(this.entries), this.now, this.summary.sections);
+    return this.isPlain ? rows.map((row) => ({ ...row, title: plainTitle(row.title, codes(row.resource.code)) })) : rows;
   }
 }

@@ -26,10 +26,14 @@ const PLAIN_NAMES = Object.entries({
   iron: '2276-4', oxygen: '2708-6 59408-5', pulse: '8867-4', breathing: '9279-1', bloodGroup: '882-1 883-9',
 });
 
-/** @param {Line} line */
-function plainName({ codes = [] }) {
+/**
+ * Return a title as a patient reads it: after the lay name of its test, if there is one.
+ * @param {string} title
+ * @param {string[]} codes
+ */
+export function plainTitle(title, codes = []) {
   const [name] = PLAIN_NAMES.find(([, known]) => known.split(' ').some((code) => codes.includes(code))) ?? [];
-  return name && words(`plain.test.${name}`);
+  return name ? `${words(`plain.test.${name}`)} (${title})` : title;
 }
 
 /**
@@ -98,8 +102,8 @@ export const notesOf = ({ stressed }, notes) => notes.map((note) => html`<span c
  * @param {Line} line
  */
 export function titleOf(contents, line) {
-  const plain = contents.isPlain && plainName(line);
-  return html`<strong>${opener(plain ? `${plain} (${line.title})` : line.title, () => openLine(contents, line))}</strong>`;
+  const title = contents.isPlain ? plainTitle(line.title, line.codes) : line.title;
+  return html`<strong>${opener(title, () => openLine(contents, line))}</strong>`;
 }
 
 /**

@@ -17,12 +17,15 @@ import { COLUMNS, tablesOf } from './tables.js';
 export function gapsOf(contents, { id, isUnknown }) {
   const { reasons, needsNotice, unread, older, delayed, categories, isShared } = contents.lacks(id);
   const isEmpty = isUnknown && !reasons.length && !unread && !older && !delayed;
+  // Results and notes have several categories, and a consent may cover only the others.
+  const isPartlyShared = categories.some((category) => category !== 'genetics' && contents.isShared(category));
+  const notShared = isPartlyShared ? `${words(`kind.${categories[0]}`)}: ${words('chart.notShared')}` : words('chart.notShared');
   return [
     isUnknown && reasons.length && !needsNotice ? html`<p class="note">${words('banner.none')}</p>` : omitted,
     needsNotice ? html`<p class=${id === 'allergies' ? 'lack' : 'note'}>${words(`chart.lacks.${id}`, { why: reasons.join('; ') })}</p>` : omitted,
     unread ? html`<p class="unread">${markOf('check')}${words('chart.unread', { count: unread, kind: words(`kind.${categories[0]}`) })}</p>` : omitted,
     delayed && id !== 'alerts' ? html`<p class="note">${words('records.waits', { count: delayed })}</p>` : omitted,
-    !isShared || isEmpty ? html`<p class="note">${words(isShared ? 'chart.unknown' : 'chart.notShared')}</p>` : omitted,
+    !isShared || isEmpty ? html`<p class="note">${isShared ? words('chart.unknown') : notShared}</p>` : omitted,
   ];
 }
 
