@@ -174,8 +174,9 @@ def test_the_board_is_told_that_the_leader_of_a_paused_study_has_left(trial):
     trial.do(f"study amend {trial.study} --until 90d", "ingrid")
     assert missing not in screen(trial, f"study show {trial.study}")
 
-    trial.operate("practitioner revoke ingrid")
+    warnings = notes(trial, "practitioner revoke ingrid")
 
+    assert "can no longer act as leader of" in warnings
     running, _, waiting = screen(trial, f"study show {trial.study}").partition("waits for approval")
     assert "is stopped." in running
     assert missing in running
