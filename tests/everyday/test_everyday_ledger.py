@@ -355,6 +355,9 @@ def test_an_audit_at_a_node_that_is_cut_off_says_where_it_ends(network: RunningN
     assert network.ask(*auditing)["known_until"] == network.ask("ledger", "status", "--node", "west")["time"]
     assert "known_until" not in network.ask(*auditing, "--until", "1d")
     assert "known_until" in network.ask("access", "list", "--patient", "mira", "--node", "west")
+    waiting = ("access", "cases", "--open", "--node", "west")
+    assert "may be missing, because west is not ready" in network.run(*waiting).stderr
+    assert "known_until" in network.ask(*waiting, "--whole-ledger")
     network.ask("patient", "export", "--as", "mira", "--out", "file", "--node", "west")
     assert "because west is not ready" in (network.folder.parent / "file/README.txt").read_text()
     with Client(str(network.place("west").home), signer="mira", wallet=network.folder / "wallet") as mira:

@@ -73,6 +73,7 @@ from cli.options import (
 )
 from cli.practitioner_names import find_practitioner
 from cli.summary import StatusMark, Summary, format_count, format_list, format_local_time
+from cli.trail_gaps import noting_gaps
 from cli.writing import (
     await_commit_result,
     awaiting_cosigner_result,
@@ -255,6 +256,7 @@ def _consequences(case: Emergency) -> str:
 )
 @with_read_only_session
 @scoped_to_member
+@noting_gaps
 def list_emergencies(
     session: Session,
     patient_name: str | None,
