@@ -43,11 +43,15 @@ class Refiling(Struct, frozen=True, omit_defaults=True):
 
 
 class RecordWithdrawal(Struct, frozen=True, omit_defaults=True):
-    """A record that the person ``by`` says was entered in error, possibly for the ``wrong_patient``."""
+    """A record that the person ``by`` says was entered in error, possibly for the ``wrong_patient``.
+
+    The ``right_patient``, a DID, then sees who has read it.
+    """
 
     record: str
     wrong_patient: bool = False
     by: str = ""
+    right_patient: str = ""
 
 
 class MixupRepair(Struct, frozen=True, omit_defaults=True):

@@ -364,19 +364,26 @@ def _topic(code: str) -> str:
 @click.option(
     "--wrong-patient", is_flag=True, help="It is about another person: none of its versions ever opens again."
 )
+@click.option("--right-patient", metavar="PATIENT", help="With --wrong-patient: that person's name, DID or MRN.")
 @decided_by_option
 @with_transaction_session
-def withdraw_record(session: Session, record_id: str, wrong_patient: bool, by: str) -> CommandResult:
+def withdraw_record(
+    session: Session, record_id: str, wrong_patient: bool, right_patient: str | None, by: str
+) -> CommandResult:
     """Mark a record as entered in error, with the facts that were converted from it.
 
     A fact that another document or message states returns to what that one says. Earlier versions stay readable, and
     their readers are informed. To undo it, amend the withdrawal with the record's file.
 
-    The right patient sees who has read a misfiled record once you import it for them with --answer 1=RECORD.
+    With --right-patient, that person sees who has read the misfiled record. You can also name them later. The record
+    does not move: add or import its file for them.
     """
+    if right_patient is not None and not wrong_patient:
+        raise usage_error("--right-patient needs --wrong-patient")
     record = resolve_id_prefix(session, IdKind.RECORD, record_id)
     session.require_same_network()
-    made, _ = call_operation(session, WITHDRAW_RECORD, RecordWithdrawal(record, wrong_patient, by))
+    right_did = "" if right_patient is None else find_did(session, right_patient)
+    made, _ = call_operation(session, WITHDRAW_RECORD, RecordWithdrawal(record, wrong_patient, by, right_did))
     if wrong_patient:
         sentence = "The record is withdrawn as another person's. None of its versions opens any more."
     else:
@@ -395,13 +402,16 @@ def withdraw_record(session: Session, record_id: str, wrong_patient: bool, by: s
         text = f"{record} was withdrawn before" + ("; now none of its versions opens any more" if wrong_patient else "")
         result = CommandResult({"record": made.record, "amends": None}, text).with_sentence(sentence)
     await_conversions(session, [record])
-    if wrong_patient:
-        return result
-    command = ["caretrace", "record", "withdraw", record, "--wrong-patient", "--node", session.node.name]
-    note = (
-        "A record that is only withdrawn stays readable for the patient and those whom they permit. "
-        f"If it is about another person, close it: {shlex.join(command)}"
-    )
+    command = shlex.join(["caretrace", "record", "withdraw", record, "--wrong-patient", "--node", session.node.name])
+    if right_patient:
+        note = "The record has not moved. If the right patient's chart lacks it, add or import its file for them."
+    elif wrong_patient:
+        note = f"To let the right patient see who has read it: {command} --right-patient PATIENT"
+    else:
+        note = (
+            "A record that is only withdrawn stays readable for the patient and those whom they permit. "
+            f"If it is about another person, close it: {command}"
+        )
     return replace(result, note=note)
 
 

@@ -39,7 +39,7 @@ from node.hospital.records.ingest.service import IngestService
 from node.hospital.records.store.derivation_table import resource_type_of_fact
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultError, VaultUnreachableError
-from node.ledger.contracts.entries import RECORDS
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient
 from node.ledger.contracts.policy import UNDATED
 from node.ledger.contracts.record_state import load_versions
 from node.ledger.views.rendering import format_id
@@ -71,6 +71,9 @@ PAGE_S = 2.0
 After = Annotated[str, Query(max_length=64, description="`next` from the previous page")]
 Again = Annotated[bool, Query(description="also if it was converted before")]
 WrongPatient = Annotated[bool, Query(description="it is about another person, so none of its versions opens again")]
+RightPatient = Annotated[
+    str, Query(max_length=128, description="with `wrong_patient`: the DID of that person, who sees who has read it")
+]
 Unstated = Annotated[
     tuple[str, ...], Query(max_length=32, description="a category that nobody stated, which is not kept")
 ]
@@ -138,15 +141,30 @@ class ClassificationReviewRoutes:
 
     @route(operations.WITHDRAW_RECORD.name, reveals=DisclosureLevel.RECORDS, status=202, other_statuses=[200])
     async def withdraw(
-        self, record: RecordId, wrong_patient: WrongPatient = False, by: By = ""
+        self, record: RecordId, wrong_patient: WrongPatient = False, by: By = "", right_patient: RightPatient = ""
     ) -> JsonResponse[FiledRecord]:
         """Mark a record as entered in error, and with it the derived records that no other original states."""
         raw = parse_id_param(IdKind.RECORD, record, "record")
         if (entry := RECORDS.get(self._services.ledger.state, raw)) is None:
             raise not_found_error("record", "record.not_found")
+        right = self._parse_right_patient(right_patient, entry.patient, wrong_patient) if right_patient else None
+        components = self._services.ingest_components
         with translate_ingest_errors():
-            made = await withdraw_record(self._services.ingest_components, raw, entry, by, is_misfiled=wrong_patient)
+            made = await withdraw_record(components, raw, entry, by, is_misfiled=wrong_patient, right_patient=right)
         return ingest_response(made)
+
+    def _parse_right_patient(self, did: str, filed_under: bytes, is_misfiled: bool) -> bytes:
+        """Return the patient whom a misfiled record is about. A mistake is refused before the record is closed."""
+        patient = parse_did_param(did, "right_patient")
+        if not is_misfiled:
+            mistake = "`right_patient` needs `wrong_patient`"
+        elif patient == filed_under:
+            mistake = "the record is in this patient's chart already"
+        elif not isinstance(PEOPLE.get(self._services.ledger.state, patient), Patient):
+            mistake = "no patient is registered with this DID"
+        else:
+            return patient
+        raise ProblemError(400, "request.invalid", f"{mistake}; nothing was changed", field="right_patient")
 
     @route(operations.CONVERT.name, reveals=DisclosureLevel.RECORDS)
     async def convert(self, record: RecordId, again: Again = False) -> RecordConversion:

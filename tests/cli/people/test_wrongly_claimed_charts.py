@@ -176,3 +176,27 @@ def test_an_export_that_lacks_unlisted_records_ends_as_refused(desk: Desk, cause
 
     assert len(desk(export, exit_code=4)["records"]) == 1
     assert desk(f"{export} --category laboratory", exit_code=4)["incomplete"]
+
+
+def test_the_right_patient_sees_who_has_read_a_misfiled_pdf(desk: Desk) -> None:
+    desk.new_patient("ingrid")
+    desk.new_patient("tomasz")
+    letter = desk.network.folder / "cardiology.pdf"
+    letter.write_bytes(b"%PDF-1.4\nDear Tomasz")
+    record = desk(f"record add {letter} --patient ingrid")["record"]
+    withdraw = f"record withdraw {record}"
+    desk(f"{withdraw} --right-patient tomasz", exit_code=2)
+    desk.network.ask("key", "new", "stranger", "--no-passphrase")
+    for mistyped in ("ingrid", "stranger"):
+        refused = desk.network.run(*f"{withdraw} --wrong-patient --right-patient {mistyped} --node north".split())
+        assert (refused.exit_code != 0, "nothing was changed" in refused.stderr) == (True, True)
+    assert desk.read(record, "ingrid") == "ok"
+
+    closed = desk.network.run(*f"{withdraw} --wrong-patient --node north".split())
+    for _ in range(2):
+        desk(f"{withdraw} --wrong-patient --right-patient tomasz")
+
+    assert "--right-patient" in closed.stderr
+    assert desk.read(record, "ingrid") == "record.misfiled"
+    looks = desk.network.run("audit", "patient", "tomasz", "--looks", "--node", "north").stdout
+    assert looks.count("read a record of yours while it was in another file") == 1

@@ -17,9 +17,17 @@ log = logging.getLogger("caretrace.custody")
 
 
 async def withdraw_record(
-    components: IngestComponents, record: bytes, entry: RecordEntry, by: str, *, is_misfiled: bool
+    components: IngestComponents,
+    record: bytes,
+    entry: RecordEntry,
+    by: str,
+    *,
+    is_misfiled: bool,
+    right_patient: bytes | None = None,
 ) -> IngestResult:
     """Add a version that says "entered in error", unless there is one. No version of a misfiled record opens again.
+
+    The ``right_patient`` of a misfiled record is told who has read it, also if it was withdrawn before.
 
     Raises:
         IngestError: it is derived, erased, wholly lost or another member's, or the ledger has not decided in time.
@@ -41,9 +49,9 @@ async def withdraw_record(
         log.warning("%s withdraws %s", quote_name_for_log(by), first)
         made = None
         if is_lost:
-            made = await _withdraw_lost(components, chart, first, is_misfiled=is_misfiled)
+            made = await _withdraw_lost(components, chart, first, right_patient, is_misfiled=is_misfiled)
         elif is_misfiled:
-            made = await executor.withdraw_misfiled(chart, first, None)
+            made = await executor.withdraw_misfiled(chart, first, right_patient)
         elif document and not document.newest.withdrawn:
             about = RecordMetadata(patient=entry.patient, categories=(), withdraws=True)
             made = done[0] if (done := await executor.register_again(chart, first, about)) else None
@@ -54,7 +62,12 @@ async def withdraw_record(
 
 
 async def _withdraw_lost(
-    components: IngestComponents, chart: IngestRecordLookup, record: str, *, is_misfiled: bool
+    components: IngestComponents,
+    chart: IngestRecordLookup,
+    record: str,
+    right_patient: bytes | None,
+    *,
+    is_misfiled: bool,
 ) -> UploadedRecord:
     """Withdraw a record whose newest version is lost. If that was a withdrawal too, the new one replaces it."""
     executor = IngestExecutor(components)
@@ -63,7 +76,7 @@ async def _withdraw_lost(
     if kept is not None:
         # The withdrawal copies that version, so it must be blocked if that one is.
         if is_misfiled or await in_thread(components.holds.is_misfiled, kept):
-            await executor.block_misfiled(chart, versions, len(versions) + 1, None)
+            await executor.block_misfiled(chart, versions, len(versions) + 1, right_patient)
         metadata = RecordMetadata(patient=chart.patient, categories=(), withdraws=True)
         if done := await executor.register_again(chart, record, metadata, content_of=kept):
             return done[0]
