@@ -58,9 +58,10 @@ export class Names {
     return ['revoked', 'expired', 'removed'].includes(this.enrolmentOf(did).status);
   }
 
-  /** Asking for single studies would tell the node what a sealed rule hides from it. */
+  /** Look up studies, also known ones: an amendment may have changed their terms. */
   async lookStudies(ids) {
-    if (ids.every((id) => this.#studies.has(id))) return;
+    if (!ids.length) return;
+    // Asking for single studies would tell the node what a sealed rule hides from it.
     for (const about of await getAll(this.me, '/v1/studies', {}, 'studies', 'before')) this.#studies.set(about.study, about);
   }
   study(id) {

@@ -22,11 +22,17 @@ const fetchFrom = (socketPath, failing) => async (path) => {
   return new Response(await buffer(response), { status: response.statusCode });
 };
 
+// As in a browser, somebody's `Names` last from one page to the next.
+const namesBySignIn = new Map();
+
 for await (const line of createInterface({ input: process.stdin })) {
   const { socket, chainId, keyFile, patient, study, sharing, failing } = JSON.parse(line);
   globalThis.fetch = fetchFrom(socket, failing);
   const me = await openKeyFile(readFileSync(keyFile, 'utf8'), '');
-  const here = { me, patient, network: { chainId: unhex(chainId) }, names: new Names(me, []), offers: () => true, argument: study };
+  const signIn = `${socket} ${keyFile}`;
+  const names = namesBySignIn.get(signIn) ?? new Names(me, []);
+  namesBySignIn.set(signIn, names);
+  const here = { me, patient, network: { chainId: unhex(chainId) }, names, offers: () => true, argument: study };
   const cards = sharing ? [drawn(await showSharing(here))] : drawn(await show(here)).all(`[data-study="${study}"]`);
   process.stdout.write(`${JSON.stringify(cards.map(({ wording }) => wording).join(' '))}\n`);
 }
