@@ -55,6 +55,10 @@ M = TypeVar("M", ExportAuditProgress, ParticipantRoster, ExportChunk)
 RESUME_MS = 11 * 3600 * 1000
 """Older chunks are fetched again, because patients get new trail entries after 12 hours."""
 _STEPS = {ExportAuditProgress: "lines", ParticipantRoster: "roll", ExportChunk: "part"}
+_NO_EARLIER_WITHDRAWALS = (
+    "this folder is new, so its withdrawn.csv lacks patients who left before now. "
+    "If the study has earlier exports, run study export --only-withdrawals for each of their folders"
+)
 
 
 @dataclass(frozen=True)
@@ -216,6 +220,7 @@ def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, o
     members = _ExportClient(session, secrets, study)
     with _own_folder(out):
         data = StudyExportFolder(out, study)
+        is_first_in_folder = not data.has_tables
         if only_withdrawals:
             data.require_tables()
             lines, _ = members.roll(members.hospitals(is_new=False))
@@ -228,6 +233,9 @@ def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, o
                     error.hint = "you can still remove the patients who have left: add --only-withdrawals"
                     raise error.with_library_message(hint="use only_withdrawals=True") from None
                 raise
+    if is_first_in_folder:
+        # Hospitals list only who remains, so a withdrawal shows only against a folder's last export.
+        session.feedback.note(_NO_EARLIER_WITHDRAWALS)
     left_out = [f"Left out: {count} {reason}." for reason, count in fields["left_out"].items()]
     gaps = [*_format_gaps(fields.get("incomplete", [])), *left_out]
     return StudyExport(out, fields["patients"], fields["records"], gaps, fields)

@@ -274,6 +274,33 @@ def test_she_sees_that_a_paused_study_can_resume_and_leaves_it(trial):
     trial.do("consent research end", "bea")
 
 
+def test_sharing_shows_an_amended_study_without_a_new_sign_in(trial):
+    trial.join("ada")
+    with research_page(trial.network) as page:
+        assert "2099" not in page("ada", trial.study, sharing=True)
+
+        trial.amend("--until 2099-06-15")
+        trial.operate(f"study describe {trial.study} --contact Weber")
+
+        card = page("ada", trial.study, sharing=True)
+    assert "2099" in card
+    assert "Weber" in card
+
+
+def test_an_export_to_a_new_folder_says_that_it_lacks_the_withdrawals_of_earlier_ones(trial, tmp_path):
+    export = f"study export {trial.study} --as ren --out {tmp_path}"
+    trial.join("ada")
+    notes(trial, f"{export}/january")
+    trial.do(f"study withdraw {trial.study}", "ada")
+
+    assert "--only-withdrawals" in notes(trial, f"{export}/february")
+    assert "--only-withdrawals" not in notes(trial, f"{export}/february")
+
+    cleaned = screen(trial, f"{export}/january --only-withdrawals")
+    assert "withdrawn now: 1" in cleaned
+    assert "permitting: 6" not in cleaned
+
+
 def test_a_changed_study_asks_her_again_on_its_own_card(trial):
     trial.join("ada")
     trial.export()

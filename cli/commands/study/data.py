@@ -148,7 +148,11 @@ def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bo
     )
     others = fields["removed_for_other_reasons"]
     withdrawals = fields["removed_now"] - others
-    details = [short_id(found), f"permitting: {fields['permitting']}", f"withdrawn now: {withdrawals}"]
+    details = [short_id(found)]
+    # Only a full export counts who permits it.
+    if not only_withdrawals:
+        details.append(f"permitting: {fields['permitting']}")
+    details.append(f"withdrawn now: {withdrawals}")
     if others:
         details.append(f"removed for other reasons: {others}")
     return CommandResult(
