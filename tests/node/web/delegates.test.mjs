@@ -24,6 +24,11 @@ test('Sharing tells the consent of a former delegate from that of the patient', 
   const [hers, his] = [await opened('west'), await opened('east')];
   assert.match(hers.textContent, /Grace decided this for you on/);
   assert.doesNotMatch(his.textContent, /decided/);
+
+  await loadWordsOf('sharing');
+  const list = await opened('');
+  assert.match(list.all('[data-party=west]')[0].textContent, /decided by Grace/);
+  assert.doesNotMatch(list.all('[data-party=east]')[0].textContent, /decided/);
 });
 
 test('a trail names a child to her parent, and says "You" to herself', async () => {

@@ -250,3 +250,30 @@ test('each period lasts as long as it says, and a date includes its whole day', 
     assert.deepEqual(question.chosen(), end);
   }
 });
+
+test('a row gives no ground the end of another one', async () => {
+  const { shortDay } = await load('words/words.js');
+  const until = (days) => `until ${shortDay(inDays(days))}`;
+  const week = { period: { end: inDays(7) } };
+  const month = { period: { end: inDays(30) } };
+  const results = { categories: ['laboratory'] };
+  const later = { period: { start: inDays(5), end: inDays(40) } };
+  for (const [party, rules, treatments, note] of [
+    [BEN, [toBen(week), toBen({ ...results, ...month })], [], `South Hospital · ${until(7)} · some records: ${until(30)}`],
+    [BEN, [toBen(month), toBen({ ...results, ...week })], [], `South Hospital · ${until(30)}`],
+    [BEN, [toBen(later), toBen({ ...results, ...week })], [], `from ${shortDay(inDays(5))} · some records: ${until(7)}`],
+    [BEN, [toBen({ ...results, ...week })], [], `South Hospital · some records · ${until(7)}`],
+    ['south', [toSouth(month)], [STAY], `Says it treats you · ${until(3)} · your consent: ${until(30)}`],
+    ['south', [], [STAY], `Says it treats you · ${until(3)}`],
+  ]) {
+    const row = (await page('allowed', '', rules, { treatments })).all('[data-party]').find(({ dataset }) => dataset.party === party);
+    assert.ok(row.wording.trim().endsWith(note), `${row.wording} lacks ${note}`);
+  }
+});
+
+test('a row names the delegate who has shared, blocked or hidden', async () => {
+  const rules = [toSouth(), exclusion({ members: ['west'] }), exclusion({ records: ['r-1'] }), exclusion({ purposes: ['HPAYMT'] })];
+  const named = async (delegate) => (await page('allowed', '', rules.map((rule) => ({ ...rule, delegate })))).wording.match(/decided by/g)?.length;
+
+  assert.deepEqual([await named('did:key:daughter'), await named(null), await named(PIA)], [rules.length, undefined, undefined]);
+});

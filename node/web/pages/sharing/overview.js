@@ -12,14 +12,18 @@ import { delegateScope } from './delegates.js';
 import { exclusionTitle } from './exclusions.js';
 import { hiddenBy, isBlock } from './hidden.js';
 import { kindOf, nameOf } from './recipients.js';
-import { addressOf, dormantWords } from './sentences.js';
+import { addressOf, decidedBy, dormantWords } from './sentences.js';
 
 /**
  * @typedef {import('../../js/account.js').Rule} Rule
  * @typedef {import('./access_list.js').AccessList} AccessList
+ * @typedef {{ start?: string, end?: string }} Period
  */
 
 const ICONS = { hospital: 'hospital', everybody: 'hospital', team: 'person', study: 'study' };
+
+/** @param {unknown[]} parts texts, of which the empty ones are left out */
+const noteOf = (parts) => parts.filter(Boolean).join(' · ');
 
 /**
  * @param {any} here
@@ -63,11 +67,12 @@ export function partyRow(here, list, party) {
   let badge = kind === 'person' ? personBadge(here.names.person(party).initials) : iconBadge(ICONS[kind]);
   if (standing === 'blocked') badge = iconBadge('block', 'red');
   if (standing === 'dormant') badge = iconBadge('gone', 'off');
+  const signers = decidedBy(here, [...list.consentsTo(party), ...list.blocksOf(party)]);
   return linkRow({ href: addressOf(party), 'data-party': party }, {
     badge,
     title: nameOf(here, party),
     deed: isStopping(here, list, party) && h('b', { class: 'taken-back' }, words('allowed.notYet')),
-    note: partyNote(here, list, party),
+    note: [partyNote(here, list, party), ...signers.map((signer) => ` · ${signer}`)], // A delegate's note is an element.
   });
 }
 
@@ -77,12 +82,11 @@ export function partyRow(here, list, party) {
  * @param {string} party
  */
 function partyNote(here, list, party) {
-  const stay = list.treatmentAt(party);
   switch (list.standingOf(party)) {
     case 'delegate': return delegateScope(here, list, party);
     case 'blocked': return blockWords(list.blocksOf(party));
     case 'dormant': return dormantWords(here, list, party);
-    case 'treats': return `${words('sharing.treats')} · ${periodWords([stay, ...list.readingConsentsTo(party).map(periodOf)])}`;
+    case 'treats': return treatmentNote(list, party);
     case 'consent': return consentNote(here, list, party);
     case 'indirect': return words('sharing.indirect');
     default: return words('sharing.onlyWrites');
@@ -97,14 +101,52 @@ function partyNote(here, list, party) {
 function consentNote({ names }, list, party) {
   const consents = list.readingConsentsTo(party);
   const { member } = names.enrolmentOf(party);
-  const isWide = consents.map(plainKinds).some((kinds) => kinds && omittedKinds(kinds));
-  return [member && names.hospital(member), !isWide && words('sharing.some'), periodWords(consents.map(periodOf))].filter(Boolean).join(' · ');
+  const hospital = member && names.hospital(member);
+  const wide = consents.filter(isWide).map(periodOf);
+  const narrow = consents.filter((consent) => !isWide(consent)).map(periodOf);
+  if (!wide.length) return noteOf([hospital, words('sharing.some'), periodWords(narrow)]);
+  return noteOf([hospital, periodWords(wide), periodBeyond(wide, narrow, 'sharing.somePeriod')]);
 }
 
-/** @param {{ start?: string, end?: string }[]} periods */
+/** @param {Rule} consent */
+function isWide(consent) {
+  const kinds = plainKinds(consent);
+  return Boolean(kinds && omittedKinds(kinds));
+}
+
+/**
+ * @param {AccessList} list
+ * @param {string} hospital
+ */
+function treatmentNote(list, hospital) {
+  const stay = [list.treatmentAt(hospital)];
+  const consents = list.readingConsentsTo(hospital).map(periodOf);
+  return noteOf([words('sharing.treats'), periodWords(stay), periodBeyond(stay, consents, 'sharing.consentPeriod')]);
+}
+
+/**
+ * The period of a second ground, if it begins earlier or ends later than the first.
+ * One date for both would claim the first ground for the time of the second.
+ * @param {Period[]} first
+ * @param {Period[]} second
+ * @param {string} key
+ */
+function periodBeyond(first, second, key) {
+  const isEarlier = startMsOf(first) > Math.max(nowS() * 1000, startMsOf(second));
+  const isLater = endMsOf(second) > endMsOf(first);
+  return (isEarlier || isLater) && words(key, { period: periodWords(second) });
+}
+
+/** @param {Period[]} periods */
+const startMsOf = (periods) => Math.min(...periods.map(({ start }) => (start ? Date.parse(start) : 0)));
+
+/** @param {Period[]} periods */
+const endMsOf = (periods) => Math.max(...periods.map(({ end }) => (end ? Date.parse(end) : Infinity)));
+
+/** @param {Period[]} periods */
 function periodWords(periods) {
-  const startMs = Math.min(...periods.map(({ start }) => (start ? Date.parse(start) : 0)));
-  const endMs = Math.max(...periods.map(({ end }) => (end ? Date.parse(end) : Infinity)));
+  const startMs = startMsOf(periods);
+  const endMs = endMsOf(periods);
   if (startMs > nowS() * 1000) return words('sharing.from', { day: shortDay(startMs) });
   return endMs === Infinity ? words('sharing.noEnd') : words('sharing.until', { day: shortDay(endMs) });
 }
@@ -121,6 +163,7 @@ function blockRow(here, list, block) {
   let note = words(isToRead(block.provision) ? 'sharing.blockedPartly' : 'sharing.blockedWrites');
   if (isBlock(block)) note = blockWords([block]);
   if (!list.ownRules.includes(block)) note += ` · ${words('otherChart.only', { hospital: here.names.hospitals(list.hospitalsOf(block.charts)) })}`;
+  note = noteOf([note, ...decidedBy(here, [block])]);
   return linkRow({ href: addressOf(block.consent), 'data-exclusion': block.consent }, { badge: iconBadge('block', 'red'), title: exclusionTitle(here, block), note });
 }
 
@@ -141,9 +184,10 @@ function hiddenList(here, list, hidden) {
       !isOwn && here.names.hospitals(list.hospitalsOf(charts)),
       provision.records.length > 0 && words('hidden.since', { day: shortDay(exclusion.time) }),
       provision.records.length > 1 && words('hidden.parts'),
+      ...decidedBy(here, [exclusion]),
     ];
     return linkRow({ href: topic ? `#private/${topic.name}` : addressOf(consent), 'data-exclusion': consent }, {
-      badge: iconBadge('hide', 'off'), title: exclusionTitle(here, exclusion), note: notes.filter(Boolean).join(' · '),
+      badge: iconBadge('hide', 'off'), title: exclusionTitle(here, exclusion), note: noteOf(notes),
     });
   });
   return rowList(rows, { id: 'hidden', heading: words(areAlike ? 'hidden.fromStaff' : 'hidden.title') });

@@ -42,6 +42,23 @@ export function dormantWords({ names }, list, recipient) {
 }
 
 /**
+ * What a delegate has signed outlasts their rights, so the patient must be able to tell it from her own decisions.
+ * @param {any} here
+ * @param {Rule} rule
+ */
+const isByDelegate = ({ patient }, { delegate }) => Boolean(delegate) && delegate !== patient;
+
+/**
+ * For a row's note: each delegate who has signed one of its rules.
+ * @param {any} here
+ * @param {Rule[]} rules
+ */
+export function decidedBy(here, rules) {
+  const delegates = new Set(rules.filter((rule) => isByDelegate(here, rule)).map(({ delegate }) => delegate));
+  return [...delegates].map((did) => (did === here.me.did ? words('sharing.decidedByYou') : words('sharing.decidedBy', { who: here.names.person(did).name })));
+}
+
+/**
  * Says if a rule covers only some charts, was made by a delegate, or is paused for somebody.
  * @param {any} here
  * @param {AccessList} list
@@ -52,12 +69,10 @@ export function originOf(here, list, rule) {
   const { kind, charts, delegate, paused_for: paused = [] } = rule;
   const isOwnChart = charts[0] === patient;
   const isForAllCharts = kind === 'consent' ? charts.length === list.account.charts.length : isOwnChart;
-  // What a delegate has signed outlasts their rights, so the patient must be able to tell it from her own decisions.
-  const isByDelegate = Boolean(delegate) && delegate !== patient;
   const signer = delegate === me.did ? 'allowed.byYou' : 'allowed.byDelegate';
   return [
     !isForAllCharts && h('p', { class: 'only-there' }, words('otherChart.only', { hospital: names.hospitals(list.hospitalsOf(charts)) })),
-    isByDelegate && h('p', { class: 'soft' }, words(signer, { who: names.person(delegate).name, day: day(rule.time) })),
+    isByDelegate(here, rule) && h('p', { class: 'soft' }, words(signer, { who: names.person(delegate).name, day: day(rule.time) })),
     paused.map((/** @type {string} */ did) => h('p', { class: 'paused' }, h('strong', {}, words('moved.paused', { who: names.person(did).name })))),
   ];
 }
