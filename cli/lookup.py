@@ -83,7 +83,7 @@ def wallet_with_display_names(session: Session, people: Iterable[str]) -> Wallet
 
 
 def describe_chart(session: Session, patient: str, typed: str) -> str:
-    """Name the chart of a DID for a sentence. Whoever has typed an MRN can check that, but not the end of a DID."""
+    """Name the chart of a DID for a sentence. Staff can check the MRN that they typed, but not the end of a DID."""
     if not is_did(typed) and patient not in session.wallet.names_by_did:
         return f"the chart with the MRN {typed}"
     return f"{wallet_with_display_names(session, [patient]).shown(patient)}'s chart"

@@ -213,8 +213,8 @@ def test_an_auditor_without_keys_names_another_hospitals_physician(network: Runn
 
     network.ask("staff", "name", "ida", "Dr Ben Osei", "--node", "west")
     until(lambda: network.ask("staff", "list", "west", "--whole-ledger", *auditor)["names"])
-    namesakes = network.run("audit", "practitioner", "Dr Ben Osei", "--whole-ledger", *auditor)
-    assert f"{did} (south)" in namesakes.stderr
+    ambiguous = network.run("audit", "practitioner", "Dr Ben Osei", "--whole-ledger", *auditor)
+    assert f"{did} (south)" in ambiguous.stderr
     assert network.ask("audit", "practitioner", "Dr Ben Osei", "--node", "south")["entries"]
 
 
