@@ -195,6 +195,8 @@ def test_a_finding_names_the_record_that_was_read_in_an_emergency(network: Runni
 
 
 def test_an_auditor_without_keys_names_another_hospitals_physician(network: RunningNetwork, reads, tmp_path) -> None:
+    reads["west"]()
+    network.settle()
     network.ask("staff", "name", "ben", "Dr Ben Osei", "--node", "south")
     auditor = (*at(network, "east"), "--wallet", str(tmp_path))
     until(lambda: network.ask("staff", "list", "south", "--whole-ledger", *auditor)["names"])
