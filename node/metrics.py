@@ -33,7 +33,6 @@ class Metrics:
         self.blocks_caught_up = counter("blocks_caught_up", "Blocks fetched from peers with their certificate.")
         self.sent_bytes = gauge("sent_bytes", "Bytes sent to other members since the start, before encryption.")
         self.view = gauge("view", "The view that this replica is in.")
-        self.height = gauge("height", "Height of the newest committed block.")
         self.implants_recalled = gauge("implants_recalled", "Recalled devices in patients whom this member follows.")
         self.reads_over_limit = counter(
             "reads_over_limit", "Patients whose records one person requested beyond reads_per_hour."

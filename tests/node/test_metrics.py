@@ -7,7 +7,7 @@ def test_every_figure_has_a_name_of_ours_and_words_that_explain_it() -> None:
     names = [line.split()[2] for line in text.splitlines() if line.startswith("# TYPE ")]
     explained = [line.split()[2] for line in text.splitlines() if line.startswith("# HELP ") and len(line.split()) > 4]
     assert names == explained
-    assert "caretrace_height" in names
+    assert "caretrace_view" in names
     assert {name for name in names if not name.startswith("caretrace_")} == set()
 
 
@@ -32,8 +32,8 @@ def test_two_nodes_in_one_process_count_for_themselves() -> None:
     second = Metrics()
 
     first.signatures_verified.inc(3)
-    first.height.set(7)
+    first.view.set(7)
 
     assert b"caretrace_signatures_verified_total 3.0" in first.render()
     assert b"caretrace_signatures_verified_total 0.0" in second.render()
-    assert b"caretrace_height 0.0" in second.render()
+    assert b"caretrace_view 0.0" in second.render()

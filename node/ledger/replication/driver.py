@@ -866,7 +866,6 @@ class ConsensusDriver:
         self._mempool.remove([transaction.id for transaction in transactions])
         self._in_flight.clear()
         self._proposer.on_commit(_now_ms())
-        self._metrics.height.set(header.height)
         if self._chain.ledger.validators is not before:
             self._begin_epoch()
 

@@ -216,6 +216,16 @@ async def suffer(cause, status, seconds):
         await trio.sleep(seconds)
 
 
+async def test_the_height_is_that_of_the_ledger_before_this_process_has_committed_a_block(node, status, monkeypatch):
+    chain = node.replica.chain
+    stored = SimpleNamespace(header=SimpleNamespace(height=9, time_ms=chain.head.header.time_ms))
+    monkeypatch.setattr(type(chain), "head", stored)
+
+    (metric,) = (each for each in GaugeCollector(node, status, {}).collect() if each.name == "caretrace_height")
+
+    assert metric.samples[0].value == 9
+
+
 def logged(caplog, level):
     return [each.message for each in caplog.records if each.levelname == level]
 
