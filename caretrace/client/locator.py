@@ -106,7 +106,8 @@ class NodeAndWalletLocator:
         named = self.wallet_option or path_from_environment("CARETRACE_WALLET")
         if named:
             return named
-        if self.testnet and (self._in_testnet(self._node_named) or not self._home_named):
+        # In this order, because a home or an address needs no test network, whatever the environment names.
+        if (self._in_testnet(self._node_named) or not self._home_named) and self.testnet:
             return self.testnet.wallet
         return Path("~/.caretrace-wallet").expanduser()
 
@@ -115,7 +116,9 @@ class NodeAndWalletLocator:
         return bool(self._node_named or self.home_option or os.environ.get("CARETRACE_HOME"))
 
     def _in_testnet(self, name: str | None) -> bool:
-        return name is not None and self.testnet is not None and member_named(name) in self.testnet.homes
+        if name is None or _is_path_or_address(name):
+            return False
+        return self.testnet is not None and member_named(name) in self.testnet.homes
 
     def node_home(self, wallet_home: Path | None = None) -> tuple[str, Path]:
         """Return the node's name and its home; ``wallet_home`` is the wallet's home node."""
@@ -131,7 +134,7 @@ class NodeAndWalletLocator:
         return str(home), home
 
     def _home_of(self, name: str) -> Path:
-        if "/" in name or name in (".", ".."):
+        if _is_path_or_address(name):
             return Path(name).expanduser()
         if self.testnet is None and Path(name).is_dir():
             return Path(name)
@@ -178,6 +181,10 @@ class NodeAndWalletLocator:
         except ValueError as error:
             raise CareTraceError("config.damaged", f"{path}: {error}") from None
         return (home / (os.environ.get("CARETRACE_SOCKET") or str(settings.get("socket", "run/node.sock")))).absolute()
+
+
+def _is_path_or_address(node: str) -> bool:
+    return "/" in node or node in (".", "..")
 
 
 def default_node_home() -> Path:

@@ -94,6 +94,22 @@ def test_a_node_outside_the_test_network_is_no_reason_to_use_its_wallet(here: Pa
 
 
 @pytest.mark.parametrize(
+    "place",
+    [
+        NodeAndWalletLocator(home_option=Path("/var/lib/caretrace")),
+        NodeAndWalletLocator("/var/lib/caretrace"),
+        NodeAndWalletLocator("https://north.example"),
+    ],
+)
+def test_a_home_or_an_address_wins_over_a_removed_test_network_in_the_environment(
+    here: Path, monkeypatch: pytest.MonkeyPatch, place: NodeAndWalletLocator
+) -> None:
+    monkeypatch.setenv("CARETRACE_TESTNET", "removed")
+
+    assert place.wallet == here / "user" / ".caretrace-wallet"
+
+
+@pytest.mark.parametrize(
     ("place", "words"),
     [
         (NodeAndWalletLocator("north", home_option=Path("x")), "either --node or --home"),
