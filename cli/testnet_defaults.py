@@ -3,16 +3,19 @@
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
+from pathlib import Path
 
 import click
 
 from caretrace.answers.people import Person
+from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError
 from caretrace.client.locator import NodeAndWalletLocator
 from caretrace.client.session import Session
 from caretrace.client.wallet import Wallet
 from caretrace.keys.did import DidError, encode_did, is_did
 from caretrace.keys.keyfile import KeyFileError, Kind
+from caretrace.operations.node import STATUS
 from caretrace.operations.people import PERSON
 from cli.command import TerminalFeedback, command_names, is_among
 from cli.patient_spellings import PATIENT_METAVARS
@@ -80,7 +83,7 @@ def _person_of(ctx: click.Context) -> str | None:
 
 
 def _find_own_node(locator: CliNodeLocator, person: str, timeout_s: float) -> str | None:
-    """Return the node of a person's hospital; None if that is unknown or does not answer."""
+    """Return the node of a person's hospital, or another one if that does not answer; None if no node knows them."""
     assert locator.testnet is not None, "the wallet is a test network's"
     homes = locator.testnet.homes
     wallet = Wallet(locator.wallet)
@@ -100,7 +103,17 @@ def _find_own_node(locator: CliNodeLocator, person: str, timeout_s: float) -> st
     member = next(filter(None, map(member_according_to, homes)), None)
     if member is None or member not in homes:
         return None
-    if member_according_to(member) is None:
-        TerminalFeedback().note(f"{person}'s node {member} does not answer; trying the default node")
-        return None
-    return member
+    if member_according_to(member):
+        return member
+    answering = [node for node in homes if member_according_to(node)]
+    # A node that is not ready is still better than none: it keeps a revocation until the quorum returns.
+    other = next((node for node in answering if _is_ready(homes[node], timeout_s)), answering[0])
+    TerminalFeedback().note(f"{person}'s node {member} does not answer; using {other}")
+    return other
+
+
+def _is_ready(home: Path, timeout_s: float) -> bool:
+    try:
+        return NodeAndWalletLocator(home_option=home).connect(timeout_s).get(STATUS.path(), Status).ready
+    except CareTraceError:
+        return False

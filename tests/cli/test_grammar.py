@@ -37,14 +37,15 @@ def test_a_wallet_outside_the_test_network_gets_no_unprotected_key(shared: Opera
     assert not list(tmp_path.glob("*.key"))
 
 
-def test_a_patient_whose_node_is_down_revokes_at_another(network: Operated) -> None:
-    ask(network, "patient register alice --node south")
+@pytest.mark.parametrize(("own", "other"), [("south", "north"), ("north", "south")])
+def test_a_patient_whose_node_is_down_revokes_at_another(network: Operated, own: str, other: str) -> None:
+    ask(network, f"patient register alice --node {own}")
     consent = ask(network, "consent grant --patient alice --to ben --purpose TREAT")["consent"]
-    (network.folder / "south" / "run" / "node.sock").unlink()
+    (network.folder / own / "run" / "node.sock").unlink()
 
     done = network.run("consent", "revoke", consent, "--patient", "alice")
 
-    assert "alice's node south does not answer" in done.stderr
+    assert f"alice's node {own} does not answer; using {other}" in done.stderr
     assert "The consent is revoked." in done.stderr
 
 
