@@ -135,6 +135,7 @@ _ACTION_WORDS = {
     "receive": "confirm receipt",
     "review": "review emergency",
     "revoke": "revoke consent",
+    "serve": "serve record",
 }
 """For actions whose names do not say what they are about."""
 OF_PATIENT = ("TIME", "ACTOR", "MEMBER", "ACTION", "RECORD", "CATEGORY", "PURPOSE", "CONSENT", "OUTCOME", "TX")
@@ -245,6 +246,12 @@ def _brief_row(entry: AnnotatedTrailEntry, cells: dict[str, object]) -> BriefRow
     elif result not in ("ok", action):
         what += f": {result}"
     return BriefRow(entry.time, ", ".join(who), what, short_id(entry.transaction))
+
+
+def format_action(action: str) -> str:
+    """Return the words for an action, such as ``grant``, if ``is_brief``."""
+    words = format_action_or_status(action)
+    return _ACTION_WORDS.get(words, words) if is_brief() else words
 
 
 def select_output_format(output_format: str) -> None:

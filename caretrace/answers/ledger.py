@@ -49,9 +49,31 @@ class MemberSignature(Struct, kw_only=True):
 
 
 class Matches(Struct, kw_only=True):
-    """The complete ids that begin with a prefix."""
+    """The complete ids that begin with a prefix. If the ledger has none, ``pending`` transactions may match."""
 
     matches: list[str]
+    pending: Omittable[list[Hex]] = UNSET
+
+
+class PendingTransaction(Struct, kw_only=True):
+    """A transaction that waits for a block. ``member`` pays for it.
+
+    It registers a number of ``records``. If it ``expires``, their custodian signs it again.
+    """
+
+    transaction: Hex
+    method: str
+    member: str
+    records: int
+    expires: Time
+
+
+class PendingList(Struct, kw_only=True):
+    """The oldest of a ``total`` of pending transactions, and ``why`` the node sees no new blocks, if it knows."""
+
+    transactions: list[PendingTransaction]
+    total: int
+    why: str | None
 
 
 class TransactionStatus(Struct, kw_only=True):
@@ -145,7 +167,10 @@ class RecordDamage(Struct, kw_only=True):
 
 
 class VaultReport(Struct, kw_only=True):
-    """The result of decrypting every record of a member. ``not_on_ledger`` are stored, but cannot be read."""
+    """The result of decrypting every record of a member. ``not_on_ledger`` are stored, but cannot be read.
+
+    ``given_up`` are the damaged records that the operator has listed in ``lost-records.txt``. They leave it ``ok``.
+    """
 
     ok: bool
     records: int
@@ -153,6 +178,7 @@ class VaultReport(Struct, kw_only=True):
     restored: list[Id]
     discarded: Omittable[list[Id]] = UNSET
     not_on_ledger: Omittable[list[Id]] = UNSET
+    given_up: Omittable[list[RecordDamage]] = UNSET
 
 
 class ChangedSeal(Struct, kw_only=True):

@@ -19,7 +19,7 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.keyfile import KeyFileMissingError
-from caretrace.operations.ledger import RESOLVE, STATE, OneKey
+from caretrace.operations.ledger import RESOLVE, STATE, TRANSACTION, OneKey, OneTransaction
 from caretrace.operations.members import MEMBER, OneMember
 from caretrace.operations.node import STATUS
 from caretrace.operations.operation import A, Operation, Q
@@ -153,13 +153,25 @@ def _not_an_id(text: str, noun: str, listed_by: str) -> CareTraceError:
 
 
 def _search(session: Session, text: str, noun: str, code: str, hint: str | None = None) -> str:
-    matches = session.node.get(RESOLVE.path(text=text), Matches).matches
-    found = [match for match in matches if match.startswith(text)]
+    answer = session.node.get(RESOLVE.path(text=text), Matches)
+    found = [match for match in answer.matches or answer.pending or () if match.startswith(text)]
     if not found:
         raise CareTraceError(code, f"there is no {noun} whose id begins with {text}", hint=hint)
     if len(found) > 1:
         raise usage_error(f"{len(found)} ids begin with {text}: {', '.join(found[:3])}", "give more letters")
+    if not answer.matches:
+        _require_committed(session, found[0], code)
     return found[0]
+
+
+def _require_committed(session: Session, transaction: str, code: str) -> None:
+    """Raise what the node says about a pending transaction. Programs know ``code`` for a prefix that no block has."""
+    try:
+        call_operation(session, TRANSACTION, OneTransaction(transaction))
+    except CareTraceError as error:
+        if not error.facts.get("pending"):
+            raise
+        raise CareTraceError(code, error.message, hint=error.hint, transaction=transaction, facts=error.facts) from None
 
 
 def find_signer_and_patient(

@@ -387,6 +387,8 @@ def format_retry_advice(entry: OutboxEntry) -> str:
     kept_here = "Your wallet keeps it, and your next command sends it again."
     if is_lasting(entry.call) or isinstance(entry.call, Grant):
         kept_here += " Repeating this command does no harm."
+    else:
+        kept_here += " You need not repeat this command."
     if is_lasting(entry.call):
         return f"{kept_here}\nIt is valid until {until}. After that, it is signed again; that may need your passphrase."
     return f"{kept_here}\nIt is valid until {until}. After that, it is signed again only if you say so."

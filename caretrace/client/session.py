@@ -105,6 +105,7 @@ class Session:
         node: NodeClient
         if self._address:
             node = RemoteNodeClient(self._address, self._asker, self._successor, self.timeout_s)
+            node.other_hospitals = self.wallet.describe_other_hospitals
         else:
             node = self.locator.connect(self.timeout_s, self._wallet_home())
             node.view = self.view

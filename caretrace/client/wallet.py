@@ -34,6 +34,7 @@ from caretrace.keys.keyfile import (
     new_secrets,
 )
 from caretrace.keys.private_file import write_private
+from caretrace.protocol.genesis import Member, load_file
 
 # --- The wallet -------------------------------------------------------------------------------------------------------
 
@@ -43,6 +44,7 @@ _NAME_BYTES_MAX = 200
 _DID_BYTES_MAX = 128
 _ANSWER_BYTES_MAX = 4096
 _PIN_BYTES_MAX = 2 << 20
+_HOSPITALS_NAMED_MAX = 8
 _ORGANISATION_KEY = "use your organisation's key file, which caretrace init has written as NAME-organisation.key"
 
 
@@ -91,6 +93,12 @@ def load_organisation_key(path: Path) -> Key:
     return Key(str(path), file)
 
 
+def _with_host(member: Member) -> str:
+    """Write a member with the host of its first address, which is a multiaddr such as ``/dns/HOST/tcp/PORT``."""
+    host = "".join(member.addresses[0].split("/")[2:3]) if member.addresses else ""
+    return f"{member.name} ({host})" if host else member.name
+
+
 class Wallet:
     """The keys, names and network in one folder."""
 
@@ -126,6 +134,21 @@ class Wallet:
         """
         with converting_coded_errors():
             return encode_did(self.did(name))
+
+    def describe_other_hospitals(self) -> str:
+        """Say where else a person can turn, from the pinned genesis; empty if the wallet has no network yet.
+
+        The genesis has the hosts at which nodes reach each other. A hospital may serve people at another address.
+        """
+        pin = self.pin()
+        if pin is None:
+            return ""
+        members = load_file(pin.genesis.encode()).body.members
+        named = [_with_host(member) for member in members[:_HOSPITALS_NAMED_MAX]]
+        return (
+            "You can use another hospital's node: ask it for the address of its patients' pages. "
+            f"The network's founders include {', '.join(named)}."
+        )
 
     def make_folder(self) -> None:
         """Create the folder, for its owner only."""

@@ -332,12 +332,20 @@ def await_receipt(session: Session, transaction: str, started: float, *, waits_f
                 continue
             if has_no_quorum or error.exit_code is not Exit.NOT_COMMITTED:
                 raise
-        if left <= _WAIT_STEP_S:
-            raise CareTraceError(
-                "tx.not_committed",
-                f"not committed within {session.timeout_s:g} s; the transaction may still be committed",
-                hint=f"before you repeat the command, look for it: caretrace ledger tx {transaction[:16]}",
-            )
+            if left <= _WAIT_STEP_S:
+                raise _timed_out(transaction, session.timeout_s, error) from None
+
+
+def _timed_out(transaction: str, timeout_s: float, last: CareTraceError) -> CareTraceError:
+    """Return the error for a whole wait. A node that has the transaction has said why, and whether to repeat it."""
+    waited = f"not committed within {timeout_s:g} s"
+    if last.facts.get("pending"):
+        return CareTraceError("tx.not_committed", f"{waited}; {last.message}", hint=last.hint, facts=last.facts)
+    return CareTraceError(
+        "tx.not_committed",
+        f"{waited}; the transaction may still be committed",
+        hint=f"before you repeat the command, look for it: caretrace ledger tx {transaction[:16]}",
+    )
 
 
 def _refusal(receipt: Receipt) -> CareTraceError:

@@ -31,8 +31,15 @@ class ShortId(Struct, frozen=True):
     text: str
 
 
+class PendingQuestion(Struct, frozen=True, omit_defaults=True):
+    """How many pending transactions to list."""
+
+    limit: int = 100
+
+
 BLOCK = Operation("GET /v1/blocks/{height}", OneBlock, answers.Block)
 TRANSACTION = Operation("GET /v1/transactions/{tx_id}", OneTransaction, answers.Transaction)
+PENDING = Operation("GET /v1/ledger/pending", PendingQuestion, answers.PendingList)
 STATE = Operation("GET /v1/state/{key}", OneKey, answers.StateValue)
 RESOLVE = Operation("GET /v1/resolve/{text}", ShortId, answers.Matches)
 SUBMIT = Endpoint("POST /v1/transactions")

@@ -22,7 +22,12 @@ from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
 from cli.command import CommandGroup, CommandResult, print_result, read_file_bounded, wants_json
-from cli.commands.ledger_listing import format_named_transactions, list_recent_blocks
+from cli.commands.ledger_listing import (
+    format_method,
+    format_named_transactions,
+    list_pending_transactions,
+    list_recent_blocks,
+)
 from cli.home import chown_new_files_to_owner
 from cli.layout import format_fields, format_table, is_brief, printable, short_id
 from cli.options import FILE, FOLDER, INPUT, INPUT_FOLDER, with_read_only_session
@@ -75,6 +80,18 @@ def list_blocks(session: Session, limit: int, before: int | None) -> CommandResu
     return list_recent_blocks(session, limit, before)
 
 
+@ledger.command("pending", example="caretrace ledger pending --node north")
+@click.option("--limit", type=click.IntRange(1, 1000), default=100, show_default=True, help="Number of transactions.")
+@with_read_only_session
+def list_pending(session: Session, limit: int) -> CommandResult:
+    """List the transactions that wait for a block at a node, the oldest first, and say why they wait.
+
+    They need not be sent again: the node keeps each until it is committed or expires. If one that registers a record
+    expires, the record's custodian signs it again.
+    """
+    return list_pending_transactions(session, limit)
+
+
 @ledger.command("block", example="caretrace ledger block 7 --node north\ncaretrace ledger block head --data north/data")
 @click.argument("height", metavar="HEIGHT|head", default="head")
 @_data_option
@@ -117,14 +134,16 @@ def show_block(session: Session, height: str, data: Path | None, genesis: Path |
 @click.argument("transaction", metavar="TXID")
 @with_read_only_session
 def show_transaction(session: Session, transaction: str) -> CommandResult:
-    """Show a transaction's block and outcome."""
+    """Show a transaction's block and outcome.
+
+    If no block has it, the exit code is 5. The error says whether it is pending, and then whether to repeat it.
+    """
     found, fields = call_operation(
         session, TRANSACTION, OneTransaction(resolve_transaction_prefix(session, transaction))
     )
     is_done = found.status == "ok"
-    sentence = (
-        f"{found.method} was executed." if is_done else f"{found.method} was refused: {found.message or found.status}"
-    )
+    result = "was executed." if is_done else f"was refused: {found.message or found.status}"
+    sentence = f'The transaction "{format_method(found.method)}" {result}'
     details = [
         f"tx {short_id(found.transaction)}",
         f"block {found.height:,}",

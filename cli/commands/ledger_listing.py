@@ -1,4 +1,4 @@
-"""Names the transactions of blocks, for ``ledger blocks`` and ``ledger block``.
+"""Names transactions, for ``ledger blocks``, ``ledger block`` and ``ledger pending``.
 
 A node names only those transactions that the caller may see, and only the first of a large block.
 """
@@ -12,14 +12,49 @@ from caretrace.answers.network import BlockSummary
 from caretrace.client.errors import CareTraceError
 from caretrace.client.lookup import call_operation
 from caretrace.client.session import Session
+from caretrace.operations.ledger import PENDING, PendingQuestion
 from caretrace.operations.node import BLOCKS, BlocksQuestion
 from cli.command import CommandResult
-from cli.layout import format_table
+from cli.layout import format_table, is_brief
 from cli.summary import format_count
 
 # The most that a node gives for one request.
 _PAGE_BLOCKS = 20
 _NAMED_TRANSACTIONS = 100
+
+
+def format_method(method: str) -> str:
+    """Return the trail's words for a method if ``is_brief``, and else its code."""
+    if not is_brief():
+        return method
+    # Imported late: only a terminal needs them.
+    from caretrace.protocol.transaction import METHODS
+    from cli.trail_formats import format_action
+
+    return format_action(METHODS[method].action) if method in METHODS else method
+
+
+def list_pending_transactions(session: Session, limit: int) -> CommandResult:
+    """List the oldest transactions that wait for a block."""
+    try:
+        found, fields = call_operation(session, PENDING, PendingQuestion(limit))
+    except CareTraceError as error:
+        if error.code == "http.no_such_path":
+            error.message = "this node's release cannot list its pending transactions"
+            error.hint = "caretrace status counts them"
+        raise
+    rows = [
+        [each.transaction, format_method(each.method), each.member, "never" if each.records else each.expires]
+        for each in found.transactions
+    ]
+    text = format_table(["TRANSACTION", "WHAT", "MEMBER", "EXPIRES"], rows, "no transactions are pending")
+    notes = []
+    if rows and found.why:
+        notes.append(f"Nothing is committed, because {found.why}.")
+    if found.total > limit:
+        notes.append(f"These are the oldest {len(rows):,} of {found.total:,}.")
+    listed = CommandResult(fields, text, "\n".join(notes))
+    return listed.listing(rows, f"Waiting for a block: {format_count(found.total, 'transaction')}.")
 
 
 def list_recent_blocks(session: Session, limit: int, before: int | None) -> CommandResult:
@@ -34,11 +69,13 @@ def list_recent_blocks(session: Session, limit: int, before: int | None) -> Comm
 def format_named_transactions(session: Session, block: Block) -> str:
     """Write a block's transactions as a table, each with its method and the member that pays for it."""
     summaries = _fetch_blocks(session, block.height + 1, 1)
-    names = {call.transaction: (call.method, call.member) for summary in summaries for call in summary.calls}
+    names = {
+        call.transaction: (format_method(call.method), call.member) for summary in summaries for call in summary.calls
+    }
     rows = [
         [each.transaction, *names.get(each.transaction, ("", "")), each.status] for each in block.transactions or ()
     ]
-    return format_table(["TRANSACTION", "METHOD", "MEMBER", "STATUS"], rows, "")
+    return format_table(["TRANSACTION", "WHAT", "MEMBER", "STATUS"], rows, "")
 
 
 def _fetch_blocks(session: Session, before: int | None, limit: int) -> list[BlockSummary]:
@@ -62,7 +99,7 @@ def _fetch_blocks(session: Session, before: int | None, limit: int) -> list[Bloc
 
 
 def _contents(block: BlockSummary) -> str:
-    methods = Counter(call.method if call.done else f"{call.method} (refused)" for call in block.calls)
+    methods = Counter(format_method(call.method) + ("" if call.done else " (refused)") for call in block.calls)
     named = [method if count == 1 else f"{count} {method}" for method, count in methods.items()]
     if others := block.tx_count - len(block.calls):
         named.append(f"{others:,} not named")

@@ -179,6 +179,7 @@ class RuntimeServices:
     is_connected: Callable[[], bool]
     why_no_quorum: Callable[[], str]
     pending_transaction: Callable[[bytes], Transaction | None]
+    pending_ids: Callable[[], Sequence[bytes]]
     is_live: Callable[[], bool]
     metrics: Callable[[], Awaitable[bytes]]
     outdated_clients: OutdatedClientCounter

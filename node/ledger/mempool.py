@@ -188,6 +188,10 @@ class Mempool:
             return self._reads if has_place and is_permitted(transaction) else self._others
         return self._reads if action in _CUSTODIANS_ACTIONS and len(self._by_id) >= BACKLOG_MIN else self._others
 
+    def ids(self) -> list[bytes]:
+        """Return the ids of all pending transactions, the oldest first."""
+        return list(self._by_id)
+
     def oldest(self, count: int) -> list[Transaction]:
         """Return up to ``count`` of the oldest pending transactions."""
         return list(islice(self._by_id.values(), count))

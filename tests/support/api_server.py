@@ -60,6 +60,7 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> NodeService
         is_connected=lambda: True,
         why_no_quorum=str,
         pending_transaction=lambda tx_id: next((held for held in chain.held if held.id == tx_id), None),
+        pending_ids=lambda: [held.id for held in chain.held],
         is_live=lambda: True,
         metrics=AsyncMock(return_value=b"caretrace_height 1\n"),
         outdated_clients=OutdatedClientCounter(),

@@ -73,7 +73,8 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, erased_too:
     missing, with a list. The node serves no damaged records. Only complete and unchanged records are restored. If
     --fetch is interrupted, run the command again.
 
-    It also lists stored records that the ledger does not have, with exit code 6.
+    It also lists stored records that the ledger does not have, with exit code 6. Records that you have given up in
+    lost-records.txt are only counted, and do not change the exit code.
     """
     if erased_too and not fetch:
         raise usage_error("--erased-too requires --fetch")
@@ -94,6 +95,12 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, erased_too:
     damaged = found.damaged
     restored = found.restored
     unregistered = found.not_on_ledger or []
+    given_up = found.given_up or []
+    if fetch and given_up:
+        # Another member may have a copy by now.
+        given_up, fetched = _fetch(session, given_up, erased_too=erased_too)
+        restored += fetched
+        report["given_up"] = msgspec.to_builtins(given_up)
     if fetch:
         damaged, fetched = _fetch(session, damaged, erased_too=erased_too)
         restored += fetched
@@ -101,8 +108,11 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool, erased_too:
     is_ok = report["ok"] = not damaged and not unregistered
     rows = [[each.record, each.code, each.why] for each in damaged]
     done, changed = ("discarded", found.discarded or []) if discard else ("restored", restored)
-    text = format_fields([("ok", is_ok), ("records", found.records), (done, ", ".join(changed) or None)])
+    pairs = [("ok", is_ok), ("records", found.records), (done, ", ".join(changed) or None)]
+    text = format_fields([*pairs, ("given_up", len(given_up))] if given_up else pairs)
     sentence = f"Checked {format_count(found.records, 'record')}. Damaged: {len(damaged) or 'none'}."
+    if given_up:
+        sentence += f" Given up: {len(given_up):,}."
     if unregistered:
         sentence += f" Not on the ledger: {len(unregistered)}."
     details = f"{done}: {', '.join(map(short_id, changed))}" if changed else ""

@@ -4,7 +4,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from heapq import merge
-from itertools import takewhile
+from itertools import chain, takewhile
 from typing import Any, NamedTuple, Protocol
 
 from msgspec import UNSET
@@ -507,6 +507,12 @@ class LedgerViewer:
         """Tell whether the viewer may see every entry of an outcome."""
         singles = single_outcomes(outcome)
         return all(self._is_among(ledger.state, _of_line(ledger, height, index, each)) for each in singles)
+
+    def sees_pending(self, state: StateReader, transaction: Transaction) -> bool:
+        """Tell whether the viewer may know of a transaction without an outcome: it concerns its payer and signers."""
+        owners = (load_key_owner(state, key) for key in transaction.body.signers)
+        signers = _of_people(state, (owner[0] for owner in owners if owner))
+        return self._is_among(state, chain([transaction.body.payer], signers))
 
     def _is_among(self, state: StateReader, parties: Parties) -> bool:
         own = (*member_and_predecessors(self.member, state), EVERY_MEMBER)

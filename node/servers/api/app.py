@@ -58,6 +58,7 @@ from node.servers.api.officer import PrivacyOfficerRoutes
 from node.servers.api.openapi import OpenApiApp
 from node.servers.api.own_charts import OwnChartRoutes
 from node.servers.api.patient_index import MrnMoveRoutes, MrnRoutes, PatientNameRoutes
+from node.servers.api.pending import PendingRoutes, add_cause_of_delay
 from node.servers.api.people import (
     GuardianAndChartClaimRoutes,
     KeyBackupRoutes,
@@ -70,7 +71,7 @@ from node.servers.api.product import ACTS, ImplantRoutes, ProductRoutes
 from node.servers.api.record import RecordRoutes
 from node.servers.api.record_corrections import CorrectionRoutes
 from node.servers.api.record_erasure import CopyAndErasureRoutes
-from node.servers.api.record_ingest import IngestRoutes, handle_ingest_error
+from node.servers.api.record_ingest import IngestRoutes, ingest_problem
 from node.servers.api.record_review import ClassificationReviewRoutes, RecordMixupRoutes
 from node.servers.api.responses import (
     HISTORY_RETRY_AFTER_S,
@@ -147,6 +148,7 @@ ROUTE_GROUPS = (
     *(ReadRequestListRoutes, RecordReadRoutes),
     EmergencyRoutes,
     MemberRoutes,
+    PendingRoutes,
     NetworkMonitorRoutes,
     StudyRoutes,
     AuditTrailRoutes,
@@ -279,14 +281,22 @@ def create_app(
 def error_handlers(services: NodeServices) -> ErrorHandlers:
     """Return the handlers for the errors that a node's middleware and routes expect."""
     return {
-        ProblemError: handle_problem,
-        IngestError: handle_ingest_error,
+        ProblemError: partial(handle_route_error, services=services),
+        IngestError: partial(handle_route_error, services=services),
         HTTPException: handle_http_error,
         RequestValidationError: handle_validation_error,
         DatabaseError: partial(handle_disk_error, on_damage=services.runtime.on_damage),
         HistoryIncompleteError: partial(handle_missing_history, runtime=services.runtime),
         VaultError: partial(handle_disk_error, on_damage=services.runtime.on_damage),
     }
+
+
+async def handle_route_error(request: Request, error: Exception, services: NodeServices) -> Response:
+    """Respond to an error that a route has raised on purpose."""
+    problem = ingest_problem(error) if isinstance(error, IngestError) else error
+    assert isinstance(problem, ProblemError)
+    add_cause_of_delay(problem, services)
+    return await handle_problem(request, problem)
 
 
 async def handle_missing_history(request: Request, error: Exception, runtime: RuntimeServices) -> Response:

@@ -44,7 +44,7 @@ from node.hospital.access_log.verification import LogVerificationReport
 from node.hospital.member.threads import in_thread
 from node.hospital.people.unclaimed import NOT_CHECKED
 from node.hospital.records.release.release_policy import DERIVED, FROZEN, refusal_message
-from node.hospital.records.store.held_records import IntegrityReport
+from node.hospital.records.store.held_records import DamagedRecord, IntegrityReport
 from node.hospital.services import NodeServices
 from node.hospital.vault.errors import VaultFullError, VaultUnreachableError
 from node.ledger.contracts.entries import RECORDS
@@ -76,6 +76,7 @@ from node.servers.api.delegates import (
 )
 from node.servers.api.life_events import life_event_refusal_code
 from node.servers.api.older_programs import refuse_old_client_erasure_proof
+from node.servers.api.pending import find_pending, pending_ids_by_prefix, pending_problem
 from node.servers.api.responses import (
     MSGPACK,
     OCTETS,
@@ -197,7 +198,7 @@ class TransactionRoutes:
         offices=[DESK, OFFICER],
     )
     async def get(self, request: Request, tx_id: HexId, wait: Wait = 0) -> answers.Transaction:
-        """The ledger's data about a transaction."""
+        """The ledger's data about a transaction. While it waits for a block, the error has `pending`."""
         raw = parse_hex_id(tx_id, "tx_id")
         await self.wait_until_committed(request, raw, wait)
         shown = show_transaction(self._ledger, raw)
@@ -240,14 +241,16 @@ class TransactionRoutes:
         if is_transaction_visible(request, self._ledger, tx_id):
             return
         if not wait_s:
-            self._refuse_dropped(tx_id)
+            self._refuse_dropped(request, tx_id)
+            if pending := find_pending(request, self._services, tx_id):
+                raise pending_problem(self._services, pending, 404, "tx.not_found")
             self._ledger.check_history()
             detail = message_for_code("tx.not_found")
             hint = hint_for_code("tx.not_found")
             raise ProblemError(404, "tx.not_found", detail, hint=hint, transaction=tx_id.hex())
         await run_until_disconnect(request.receive, partial(self._wait, tx_id, wait_s))
         if not is_transaction_visible(request, self._ledger, tx_id):
-            self._refuse_dropped(tx_id)
+            self._refuse_dropped(request, tx_id)
             if why := self._why_waiting_is_useless(tx_id):
                 detail = f"{why}; the transaction is committed if they return before it expires"
                 raise ProblemError(
@@ -256,15 +259,19 @@ class TransactionRoutes:
                     detail,
                     hint=NO_QUORUM_HINT,
                     transaction=tx_id.hex(),
-                    facts={"no_quorum": True},
+                    facts={"no_quorum": True, "pending": True},
                 )
+            if pending := find_pending(request, self._services, tx_id):
+                raise pending_problem(self._services, pending, 504, "tx.not_committed")
             detail = f"not committed within {wait_s:g} s; the transaction may still be committed"
             raise ProblemError(504, "tx.not_committed", detail, transaction=tx_id.hex())
 
-    def _refuse_dropped(self, tx_id: bytes) -> None:
+    def _refuse_dropped(self, request: Request, tx_id: bytes) -> None:
         """Tell a client at once that its transaction was dropped, because of a quota or because it expired."""
         code = self._commits.why_dropped(tx_id)
         if code:
+            if registration := find_pending(request, self._services, tx_id):
+                raise pending_problem(self._services, registration, 409, code)
             detail = f"{message_for_code(code)}; it was pending here and was dropped"
             raise ProblemError(409, code, detail, hint=hint_for_code(code), transaction=tx_id.hex())
 
@@ -430,7 +437,10 @@ class LedgerLookupRoutes:
             seen = [raw for raw in found if not await is_object_hidden(request, self._services, kind, raw)]
             return self._matches(request, [kind.id(raw) for raw in seen])
         if _HEX.fullmatch(text):
-            return self._matches(request, [raw.hex() for raw in self._ledger.transactions_matching(text, MATCHES_MAX)])
+            committed = [raw.hex() for raw in self._ledger.transactions_matching(text, MATCHES_MAX)]
+            if not committed and (pending := pending_ids_by_prefix(request, self._services, text)):
+                return answers.Matches(matches=[], pending=pending[:MATCHES_MAX])
+            return self._matches(request, committed)
         raise ProblemError(400, "id.malformed", "this is neither hexadecimal nor an id such as c-…", field="text")
 
     def _matches(self, request: Request, matches: list[str]) -> answers.Matches:
@@ -722,21 +732,24 @@ class _Run(Generic[R]):
         self._of = of
 
 
+def _show_damage(damage: DamagedRecord) -> answers.RecordDamage:
+    return answers.RecordDamage(
+        record=format_id("record", damage.record),
+        code=damage.code,
+        why=damage.why,
+        may_be_erased=damage.may_be_erased or UNSET,
+    )
+
+
 def _vault_report(found: IntegrityReport) -> answers.VaultReport:
-    damaged = [
-        answers.RecordDamage(
-            record=format_id("record", damage.record),
-            code=damage.code,
-            why=damage.why,
-            may_be_erased=damage.may_be_erased or UNSET,
-        )
-        for damage in found.damaged
-    ]
+    damaged = [_show_damage(each) for each in found.damaged]
     restored = [format_id("record", record) for record in found.restored]
     report = answers.VaultReport(ok=not damaged, records=found.records, damaged=damaged, restored=restored)
     if found.not_on_ledger:
         report.ok = False
         report.not_on_ledger = [format_id("record", record) for record in found.not_on_ledger]
+    if found.given_up:
+        report.given_up = [_show_damage(each) for each in found.given_up]
     if found.discarded:
         report.discarded = [format_id("record", record) for record in found.discarded]
     return report

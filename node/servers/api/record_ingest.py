@@ -11,7 +11,6 @@ import trio
 from fastapi import Query, Request
 from msgspec import UNSET
 from starlette.requests import ClientDisconnect
-from starlette.responses import Response
 
 from caretrace.answers.record import FiledRecord, FiledRecords
 from caretrace.operations import record as operations
@@ -449,14 +448,12 @@ def _show_ingest_result(result: IngestResult) -> FiledRecord:
     return shown
 
 
-async def handle_ingest_error(request: Request, error: Exception) -> Response:
-    """Return the error response for records that could not be ingested."""
-    assert isinstance(error, IngestError)
+def ingest_problem(error: IngestError) -> ProblemError:
+    """Return the HTTP error for records that could not be ingested."""
     status, again_s = _OBSTACLES[error.kind]
-    problem = ProblemError(
+    return ProblemError(
         status, error.code, str(error), field=error.field, hint=error.hint, retry_after_s=again_s, facts=error.facts
     )
-    return problem.response(request.url.path)
 
 
 @contextmanager

@@ -73,4 +73,4 @@ def test_blocks_are_listed_down_to_the_first_and_name_their_transactions(shared:
 
     assert [each["height"] for each in blocks] == [*range(head, 0, -1)]
     assert "identity.register_patient" in shared.run("ledger", "blocks").stdout
-    assert "identity.register_patient south ok" in words_on_screen(shared, "ledger block latest")
+    assert "register patient south ok" in words_on_screen(shared, "ledger block latest")

@@ -49,7 +49,7 @@ def test_after_the_repair_health_backups_and_their_restoration_name_no_loss(tmp_
         shutil.copy(home / "missing-records.txt", home / "lost-records.txt")
         warned = network.run(*back_up)
         pause(1)  # A backup is named by its second.
-        discarded = network.ask("vault", "verify", "--discard", *NORTH, exit_code=6)["discarded"]
+        discarded = network.ask("vault", "verify", "--discard", *NORTH)["discarded"]
 
         assert [each["record"] for each in left] == [given_up]
         assert (warned.returncode, "vault verify --discard" in warned.stdout) == (6, True)

@@ -18,7 +18,7 @@ from typing_extensions import override
 from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.record import AmendRecord, AmendRecordOfKinds, RegisterRecords
-from caretrace.protocol.transaction import LASTING_S, decode_transaction, registered_records
+from caretrace.protocol.transaction import LASTING_S, Transaction, decode_transaction, registered_records
 from node.hospital.member.context import MemberContext
 from node.hospital.member.hooks import RequiredHook
 from node.hospital.member.threads import in_thread
@@ -166,6 +166,15 @@ class RecordRegistrationWorker(Worker[bytes]):
     def transaction_of(self, record: bytes) -> bytes | None:
         """Return the transaction that registers a record, if the ledger has not decided about it yet."""
         return None if RECORDS.get(self._context.state, record) else self._transactions.get(record) or None
+
+    def undecided_transaction_ids(self) -> list[bytes]:
+        """Return the transactions of the records that the ledger may still register, also those that have expired."""
+        return [tx_id for tx_id in dict.fromkeys(self._transactions.values()) if tx_id]
+
+    def undecided_transaction(self, tx_id: bytes) -> Transaction | None:
+        """Return the transaction of a stored registration that the ledger has not refused."""
+        key = self._by_transaction.get(tx_id)
+        return None if key is None else decode_transaction(self._registrations[key].envelope)
 
     def refused(self) -> list[PendingRegistration]:
         """Return what the ledger has refused after its sender had stopped waiting."""

@@ -714,10 +714,14 @@ class DamagedRecord:
 
 @dataclass(frozen=True, slots=True)
 class IntegrityReport:
-    """The number of checked records, and those that are damaged, were restored from a backup, or were discarded."""
+    """The number of checked records, and those that are damaged, were restored from a backup, or were discarded.
+
+    ``given_up`` are damaged too, but the operator has accepted their loss.
+    """
 
     records: int
     damaged: tuple[DamagedRecord, ...]
     restored: tuple[bytes, ...] = ()
     discarded: tuple[bytes, ...] = ()
     not_on_ledger: tuple[bytes, ...] = ()
+    given_up: tuple[DamagedRecord, ...] = ()

@@ -95,9 +95,15 @@ class VaultVerifier:
         unregistered = self._unregistered()
         if discards:
             discarded += self._discard_dropped(unregistered)
-        losses = tuple(self._explain(each) for each in damaged if not self._held.has_returned(each.record))
+        losses = [self._explain(each) for each in damaged if not self._held.has_returned(each.record)]
+        given_up = read_record_ids(self._lost_file)
         findings = IntegrityReport(
-            len(records), losses, restored, discarded, tuple(sorted(unregistered - {*discarded}))
+            records=len(records),
+            damaged=tuple(each for each in losses if each.record not in given_up),
+            restored=restored,
+            discarded=discarded,
+            not_on_ledger=tuple(sorted(unregistered - {*discarded})),
+            given_up=tuple(each for each in losses if each.record in given_up),
         )
         self.on_findings(findings)
         return findings

@@ -9,7 +9,6 @@ import httpx
 import msgspec
 import pytest
 import trio
-from starlette.requests import Request
 
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import decrypt_stream, sealed_size_bytes
@@ -22,7 +21,7 @@ from node.hospital.records.ingest.planner import IngestError
 from node.hospital.records.ingest.request import PatientIngestLocks
 from node.ledger.contracts.entries import PEOPLE, RECORDS
 from node.ledger.execution.includable import TransactionRejection
-from node.servers.api.record_ingest import handle_ingest_error
+from node.servers.api.record_ingest import ingest_problem
 from tests.support.api_server import operating, services_of
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.provisions import provision
@@ -309,8 +308,7 @@ async def test_a_record_does_not_wait_forever_for_others_of_its_patient(monkeypa
         async def wait_too_long() -> None:
             with pytest.raises(IngestError) as refused:
                 await turns.wait(b"pia").__aenter__()
-            request = Request({"type": "http", "path": "/v1/records", "headers": []})
-            answer = await handle_ingest_error(request, refused.value)
+            answer = ingest_problem(refused.value).response()
             assert (answer.status_code, answer.headers["retry-after"], refused.value.code) == (429, "1", "http.busy")
 
         nursery.start_soon(wait_too_long)

@@ -1,10 +1,13 @@
 """Without a quorum, the node ends the wait for a read early, and keeps the transaction."""
 
+import pytest
+
 from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.consent import Revoke
 from node.servers.api import ledger
 from tests.support.api_server import operating, services_of
 from tests.support.hospitals import BEN, PIA
+from tests.support.signing_clients import By, letting_people_in
 
 
 async def test_a_read_names_the_lost_quorum_and_a_revocation_keeps_waiting(chain, north, tmp_path, monkeypatch):
@@ -19,4 +22,38 @@ async def test_a_read_names_the_lost_quorum_and_a_revocation_keeps_waiting(chain
 
     assert (of_read["code"], of_read["transaction"], of_read["no_quorum"]) == ("tx.not_committed", read.id.hex(), True)
     assert "telephone" in of_read["hint"]
-    assert of_revocation["detail"].startswith("not committed within 0.05 s")
+    assert (of_revocation["pending"], "no_quorum" in of_revocation) == (True, False)
+    assert of_revocation["detail"].endswith("It waits because no quorum")
+
+
+async def test_a_clinician_whose_read_is_pending_is_never_told_to_stop_trying(chain, north, tmp_path):
+    read = chain.sign("access.request", RequestAccess(bytes(32), "TREAT"), [BEN], "south")
+    chain.held = [read]
+
+    async with operating(services_of(north, chain, is_connected=lambda: False), tmp_path / "s") as client:
+        problem = (await client.get(f"/v1/transactions/{read.id.hex()}")).json()
+
+    assert problem["detail"].endswith("this node does not reach a quorum, or is behind")
+    assert problem["hint"].startswith("you may try again; if care cannot wait, telephone")
+
+
+@pytest.mark.parametrize(("signer", "payer", "is_told"), [(PIA, "north", True), (BEN, "south", False)])
+async def test_only_the_side_that_has_signed_finds_a_pending_transaction(
+    chain, north, tmp_path, signer, payer, is_told
+):
+    chain.register(PIA)
+    request = chain.sign("access.request", RequestAccess(bytes(32), "TREAT"), [signer], payer)
+    chain.held = [request]
+    services = services_of(north, chain)
+    by_prefix = f"/v1/resolve/{request.id.hex()[:8]}"
+
+    async with operating(services, tmp_path / "s") as staff, letting_people_in(services, tmp_path / "p") as people:
+        staff.headers["caretrace-viewer"] = "member"
+        answers = [
+            await staff.get(f"/v1/transactions/{request.id.hex()}"),
+            await staff.get(by_prefix),
+            await people.get(by_prefix, auth=By(PIA)),
+        ]
+
+    assert [each.status_code for each in answers] == [404, 200, 200]
+    assert ["pending" in each.json() for each in answers] == [is_told] * 3

@@ -420,6 +420,20 @@ async def test_only_damaged_records_that_were_sent_again_or_given_up_are_discard
     assert {name for name, record in records.items() if play.node.data_keys.has(record)} == {"awaited", "intact"}
 
 
+async def test_a_record_that_is_given_up_is_counted_and_only_new_damage_fails_the_check(play: Play) -> None:
+    records = await load(play, *map(result, ("given-up", "later")))
+    given_up, later = (IdKind.RECORD.id(records[name]) for name in ("given-up", "later"))
+    remove_content(play.node, records["given-up"])
+    (play.node.folder / "lost-records.txt").write_text(given_up)
+
+    before = await play.type("vault", "verify")
+    remove_content(play.node, records["later"])
+    after = await play.type("vault", "verify", exit_code=6)
+
+    assert (before["ok"], before["damaged"], [each["record"] for each in before["given_up"]]) == (True, [], [given_up])
+    assert [each["record"] for each in after["damaged"]] == [later]
+
+
 async def test_a_correction_of_the_same_length_does_not_hide_the_loss_of_the_version_before(play: Play) -> None:
     record = (await add(play, b"HIV positive"))["record"]
     corrected = await add(play, b"HIV negative", amends=record)
