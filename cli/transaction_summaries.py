@@ -44,6 +44,7 @@ SENTENCES = {
     "identity.reinstate_practitioner": "{practitioner} is reinstated.",
     "identity.revoke_practitioner": "The enrolment of {practitioner} has ended.",
     "identity.rotate_key": "The keys are replaced.",
+    "identity.set_former_dids": "The other DIDs of {practitioner} are saved.",
     "identity.set_recovery": "{patient}'s choice of who may recover the key is saved.",
     "identity.start_recovery": "A key recovery for {patient} has started.",
     "identity.unlink": "The link has ended.",

@@ -88,7 +88,10 @@ class Vote(Struct, kw_only=True):
 
 
 class Proposal(Struct, kw_only=True):
-    """A proposal and its votes. ``approvals`` and ``rejections`` count only those of current validators."""
+    """A proposal and its votes. ``approvals`` and ``rejections`` count only those of current validators.
+
+    A proposal that its proposer has ``withdrawn`` has the status ``rejected``.
+    """
 
     proposal: Id
     member: str
@@ -103,6 +106,7 @@ class Proposal(Struct, kw_only=True):
     approvals: int
     rejections: int
     quorum: int
+    withdrawn: Omittable[bool] = UNSET
 
 
 class ProposalPage(Struct, kw_only=True):

@@ -74,6 +74,7 @@ class Person(Struct, kw_only=True):
 
     A caller without a relation to a patient gets only the keys, the hospital and the ``custodians``.
     ``successions`` say who takes over from their hospitals. After a merger, ``present_member`` is the successor.
+    ``former_dids`` are a practitioner's other DIDs, if any: patients' denials of those apply to this one too.
     """
 
     did: Did
@@ -90,6 +91,7 @@ class Person(Struct, kw_only=True):
     moved_practitioners: Omittable[list[MovedPractitioner]] = UNSET
     role: Omittable[str] = UNSET
     kept_by_member: Omittable[bool] = UNSET
+    former_dids: Omittable[list[Did]] = UNSET
     valid_from: Omittable[Time] = UNSET
     valid_until: Omittable[Time] = UNSET
     revoked: Omittable[Time | None] = UNSET

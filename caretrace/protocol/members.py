@@ -229,9 +229,12 @@ def proposal_call(change: Change, evidence: bytes | None = None) -> ProposalCall
     return Propose(change, evidence) if isinstance(change, FirstChange) else ProposeAnyChange(change, evidence)
 
 
+WITHDRAWAL_SINCE = 8
+
+
 @method("network.vote", signers="the officers of a member that validates", action="vote", by_member=True)
 class VoteOn(Value, frozen=True):
-    """Vote on a proposal."""
+    """Vote on a proposal. From protocol version 8 on, a vote against one's own proposal withdraws it."""
 
     proposal: Bytes32
     approve: bool

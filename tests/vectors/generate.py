@@ -68,6 +68,7 @@ def files() -> dict[str, bytes]:
                     vector_products.RECALL_WITH_REASON,
                     vector_transactions.PROPOSE_JOINING,
                     *vector_studies.FROM_VERSION_7,
+                    *vector_studies.FROM_VERSION_8,
                 ]
             )
         ),

@@ -134,6 +134,15 @@ FROM_VERSION_7 = [
     make("amend a study", "south", [RESEARCHER], "study.amend", [STUDY, TERMS, PLAN, False]),
     make("reinstate a researcher", "south", [SERVICE["south"]], "identity.reinstate_practitioner", [RESEARCHER.public]),
 ]
+FROM_VERSION_8 = [
+    make(
+        "link a researcher to a former DID",
+        "south",
+        [SERVICE["south"]],
+        "identity.set_former_dids",
+        [RESEARCHER.public, [bytes(range(32))]],
+    ),
+]
 EVENTS_OF_VERSION_3 = [
     ["research.rule_sealed", PATIENT.public, [STUDY]],
     ["research.withdrawal_sealed", PATIENT.public, []],

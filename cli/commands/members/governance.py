@@ -22,6 +22,7 @@ from caretrace.client.lookup import (
     iter_list_entries,
     resolve_id_prefix,
 )
+from caretrace.client.sending import require_protocol
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.operations.members import PROPOSAL, PROPOSALS, OneProposal
@@ -30,6 +31,7 @@ from caretrace.protocol.block import majority, quorum
 from caretrace.protocol.codec import Role, Value
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import (
+    WITHDRAWAL_SINCE,
     Admit,
     Appoint,
     AssignPrefix,
@@ -160,6 +162,9 @@ def with_vote_tally(session: Session, result: CommandResult, payload: Value) -> 
 
     def sentence() -> str:
         found, _ = call_operation(session, PROPOSAL, OneProposal(result.fields["proposal"]))
+        if found.withdrawn:
+            change = _format_change(session, found.change)
+            return shorten_ids_and_times(f"{found.member} has withdrawn its proposal: {change}.")
         tally = (
             f"has {found.approvals} of the {found.quorum} votes that it needs"
             if _is_open(found)
@@ -185,7 +190,7 @@ def _proposal_row(session: Session, proposal: Proposal) -> list[object]:
         short_id(proposal.proposal),
         _format_change(session, change),
         proposal.member,
-        proposal.status,
+        "withdrawn" if proposal.withdrawn else proposal.status,
         *counts,
         until,
         short_id(proposal.evidence),
@@ -647,6 +652,26 @@ def vote_on_proposal(
     if answer.fields["decision"] == "accepted" and (name := change.name):
         return replace(answer, note="\n".join(describe_pending_changes(fetch_member(session, name))))
     return answer
+
+
+@click.command("withdraw", cls=CliCommand, example="caretrace members withdraw p-5qk3 --key south-organisation.key")
+@click.argument("proposal", metavar="PROPOSAL")
+@member_signer_options
+def withdraw_proposal(session: Session, proposal: str, signer: MemberSigningOptions) -> CommandResult:
+    """Withdraw your own open proposal. It needs protocol version 8.
+
+    It ends at once, whoever has voted for it. Programs up to 0.12.1 show it as rejected.
+    """
+    found, _ = call_operation(session, PROPOSAL, OneProposal(resolve_id_prefix(session, IdKind.PROPOSAL, proposal)))
+    reject = f"caretrace members vote {short_id(found.proposal)} --reject"
+    if found.member != signer.member(session).name:
+        raise usage_error(f"only {found.member} can withdraw its proposal", f"to vote against it: {reject}")
+    try:
+        require_protocol(session, WITHDRAWAL_SINCE)
+    except CareTraceError as error:
+        error.hint = f"until then, ask the other members to reject it: {reject}"
+        raise
+    return _decide(session, signer, VoteOn(IdKind.PROPOSAL.parse(found.proposal), False))
 
 
 # --- Quorum check -----------------------------------------------------------------------------------------------------

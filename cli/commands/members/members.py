@@ -48,6 +48,7 @@ _REMOVED = "removed: its keys are no longer valid, and the records that it holds
         "share-for-treatment": "cli.commands.members.sharing:share_for_treatment",
         "sign": "cli.commands.members.officers:sign_multisig_file",
         "vote": "cli.commands.members.governance:vote_on_proposal",
+        "withdraw": "cli.commands.members.governance:withdraw_proposal",
     },
 )
 def members() -> None:

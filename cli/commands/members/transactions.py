@@ -185,6 +185,8 @@ class MultisigFile:
                 act = f"votes {'FOR' if call.approve else 'AGAINST'} proposal {IdKind.PROPOSAL.id(call.proposal)}"
                 if self.proposal is None:
                     return f"{act}.\nThis file does not say what is proposed. Look it up: caretrace members proposals"
+                if not call.approve and self.proposal.body.payer == self.call.body.payer:
+                    act = f"WITHDRAWS its proposal {IdKind.PROPOSAL.id(call.proposal)}"
                 return f"{act}.\n{self.proposal.body.payer} {_format_proposal(self.proposal.arguments)}"
         return _format_proposal(call)
 

@@ -390,6 +390,11 @@ class ProposalEntry(StateEntry, frozen=True, kw_only=True):
     ended_ms: int | None
     previous: bytes | None
 
+    @property
+    def is_withdrawn(self) -> bool:
+        """Whether the proposer has voted against it."""
+        return ProposalBallot(self.member, False) in self.ballots
+
     def supporters(self, voters: frozenset[str]) -> int:
         """Return how many of these voters approve."""
         return sum(ballot.approve and ballot.member in voters for ballot in self.ballots)

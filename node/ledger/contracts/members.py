@@ -21,6 +21,7 @@ from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from caretrace.protocol.epochs import NewKeys, Reopening, ReopeningError
 from caretrace.protocol.genesis import Genesis, Parameters
 from caretrace.protocol.members import (
+    WITHDRAWAL_SINCE,
     Admit,
     Appoint,
     AssignPrefix,
@@ -184,7 +185,10 @@ def propose_change(context: ExecutionContext, state: StateReader) -> StateChange
 
 @rule(VoteOn)
 def vote_on_proposal(context: ExecutionContext, state: StateReader) -> StateChanges:
-    """Approve or reject an open proposal. Each current validator has one vote, and cannot change it."""
+    """Approve or reject an open proposal. Each current validator has one vote, and cannot change it.
+
+    Only the proposer can, from protocol version 8 on. That withdraws the proposal, which then ends as rejected.
+    """
     arguments: VoteOn = context.arguments
     member = _voter(context, state)
     entry = PROPOSALS.get(state, arguments.proposal)
@@ -192,10 +196,12 @@ def vote_on_proposal(context: ExecutionContext, state: StateReader) -> StateChan
         raise ContractError("proposal.not_found", "proposal")
     if entry.ending is not None or entry.until_ms < context.time_ms:
         raise ContractError("proposal.closed", "proposal", ending=entry.ending or "expired")
-    if any(ballot.member == member.name for ballot in entry.ballots):
+    withdraws = context.version >= WITHDRAWAL_SINCE and member.name == entry.member and not arguments.approve
+    others = tuple(ballot for ballot in entry.ballots if ballot.member != member.name)
+    if others != entry.ballots and not withdraws:
         raise ContractError("proposal.already_voted", "proposal")
     draft = StateOverlay(state)
-    voted = replace(entry, ballots=(*entry.ballots, ProposalBallot(member.name, arguments.approve)))
+    voted = replace(entry, ballots=(*others, ProposalBallot(member.name, arguments.approve)))
     draft.apply(PROPOSALS.put(voted, arguments.proposal))
     return _settled(draft, context, ProposalVoted(arguments.proposal, member.name, arguments.approve))
 
@@ -260,6 +266,8 @@ def _ending(
 ) -> ProposalEnding | None:
     if entry.until_ms < context.time_ms:
         return "expired"
+    if entry.is_withdrawn:
+        return "rejected"
     if not _is_possible(entry, state, context.parameters):
         return "overtaken"
     voters = validators.names

@@ -124,6 +124,9 @@ def _any(bits: dict[K, int], names: Iterable[K]) -> int:
 #
 # A declared treatment counts as the last grant. The patient did not choose it, so a denial inside a grant limits it
 # too.
+#
+# For a practitioner with former DIDs, each consent decides a second time, as if all these DIDs were one. Only a denial
+# of that second decision counts.
 
 
 _Found = tuple[int, str, tuple[int, ...], int | None]
@@ -163,7 +166,9 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     ``aspects`` is everything that is known of the record. If given, the consents have to permit each aspect. Provisions
     that name one of the ``wider_purposes`` match too. ``successors`` have taken over from ``member``. Consents from up
     to ``asleep_until_ms`` were given before the practitioner changed hospital. The grants of ``excluded_delegates``
-    permit nothing, because the record is hidden from them.
+    permit nothing, because the record is hidden from them. The denials of ``former_dids``, and of the
+    ``former_care_teams`` that have one of them, bind the practitioner. Provisions that name one of the ``aliases``
+    match like those that name the practitioner.
     """
 
     practitioner: bytes | None
@@ -183,6 +188,9 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     successors: tuple[str, ...] = ()
     asleep_until_ms: int = 0
     excluded_delegates: tuple[bytes, ...] = ()
+    former_dids: tuple[bytes, ...] = ()
+    former_care_teams: tuple[bytes, ...] = ()
+    aliases: tuple[bytes, ...] = ()
 
     @classmethod
     def of_member(cls, member: str, *, action: str, purpose: str, time_s: int) -> "PolicyRequest":
@@ -202,7 +210,11 @@ class PolicyRequest(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
     def of_colleague(self) -> "PolicyRequest":
         """Return the same request by somebody whom no consent names, with the same hospital and role."""
-        return replace(self, practitioner=None, care_teams=())
+        return replace(self, practitioner=None, care_teams=(), former_dids=(), former_care_teams=())
+
+    def under_all_dids(self) -> "PolicyRequest":
+        """Return the same request as if the practitioner's DIDs were one. Only its denials may count."""
+        return replace(self, aliases=self.former_dids, care_teams=self.care_teams + self.former_care_teams)
 
     @property
     def categories(self) -> set[str]:
@@ -286,10 +298,8 @@ def evaluate_consents(
         root = entry.provision
         aspects = request.aspects
         found = _deciding(root, request) if aspects is None else _strictest(root, request, aspects)
-        if request.asleep_until_ms and found and found[1] == "permit" and entry.time_ms <= request.asleep_until_ms:
-            # After a move, a denial by name still holds. A permit only holds if it does not depend on the name.
-            other = request.of_colleague()
-            found = _deciding(root, other) if aspects is None else _strictest(root, other, aspects)
+        if request.asleep_until_ms or request.former_dids:
+            found = _after_move_or_new_did(entry, request, found)
         if found is None:
             continue
         _, effect, path, end_s = found
@@ -307,6 +317,21 @@ def evaluate_consents(
             granted = PolicyDecision(True, "granted", consent, path, end_s)
             is_limited = has_usage_limits(entry)
     return granted or refused
+
+
+def _after_move_or_new_did(entry: ConsentEntry, request: PolicyRequest, found: _Found | None) -> _Found | None:
+    """Correct a consent's decision for a practitioner who has changed hospital, or has former DIDs."""
+
+    def decide(other: PolicyRequest) -> _Found | None:
+        root = entry.provision
+        return _deciding(root, other) if other.aspects is None else _strictest(root, other, other.aspects)
+
+    if request.former_dids and (as_one := decide(request.under_all_dids())) and as_one[1] == "deny":
+        return as_one
+    # After a move, a denial by name still holds. A permit only holds if it does not depend on the name.
+    if request.asleep_until_ms and found and found[1] == "permit" and entry.time_ms <= request.asleep_until_ms:
+        return decide(request.of_colleague())
+    return found
 
 
 def decide_as_holder(
@@ -475,6 +500,8 @@ def _is_for(provision: Provision, request: PolicyRequest) -> bool:
     if request.role in provision.roles or request.study in provision.studies:
         return True
     if provision.care_teams and any(team in provision.care_teams for team in request.care_teams):
+        return True
+    if request.aliases and any(did in provision.practitioners for did in request.aliases):
         return True
     return applies_to_every_actor(provision)
 

@@ -14,6 +14,7 @@ from caretrace.protocol.consent import ALWAYS, ConsentGranted, ExclusionSet, Pro
 from caretrace.protocol.declaring import StateReader
 from node.ledger.contracts.access_decisions import decide_for_delegate, exclusions_naming_person
 from node.ledger.contracts.entries import CONSENTS, RECORDS, ConsentEntry
+from node.ledger.contracts.former_dids import load_former_dids
 from node.ledger.contracts.policy import RecordFacts
 from node.ledger.contracts.signers import DELEGATES
 from node.ledger.views.trail import LedgerReader, LedgerViewer
@@ -23,7 +24,7 @@ from node.ledger.views.trail import LedgerReader, LedgerViewer
 class RestrictedDelegate:
     """A delegate whom an exclusion of the patient names, or a guardian to whom the hospitals have ``closed`` records.
 
-    ``categories`` are those that such exclusions name.
+    ``categories`` are those that such exclusions name. They may name the delegate by one of the ``former_dids``.
     """
 
     did: bytes
@@ -31,6 +32,7 @@ class RestrictedDelegate:
     time_s: int
     categories: frozenset[str] = frozenset()
     closed: frozenset[bytes] = frozenset()
+    former_dids: tuple[bytes, ...] = ()
 
     def sees_record(self, state: StateReader, record: bytes, facts: RecordFacts | None) -> bool:
         """Tell whether the delegate may know of a record. ``facts`` has the details that a holder checks."""
@@ -50,7 +52,7 @@ class RestrictedDelegate:
         root = entry.provision
         if entry.delegate == self.did:
             return entry
-        if entry.is_exclusion and self.did in root.practitioners:
+        if entry.is_exclusion and not {self.did, *self.former_dids}.isdisjoint(root.practitioners):
             root = replace(root, categories=(), days=ALWAYS, provisions=())
         categories = root.categories if self.categories.isdisjoint(root.categories) else ()
         inner = tuple(each for each in root.provisions if not self._is_telling(each))
@@ -73,7 +75,8 @@ def find_delegate_restrictions(
     if not roots:
         return None
     categories = frozenset(category for root in roots for category in root.categories)
-    return RestrictedDelegate(did=did, patient=patient, time_s=time_s, categories=categories)
+    former = load_former_dids(state, did)
+    return RestrictedDelegate(did=did, patient=patient, time_s=time_s, categories=categories, former_dids=former)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

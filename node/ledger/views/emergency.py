@@ -11,9 +11,9 @@ from node.ledger.contracts.emergency import (
     CASE_COUNTS,
     CASE_PLACES,
     CASES,
-    UNJUSTIFIED,
     EmergencyEntry,
     emergency_permits_reads,
+    load_verdicts_against,
     review_lifts_cosigner_need,
     reviewers_of,
 )
@@ -57,7 +57,7 @@ def _shown(state: StateReader, emergency_id: bytes, entry: EmergencyEntry, time_
         justified_restores_trust=has_consequences
         and entry.verdict is None
         and review_lifts_cosigner_need(entry, state),
-        practitioner_needs_second=has_consequences and UNJUSTIFIED.get(state, entry.practitioner) is not None,
+        practitioner_needs_second=has_consequences and bool(load_verdicts_against(state, entry.practitioner)),
         height=entry.height,
         transaction=entry.transaction.hex(),
     )

@@ -1,5 +1,7 @@
 """Shows members, also removed ones, their proposals and votes, and the evidence against them."""
 
+from msgspec import UNSET
+
 from caretrace.answers import members as answers
 from caretrace.answers.members import (
     Evidence,
@@ -117,6 +119,7 @@ def _shown(state: StateReader, proposal: bytes, entry: ProposalEntry, time_ms: i
         approvals=entry.supporters(voters),
         rejections=entry.opponents(voters),
         quorum=validators.quorum,
+        withdrawn=entry.is_withdrawn or UNSET,
     )
 
 

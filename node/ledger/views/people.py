@@ -48,6 +48,7 @@ from node.ledger.contracts.entries import (
     member_and_predecessors,
     successors_of,
 )
+from node.ledger.contracts.former_dids import load_former_dids
 from node.ledger.contracts.people import RECOVERY_WAIT_MS, is_delegate
 from node.ledger.contracts.protocol import version_in_force
 from node.ledger.contracts.signers import (
@@ -116,6 +117,7 @@ def show_person(state: StateReader, did: bytes, time_s: int) -> Person | None:
     shown.kind = "practitioner"
     shown.role = person.role
     shown.kept_by_member = KEPT_KEYS.get(state, did)
+    shown.former_dids = [format_id("practitioner", each) for each in load_former_dids(state, did)] or UNSET
     shown.valid_from = format_time_s(person.valid_from_s)
     shown.valid_until = format_time_s(person.valid_until_s)
     shown.revoked = None if person.revoked_ms is None else format_time_ms(person.revoked_ms)

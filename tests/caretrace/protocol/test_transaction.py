@@ -171,6 +171,7 @@ ARGUMENTS: dict[str, st.SearchStrategy[Value]] = {
     "identity.enrol_practitioner/2": st.builds(people.EnrolWithKeeper, digests, codes, uints, uints, st.booleans()),
     "identity.revoke_practitioner": st.builds(people.RevokePractitioner, digests),
     "identity.reinstate_practitioner": st.builds(people.ReinstatePractitioner, digests),
+    "identity.set_former_dids": st.builds(people.SetFormerDids, digests, few(digests)),
     "identity.rotate_key": st.builds(people.RotateKey, digests),
     "identity.delegate": st.builds(people.Delegate, digests, few(codes), uints),
     "identity.end_delegation": st.builds(people.EndDelegation, digests, digests),

@@ -55,6 +55,29 @@ def test_a_vote_is_cast_once_by_who_validates_on_what_is_open() -> None:
 
 
 @pytest.mark.parametrize(
+    ("version", "approve", "code", "ending"),
+    [
+        (7, False, "proposal.already_voted", None),
+        (8, True, "proposal.already_voted", None),
+        (8, False, "ok", "rejected"),
+    ],
+)
+def test_from_version_8_on_a_vote_against_ones_own_proposal_withdraws_it(
+    version: int, approve: bool, code: str, ending: str | None
+) -> None:
+    council = Council(version=version)
+    proposal = council.proposed(card("abbey"))
+    council.vote(proposal, "south")
+    assert council.vote(proposal, "south", approve=False).code == "proposal.already_voted"
+
+    outcome = council.vote(proposal, "north", approve=approve)
+
+    endings = [event.ending for event in outcome.events if isinstance(event, ProposalEnded)]
+    assert (outcome.code, endings) == (code, [ending] if ending else [])
+    assert council.vote(proposal, "east").code == ("proposal.closed" if ending else "ok")
+
+
+@pytest.mark.parametrize(
     ("change", "code", "field"),
     [
         (card("north"), "member.name_used", "change.name"),
