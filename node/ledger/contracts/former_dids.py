@@ -20,7 +20,7 @@ from node.ledger.contracts.entries import FOR_PRACTITIONER, ActiveConsent, State
 class FormerDidsEntry(StateEntry, frozen=True):
     """A practitioner's other DIDs, and the height of the block that stated them."""
 
-    dids: tuple[bytes, ...]
+    former: tuple[bytes, ...]
     height: int
 
 
@@ -32,7 +32,7 @@ FORMER_DIDS = Table(
 def load_former_dids(state: StateReader, did: bytes) -> tuple[bytes, ...]:
     """Return the other DIDs of a person. Before protocol version 8 there are none."""
     entry = FORMER_DIDS.get(state, did)
-    return () if entry is None else entry.dids
+    return () if entry is None else entry.former
 
 
 def with_former_dids(state: StateReader, did: bytes) -> tuple[bytes, ...]:
