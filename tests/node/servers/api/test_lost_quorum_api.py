@@ -1,5 +1,7 @@
 """Without a quorum, the node ends the wait for a read early, and keeps the transaction."""
 
+import time
+
 import pytest
 
 from caretrace.protocol.access import RequestAccess
@@ -44,7 +46,7 @@ async def test_only_the_side_that_has_signed_finds_a_pending_transaction(
     chain.register(PIA)
     request = chain.sign("access.request", RequestAccess(bytes(32), "TREAT"), [signer], payer)
     chain.held = [request]
-    services = services_of(north, chain)
+    services = services_of(north, chain, wall_ms=lambda: int(time.time() * 1000))
     by_prefix = f"/v1/resolve/{request.id.hex()[:8]}"
 
     async with operating(services, tmp_path / "s") as staff, letting_people_in(services, tmp_path / "p") as people:
