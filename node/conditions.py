@@ -420,7 +420,7 @@ _EHR = {
         "warning",
         "sharing",
         "a consent form or its value is not standard, so an opt-out on it would close no chart",
-        "name it in source.consent_forms. To list the forms: caretrace source status",
+        "name it in source.consent_forms or source.consent_values. To list the forms: caretrace source status",
     ),
     "matches_blocked": ConditionKind(
         "warning",

@@ -64,13 +64,15 @@ class ConsentFormCount(Struct, kw_only=True):
     """How often a form has come with one ``value`` since the start.
 
     The setting ``source.consent_forms`` takes any of its ``names``.
-    It ``counts_as`` ``opt-out``, ``opt-in``, ``ended``, ``task``, ``unrelated`` or ``unknown``.
+    It ``counts_as`` ``opt-out``, ``opt-in``, ``ended``, ``task``, ``unrelated`` or ``unknown``; or as ``undecided``,
+    which is a task too. If it ``is_named`` there already, ``source.consent_values`` takes its value.
     """
 
     names: list[str]
     value: str
     counts_as: str
     count: int
+    is_named: Omittable[bool] = UNSET
 
 
 class SourceStatus(Struct, kw_only=True):

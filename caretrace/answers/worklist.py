@@ -43,6 +43,7 @@ class WorklistTask(Struct, kw_only=True):
     The kind ``refusal`` asks to read the ``source`` in the EHR, by which ``first`` refuses some sharing.
     A ``stale_opt_out`` holds until the decision ``end``, although its ``source`` is missing or now has limits.
     So does an ``unclear_opt_out``, which a permission may have followed; ``done`` keeps it.
+    An ``unknown_choice`` is a consent form with an unknown value: ``done`` makes it an opt-out, and ``end`` does not.
     One chart's list has each opt-out of the EHR as ``opt_out``.
 
     One chart's list also has what the decision ``end`` ends: a ``death`` that a ``source`` has stated under the MRN of

@@ -269,11 +269,19 @@ def _format_consent_forms(forms: Sequence[ConsentFormCount]) -> str:
         [printable(", ".join(form.names)), printable(form.value) or "-", form.count, form.counts_as] for form in forms
     ]
     table = format_table(["CONSENT FORM", "VALUE", "SEEN", "COUNTS AS"], rows, "")
-    if any(form.counts_as == "unknown" for form in forms):
-        table += (
-            '\nAn unknown form closes no chart. Name it in source.consent_forms: "opt-out", "opt-in" or "unrelated".'
+    unclear = [form for form in forms if form.counts_as in ("unknown", "undecided")]
+    lines = [table]
+    if any(not form.is_named for form in unclear):
+        lines.append(
+            'An unknown form closes no chart. Name it in source.consent_forms: "opt-out", "opt-in" or "unrelated".'
         )
-    return table
+    if any(form.counts_as == "undecided" for form in unclear):
+        lines.append("Each undecided form is a task for the desk: caretrace patient worklist")
+    if named := [form for form in unclear if form.is_named]:
+        name, value = (json.dumps(printable(each), ensure_ascii=False) for each in (named[0].names[0], named[0].value))
+        lines.append('To decide all forms with a value, name it "opt-out", "opt-in" or "ignored" in [source]:')
+        lines.append(f'  consent_values = {{ {name} = {{ {value} = "opt-out" }} }}')
+    return "\n".join(lines)
 
 
 def _format_senders(senders: Sequence[FeedSender]) -> str:

@@ -151,6 +151,8 @@ _Search = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}(\?[!-\"$-~
 ProtectionPolicy = Literal["closed", "emergency", "open"]
 FormMeaning = Literal["opt-out", "opt-in", "unrelated"] | dict[str, Literal["opt-out", "opt-in"]]
 """What it means to sign a consent form, or what each of its values means."""
+ValueMeaning = Literal["opt-out", "opt-in", "ignored"]
+"""What one value on a consent form means."""
 _FormName = Annotated[str, msgspec.Meta(pattern=r"\A[^*\s_][^*]{0,199}\*?\Z")]
 
 
@@ -210,6 +212,7 @@ class EhrSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     sender_categories: dict[str, str] = {}
     sensitive_tests: dict[str, str] = {}
     consent_forms: dict[_FormName, FormMeaning] = {}
+    consent_values: dict[_FormName, dict[str, ValueMeaning]] = {}
     protected_patients: ProtectionPolicy = "closed"
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
     follow_up_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 0

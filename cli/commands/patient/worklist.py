@@ -34,6 +34,9 @@ _QUESTIONS = {
     "--done withdraws them for good, or only those in --of-second. --staying releases them as the first patient's.",
     "refusal": "The EHR has a refusal that CareTrace does not apply. Read it there, and ask the patient. "
     "To stop all sharing: caretrace patient object",
+    "unknown_choice": "This consent form has a status that CareTrace does not know. If it is a form for opting out, "
+    "she gets no new matches until you decide. Read it in the EHR: --done stores an opt-out, and --end allows sharing. "
+    "To decide all forms with this status: caretrace source status",
     "stale_opt_out": "This opt-out still stops all sharing, but the EHR no longer shows it, or has limited it. "
     "Ask the patient. If she still refuses, record that again before you end this one.",
     "unclear_opt_out": "The EHR has this opt-out and a permission, and does not say which is later. "

@@ -1,22 +1,34 @@
 """Reads what a patient has told her hospital about sharing: from a FHIR Consent, or from a CON segment of HL7 v2.
 
-A choice can only restrict, or end such a restriction. Nothing here grants access.
+A *form* is the paper that she has signed, and its *value* is the status or decision on it. A *source* is where the
+EHR keeps one choice: a Consent, or a type and form of CON segment. A *general* choice is about all sharing.
+
+* A choice can only restrict, or end such a restriction. Nothing here grants access.
+* The hospital's settings say what its forms and values mean. Otherwise the standard codes count.
+* A value that nobody has named is not "no opt-out". On a form about sharing it is ``undecided``: the desk reads it,
+  or the operator names it. So such a choice keeps its original, for ``read_again``.
+* An empty value is undecided only on a form for opting out, which an EHR may send just because she has signed it.
+
+Example: with ``"HIE OPT OUT" = "opt-out"``, the status ``A`` is an opt-out, ``X`` an opt-in, and ``Signed`` undecided.
 """
 
+import json
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from datetime import date, timedelta
 from typing import Any, Literal
 
-from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms, meaning_of_value
-from node.formats.fhir.elements import values_at
-from node.settings.config import FormMeaning
+import msgspec
 
-Reading = Literal["opt-out", "opt-in", "ended", "task", "unrelated", "unknown", "missing"]
+from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms
+from node.formats.fhir.elements import values_at
+
+Reading = Literal["opt-out", "opt-in", "ended", "task", "undecided", "unrelated", "unknown", "missing"]
 """``opt-out`` and ``opt-in`` are about all sharing. With ``ended``, the source refuses nothing, or no longer does.
 
-A ``task`` is a refusal that a person must read. A ``missing`` Consent has come before.
+A ``task`` is a refusal that a person must read. An ``unknown`` form is no task, because most are registration papers.
+A ``missing`` Consent has come before.
 """
 
 CON = "CON/"
@@ -38,8 +50,46 @@ _LIMITS = ("data", "dataPeriod", "class", "code", "securityLabel", "documentType
 _TIME = re.compile(r"([0-9]{4,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
 _REFUSING_STATUSES = {"R", "X", "L", "REFUSED", "RESCINDED", "DECLINED", "DENIED", "REVOKED", "OPTOUT", "OPTEDOUT"}
 """Refused, rescinded and limited in HL7's table 0498, and plain words in their place."""
+_STANDARD_STATUSES = {"A", "L", "R", "X", "P", "B"}
+"""HL7's table 0498: active, limited, refused, rescinded, pending and bypassed."""
 _RELEASE_OF_INFORMATION = "001"
-"""In HL7's table 0496, whose other codes are about treatments and notices."""
+_STANDARD_TYPES = {f"{number:03}" for number in range(1, 138)}
+"""HL7's table 0496. Its codes after the first are about treatments and notices."""
+_TABLE_OF_TYPES = re.compile(r"|HL7|.*0496|.*\.12\.496")
+"""How senders name that table, if they do."""
+_CONSENT_VALUES = {"permit", "deny", "active", "rejected"}
+_CONSENT_ELEMENTS = ("id", "status", "scope", "category", "dateTime", "policy", "policyRule", "provision", "decision")
+"""All that is read of a Consent."""
+
+
+class ConSegment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """All that is read of a CON segment, in upper case, and the day on which its message was ``sent``."""
+
+    type_code: str = ""
+    type_text: str = ""
+    type_system: str = ""
+    form: str = ""
+    form_number: str = ""
+    limits: str = ""
+    status: str = ""
+    decided: str = ""
+    start: str = ""
+    end: str = ""
+    sent: date | None = None
+
+    @property
+    def padded_type(self) -> str:
+        """Senders drop the leading zeros of table 0496."""
+        return self.type_code.zfill(3)
+
+    @property
+    def has_standard_type(self) -> bool:
+        """Whether its type is a code of table 0496, and not a local one with the same digits."""
+        return self.padded_type in _STANDARD_TYPES and bool(_TABLE_OF_TYPES.fullmatch(self.type_system))
+
+
+ChoiceOriginal = ConSegment | bytes
+"""What a choice was read from. A Consent is JSON."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,6 +101,8 @@ class PrivacyChoice:
         form, value: the names of its form, and its status or decision, as ``source.consent_forms`` has them.
         decided: when she has chosen, as a time of HL7 v2; empty if that is not stated.
         signature: differs if she has signed the same terms again.
+        original: of an undecided choice.
+        holds_matches: it is undecided, and more likely an opt-out than not.
     """
 
     source: str
@@ -61,6 +113,8 @@ class PrivacyChoice:
     value: str = ""
     decided: str = ""
     signature: str = ""
+    original: ChoiceOriginal | None = None
+    holds_matches: bool = False
 
 
 def opt_out_flags(choices: Iterable[PrivacyChoice]) -> dict[str, bool]:
@@ -103,9 +157,16 @@ def is_provably_later(time: str, other: str) -> bool:
     return first[1][:length] > second[1][:length]
 
 
+def read_again(original: ChoiceOriginal, today: date, forms: ConsentForms) -> PrivacyChoice | None:
+    """Return what an undecided choice means with today's settings."""
+    if isinstance(original, ConSegment):
+        return choice_in_con_segment(original, forms)
+    return choice_in_consent(json.loads(original), today, forms)
+
+
 def choice_in_consent(consent: dict[str, Any], today: date, forms: ConsentForms = NO_FORMS) -> PrivacyChoice | None:
-    """Return the choice in a Consent; None if it is not decided yet."""
-    status = str(consent.get("status"))
+    """Return the choice in a Consent; None if she has not chosen yet."""
+    status = str(consent.get("status") or "")
     if status in ("draft", "proposed"):
         return None
     policies = _codes(consent, "policyRule.coding.code")
@@ -115,34 +176,47 @@ def choice_in_consent(consent: dict[str, Any], today: date, forms: ConsentForms 
     form = (*names[:_NAMES_MAX],) or ("Consent",)
     value = min(_codes(consent, "provision.type"), default=status) if status == "active" else status
     dates = [min(_codes(consent, path), default="") for path in ("dateTime", "provision.period.start")]
+    if forms.meaning_of_value(form, value) == "ignored":
+        return None
+    reading = _read_consent(consent, policies, forms, form, value, today)
+    is_undecided = reading == "undecided"
+    original = {name: consent[name] for name in _CONSENT_ELEMENTS if name in consent}
     return PrivacyChoice(
         source=f"Consent/{consent.get('id')}",
-        reading=_read_consent(consent, policies, forms.meaning_of(form), value, today),
+        reading=reading,
         terms=repr((sorted(policies), consent.get("provision"))),
         form=form,
         value=value[:32],
         decided=_past_time(_as_hl7_time(dates[0] or dates[1]), today),
         signature=f"{status} {dates[0]}",
+        original=json.dumps(original).encode() if is_undecided else None,
+        holds_matches=is_undecided and forms.meaning_of(form) == "opt-out",
     )
 
 
 def _read_consent(
-    consent: dict[str, Any], policies: set[str], meaning: FormMeaning | None, value: str, today: date
+    consent: dict[str, Any], policies: set[str], forms: ConsentForms, form: tuple[str, ...], value: str, today: date
 ) -> Reading:
+    meaning = forms.meaning_of(form)
+    is_named = forms.is_named(form)
     status = consent.get("status")
     scopes = _codes(consent, "scope.coding.code")
     end = max(_codes(consent, "provision.period.end"), default="")
     if status in ("inactive", "entered-in-error") or _has_ended(end, today):
         return "ended"
-    if meaning == "unrelated" or (not meaning and scopes & _OTHER_SCOPES and "patient-privacy" not in scopes):
+    if meaning == "unrelated" or (not is_named and scopes & _OTHER_SCOPES and "patient-privacy" not in scopes):
         return "unrelated"
     effects = {effect for provision in _provisions(consent) for effect in _codes(provision, "type")}
     refuses = bool("deny" in effects | _codes(consent, "decision") or policies & _RESTRICTING_POLICIES)
     permits = "permit" in effects or "OPTIN" in policies
-    listed = meaning_of_value(meaning, [value])
+    listed = forms.meaning_of_value(form, value)
+    # An active form for opting out is an opt-out, whatever its provision's type.
+    is_understood = listed or value in _CONSENT_VALUES or (status == "active" and meaning == "opt-out")
+    if is_named and not is_understood and (value or meaning == "opt-out"):
+        return "undecided"
     # A sharing form names the network as its actor. A denial on a form for opting in may name one recipient.
     ignores_actors = bool(listed) or meaning == "opt-out" or (meaning == "opt-in" and not refuses)
-    is_general = (bool(meaning) or _is_about_privacy(consent)) and _covers_all(consent, today, ignores_actors)
+    is_general = (is_named or _is_about_privacy(consent)) and _covers_all(consent, today, ignores_actors)
     if listed == "opt-out":
         return "opt-out" if is_general else "task"
     if status == "rejected" and not listed:
@@ -157,7 +231,7 @@ def _read_consent(
         return "opt-out" if status == "active" and is_general and is_denial and not has_exception else "task"
     if listed or (status == "active" and (permits or meaning == "opt-in")):
         return "opt-in" if is_general else "ended"
-    return "unknown"
+    return "undecided" if is_named and value else "unknown"
 
 
 def _is_about_privacy(consent: dict[str, Any]) -> bool:
@@ -192,56 +266,77 @@ def _codes(element: dict[str, Any], path: str) -> set[str]:
     return {value for value in values_at(element, path) if isinstance(value, str)}
 
 
-def choice_in_con_segment(
-    field: Callable[[int], str], sent: date | None, forms: ConsentForms = NO_FORMS
-) -> PrivacyChoice | None:
-    """Return the choice in a CON segment, likewise. ``field`` gives a field's first component in upper case."""
-    consent_type = field(2).zfill(3)
-    names = (field(3), consent_type if field(2).isdecimal() else field(2))
-    form = tuple(name[:_NAME_LENGTH_MAX] for name in names if name) or ("CON",)
-    status = field(11)
-    reading = _read_con_status(consent_type, status, forms.meaning_of(form))
-    has_begun = sent is None or _has_begun(field(14), sent)
+def choice_in_con_segment(segment: ConSegment, forms: ConsentForms = NO_FORMS) -> PrivacyChoice | None:
+    """Return the choice in a CON segment, likewise."""
+    form = _names_of_form(segment, forms)
+    reading = _read_con_status(segment, form, forms)
+    sent = segment.sent
+    has_begun = sent is None or _has_begun(segment.start, sent)
     # The end of a rescinded consent is the day on which she has changed her mind.
-    is_rescinded = status == "X"
-    has_ended = sent is not None and not is_rescinded and _has_ended(field(15), sent)
+    is_rescinded = segment.status == "X"
+    has_ended = sent is not None and not is_rescinded and _has_ended(segment.end, sent)
     if reading is None or (reading == "opt-in" and (has_ended or not has_begun)):
         return None
     if has_ended and reading in ("opt-out", "task"):
         reading = "ended"
-    elif (reading == "opt-out" and not has_begun) or (reading == "opt-in" and field(9)):
+    elif has_ended and reading == "undecided":
+        reading = "unknown"  # It is no opt-out in force, whatever it means.
+    elif (reading == "opt-out" and not has_begun) or (reading == "opt-in" and segment.limits):
         reading = "task"
+    is_undecided = reading == "undecided"
+    # With the form (CON-3), a release to an insurer does not end her refusal of the network's form.
+    is_only_text = segment.type_text and not (segment.type_code or segment.form)
+    consent_type = segment.type_text if is_only_text else segment.padded_type
     return PrivacyChoice(
-        # With the form (CON-3), a release to an insurer does not end her refusal of the network's form.
-        source="_".join(f"{CON}{consent_type[:32]}/{field(3)[:32]}".split()).rstrip("/"),
+        source="_".join(f"{CON}{consent_type[:32]}/{segment.form[:32]}".split()).rstrip("/"),
         reading=reading,
-        terms=f"{status} {field(9)}",
-        last_day="" if is_rescinded else _day_digits(field(15)),
+        terms=f"{segment.status} {segment.limits}",
+        last_day="" if is_rescinded else _day_digits(segment.end),
         form=form,
-        value=status[:32],
-        decided=_past_time(field(15) if is_rescinded else field(13) or field(14), sent),
-        signature=" ".join(map(field, (4, 13, 14, 15))),
+        value=segment.status[:32],
+        decided=_past_time(segment.end if is_rescinded else segment.decided or segment.start, sent),
+        signature=f"{segment.form_number} {segment.decided} {segment.start} {segment.end}",
+        original=segment if is_undecided else None,
+        holds_matches=is_undecided and (forms.meaning_of(form) == "opt-out" or _may_refuse_release(segment)),
     )
 
 
-def _read_con_status(consent_type: str, status: str, meaning: FormMeaning | None) -> Reading | None:
-    """Table 0498 has: active, limited, refused, rescinded (X), pending and bypassed."""
-    is_release = consent_type == _RELEASE_OF_INFORMATION
-    is_standard_type = len(consent_type) == 3 and consent_type.isdecimal() and consent_type != "000"
-    if listed := meaning_of_value(meaning, [status]):
-        return "opt-out" if listed == "opt-out" else "opt-in"
+def _names_of_form(segment: ConSegment, forms: ConsentForms) -> tuple[str, ...]:
+    """Return CON-3 and the code of CON-2. Add its text only if that says more: names are part of stored digests."""
+    code = segment.padded_type if segment.type_code.isdecimal() else segment.type_code
+    names = [name for name in (segment.form, code) if name]
+    if not forms.is_named(names) and (forms.is_named([segment.type_text]) or not segment.has_standard_type):
+        names.append(segment.type_text)
+    return tuple(name[:_NAME_LENGTH_MAX] for name in dict.fromkeys(names) if name) or ("CON",)
+
+
+def _read_con_status(segment: ConSegment, form: tuple[str, ...], forms: ConsentForms) -> Reading | None:
+    status = segment.status
+    meaning = forms.meaning_of(form)
+    is_named = forms.is_named(form)
+    is_release = segment.has_standard_type and segment.padded_type == _RELEASE_OF_INFORMATION
+    if listed := forms.meaning_of_value(form, status):
+        return None if listed == "ignored" else listed
     if status in ("P", "B"):
         return None
-    if meaning == "unrelated" or (is_standard_type and not is_release and not meaning):
+    if meaning == "unrelated" or (segment.has_standard_type and not is_release and not is_named):
         return "unrelated"
     if meaning == "opt-out" and status in ("A", "X"):
         return "opt-out" if status == "A" else "opt-in"
     if (is_release or meaning == "opt-in") and status in ("A", "R", "X"):
         return "opt-in" if status == "A" else "opt-out"
+    if (meaning == "opt-out" and status not in _STANDARD_STATUSES) or _may_refuse_release(segment):
+        return "undecided"
     is_refusal = "".join(filter(str.isalpha, status)) in _REFUSING_STATUSES
+    if is_named and status and not (is_refusal and status in _STANDARD_STATUSES):
+        return "undecided"
     # On another paper, such as a living will, "no" says that she has none.
-    is_no_to_sharing = (is_release or meaning == "opt-in") and status in ("N", "NO")
-    return "task" if is_refusal or is_no_to_sharing else "unknown"
+    return "task" if is_refusal or (is_release and status in ("N", "NO")) else "unknown"
+
+
+def _may_refuse_release(segment: ConSegment) -> bool:
+    """Tell whether a refusal has the standard's code for a release, if under a local name for that table."""
+    return segment.padded_type == _RELEASE_OF_INFORMATION and segment.status in ("R", "X")
 
 
 def _as_hl7_time(time: str) -> str:

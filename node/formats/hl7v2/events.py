@@ -5,12 +5,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
-from functools import partial
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from node.formats.fhir.consent_forms import NO_FORMS, ConsentForms
-from node.formats.fhir.privacy_choices import PrivacyChoice, choice_in_con_segment, opt_out_flags
+from node.formats.fhir.privacy_choices import ConSegment, PrivacyChoice, choice_in_con_segment, opt_out_flags
 from node.formats.hl7v2.contacts import read_contact_elements
 from node.formats.hl7v2.content import has_corrected_order
 from node.formats.hl7v2.parser import FieldReader, Hl7Message, decode_hl7, given_names, translate_parser_errors
@@ -297,15 +296,29 @@ def _protections(message: Hl7Message) -> dict[str, bool]:
 
 
 def _privacy_choices(message: Hl7Message, forms: ConsentForms) -> Iterator[PrivacyChoice]:
-    def first_component(fields: FieldReader, number: int) -> str:
-        return next(fields(number), [""])[0].strip('"').upper()
-
     for name, fields in message.segments():
-        if name == "CON":
-            sent = _instant(message.first("MSH", 7), "")
-            choice = choice_in_con_segment(partial(first_component, fields), sent.date() if sent else None, forms)
-            if choice:
-                yield choice
+        if name == "CON" and (choice := choice_in_con_segment(_con_segment(fields, message), forms)):
+            yield choice
+
+
+def _con_segment(fields: FieldReader, message: Hl7Message) -> ConSegment:
+    def component(number: int, position: int = 1) -> str:
+        return next(fields(number), ["", "", ""])[position - 1].strip('"').upper()
+
+    sent = _instant(message.first("MSH", 7), "")
+    return ConSegment(
+        type_code=component(2),
+        type_text=component(2, 2),
+        type_system=component(2, 3),
+        form=component(3),
+        form_number=component(4),
+        limits=component(9),
+        status=component(11) or component(11, 2),
+        decided=component(13),
+        start=component(14),
+        end=component(15),
+        sent=sent.date() if sent else None,
+    )
 
 
 def _without_form_text(segment: bytes) -> bytes:

@@ -42,6 +42,7 @@ from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.named_matches import NamedMatchExchange
 from node.hospital.ehr.identity.partner_mrns import PartnerMrnResolver
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
+from node.hospital.ehr.identity.undecided_choices import UndecidedChoiceWorker
 from node.hospital.ehr.progress import (
     EXPORT_FAILED,
     HOSPITAL,
@@ -145,6 +146,7 @@ class EhrConnector:
         self._copying: list[Worker[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
         self.workers: list[Worker[Any]] = [treatments, *self._copying, *([self.upkeep] if system else ())]
         self.workers += [self.coverage.rereads, pulls.opt_outs] if settings.fhir else []
+        self.workers += [UndecidedChoiceWorker(context, entries)] if system else []
         self.exports = BulkImporter(ehr, system, data_keys, mrn_index, registrar, intake, pulls, merges, inventories)
         self._connect_feed(home, config, context, ingest)
         self._connect_index(context, config, search, gaps)
@@ -294,7 +296,7 @@ class EhrConnector:
             text = "other hospitals cannot find some patients, because the search for their Consents keeps failing"
             yield report_condition("matches_blocked", text)
         if self._expects_sharing and (count := self.index.store.opt_outs.count_unknown_forms()):
-            text = f"the EHR sends consent forms whose meaning the node does not know ({count})"
+            text = f"the EHR sends consent forms or values whose meaning the node does not know ({count})"
             yield report_condition("consent_forms_unknown", text)
         if count := self._count_not_ingested():
             text = f"some EHR data could not be ingested ({count})"

@@ -26,6 +26,7 @@ from node.hospital.ehr.identity.discovery import present_and_former_sponsors, sp
 from node.hospital.ehr.identity.discovery_messages import TRAITS_SERVICE, ChartIdentityRequest
 from node.hospital.ehr.identity.mrn_moves import MrnMoveService
 from node.hospital.ehr.identity.patient_index import MasterPatientIndex
+from node.hospital.ehr.identity.undecided_choices import mrns_of_patient
 from node.hospital.ehr.progress import SyncStateStore
 from node.hospital.ehr.stays.desk import VisitConfirmations
 from node.hospital.ehr.sync_triggers import may_add_records
@@ -51,6 +52,7 @@ _URGENCY = (
     "message",
     "assign",
     "moved_visit",
+    "unknown_choice",
     "refusal",
     "match",
     "duplicate",
@@ -369,6 +371,9 @@ class IdentityReviewWorklist:
 
         task = partial(_Task, first=self._store.load(refusal.mrn), source=refusal.source)
         if refusal.source not in self._store.registrar.protections.opt_out_sources([refusal.mrn]):
+            if refusal.original:
+                confirm = partial(self._store.opt_outs.confirm_opt_out, mrns_of_patient(self._store, refusal.mrn))
+                return task(kind="unknown_choice", actions={"end": close, "done": partial(confirm, refusal)})
             return task(kind="refusal", actions={"done": close})
         end = partial(self._end_opt_out, refusal.mrn, refusal.source)
         if refusal.has_unclear_order:
@@ -384,8 +389,7 @@ class IdentityReviewWorklist:
             yield _Task(kind="opt_out", first=self._store.load(mrn), source=source, actions={"end": end})
 
     async def _end_opt_out(self, mrn: str, source: str) -> None:
-        known = await in_thread(self._store.names.by_mrn, mrn)
-        await self._store.opt_outs.end([*dict.fromkeys((mrn, *(known.mrns if known else ())))], [source])
+        await self._store.opt_outs.end(await in_thread(mrns_of_patient, self._store, mrn), [source])
 
     def _silent_stay_task(self, chart: bytes) -> _Task:
         confirm = partial(self._visits.confirm, chart)

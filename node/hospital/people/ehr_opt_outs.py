@@ -3,21 +3,24 @@
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
+from datetime import UTC, datetime
 from functools import partial
 
+import trio
 from msgspec import structs
 
 from node.formats.fhir.consent_forms import ConsentForms
-from node.formats.fhir.privacy_choices import PrivacyChoice, Reading, opt_out_flags
+from node.formats.fhir.privacy_choices import PrivacyChoice, Reading, opt_out_flags, read_again
 from node.hospital.member.threads import in_thread
 from node.hospital.people.opt_out_rules import (
     StoredChoice,
     agree_with_flags,
     apply_choices,
+    digest_of,
     refusals_in_force,
     standing_of,
 )
-from node.hospital.people.partial_refusals import UNCLEAR_ORDER, PartialRefusalStore
+from node.hospital.people.partial_refusals import TASK_READINGS, UNCLEAR_ORDER, PartialRefusal, PartialRefusalStore
 from node.hospital.people.protections import PatientProtections
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.release_guard import NAMED_FORM_MARK
@@ -43,6 +46,7 @@ class EhrOptOuts:
         self._rows = _CHOICES.open(data_keys)
         self._protections = protections
         self._wall_ms = wall_ms
+        self._recording = trio.Lock()
         self.forms = forms
         self.tasks = PartialRefusalStore(data_keys)
         self.arrivals = Counter[tuple[tuple[str, ...], str, Reading]]()
@@ -51,7 +55,37 @@ class EhrOptOuts:
         """Apply what one message or one search says about the patient with these MRNs."""
         self._count(choices)
         if choices:
-            await self._change(mrns, choices, partial(apply_choices, choices=choices, now_ms=self._wall_ms()))
+            async with self._recording:
+                await self._apply(mrns, choices)
+
+    async def read_again(self, mrns: Sequence[str], task: PartialRefusal) -> None:
+        """Apply today's settings to an undecided choice. Its task ends if they name its value."""
+        async with self._recording:
+            if task not in await in_thread(self.tasks.waiting_of, [task.mrn], reads_only=True):
+                return  # A newer message, or the desk, has decided meanwhile.
+            if choice := self._choice_of(task):
+                self._count([choice])
+                await self._apply(mrns, [choice])
+            else:
+                await in_thread(self.tasks.remove, task)
+
+    async def confirm_opt_out(self, mrns: Sequence[str], task: PartialRefusal) -> None:
+        """Store an undecided choice as a general refusal, because the desk says that it is one."""
+        choice = self._choice_of(task) or PrivacyChoice(source=task.source, reading="opt-out")
+        async with self._recording:
+            await self._apply(mrns, [replace(choice, reading="opt-out", original=None, holds_matches=False)])
+
+    def holds_matches(self, mrns: Iterable[str]) -> bool:
+        """Tell whether a patient may have opted out, and nobody has decided yet. This blocks."""
+        return any(task.holds_matches for task in self.tasks.waiting_of(mrns))
+
+    def _choice_of(self, task: PartialRefusal) -> PrivacyChoice | None:
+        today = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).date()
+        choice = read_again(task.original, today, self.forms) if task.original else None
+        return replace(choice, source=task.source) if choice else None
+
+    async def _apply(self, mrns: Sequence[str], choices: Sequence[PrivacyChoice]) -> None:
+        await self._change(mrns, choices, partial(apply_choices, choices=choices, now_ms=self._wall_ms()))
 
     async def end(self, mrns: Sequence[str], sources: Collection[str]) -> None:
         """End general refusals and their tasks for the desk. Only a new refusal closes the chart again."""
@@ -71,7 +105,7 @@ class EhrOptOuts:
 
     def count_unknown_forms(self) -> int:
         """Count the forms that have come without a meaning that the node knows."""
-        return len({form for form, _, reading in self.arrivals if reading == "unknown"})
+        return len({form for form, _, reading in self.arrivals if reading in ("unknown", "undecided")})
 
     def _count(self, choices: Iterable[PrivacyChoice]) -> None:
         for choice in choices:
@@ -89,7 +123,7 @@ class EhrOptOuts:
         def store() -> bool:
             has_changed = False
             with self._protections.transaction():
-                if any(choice.reading == "opt-out" and self.forms.meaning_of(choice.form) for choice in choices):
+                if any(choice.reading == "opt-out" and self.forms.is_named(choice.form) for choice in choices):
                     mark_store(self._data_keys, NAMED_FORM_MARK)
                 closing = self._protections.opt_out_sources(mrns)
                 with_task = set[str]()
@@ -106,7 +140,7 @@ class EhrOptOuts:
                     tasks = [*self._tasks(after, choices, flagged_ms)]
                     own = [replace(task, reading="ended") if task.source in elsewhere else task for task in tasks]
                     self.tasks.record(mrn, own)
-                    with_task.update(task.source for task in own if task.reading == "task")
+                    with_task.update(task.source for task in own if task.reading in TASK_READINGS)
             return has_changed
 
         if await in_thread(store):
@@ -132,7 +166,11 @@ class EhrOptOuts:
         closing = {refusal.source for refusal in in_force}
         ended = {*flagged} - closing
         yield from (PrivacyChoice(source=source, reading="ended") for source in ended)
+        confirmed = {(refusal.source, refusal.digest) for refusal in in_force}
         for choice in choices:
+            if choice.reading == "undecided" and (choice.source, digest_of(choice)) in confirmed:
+                yield replace(choice, reading="opt-out")  # The desk has said so when it first came.
+                continue
             if choice.source in closing:
                 is_task = choice.reading in ("unknown", "unrelated", "missing")
             else:

@@ -86,13 +86,18 @@ def _apply_to_source(
     return [*dict.fromkeys(later + stated)]
 
 
+def digest_of(choice: PrivacyChoice) -> str:
+    """Return what a choice and its resends have in common."""
+    return sha256(ascii((choice.form, choice.terms, choice.signature)).encode()).hexdigest()[:16]
+
+
 def _to_stored(choice: PrivacyChoice, before: Iterable[StoredChoice], now_ms: int) -> StoredChoice:
     new = StoredChoice(
         source=choice.source,
         is_refusal=choice.reading == "opt-out",
         seen_ms=now_ms,
         form=choice.form,
-        digest=sha256(ascii((choice.form, choice.terms, choice.signature)).encode()).hexdigest()[:16],
+        digest=digest_of(choice),
         decided=choice.decided,
         last_day=choice.last_day,
     )

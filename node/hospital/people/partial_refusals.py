@@ -1,4 +1,4 @@
-"""Stores the refusals in the EHR that the node cannot apply by itself, so that each is one task for the desk."""
+"""Stores the choices in the EHR that the node cannot apply by itself, so that each is one task for the desk."""
 
 from collections.abc import Iterable, Iterator
 from hashlib import sha256
@@ -6,28 +6,41 @@ from hashlib import sha256
 import msgspec
 from msgspec.structs import replace
 
-from node.formats.fhir.privacy_choices import PrivacyChoice
+from node.formats.fhir.privacy_choices import ChoiceOriginal, PrivacyChoice
 from node.hospital.vault.data_keys import DataKeyStore
 from node.hospital.vault.table_rules import BY_MRN, Erase, Import, Merger
 from node.hospital.vault.tables import Table
 
 KEPT_MAX = 64
+TASK_READINGS = ("task", "undecided")
 UNCLEAR_ORDER = "unclear order"
 """The terms of a task about a general refusal that a permission may have followed."""
 
 
 class PartialRefusal(msgspec.Struct, frozen=True):
-    """Where the desk finds a refusal, and a digest of its terms. It stays when it ``is_done``, because of resends."""
+    """Where the desk finds a refusal, and a digest of its terms. It stays when it ``is_done``, because of resends.
+
+    An undecided choice has its ``original``, and perhaps ``holds_matches``. Release 0.12.1 takes it for a refusal.
+    """
 
     mrn: str
     source: str
     digest: str
     is_done: bool = False
+    original: ChoiceOriginal | None = None
+    holds_matches: bool = False
 
     @property
     def has_unclear_order(self) -> bool:
         """Whether the desk must find out which of two choices is her last."""
         return self.digest == _digest(UNCLEAR_ORDER)
+
+
+def _task_for(mrn: str, choice: PrivacyChoice) -> PartialRefusal:
+    # What the desk has decided about one signature does not hold for the next.
+    terms = (choice.terms, choice.value, choice.signature) if choice.original else (choice.terms,)
+    digest = _digest(" ".join(terms))
+    return PartialRefusal(mrn, choice.source, digest, original=choice.original, holds_matches=choice.holds_matches)
 
 
 def _digest(terms: str) -> str:
@@ -43,22 +56,36 @@ class PartialRefusalStore:
     def record(self, mrn: str, choices: Iterable[PrivacyChoice]) -> None:
         """Add a patient's new partial refusals, and drop those whose source now says something else."""
         sources = set[str]()
-        stated = set[tuple[str, str]]()
+        stated = dict[tuple[str, str], PartialRefusal]()
         for choice in choices:
             sources.add(choice.source)
-            if choice.reading == "task":
-                stated.add((choice.source, _digest(choice.terms)))
+            if choice.reading in TASK_READINGS:
+                task = _task_for(mrn, choice)
+                stated[task.source, task.digest] = task
         with self._rows.transaction():
             before = self._rows.get(mrn) or []
-            kept = [old for old in before if old.source not in sources or (old.source, old.digest) in stated]
-            new = stated - {(old.source, old.digest) for old in kept}
-            after = kept + [PartialRefusal(mrn, source, digest) for source, digest in sorted(new)]
+            after = []
+            for old in before:
+                if old.source not in sources:
+                    after.append(old)
+                elif again := stated.pop((old.source, old.digest), None):
+                    after.append(replace(again, is_done=old.is_done))
+            after += (stated[key] for key in sorted(stated))
             if after != before:
                 self._rows.put(mrn, after[-KEPT_MAX:])
 
     def waiting(self) -> Iterator[PartialRefusal]:
         """Yield the refusals that the desk has not dealt with."""
         return (refusal for row in self._rows.values() for refusal in row if not refusal.is_done)
+
+    def waiting_of(self, mrns: Iterable[str]) -> list[PartialRefusal]:
+        """Return those of one patient."""
+        return [refusal for mrn in mrns for refusal in self._rows.get(mrn) or () if not refusal.is_done]
+
+    def remove(self, refusal: PartialRefusal) -> None:
+        """Forget a task, so that its choice is a new one if it comes again."""
+        with self._rows.transaction():
+            self._rows.put(refusal.mrn, [old for old in self._rows.get(refusal.mrn) or () if old != refusal])
 
     def mark_done(self, refusal: PartialRefusal) -> None:
         """Close the task of a refusal's source."""

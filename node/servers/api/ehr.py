@@ -86,9 +86,16 @@ class EhrRoutes:
             outcomes=dict(ehr.inbox.outcomes),
             ccda_not_converted=ehr.messages.embedded_cda_count,
         )
+        opt_outs = ehr.index.store.opt_outs
         forms = [
-            ConsentFormCount(names=[*names], value=value, counts_as=reading, count=count)
-            for (names, value, reading), count in sorted(ehr.index.store.opt_outs.arrivals.items())
+            ConsentFormCount(
+                names=[*names],
+                value=value,
+                counts_as=reading,
+                count=count,
+                is_named=opt_outs.forms.is_named(names) or msgspec.UNSET,
+            )
+            for (names, value, reading), count in sorted(opt_outs.arrivals.items())
         ]
         return SourceStatus(
             fhir=ehr.client.base or None,

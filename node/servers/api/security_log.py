@@ -39,6 +39,7 @@ CHANGING_METHODS = {
 """The routes and sponsored transactions that change who controls a chart. The sponsoring route sets ``change``."""
 CHANGING_TASKS = {
     **dict.fromkeys(("opt_out", "stale_opt_out", "unclear_opt_out", "merged_opt_out"), "withdraw-objection"),
+    "unknown_choice": "withdraw-objection",
     "merged_protection": "end-protection",
     "death": "end-death",
 }

@@ -4,6 +4,7 @@
 |---|---|
 | ``patient_index`` | runs the master patient index |
 | ``discovery`` | matches charts between hospitals, by ``discovery_messages`` |
+| ``undecided_choices`` | holds the new matches of a patient who may have opted out |
 | ``named_matches`` | tells the hospitals of a patient's charts of each other's charts |
 | ``partners`` | checks the setting that names the hospitals to ask |
 | ``consenting`` | remembers other hospitals' patients who have given this one a consent |

@@ -33,6 +33,7 @@ from node.hospital.ehr.identity.discovery_messages import (
     name_birth_and_sex_of,
 )
 from node.hospital.ehr.identity.partners import check_partners
+from node.hospital.ehr.identity.undecided_choices import may_have_opted_out
 from node.hospital.ehr.stays.worker import TreatmentWorker
 from node.hospital.member.context import MemberContext
 from node.hospital.member.custodian import PeerUnreachableError
@@ -495,6 +496,10 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         if member in silent or member not in other_treating_members(context.state, context.member):
             return member not in silent
         links = [each for each in relations.graded if is_hospital_of_chart(context.state, member, each.chart)]
+        is_matched = any(each.grade == "match" for each in links)
+        is_held = bool(traits) and not is_matched and await self.may_have_opted_out(chart)
+        if is_held:
+            traits = None
         is_stranger = bool(traits and links and not await self._may_learn_traits(member, chart, traits))
         if is_stranger:
             traits = None
@@ -502,7 +507,7 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         needs_desk = await in_thread(self.needs_desk, chart)
         request = DiscoveryRequest(chart, context.ledger.head.height, traits, decided[-LINKS_MAX:], needs_desk)
         if not (traits or decided):
-            return True
+            return not is_held
         try:
             response = await self._send(member, request)
         except (PeerUnreachableError, DecodeError) as error:
@@ -515,7 +520,11 @@ class PatientDiscoveryWorker(PersistentPatientWorker):
         # Attack: it claims to have compared traits that it never got, so as to get them the next time.
         if not is_stranger:
             await self._store_links(chart, relations, member, response)
-        return response.is_complete
+        return response.is_complete and not is_held
+
+    async def may_have_opted_out(self, chart: bytes) -> bool:
+        """Tell whether a chart gets no new matches until the desk has read its patient's consent form."""
+        return await in_thread(may_have_opted_out, self._index, self._relations, chart, reads_only=True)
 
     async def _may_learn_traits(self, member: str, chart: bytes, traits: PatientTraits) -> bool:
         """Tell whether a hospital is a partner, is named by the desk, knows the patient, or has her consent."""

@@ -19,13 +19,14 @@ pytestmark = pytest.mark.slow
 MESSAGES_SENT_S = 1_796_126_400
 
 
-def connect(north, south, policy="closed", forms=None):
+def connect(north, south, policy="closed", forms=None, values=None):
     source = EhrSettings(
         fhir=north.ehr.base,
         searches=(ALLERGY, "Consent?directives"),
         fresh_seconds=3600,
         protected_patients=policy,
         consent_forms=forms or {},
+        consent_values=values or {},
     )
     north.start(source=source, expect_sharing=True)
     south.start(discovery_partners=("north",))
@@ -223,6 +224,13 @@ HISTORIES = {
     "a rescinded opt-out form": ("open", con("HIE OPT OUT", "A"), con("HIE OPT OUT", "X")),
     "a local value": ("closed", con("", "NO", consent_type="SHARE")),
     "a named policy": ("closed", {"policyRule": None, "provision": None, "policy": [{"uri": "urn:north:no-sharing"}]}),
+    "a local code with the form's name": ("closed", con("", "A", consent_type="417^HIE OPT OUT^L")),
+    "only the form's name": ("closed", con("", "A", consent_type="^HIE OPT OUT"), con("", "A", consent_type="^Card")),
+    "an unknown status": ("open unknown_choice", con("HIE OPT OUT", "Signed")),
+    "an unknown status, then a known one": ("open", con("HIE OPT OUT", "Signed"), con("HIE OPT OUT", "X")),
+    "an unknown status after an opt-out": ("closed stale_opt_out", con("HIE OPT OUT", "A"), con("HIE OPT OUT", "Void")),
+    "an unknown status on a form for opting in": ("open unknown_choice", con("CARE NETWORK", "Signed")),
+    "no status on a form for opting in": ("open", con("CARE NETWORK", "")),
     "no text messages": ("open", {"category": [{"text": "Text messages"}]}),
     "a rescinded release to an insurer": ("open", con("INSURER", "X")),
     "a later version": ("open", con("HIE-2024", "R", "20240301"), con("HIE-2026", "A", "20260301")),
@@ -351,3 +359,81 @@ async def test_only_an_opt_out_on_a_named_form_makes_the_store_too_new_for_relea
             versions += database.execute("PRAGMA user_version").fetchone()
 
     assert versions == [4, 5]
+
+
+OPT_OUT_FORM = {"policyRule": None, "provision": None, "policy": [{"uri": "urn:north:no-sharing"}]}
+
+
+@pytest.mark.parametrize(
+    ("choice", "decision", "found"),
+    [
+        (con("HIE OPT OUT", "Signed"), "done", []),
+        (con("HIE OPT OUT", ""), "end", ["Penicillin"]),
+        (OPT_OUT_FORM | {"status": "signed"}, "done", []),
+    ],
+)
+@in_region
+async def test_an_opt_out_form_with_an_unknown_status_holds_new_matches_until_the_desk_decides(
+    north, south, choice, decision, found
+):
+    connect(north, south, forms=FORMS)
+    await state_in_turn(north, "101", choice)
+    assert (await admit_and_read(south, "first"), north.chart("101")) == (["source.matching"], None)
+    in_emergency = await north.region.find_in_emergency("Ada Berg", "1960-01-02")
+    assert north.chart("101") in in_emergency
+    assert (await south.see("901"), is_closed(north, "101")) == (["source.matching"], False)
+
+    await north.decide("unknown_choice", decision)
+
+    await state_in_turn(north, "101", choice)
+    assert (await south.see("901"), await north.tasks()) == (found, [])
+
+
+@in_region
+async def test_her_own_admission_makes_no_match_either_while_her_form_is_undecided(north, south):
+    connect(north, south, forms=FORMS)
+    north.start(source=north.node.ehr.settings, discovery_partners=("south",))
+    south.start()
+    await south.admit("901", "Ada Berg", national="X123", allergy="Latex")
+    await state_in_turn(north, "101", con("HIE OPT OUT", "Signed"))
+
+    await north.report("A01", "101")
+
+    assert (await north.see("101"), await south.see("901")) == (["Penicillin", "source.matching"], ["Latex"])
+    await north.decide("unknown_choice", "end")
+    assert await north.see("101") == ["Latex", "Penicillin"]
+
+
+@in_region
+async def test_an_undecided_form_takes_no_records_from_a_ward_that_has_her_match(north, south):
+    connect(north, south, forms=FORMS)
+    await admit_and_read(south, "first")
+
+    await state_in_turn(north, "101", con("HIE OPT OUT", "Signed"))
+
+    assert await admit_and_read(south, "second") == ["Penicillin"]
+
+
+@in_region
+async def test_naming_a_status_decides_all_its_tasks_and_keeps_the_standard_ones(north, south):
+    connect(north, south, forms=FORMS)
+    histories = {
+        "101": [con("HIE OPT OUT", "")],
+        "102": [con("HIE OPT OUT", "Signed")],
+        "103": [con("HIE OPT OUT", "A"), con("HIE OPT OUT", "")],
+        "104": [OPT_OUT_FORM | {"status": "signed"}],
+        "105": [con("HIE OPT OUT", "Lost")],
+    }
+    for mrn in ("102", "103", "104", "105", "106"):
+        north.put_patient(mrn, "Eve Quill", born=f"{1850 + int(mrn)}-01-02")
+    for mrn, choices in histories.items():
+        await state_in_turn(north, mrn, *choices)
+    assert (await admit_and_read(south, "first"), len(await north.tasks())) == (["source.matching"], 5)
+
+    named = {"Signed": "opt-out", "": "ignored"}
+    connect(north, south, forms=FORMS, values={"HIE OPT OUT": named, "urn:north:*": named})
+
+    assert [task["first"]["number"][-3:] for task in await north.tasks()] == ["105"]
+    await state_in_turn(north, "106", con("HIE OPT OUT", "A"))
+    assert [mrn for mrn in (*histories, "106") if is_closed(north, mrn)] == ["102", "103", "104", "106"]
+    assert await south.see("901") == ["Penicillin"]

@@ -83,6 +83,7 @@ OWN_TESTS = {
     "source_inbox": "test_a_received_message_is_a_gap_until_it_is_carried_out_also_after_a_restart",
     "source_log": "test_a_node_that_stops_saves_its_feeds_log",
     "source_opt_outs": "test_a_search_that_always_outlasts_the_wait_decides_the_next_request",
+    "undecided_choices": "test_naming_a_status_decides_all_its_tasks_and_keeps_the_standard_ones",
     "source_parked": "test_what_was_refused_for_a_wrong_setting_arrives_after_its_correction",
     "source_first": "test_an_emergency_gets_allergies_while_other_files_hang",
     "source_refresh": "test_a_file_is_kept_in_step_until_nobody_may_read_it",
