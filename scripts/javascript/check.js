@@ -1,9 +1,11 @@
 // Runs ESLint on the JavaScript of the repository in the current folder, and TypeScript on all of it but the tests.
-// Files in exempt.txt and in a folder `vendor` are left out. Exits with 1 if anything is found.
+// Files in exempt.txt and in a folder `vendor` are left out, but no file may be in an import circle.
+// Exits with 1 if anything is found.
 import { readdirSync, readFileSync } from 'node:fs';
 import { fileURLToPath } from 'node:url';
 import { ESLint } from 'eslint';
 import ts from 'typescript';
+import { importCircles } from './import_circles.js';
 
 /** @param {string} name */
 const beside = (name) => fileURLToPath(new URL(name, import.meta.url));
@@ -20,9 +22,11 @@ function filesBelow(folder, ignored) {
     .flatMap((entry) => (entry.isDirectory() ? filesBelow(`${folder}${entry.name}/`, ignored) : [folder + entry.name]));
 }
 
-function checkedFiles() {
-  const [exempt, ignored] = ['exempt.txt', '../../.gitignore'].map((name) => new Set(readFileSync(beside(name), 'utf8').split('\n')));
-  return filesBelow('', ignored).filter((path) => /\.[cm]?js$/.test(path) && !exempt.has(path) && !/^(node\/web|tests)\/vendor\//.test(path));
+/** @param {string} name */
+const linesOf = (name) => new Set(readFileSync(beside(name), 'utf8').split('\n'));
+
+function ownFiles() {
+  return filesBelow('', linesOf('../../.gitignore')).filter((path) => /\.[cm]?js$/.test(path) && !/^(node\/web|tests)\/vendor\//.test(path));
 }
 
 /** @param {string[]} files */
@@ -44,7 +48,9 @@ function typeErrors(files) {
   return ts.formatDiagnostics([...errors, ...program.getOptionsDiagnostics(), ...found], ts.createCompilerHost(options));
 }
 
-const files = checkedFiles();
-const report = await styleErrors(files) + typeErrors(files.filter((path) => !path.startsWith('tests/')));
+const own = ownFiles();
+const exempt = linesOf('exempt.txt');
+const files = own.filter((path) => !exempt.has(path));
+const report = await styleErrors(files) + typeErrors(files.filter((path) => !path.startsWith('tests/'))) + importCircles(own);
 process.stdout.write(report);
 process.exitCode = report ? 1 : 0;

@@ -1,7 +1,7 @@
 // What a patient can do about an access that seems wrong: write to the hospital, and keep the proof.
 import { proven } from '../js/ledger.js';
 import { words } from '../words/words.js';
-import { personOf } from './activity/cards.js';
+import { personOf } from './activity/person.js';
 import { complain, prepare } from './request_forms.js';
 import { html, omitted } from './template.js';
 import { doing, save, say } from './view.js';

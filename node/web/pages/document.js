@@ -2,7 +2,8 @@
 import { Account } from '../js/account.js';
 import { get, nowS } from '../js/node.js';
 import { day, time, words, wordsWith } from '../words/words.js';
-import { personOf, sentenceOf } from './activity/cards.js';
+import { sentenceOf } from './activity/cards.js';
+import { personOf } from './activity/person.js';
 import { AccessHistory } from './activity/history.js';
 import { newestFirst, visitsOf } from './activity/visits.js';
 import { recallsOf } from './chart/chart.js';

@@ -1,7 +1,7 @@
 // The rows of the page Activity: one for a person and day, and one for the team of a stay.
 import { isRefusedOpening } from '../../js/looks.js';
 import { hasWords, locale, number, time, words, wordsWith } from '../../words/words.js';
-import { deedOf, staffMember } from '../looks.js';
+import { deedOf } from '../looks.js';
 import { endOf, initials, isStanding, kindsAmong, together } from '../names.js';
 import { iconBadge, personBadge } from '../rows.js';
 import { html, omitted } from '../template.js';
@@ -9,26 +9,16 @@ import { doing, h, rows } from '../view.js';
 import { unfolding, unfoldingRow } from './folds.js';
 import { lettersButton } from './letters.js';
 import { blockLink, wrongButton } from './notices.js';
+import { personOf } from './person.js';
 import { cameOf, isEmergencyRead, studyOf } from './visits.js';
 
 /**
  * @typedef {import('./visits.js').Line} Line
  * @typedef {import('./visits.js').Visit} Visit
- * @typedef {{ name: string, about: string, initials?: string }} Person
+ * @typedef {import('./person.js').Person} Person
  */
 
 const REFUSALS = ['refused', 'turnedAway', 'noEmergency', 'often'];
-
-/**
- * @param {any} names
- * @param {Line} line
- * @returns {Person}
- */
-export function personOf(names, line) {
-  if (line.origin === 'ehr') return staffMember(names, /** @type {any} */ (line));
-  const study = line.action === 'export-for-study' && names.study(studyOf(line));
-  return study ? { name: study.title ?? words('who.study'), about: words('activity.withoutName') } : names.person(line.actor, line.actor_role);
-}
 
 /**
  * If this fails, the rows name the researchers instead.
