@@ -1,0 +1,99 @@
+"""The mutation tests change each kind of condition, change nothing else, and list real modules."""
+
+import subprocess
+import sys
+import tomllib
+
+import pytest
+
+from tests.mutation.run import HERE, listed_modules
+from tests.mutation.switches import GLOBAL_NAME, Switchboard
+from tests.support.source_tree import ROOT
+
+
+def require_positive(number):
+    if number <= 0:
+        raise ValueError(number)
+
+
+def mutants_of(body):
+    """Return a function of ``a`` and ``b`` with this body, and its switches."""
+    board = Switchboard()
+    names = {GLOBAL_NAME: board, "require_positive": require_positive}
+    exec(board.compile(f"def rule(a, b):\n    {body}", "rule.py"), names)  # noqa: S102
+    return names["rule"], board
+
+
+@pytest.mark.parametrize(
+    ("body", "arguments", "result", "change", "wrong_result"),
+    [
+        ("return a and b", ("", "yes"), "", "`a` is always true", "yes"),
+        ("return a or b", ("own", "default"), "own", "`a` is never true", "default"),
+        ("if a: return b", (True, "refused"), "refused", "`a` is never true", None),
+        ("return 1 if a else 2", (False, None), 2, "`a` is always true", 1),
+        ("return [each for each in a if each != b]", ([1, 2], 2), [1], "`each != b` is always true", [1, 2]),
+        ("return a < b", (1, 1), False, "`a < b` becomes `a <= b`", True),
+        ("return 0 <= a < b", (0, 1), True, "`0 <= a < b` becomes `0 < a < b`", False),
+        ("return all(a)", ([True, False], None), False, "`all(a)` becomes `any`", True),
+    ],
+)
+def test_a_switch_changes_the_result_only_while_it_is_on(body, arguments, result, change, wrong_result):
+    rule, board = mutants_of(body)
+    index = [each.name for each in board.mutants].index(f"rule: {change}")
+
+    assert (rule(*arguments), index in board.reached) == (result, True)
+    board.active = index
+    assert rule(*arguments) == wrong_result
+
+
+def test_a_check_can_be_left_out():
+    rule, board = mutants_of("require_positive(a); return b")
+
+    with pytest.raises(ValueError, match="-1"):
+        rule(-1, "passed")
+    board.active = 0
+    assert rule(-1, "passed") == "passed"
+
+
+def test_a_run_that_cannot_notice_a_mutant_does_not_reach_it():
+    rule, board = mutants_of("return a < b")
+
+    rule(1, 2)
+
+    assert board.reached == set()
+
+
+def test_each_listed_path_exists_and_each_reason_names_a_mutant_of_a_listed_module():
+    listed = listed_modules()
+    board = Switchboard()
+    for path in listed:
+        board.compile((ROOT / path).read_text(), path)
+    files = (tomllib.loads(each.read_text()) for each in (HERE / "equivalent").glob("*.toml"))
+    explained = {(path, name) for file in files for path, reasons in file.items() for name in reasons}
+
+    assert [test for tests in listed.values() for test in tests if not (ROOT / test).exists()] == []
+    assert explained - {(each.path, each.name) for each in board.mutants} == set()
+
+
+@pytest.mark.slow
+def test_a_run_lists_the_condition_that_no_test_varies(tmp_path):
+    (tmp_path / "ages.py").write_text("def may_consent(age, is_able):\n    return age >= 16 and is_able\n")
+    (tmp_path / "conftest.py").write_text("pytest_plugins = ['tests.support.tiers']\n")
+    (tmp_path / "test_ages.py").write_text(
+        "from ages import may_consent\n"
+        "def test_a_child_may_not(): assert not may_consent(15, True)\n"
+        "def test_she_may_at_sixteen(): assert may_consent(16, True)\n"
+    )
+    command = [sys.executable, "-m", "tests.mutation.run", "ages.py", "--tests", "test_ages.py"]
+
+    done = subprocess.run(
+        command, cwd=tmp_path, env={"PYTHONPATH": str(ROOT)}, capture_output=True, text=True, check=False
+    )
+
+    assert (done.returncode, done.stdout.strip().splitlines()) == (
+        1,
+        [
+            "ages.py:2: may_consent: `is_able` is always true",
+            "== ages.py: 3 mutants: 2 noticed, 0 equivalent, 1 survive",
+        ],
+    ), done.stderr
