@@ -1,4 +1,4 @@
-"""ESLint and TypeScript check every JavaScript file that is not listed as exempt. No file may be in an import circle."""
+"""ESLint and TypeScript check every JavaScript file that is not exempt. No file may be in an import circle."""
 
 import subprocess
 from pathlib import Path
