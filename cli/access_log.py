@@ -683,8 +683,6 @@ def _trail_coverage(session: Session, found: PatientAccessReport, *, is_short: b
         yield "Some accesses may be hidden from you."
     if not found.is_whole:
         yield "This node lacks old blocks. Ask the node of another member for earlier accesses."
-    if any(name_export(each).get("action") == EXPORT_ACTION for each in found.entries):
-        yield "An export's entry covers all that the study fetches in the next 24 hours, also records added meanwhile."
 
 
 def _coverage(session: Session, found: PatientAccessReport, *, is_short: bool = False) -> Iterator[str]:

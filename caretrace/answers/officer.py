@@ -6,6 +6,9 @@ from msgspec import UNSET, Struct
 from caretrace.answers.access_log import SourceDays
 from caretrace.answers.fields import Did, Hex, Omittable, Time
 
+POSSIBLE_EXPORT = "possible study export"
+"""The kind of data of a patient who is counted because her earlier entry for a study's export covered the period."""
+
 
 class ComplaintNote(Struct, kw_only=True):
     """A complaint, with the number that the hospital has given it, and who has recorded it."""

@@ -1,6 +1,8 @@
 """Fetches a study's data set from the hospitals, and keeps a folder up to date.
 
 The chunks stay encrypted in the folder until all are there, so an interrupted export continues and changes no table.
+Only a new export asks the ledger, and that gives each participant an entry. A continued one keeps the entries of its
+beginning, and so has the patients and records of that time.
 """
 
 import fcntl
@@ -17,7 +19,7 @@ from heapq import merge
 from itertools import chain, groupby, islice
 from pathlib import Path
 from secrets import token_bytes
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
@@ -53,7 +55,7 @@ T = TypeVar("T")
 M = TypeVar("M", ExportAuditProgress, ParticipantRoster, ExportChunk)
 
 RESUME_MS = 11 * 3600 * 1000
-"""Older chunks are fetched again, because patients get new trail entries after 12 hours."""
+"""An older export begins again, because its records are out of date."""
 _STEPS = {ExportAuditProgress: "lines", ParticipantRoster: "roll", ExportChunk: "part"}
 _NO_EARLIER_WITHDRAWALS = (
     "this folder is new, so its withdrawn.csv lacks patients who left before now. "
@@ -78,6 +80,15 @@ class _Run(msgspec.Struct):
     nonce: bytes
     time_ms: int
     lines: dict[str, int]
+
+
+class _Plan(NamedTuple):
+    """A run with those of its ``lines`` whose patients still take part, their hospitals, and their custodians."""
+
+    run: _Run
+    lines: dict[str, int]
+    hospitals: list[str]
+    custodians: list[str]
 
 
 class _ExportClient:
@@ -137,28 +148,14 @@ class _ExportClient:
 class _ChunkStore:
     """The encrypted chunks of one export, in a folder."""
 
-    def __init__(self, members: _ExportClient, folder: Path, lines: dict[str, int], time_ms: int) -> None:
-        """Continue the export in the folder, if it is recent and its chunks cover all these trail entries."""
+    def __init__(self, members: _ExportClient, folder: Path, run: _Run) -> None:
+        """Use a folder that ``_begin`` has made for this run."""
         self._members = members
         self._folder = folder
         self.counts = Counter(fetched=0, kept=0)
         self.names = dict[str, str]()
         self._gaps = Counter[tuple[str, ...]]()
-        run = self._stored_run()
-        if run is None or not 0 <= time_ms - run.time_ms <= RESUME_MS or not lines.items() <= run.lines.items():
-            run = _Run(token_bytes(16), time_ms, lines)
-            if folder.exists():
-                shutil.rmtree(folder)
-            folder.mkdir(mode=0o700)
-            write_private(folder / "run.json", msgspec.json.encode(run), replace=True)
         self._nonce = run.nonce
-        self.time_ms = run.time_ms
-
-    def _stored_run(self) -> _Run | None:
-        try:
-            return msgspec.json.decode((self._folder / "run.json").read_bytes(), type=_Run)
-        except (FileNotFoundError, msgspec.DecodeError):
-            return None
 
     def remove(self) -> None:
         """Remove the chunks, so that the next export begins again."""
@@ -246,29 +243,27 @@ def _fetch(
 ) -> Json:
     newest, _ = call_operation(session, STUDY, OneStudy(data.study))
     data.require_version(newest.version, newest.consents_from or newest.version)
-    asked = commit(session, key, secrets, "study.pull", PullCohort(IdKind.STUDY.parse(data.study), EXPORT_PAGE))
-    if asked.event(CohortPulled).version != newest.version:
-        raise _changed("the study has a new version")
-    hospitals = members.hospitals(is_new=True)
-    for hospital in hospitals:
-        with session.feedback.progress(f"{hospital} has checked", "entries") as progress:
-            for page in members.pages(hospital, ExportAuditProgress):
-                progress.tell(page.next or page.count, page.count)
-    roll, custodians = members.roll(hospitals)
-    first = {pseudonym: time_ms for pseudonym, time_ms in roll.items() if time_ms is not None}
-    if not all(first.values()):
-        raise _changed()
+    folder = data.work_folder / "parts"
     least = session.genesis.parameters.study_count_min
+    # For a study that is closed or has become too small, only a new request tells why, or finds new participants.
+    plan = _continued(members, folder) if newest.status in ("approved", "open") else None
+    is_continued = plan is not None and len(plan.lines) >= least
+    if plan is None or not is_continued:
+        plan = _requested(session, key, secrets, members, data.study, newest.version)
+    first = plan.lines
     # The node has counted already, but only a patient's hospital knows of exclusions in their other charts.
     if len(first) < least:
         raise CareTraceError("study.too_few", f"fewer than {least} patients take part", hint=hint_for("study.too_few"))
-    parts = _ChunkStore(members, data.begin(newest.version) / "parts", first, asked.proven.header.time_ms)
-    parts.fetch(custodians, sorted(first), session.feedback)
+    data.begin(newest.version)
+    if not is_continued:
+        _begin(folder, plan.run)
+    parts = _ChunkStore(members, folder, plan.run)
+    parts.fetch(plan.custodians, sorted(first), session.feedback)
     # Ask last who still takes part, because a chunk may be hours old.
-    roll, _ = members.roll(hospitals)
+    roll, _ = members.roll(plan.hospitals)
     last = {name: time_ms for name, time_ms in roll.items() if name in first and time_ms is not None}
     if not last.items() <= first.items():
-        raise _changed()
+        raise _changed("a participant has changed their choices, or another export has begun,")
     about = {
         "version": newest.version,
         "plan": msgspec.structs.asdict(newest.plan or PLAIN_PLAN),
@@ -276,11 +271,61 @@ def _fetch(
         "incomplete": parts.incomplete,
     }
     criteria = len((newest.plan or PLAIN_PLAN).include)
-    patients = _unlocked(parts.patients(custodians), set(last), criteria, session.feedback)
+    patients = _unlocked(parts.patients(plan.custodians), set(last), criteria, session.feedback)
     if criteria:
         patients = _at_least(least, patients, parts)
-    fields = data.replace(patients, parts.names, about | {"transactionTime": rfc3339_from_ms(parts.time_ms)}, roll)
+    began = rfc3339_from_ms(plan.run.time_ms)
+    try:
+        fields = data.replace(patients, parts.names, about | {"transactionTime": began}, roll)
+    except CareTraceError as error:
+        # These chunks would fail in the same way again.
+        if error.code in ("study.export_changed", "study.too_few"):
+            parts.remove()
+        raise
+    if is_continued:
+        session.feedback.note(f"this has continued the export of {began}. For newer records, export again")
     return fields | {"parts": dict(parts.counts)}
+
+
+def _requested(
+    session: Session, key: Key, secrets: Mapping[str, bytes], members: _ExportClient, study: str, version: int
+) -> _Plan:
+    """Ask for a new export, and have each hospital write its patients' entries."""
+    asked = commit(session, key, secrets, "study.pull", PullCohort(IdKind.STUDY.parse(study), EXPORT_PAGE))
+    if asked.event(CohortPulled).version != version:
+        raise _changed("the study has a new version")
+    hospitals = members.hospitals(is_new=True)
+    for hospital in hospitals:
+        with session.feedback.progress(f"{hospital} has checked", "entries") as progress:
+            for page in members.pages(hospital, ExportAuditProgress):
+                progress.tell(page.next or page.count, page.count)
+    roll, custodians = members.roll(hospitals)
+    lines = {pseudonym: time_ms for pseudonym, time_ms in roll.items() if time_ms is not None}
+    if not all(lines.values()):
+        raise _changed()
+    return _Plan(_Run(token_bytes(16), asked.proven.header.time_ms, lines), lines, hospitals, custodians)
+
+
+def _continued(members: _ExportClient, folder: Path) -> _Plan | None:
+    """Return the interrupted export in a folder, if it is recent and its chunks are for the participants' entries."""
+    try:
+        run = msgspec.json.decode((folder / "run.json").read_bytes(), type=_Run)
+    except (FileNotFoundError, msgspec.DecodeError):
+        return None
+    if time.time() * 1000 - run.time_ms > RESUME_MS:
+        return None
+    hospitals = members.hospitals(is_new=False)
+    roll, custodians = members.roll(hospitals)
+    lines = {pseudonym: time_ms for pseudonym, time_ms in roll.items() if time_ms is not None}
+    return _Plan(run, lines, hospitals, custodians) if lines.items() <= run.lines.items() else None
+
+
+def _begin(folder: Path, run: _Run) -> None:
+    """Replace the chunks in a folder by the start of a new run."""
+    if folder.exists():
+        shutil.rmtree(folder)
+    folder.mkdir(mode=0o700)
+    write_private(folder / "run.json", msgspec.json.encode(run), replace=True)
 
 
 def _unlocked(
@@ -305,7 +350,6 @@ def _at_least(least: int, patients: Iterator[T], parts: _ChunkStore) -> Iterator
     """Yield the patients only if there are enough. The error does not say how many, or whether there are any."""
     first = list(islice(patients, least))
     if len(first) < least:
-        parts.remove()
         detail = " ".join([f"fewer than {least} participants meet the criteria.", *_format_gaps(parts.incomplete)])
         raise CareTraceError("study.too_few", detail, hint="propose a new version with wider criteria, or wait")
     yield from chain(first, patients)

@@ -131,12 +131,16 @@ class StudyExportFolder:
             hint = "name an empty folder. Remove patients who have left from this one with --only-withdrawals"
             raise CareTraceError("study.folder", detail, hint=hint)
 
-    def begin(self, version: int) -> Path:
-        """Mark the folder as this study's. Return a folder for unfinished work, which is removed at the end."""
+    @property
+    def work_folder(self) -> Path:
+        """The folder for unfinished work. ``begin`` creates it, and it is removed at the end."""
+        return self._work
+
+    def begin(self, version: int) -> None:
+        """Mark the folder as this study's."""
         self._kept.version = version
         write_private(self._kept_file, msgspec.json.encode(self._kept), replace=True)
         self._work.mkdir(mode=0o700, exist_ok=True)
-        return self._work
 
     def replace(
         self,

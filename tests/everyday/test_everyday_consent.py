@@ -149,11 +149,10 @@ def test_her_trail_names_the_study_that_got_her_records(trial):
     assert "exported 6 under this version" in screen(trial, f"study show {trial.study}")
 
 
-def test_her_trail_says_that_an_export_also_covers_records_added_after_its_entry(trial):
+def test_her_trail_has_the_second_export_that_took_her_new_result(trial):
     trial.network.ask("key", "new", "ivy", "--no-passphrase")
     trial.do("patient register", "ivy")
     trial.join("ivy")
-    assert "24 hours" not in screen(trial, "audit patient ivy")
     trial.export()
     path = trial.network.folder / "later.json"
     path.write_text(json.dumps(result("ivy", 23.0)))
@@ -163,7 +162,8 @@ def test_her_trail_says_that_an_export_also_covers_records_added_after_its_entry
 
     assert 23.0 in trial.values()
     for options in ("", "--prove"):
-        assert "next 24 hours, also records added meanwhile" in screen(trial, f"audit patient ivy {options}")
+        entries = trial.operate(f"audit patient ivy {options}")["entries"]
+        assert [each["detail"] for each in entries if each["action"] == "pull-cohort"] == ["export", "export"]
 
 
 def test_the_board_is_told_that_the_leader_of_a_paused_study_has_left(trial):

@@ -398,18 +398,25 @@ def show_accesses_by_staff(session: Session, people: Sequence[str], form: str, *
         _cut(len(searches), found.searches_total),
         f"{found.searches_damaged} search log entries are damaged." * bool(found.searches_damaged),
     ]
+    notes = [_cut(len(found.visits), found.total), *_possible_exports(found.visits), *_whom_to_ask(found.ask_also)]
     return _in_form(
         f"Found {format_count(found.accesses, 'access', 'accesses')}.",
         fields,
         form,
         fields["visits"],
         parts,
-        "\n".join([_cut(len(found.visits), found.total), *_whom_to_ask(found.ask_also)]).strip(),
+        "\n".join(notes).strip(),
     )
 
 
+def _possible_exports(rows: Sequence[answers.PatientVisit | answers.AffectedPatient]) -> list[str]:
+    why = "the patient has no entry for it, but an earlier entry still let the study fetch their records."
+    is_any = any(answers.POSSIBLE_EXPORT in each.kinds for each in rows)
+    return [f"A {answers.POSSIBLE_EXPORT} is counted: {why}"] if is_any else []
+
+
 def _whom_to_ask(hospitals: list[str]) -> list[str]:
-    why = "A hospital sees all accesses only of its own staff, and the names only of its own patients."
+    why = "Other hospitals may see more accesses of these accounts, or know the names of listed patients."
     return [f"{why} Also ask: {', '.join(hospitals)}."] if hospitals else []
 
 
@@ -668,7 +675,8 @@ def list_patients_in_breach(
         f"{each.name} (from {_time(each.since)}, last delivery {_time(each.delivered)})" for each in found.sources
     )
     note = f"Covered: these accounts in {', '.join(['CareTrace', *sources])}. Other accesses are not listed."
-    note = "\n".join([note, *_whom_to_ask(found.ask_also), *map(format_log_source_coverage, found.coverage)])
+    notes = [note, *_possible_exports(patients), *_whom_to_ask(found.ask_also)]
+    note = "\n".join([*notes, *map(format_log_source_coverage, found.coverage)])
     return _in_form(
         f"The breach affects {format_count(len(found.patients), 'patient')}.",
         fields,

@@ -17,11 +17,13 @@ from node.hospital.access_log.entries import (
     OPEN_BLOCKED,
     OPEN_WITHOUT_ACCESS,
     OTHER_FILE,
+    STUDY_RECORDS,
     Access,
     Line,
 )
 from node.hospital.member.context import MemberContext
 from node.hospital.people.staff import StaffListService
+from node.ledger.contracts.access import STUDY_PURPOSE
 from node.ledger.contracts.entries import PEOPLE, Practitioner
 from node.ledger.views.trail import trail_outcomes
 
@@ -86,6 +88,16 @@ class PatientNoticeLogger:
         what = "chart stay closed to them"
         entry = _line(time_ms, encode_did(reader), name, act, what, person.member)
         self._add(patient, [(replace(entry, outcome="failed"), person.role)])
+
+    def log_study_export(self, researcher: bytes, patients: Iterable[bytes]) -> None:
+        """Tell patients that a study's researcher gets their records now."""
+        person = PEOPLE.get(self._context.state, researcher)
+        assert isinstance(person, Practitioner), "only practitioners lead studies"
+        name = self._staff.name_of(researcher, person.member) or f"staff of {person.member}"
+        now_ms = self._context.wall_ms()
+        entry = _line(now_ms, encode_did(researcher), name, "export", STUDY_RECORDS, STUDY_PURPOSE)
+        accesses = [Access(encode_did(each), entry, person.role) for each in patients]
+        self._own_log.ingest(accesses, now_ms, is_delivery=False)
 
     def log_misfiled_reads(self, patient: bytes, versions: Sequence[bytes]) -> None:
         """Tell a patient of each read of a record of theirs in another patient's chart. A repetition adds nothing."""

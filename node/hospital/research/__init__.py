@@ -19,5 +19,6 @@ In stored and public names, ``view`` is an extract, and ``sealed`` means encrypt
 | ``exports`` | the requests of an export between members |
 | ``export_participants`` | as the patients' hospital: writes their audit entries, and says who still takes part |
 | ``export_chunks`` | as a custodian: builds the extracts of an export |
+| ``export_cutoffs`` | as a custodian: where an export's records end, and which chunks need a log entry |
 | ``wiring`` | builds these components for a node |
 """

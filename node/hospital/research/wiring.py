@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from caretrace.protocol.declaring import StateReader
+from node.hospital.access_log.notices import PatientNoticeLogger
 from node.hospital.member.context import MemberContext
 from node.hospital.records.release.fetcher import RecordFetcher
 from node.hospital.records.release.key_release import KeyReleaseService
@@ -30,6 +31,7 @@ class ResearchComponents:
         records: StudyRecordReader,
         matching: StudyMatcher,
         data_keys: DataKeyStore,
+        notices: PatientNoticeLogger,
         foreseen: Callable[[], StateReader],
     ) -> None:
         """``foreseen`` returns the state after the urgent transactions that are still pending."""
@@ -37,5 +39,5 @@ class ResearchComponents:
         self.views = RecordExtractService(context, key_release, reader, records)
         self.participants = ExportParticipantService(context, matching, records, data_keys)
         parts = ExportChunkBuilder(context, records)
-        self.exports = StudyExportService(context, key_release, self.participants, parts, foreseen)
+        self.exports = StudyExportService(context, key_release, self.participants, parts, data_keys, notices, foreseen)
         self.answering = (self.views, self.exports)

@@ -338,7 +338,7 @@ class PrivacyOfficerRoutes:
             accounts=[*map(_account, accounts)],
             scope=_show_scope(scope),
             visits=[_visit(visit, patient) for visit, patient in named],
-            ask_also=self._inquiry.hospitals_to_ask(accounts, (patient for _, patient in named)),
+            ask_also=self._inquiry.hospitals_to_ask(accounts, scope, (patient for _, patient in named)),
             total=counts["visits"],
             accesses=counts["accesses"],
             searches=searches,
@@ -681,7 +681,7 @@ class PrivacyOfficerRoutes:
             coverage=self._log.coverage(self._zone),
             failed=failed,
             damaged_searches=searches.count(None),
-            ask_also=self._inquiry.hospitals_to_ask(accounts, (each.patient for each in affected)),
+            ask_also=self._inquiry.hospitals_to_ask(accounts, scope, (each.patient for each in affected)),
             kinds=[KindCount(kind=kind, patients=count) for kind, count in kinds.most_common()],
             patients=patients,
         )

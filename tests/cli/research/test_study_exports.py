@@ -95,11 +95,11 @@ def test_the_manifest_and_the_dictionary_describe_each_file_exactly(shared):
 
 
 @pytest.mark.usefixtures("small_parts")
-def test_a_second_export_has_the_same_rows_and_a_new_line_only_after_twelve_hours(shared):
+def test_a_second_export_has_the_same_rows_and_a_new_line(shared):
     shared.begin().export()
     first = shared.rows("Observation")
 
-    for hours, lines in ((11, 1), (2, 2)):
+    for hours, lines in ((1, 2), (25, 3)):
         shared.chain.time_ms += hours * HOUR_MS
         shared.chain.order()
         shared.export()
@@ -292,11 +292,20 @@ def test_an_interrupted_export_continues_without_a_patient_who_has_withdrawn_mea
 
 
 @pytest.mark.usefixtures("small_parts")
-def test_an_interrupted_export_begins_again_if_somebody_has_joined(own, monkeypatch):
+def test_who_joins_during_an_interruption_is_in_the_export_after_the_continued_one(own, monkeypatch):
     own.begin().interrupt_after(monkeypatch, 4)
     own.file(own.patient("new", "east"), result("r", 9))
 
+    assert (own.export()["parts"]["kept"], own.values()) == (4, [0, 1, 2, 3, 4, 5])
     assert (own.export()["parts"]["kept"], own.values()) == (0, [0, 1, 2, 3, 4, 5, 9])
+
+
+@pytest.mark.usefixtures("small_parts")
+def test_an_interrupted_export_begins_again_if_a_participant_has_set_their_rule_again(own, monkeypatch):
+    own.begin().interrupt_after(monkeypatch, 4)
+    own.choose(own.patients[0], rule())
+
+    assert (own.export()["parts"]["kept"], own.values()) == (0, [0, 1, 2, 3, 4, 5])
 
 
 @pytest.mark.parametrize("step", ["roster", "chunk"])

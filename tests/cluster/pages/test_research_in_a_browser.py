@@ -66,7 +66,6 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
         phone.press("nav a", "Activity")
         row = open_row(phone, "[data-came=exported]", "May have received")
         assert "got your records for a study" in row
-        assert "in the next 24 hours, also newer records" in row
         open_page(phone)
         phone.see(f"[data-study={study}] .received", "It has received your records")
         phone.press("label", "Yes, those too")

@@ -4,7 +4,7 @@ import { number, stated, time, words } from '../../words/words.js';
 import { doing, h, nothing, save } from '../view.js';
 import { lacksOf } from './coverage.js';
 import {
-  accountForm, accountWords, askNode, cut, facts, field, heading, kindWords, patientWords, periodOf, printButton, scopeWords, showIn,
+  accountForm, accountWords, askNode, cut, facts, field, heading, kindWords, patientWords, possibleExports, periodOf, printButton, scopeWords, showIn,
 } from './officer.js';
 import { table, when } from './table.js';
 
@@ -37,6 +37,7 @@ function report(found) {
     h('p', { class: 'card alarm', id: 'deadline' }, h('strong', {}, words(found.is_overdue ? 'breach.overdue' : 'breach.due', { time: time(found.deadline) }))),
     lacks.length > 0 && h('p', { class: 'card', id: 'lacks' }, lacks.join(' ')),
     found.damaged_searches > 0 && h('p', { class: 'card alarm' }, words('breach.damaged', { total: number(found.damaged_searches) })),
+    possibleExports(patients),
     found.ask_also.length > 0 && h('p', { class: 'card' }, words('breach.askAlso', { hospitals: found.ask_also.join(', ') })),
     facts([
       [words('breach.hospital'), [found.hospital, found.contact].filter(Boolean).join(', ')], [words('breach.made'), time(found.time)],

@@ -35,7 +35,17 @@ export const patientWords = (patient) =>
   (patient.numbers.length ? words('officer.numbered', { name: patientName(patient), number: patient.number }) : patientName(patient));
 export const accountWords = ({ id, name, source }) => (source === 'caretrace'
   ? words('officer.inCareTrace', { name: name || id.slice(-6) }) : words('officer.account', { name: name || id, id, source }));
-export const kindWords = (kinds) => kinds.map((kind) => (hasWords(`named.${kind}`) ? words(`named.${kind}`) : kind)).join(', ');
+export const kindWords = (kinds) => kinds.map((kind) => {
+  const key = EXPORT_KINDS.get(kind) ?? `named.${kind}`;
+  return hasWords(key) ? words(key) : kind;
+}).join(', ');
+
+const POSSIBLE_EXPORT = 'possible study export';
+const EXPORT_KINDS = new Map([['study export', 'officer.studyExport'], [POSSIBLE_EXPORT, 'officer.possibleExport']]);
+
+/** Explains the rows of a report that have no entry of their own, if there are any. */
+export const possibleExports = (rows) => rows.some(({ kinds }) => kinds.includes(POSSIBLE_EXPORT))
+  && h('p', { class: 'card', id: 'possible-exports' }, words('breach.possibleExport'));
 
 /** What somebody did with one patient's data on one day. */
 export function visitWords({ acts, kinds, count, failed }) {

@@ -2,7 +2,7 @@
 import { words } from '../../words/words.js';
 import { h, nothing } from '../view.js';
 import {
-  accountForm, accountWords, askNode, cut, facts, patientWords, periodOf, printButton, scopeWords, showIn, visitWords,
+  accountForm, accountWords, askNode, cut, facts, patientWords, possibleExports, periodOf, printButton, scopeWords, showIn, visitWords,
 } from './officer.js';
 import { exportButton, table, when } from './table.js';
 
@@ -26,6 +26,7 @@ export function employeeList(here) {
       cut(visits.length, found.total), h('h2', {}, words('people.searched')),
       searches.length ? table([words('table.when'), words('people.typed'), words('people.found')], searches) : nothing(words('readings.none')),
       cut(searches.length, found.searches_total), found.searches_damaged > 0 && h('p', {}, words('people.damaged')),
+      possibleExports(found.visits),
       found.ask_also.length > 0 && h('p', { class: 'card' }, words('breach.askAlso', { hospitals: found.ask_also.join(', ') })),
       h('p', { class: 'row' }, printButton()));
   }

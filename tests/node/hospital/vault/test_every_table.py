@@ -134,6 +134,7 @@ class FullHospital(Merger):
             "consenting ": ("1950-01-01 otto bleibt", {}),
             "conversion of ": (self.record, {"facts": {"a fact"}}),
             "copydue": (bytes(8), {}),
+            "cutoff": (ANY_ID, {}),
             "denied topics ": (self.record, {}),
             "derived": (b"\x00", {}),
             "index": (PIA.key, {}),

@@ -1,0 +1,135 @@
+"""Finds a study's exports on the ledger, for the reports that must count every exported patient.
+
+An export is a researcher's *request*, and then one *entry* for each participant, which the patient's hospital writes.
+Custodians serve a patient for 24 hours after her entry. So an entry can also stand for a later time:
+
+* Hospitals up to release 0.12.1 kept an entry that was under 12 hours old, and wrote none for a new request. The ledger
+  does not say which release a hospital ran. So a request has *possibly* exported each patient who has such an entry,
+  has no new one, and had not left.
+* Chunks follow their entry. Custodians log those that come later than ``ENTRY_LASTS_MS``, so a report that begins
+  within that time counts the patient as possibly exported.
+
+Example: Pia has an entry at 9:00. After a request at 14:00 she has none. A report from noon on lists her as possible.
+"""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.study import EXPORT_PAGE, CohortPulled
+from node.ledger.contracts.entries import STUDIES
+from node.ledger.contracts.study_export import EXPORT_VALID_MS, REQUEST_VALID_MS, participant_since_ms
+from node.ledger.views.study_withdrawals import choices_changed_ms
+from node.ledger.views.trail import LedgerReader, trail_outcomes
+
+ENTRY_LASTS_MS = 15 * 60 * 1000
+"""How long after its entry a chunk needs no entry in the custodian's access log."""
+KEPT_ENTRY_MS = 12 * 3600 * 1000
+"""Hospitals up to release 0.12.1 wrote no entry for a patient who had one of this age or less."""
+
+
+@dataclass(kw_only=True)
+class LedgerExport:
+    """A researcher's request, and whom it has exported.
+
+    Attributes:
+        entries: the time of each patient's entry for this request.
+        possible: the patients who have only an earlier entry, with its time.
+    """
+
+    request: CohortPulled
+    time_ms: int
+    transaction: bytes
+    entries: dict[bytes, int] = field(default_factory=dict)
+    possible: dict[bytes, int] = field(default_factory=dict)
+
+
+class ExportedInPeriod(NamedTuple):
+    """Whom a period's exports have reached, beyond the entries that the period has.
+
+    Attributes:
+        possible: each possible export of a patient, with its time.
+        fetchable: the patients whose records a study could still fetch. Only their custodians' logs tell if it has.
+    """
+
+    possible: list[tuple[bytes, int]]
+    fetchable: set[bytes]
+
+
+def list_exports(
+    ledger: LedgerReader, subject: bytes, head_height: int, from_ms: int, until_ms: int | None
+) -> Iterator[LedgerExport]:
+    """Yield the exports of a study or a researcher whose chunks may have been fetched between two times, inclusive.
+
+    Each study's oldest export comes first. These begin up to a day before the period.
+    """
+    since_ms = from_ms - EXPORT_VALID_MS - REQUEST_VALID_MS
+    # Entries follow their request, so read on beyond the period.
+    end_ms = None if until_ms is None else until_ms + REQUEST_VALID_MS
+    # A node that has pruned the day before the period still answers for the period.
+    is_pruned = ledger.history_from > 1 and ledger.header(ledger.history_from).time_ms < from_ms
+    after = ledger.history_from + 1 if is_pruned else 0
+    outcomes = trail_outcomes(ledger, subject, head_height, from_ms=max(0, since_ms), until_ms=end_ms, after=after)
+    newest = dict[bytes, LedgerExport]()
+    last_entries = dict[tuple[bytes, int], dict[bytes, int]]()
+    for _, _, time_ms, outcome in outcomes:
+        event = outcome.events[0]
+        if outcome.code != "ok" or not isinstance(event, CohortPulled):
+            continue
+        last = last_entries.setdefault((event.study, event.version), {})
+        if event.is_export:
+            (patient,) = event.patients
+            last[patient] = time_ms
+            if export := newest.get(event.study):
+                export.entries[patient] = time_ms
+                export.possible.pop(patient, None)
+        elif event.page == EXPORT_PAGE:
+            if export := newest.pop(event.study, None):
+                yield _without_leavers(ledger.state, export)
+            if until_ms is None or time_ms <= until_ms:
+                kept_from_ms = time_ms // 1000 * 1000 - KEPT_ENTRY_MS
+                kept = {patient: entry_ms for patient, entry_ms in last.items() if entry_ms >= kept_from_ms}
+                newest[event.study] = LedgerExport(
+                    request=event, time_ms=time_ms, transaction=outcome.id, possible=kept
+                )
+    yield from (_without_leavers(ledger.state, export) for export in newest.values())
+
+
+def _without_leavers(state: StateReader, export: LedgerExport) -> LedgerExport:
+    """Drop the possible patients whose choices had ended their entry before the request. In doubt, a patient stays."""
+    study_id = export.request.study
+    study = STUDIES.get(state, study_id)
+    assert study is not None, "the ledger has accepted the request"
+    for patient, entry_ms in list(export.possible.items()):
+        if entry_ms < choices_changed_ms(state, study_id, patient) <= export.time_ms:
+            joined_ms = participant_since_ms(state, study_id, study, patient, export.time_ms // 1000)
+            if joined_ms is None or joined_ms > entry_ms:
+                del export.possible[patient]
+    return export
+
+
+def find_exported_in_period(
+    ledger: LedgerReader, researcher: bytes, head_height: int, from_ms: int, until_ms: int | None
+) -> ExportedInPeriod:
+    """Return whom a researcher may have exported between two times, inclusive, without an entry at that time."""
+    possible = list[tuple[bytes, int]]()
+    just_before = set[bytes]()
+    listed = set[bytes]()
+    fetchable = set[bytes]()
+    for export in list_exports(ledger, researcher, head_height, from_ms, until_ms):
+        if export.request.researcher != researcher:
+            continue
+        times = dict.fromkeys(export.possible, export.time_ms) | export.entries
+        for patient, time_ms in times.items():
+            if until_ms is not None and time_ms > until_ms:
+                continue
+            if time_ms >= from_ms:
+                listed.add(patient)
+                possible += [(patient, time_ms)] if patient in export.possible else []
+            elif time_ms + ENTRY_LASTS_MS >= from_ms:
+                just_before.add(patient)
+            elif time_ms + EXPORT_VALID_MS >= from_ms:
+                fetchable.add(patient)
+    possible += [(patient, from_ms) for patient in sorted(just_before - listed)]
+    return ExportedInPeriod(possible, fetchable - just_before - listed)
