@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
 
 import click
 import msgspec
@@ -35,6 +35,7 @@ from cli.layout import (
 from cli.local_time import Zone, format_time_cell, format_zone_for_heading, hospital_zone, with_local_times
 from cli.lookup import format_entry_actor, format_hospital_contacts
 from cli.options import with_options
+from cli.proposal_text import format_vote
 from cli.summary import Summary
 from cli.times import SINCE, UP_TO
 from node.formats.fhir.audit_event import audit_event_bundle
@@ -54,6 +55,13 @@ class BriefRow(NamedTuple):
     who: str
     what: str
     transaction: str
+
+
+class TrailStyle(NamedTuple):
+    """What a table of a trail needs besides its entries: the wallet that names people, and the zone of its times."""
+
+    wallet: Wallet
+    zone: Zone
 
 
 _IMPORT_PAUSE_MAX = timedelta(minutes=1)
@@ -98,20 +106,23 @@ _OTHER_MEMBER = {
 # A spreadsheet would run a cell that begins like this as a formula.
 _FORMULA = ("=", "+", "-", "@", "\n", "\uff1d", "\uff0b", "\uff0d", "\uff20")
 _NUMBER = re.compile(r"[0-9][0-9.,:/eE+-]*")
-_COLUMNS: dict[str, Callable[[Session, AnnotatedTrailEntry], object]] = {
+_COLUMNS: dict[str, Callable[[TrailStyle, AnnotatedTrailEntry], object]] = {
     "WHAT": lambda _, line: format_action_or_status(line.finding or ""),
-    "TIME": lambda session, line: format_time_cell(line.time, hospital_zone(session)),
-    "ACTOR": lambda session, line: format_entry_actor(session.wallet, line),
+    "TIME": lambda style, line: format_time_cell(line.time, style.zone),
+    "ACTOR": lambda style, line: format_entry_actor(style.wallet, line),
     "MEMBER": lambda _, line: line.hospital or line.member,
     "ACTION": lambda _, line: format_action_or_status(line.action),
-    "PATIENT": lambda session, line: line.patient and session.wallet.shown(line.patient),
+    "PATIENT": lambda style, line: line.patient and style.wallet.shown(line.patient),
     "RECORD": lambda _, line: short_id(line.record),
     "CATEGORY": lambda _, line: line.category,
     "PURPOSE": lambda _, line: format_purpose(line.purpose or ""),
     "ABOUT": lambda _, line: short_id(line.record or line.case),
     "CONSENT": lambda _, line: short_id(line.consent),
-    "OUTCOME": lambda session, line: (
-        _delegation(session.wallet, line) or _agreement(session, line) or format_outcome(line, hospital_zone(session))
+    "OUTCOME": lambda style, line: (
+        _vote(style.wallet, line)
+        or _delegation(style.wallet, line)
+        or _agreement(style, line)
+        or format_outcome(line, style.zone)
     ),
     "TX": lambda _, line: short_id(line.transaction),
 }
@@ -175,28 +186,45 @@ def build_trail_output(
     if output_format == "fhir":
         return CommandResult(fields, json.dumps(audit_event_bundle(lines, session.genesis, session.members())))
     entries = list(map(parse_trail_entry, lines))
-    rows = [[_COLUMNS[column](session, entry) for column in columns] for entry in entries]
-    titles = [f"TIME ({format_zone_for_heading(zone)})" if each == "TIME" else each for each in columns]
-
-    def summary() -> Summary:
-        joined = [*_brief_rows(session, entries, columns), *accesses]
-        if accesses:
-            joined.sort(key=lambda row: row.time)
-        brief = [[format_time_cell(time, zone)[:16], *cells] for time, *cells in joined]
-        return Summary(
-            body=format_table([f"TIME ({format_zone_for_heading(zone)})", "WHO", "WHAT", "TX"], brief, empty)
-        )
-
-    listed = CommandResult(fields, format_table(titles, rows, empty)).with_summary(summary)
+    style = TrailStyle(session.wallet, zone)
+    listed = CommandResult(fields, format_full_table(style, entries, columns, empty)).with_summary(
+        lambda: Summary(body=format_brief_table(style, entries, columns, empty, accesses))
+    )
     return replace(listed, text=listed.text + format_hospital_contacts(lines))
 
 
-def _brief_rows(session: Session, entries: Sequence[AnnotatedTrailEntry], columns: Sequence[str]) -> Iterator[BriefRow]:
+def format_full_table(
+    style: TrailStyle, entries: Sequence[AnnotatedTrailEntry], columns: Sequence[str], empty: str = ""
+) -> str:
+    """Write entries as a table with all ``columns``, as a pipe gets it."""
+    rows = [[_COLUMNS[column](style, entry) for column in columns] for entry in entries]
+    titles = [f"TIME ({format_zone_for_heading(style.zone)})" if each == "TIME" else each for each in columns]
+    return format_table(titles, rows, empty)
+
+
+def format_brief_table(
+    style: TrailStyle,
+    entries: Sequence[AnnotatedTrailEntry],
+    columns: Sequence[str],
+    empty: str = "",
+    accesses: Sequence[BriefRow] = (),
+) -> str:
+    """Write entries, and ``accesses`` from other logs, in four columns that fit a terminal."""
+    joined = [*_brief_rows(style, entries, columns), *accesses]
+    if accesses:
+        joined.sort(key=lambda row: row.time)
+    rows = [[format_time_cell(time, style.zone)[:16], *cells] for time, *cells in joined]
+    return format_table([f"TIME ({format_zone_for_heading(style.zone)})", "WHO", "WHAT", "TX"], rows, empty)
+
+
+def _brief_rows(
+    style: TrailStyle, entries: Sequence[AnnotatedTrailEntry], columns: Sequence[str]
+) -> Iterator[BriefRow]:
     """Yield a row for each entry, but only one for all records of an import."""
 
     def row_of(entry: AnnotatedTrailEntry, **instead: object) -> BriefRow:
-        cells = {column: _COLUMNS[column](session, entry) for column in columns}
-        cells["OBJECT"] = _object_of(session.wallet, entry)
+        cells = {column: _COLUMNS[column](style, entry) for column in columns}
+        cells["OBJECT"] = _object_of(style.wallet, entry)
         return _brief_row(entry, cells | instead)
 
     runs = list[list[AnnotatedTrailEntry]]()
@@ -272,6 +300,11 @@ def as_csv(rows: Iterable[Json], first: Sequence[str]) -> str:
     return _delimited(rows, first, ",", "\n", _cell).rstrip("\n")
 
 
+def write_csv(file: IO[str], rows: Iterable[Json], names: Sequence[str]) -> None:
+    """Write rows like ``as_csv``, but each as it comes. So ``names`` must have all their fields."""
+    _write_delimited(file, rows, names, ",", "\n", _cell)
+
+
 def as_excel_tsv(rows: Iterable[Json], first: Sequence[str]) -> bytes:
     """Write rows in a form that Excel opens with a click in every country.
 
@@ -287,10 +320,16 @@ def _delimited(
     known = list(lines)
     names = dict.fromkeys([*first, *(name for line in known for name in line)])
     text = io.StringIO()
-    writer = csv.DictWriter(text, names, restval="", delimiter=delimiter, lineterminator=end)
-    writer.writeheader()
-    writer.writerows({name: cell(value) for name, value in line.items()} for line in known)
+    _write_delimited(text, known, list(names), delimiter, end, cell)
     return text.getvalue()
+
+
+def _write_delimited(
+    file: IO[str], lines: Iterable[Json], names: Sequence[str], delimiter: str, end: str, cell: Callable[[Any], object]
+) -> None:
+    writer = csv.DictWriter(file, names, restval="", delimiter=delimiter, lineterminator=end)
+    writer.writeheader()
+    writer.writerows({name: cell(value) for name, value in line.items()} for line in lines)
 
 
 def _cell(value: Any) -> object:
@@ -312,6 +351,12 @@ def _cell_of_spreadsheet(value: Any) -> object:
     return f"'{text}" if _NUMBER.fullmatch(text) else text
 
 
+def _vote(wallet: Wallet, entry: AnnotatedTrailEntry) -> str:
+    """Describe a proposal or a vote, and why it was refused; empty for other entries."""
+    vote = format_vote(wallet, entry)
+    return f"{vote}; {format_outcome(entry)}" if vote and entry.outcome != "ok" else vote
+
+
 def _delegation(wallet: Wallet, entry: AnnotatedTrailEntry) -> str:
     """Describe the delegation in an entry, and who attested it; empty for other entries."""
     if not entry.scopes:
@@ -320,12 +365,12 @@ def _delegation(wallet: Wallet, entry: AnnotatedTrailEntry) -> str:
     return f"{said}, attested by {' and '.join(dict.fromkeys(entry.attested_by))}" if entry.attested_by else said
 
 
-def _agreement(session: Session, entry: AnnotatedTrailEntry) -> str:
+def _agreement(style: TrailStyle, entry: AnnotatedTrailEntry) -> str:
     """Describe whose emergency a clinician agreed to, or who agreed to this emergency; empty for other entries."""
-    shown = session.wallet.shown
+    shown = style.wallet.shown
     if entry.action == "vouch" and entry.outcome == "ok":
         return f"agreed to an emergency of {shown(str(entry.practitioner))}"
-    return f"{shown(entry.second)} agreed; {format_outcome(entry, hospital_zone(session))}" if entry.second else ""
+    return f"{shown(entry.second)} agreed; {format_outcome(entry, style.zone)}" if entry.second else ""
 
 
 def format_outcome(entry: AnnotatedTrailEntry, zone: Zone = None) -> str:

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import UNSET, Struct
 
 from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
+from caretrace.answers.members import ProposedChange
 from caretrace.answers.status import LostPeriod
 
 
@@ -28,6 +29,17 @@ class ResearchTerms(Struct, kw_only=True):
 
     permission: str
     modifiers: list[str]
+
+
+class ProposalDecision(Struct, kw_only=True):
+    """A proposal that has ended: ``accepted``, ``rejected``, ``withdrawn``, ``expired`` or ``overtaken``.
+
+    An upgrade that was accepted after its time is ``too late``, and has no effect.
+    """
+
+    proposal: Id
+    change: ProposedChange
+    ending: str
 
 
 class TrailLine(ActorNames, kw_only=True):
@@ -93,6 +105,9 @@ class TrailLine(ActorNames, kw_only=True):
     together: Omittable[int] = UNSET
     refused_so_far: Omittable[int] = UNSET
     sponsor: Omittable[str | None] = UNSET
+    approve: Omittable[bool] = UNSET
+    change: Omittable[ProposedChange] = UNSET
+    decided: Omittable[list[ProposalDecision]] = UNSET
 
     @property
     def at(self) -> datetime:

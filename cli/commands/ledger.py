@@ -179,7 +179,8 @@ def verify_whole_ledger(
 
     If a node has not yet fetched its whole history, verification starts at its first block: see "from".
 
-    With --blocks, it needs no node, and builds a temporary ledger in TMPDIR.
+    With --blocks, it needs no node, and builds a temporary ledger in TMPDIR. caretrace audit blocks also lists what
+    the blocks contain.
     """
     if blocks:
         if data or not genesis:

@@ -3,8 +3,11 @@
 The modules of ``node.runtime`` are imported late, because they load LevelDB and the contracts.
 """
 
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -20,6 +23,10 @@ from cli.summary import StatusMark
 from node.hospital.backup.ledger.keys import NO_ENCRYPTION
 from node.hospital.backup.ledger.segments import UNENCRYPTED, list_segments
 from node.hospital.backup.ledger.writer import ArchiveWriter, BlockSource, locked_archive
+
+if TYPE_CHECKING:
+    from node.runtime.ledger_rebuild import RebuiltLedger
+    from storage.ledger import Ledger
 
 
 def export_blocks(session: Session, data: Path | None, genesis_file: Path | None, folder: Path) -> CommandResult:
@@ -49,8 +56,13 @@ def _export(source: BlockSource, folder: Path) -> CommandResult:
     return done
 
 
-def verify_exported_blocks(folder: Path, genesis_file: Path) -> CommandResult:
-    """Execute exported blocks in a temporary ledger, without a node."""
+@contextmanager
+def rebuilding_export(folder: Path, genesis_file: Path) -> Iterator[tuple["RebuiltLedger", "Ledger"]]:
+    """Execute exported blocks in a temporary ledger, without a node. Yield what was found, and that ledger.
+
+    The ledger has only blocks that are verified.
+    """
+    from node.runtime.ledger import open_ledger
     from node.runtime.ledger_rebuild import rebuild_ledger
 
     genesis = _load_genesis(genesis_file, folder)
@@ -58,9 +70,17 @@ def verify_exported_blocks(folder: Path, genesis_file: Path) -> CommandResult:
     if not list_segments(folder):
         hint = "name the folder that caretrace ledger export --blocks has written"
         raise CareTraceError("block.not_found", f"{folder} contains no blocks", hint=hint)
-    with TemporaryDirectory(prefix="caretrace-") as scratch, Progress("verified", "blocks") as progress:
-        rebuilt = rebuild_ledger(Path(scratch), genesis, folder, (), progress.tell)
-    head = rebuilt.head
+    with TemporaryDirectory(prefix="caretrace-") as scratch:
+        with Progress("verified", "blocks") as progress:
+            rebuilt = rebuild_ledger(Path(scratch), genesis, folder, (), progress.tell)
+        with closing(open_ledger(Path(scratch), genesis)) as ledger:
+            yield rebuilt, ledger
+
+
+def verify_exported_blocks(folder: Path, genesis_file: Path) -> CommandResult:
+    """Verify an export, and say how far it reaches."""
+    with rebuilding_export(folder, genesis_file) as (rebuilt, _):
+        head = rebuilt.head
     report = LedgerReport(ok=not rebuilt.bad, from_=0, to=head.height, blocks=head.height)
     if rebuilt.bad:
         name, why = next(iter(rebuilt.bad.items()))

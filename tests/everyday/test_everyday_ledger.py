@@ -229,6 +229,21 @@ def test_an_auditor_compares_exported_blocks_with_another_members(network: Runni
     assert last["block_hash"] in shown(network, f"ledger block {last['to']} --verbose --node east")
 
 
+def test_an_auditor_lists_exported_blocks_and_gets_what_another_member_shows(network: RunningNetwork, reads) -> None:
+    reads["east"]()
+    network.settle()
+    network.ask("ledger", "export", "--blocks", "listed", "--node", "west")
+
+    listed = network.run("audit", "blocks", "listed", "--genesis", "net/genesis.json", "--format", "csv").stdout
+
+    offline = [*csv.DictReader(listed.splitlines())]
+    at_a_node = network.run("audit", "network", "--all", "--format", "csv", "--node", "east").stdout
+    # Blocks that came after the export add entries.
+    online = [*csv.DictReader(at_a_node.splitlines())][: len(offline)]
+    assert [{name: row.get(name, "") for name in offline[0]} for row in online] == offline
+    assert "true" in {row["served"] for row in offline}
+
+
 def test_a_backup_of_a_running_node_opens_with_its_key(network: RunningNetwork, reads) -> None:
     recipient = network.ask("backup", "key", "north.key", "--no-passphrase")["recipient"]
     network.ask("backup", "create", "nightly", "--to", recipient, *at(network, "north"))

@@ -16,6 +16,7 @@ from typing_extensions import override
 
 from caretrace.answers.emergency import Emergency
 from caretrace.answers.fields import Omittable
+from caretrace.answers.trail import TrailLine
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
@@ -140,6 +141,7 @@ _without = click.option("--without", type=_Kinds(), default=frozenset(), help=f"
 @click.group(
     cls=CommandGroup,
     elsewhere={
+        "blocks": "cli.commands.audit.blocks:audit_exported_blocks",
         "import": "cli.commands.audit.log_import:import_ehr_audit_log",
         "source": "cli.commands.audit.source:suggest_log_source_settings",
         "verify-log": "cli.commands.audit.verify_log:verify_access_log",
@@ -480,7 +482,7 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
             counts[line.action, line.code] += 1
             if _is_opening(line):
                 openings.append(line)
-            finding = _irregularity(line, page.time)
+            finding = find_irregularity(line, page.time)
             if finding or is_whole:
                 entries.append({"finding": finding, **each})
     done = [(action, code, count) for (action, code), count in sorted(counts.items())]
@@ -489,7 +491,7 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
     return _findings_output(session, fields, entries, openings, form, empty, done)
 
 
-def _irregularity(entry: AnnotatedTrailEntry, now: str) -> str | None:
+def find_irregularity(entry: TrailLine, now: str) -> str | None:
     """Return what is wrong with an entry, judged at the ledger's time ``now``."""
     if entry.outcome != "ok":
         return None

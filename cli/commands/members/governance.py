@@ -55,18 +55,18 @@ from cli.commands.members.members import describe_pending_changes
 from cli.commands.members.options import officer_appointment_parameters, parse_officers, vote_force_option
 from cli.commands.members.transactions import (
     MemberSigningOptions,
-    format_new_member_role,
     member_signer_options,
     proposal_result_fields,
     submit_member_transaction,
 )
 from cli.commands.members.upgrades import fetch_upgrade_planner
 from cli.founding.spoken_words import card_fingerprint_words
-from cli.layout import format_fields, format_table, is_brief, short_id, shorten_ids_and_times
+from cli.layout import format_fields, format_table, short_id, shorten_ids_and_times
 from cli.lookup import find_equivocation_evidence
 from cli.options import FILE, allow_fewer, if_needed_option, normalise_id_or_member_name, with_read_only_session
 from cli.preflight import find_removal_risks, warn_or_refuse_on_risks
 from cli.prompts import confirm, print_status, should_confirm
+from cli.proposal_text import format_change
 from cli.summary import format_count
 from cli.times import MOMENT
 from cli.voting import (
@@ -115,47 +115,6 @@ def _describe_removals(session: Session, listed: list[Proposal]) -> Iterator[str
                 yield f"{short_id(each.proposal)}: {'; '.join(filter(None, (risk.what, risk.remedy)))}"
 
 
-def _format_change(session: Session, change: ProposedChange) -> str:
-    if change.kind == "upgrade":
-        what = "upgrade to" if change.holds else "cancel the upgrade to"
-        words: list[object] = [what, "version", change.version, "at", change.at]
-    elif change.kind == "treatment_ground":
-        words = ["a treatment permits", "reads" if change.permits else "no reads"]
-    elif change.kind == "succeed":
-        words = [change.successor, "takes over from", change.name]
-    elif change.kind == "officers":
-        keys = ",".join(key[:8] for key in change.keys or ())
-        why = "stolen" if change.at_once else "lost"
-        if is_brief():
-            officers = f"{change.needed} of the officers {keys.replace(',', ', ')}"
-            return f"replace the {why} keys of {change.name} with {officers}"
-        words = ["officers of", change.name, f"({why}):", change.needed, "of", keys]
-    elif change.kind == "join":
-        words = ["admit", change.name, "as", format_new_member_role(change.role or "", treats=bool(change.treats))]
-    elif change.kind == "treating":
-        words = [change.name, "treats patients" if change.treats else "treats no patients"]
-    elif is_brief():
-        return _format_right_change(session, change)
-    else:
-        words = [change.kind, change.name, change.role, change.office, change.prefix]
-    return " ".join(str(word) for word in words if word)
-
-
-def _format_right_change(session: Session, change: ProposedChange) -> str:
-    """Say whether a change gives a right or ends it. Pipes get only its kind and its subjects."""
-    match change.kind:
-        case "prefix":
-            return f"{change.name} {'gets' if change.holds else 'loses'} the company prefix {change.prefix}"
-        case "regulator":
-            return f"{change.name} {'oversees' if change.regulates else 'no longer oversees'} products"
-        case "role":
-            return f"{change.name} gets the role {change.role}"
-        case "appoint":
-            office = f"gets the office {change.office}" if change.office else "loses their office"
-            return f"{session.wallet.shown(change.practitioner or '')} of {change.name} {office}"
-    return f"{change.kind} {change.name}"
-
-
 def with_vote_tally(session: Session, result: CommandResult, payload: Value) -> CommandResult:
     """Add a terminal summary: what the member has proposed or voted on, and the current tally."""
     act = f"votes {'for' if payload.approve else 'against'}" if isinstance(payload, VoteOn) else "proposes"
@@ -163,7 +122,7 @@ def with_vote_tally(session: Session, result: CommandResult, payload: Value) -> 
     def sentence() -> str:
         found, _ = call_operation(session, PROPOSAL, OneProposal(result.fields["proposal"]))
         if found.withdrawn:
-            change = _format_change(session, found.change)
+            change = format_change(session.wallet, found.change)
             return shorten_ids_and_times(f"{found.member} has withdrawn its proposal: {change}.")
         tally = (
             f"has {found.approvals} of the {found.quorum} votes that it needs"
@@ -171,7 +130,7 @@ def with_vote_tally(session: Session, result: CommandResult, payload: Value) -> 
             else f"is {found.status}"
         )
         return shorten_ids_and_times(
-            f"{result.fields['member']} {act}: {_format_change(session, found.change)}. The proposal {tally}."
+            f"{result.fields['member']} {act}: {format_change(session.wallet, found.change)}. The proposal {tally}."
         )
 
     return with_summary_sentence(result, sentence)
@@ -188,7 +147,7 @@ def _proposal_row(session: Session, proposal: Proposal) -> list[object]:
         counts = [approved.count(True), approved.count(False), None]
     return [
         short_id(proposal.proposal),
-        _format_change(session, change),
+        format_change(session.wallet, change),
         proposal.member,
         "withdrawn" if proposal.withdrawn else proposal.status,
         *counts,

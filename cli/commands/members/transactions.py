@@ -70,6 +70,7 @@ from cli.founding.spoken_words import card_fingerprint_words
 from cli.layout import format_fields
 from cli.options import FILE, with_transaction_session
 from cli.passphrases import CliPassphraseSource
+from cli.proposal_text import format_new_member_role
 from cli.summary import format_count
 from cli.writing import ResultFields, await_commit_result
 
@@ -283,11 +284,6 @@ def _format_proposal(payload: ProposalCall) -> str:
     fewer = ", even if too few validators remain to tolerate a faulty one"
     words = _format_change(payload.change) + (fewer if getattr(payload.change, "allow_fewer", False) else "")
     return f"proposes: {words}" + (f"\nEvidence: {IdKind.EVIDENCE.id(payload.evidence)}" if payload.evidence else "")
-
-
-def format_new_member_role(role: str, *, treats: bool) -> str:
-    """Describe a new member's role, and whether it treats patients."""
-    return f"{'a' if role == 'validator' else 'an'} {role} that treats {'patients' if treats else 'no patients'}"
 
 
 def _format_change(change: Change) -> str:

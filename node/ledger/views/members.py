@@ -13,6 +13,9 @@ from caretrace.answers.members import (
     ProposedChange,
     Vote,
 )
+from caretrace.answers.trail import ProposalDecision, TrailLine
+from caretrace.protocol.block import Outcome
+from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.members import (
     Admit,
@@ -21,12 +24,15 @@ from caretrace.protocol.members import (
     Change,
     Join,
     Officers,
+    ProposalCall,
+    ProposalEnded,
     Reappoint,
     SetRegulator,
     SetRole,
     SetTreating,
     SetTreatmentGround,
     Succeed,
+    VoteOn,
     proposed_upgrade,
 )
 from node.ledger.contracts.emergency import load_unjustified_emergency
@@ -120,6 +126,31 @@ def _shown(state: StateReader, proposal: bytes, entry: ProposalEntry, time_ms: i
         rejections=entry.opponents(voters),
         quorum=validators.quorum,
         withdrawn=entry.is_withdrawn or UNSET,
+    )
+
+
+def add_vote_fields(line: TrailLine, state: StateReader, payload: Value, outcome: Outcome) -> None:
+    """Add to an entry what it proposes or votes on, for or against, and the proposals that have ended with it.
+
+    This reads the payload, because the events of a refusal do not say what was tried.
+    """
+    if isinstance(payload, ProposalCall):
+        line.change = _show_change(payload.change)
+    elif isinstance(payload, VoteOn):
+        line.proposal = format_id("proposal", payload.proposal)
+        line.approve = payload.approve
+        if entry := PROPOSALS.get(state, payload.proposal):
+            line.change = _show_change(entry.change)
+    ended = [event for event in outcome.events if isinstance(event, ProposalEnded)]
+    line.decided = [_show_decision(state, event) for event in ended] or UNSET
+
+
+def _show_decision(state: StateReader, event: ProposalEnded) -> ProposalDecision:
+    entry = _entry(state, event.proposal)
+    return ProposalDecision(
+        proposal=format_id("proposal", event.proposal),
+        change=_show_change(entry.change),
+        ending="withdrawn" if entry.is_withdrawn else _status(entry, entry.ended_ms or 0),
     )
 
 

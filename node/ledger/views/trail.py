@@ -51,7 +51,7 @@ from caretrace.protocol.record import (
 from caretrace.protocol.refusals import explain, hint_of_call
 from caretrace.protocol.study import StudyEnrolled
 from caretrace.protocol.trail import HEADS_SINCE, concerned
-from caretrace.protocol.transaction import Transaction, decode_transaction
+from caretrace.protocol.transaction import METHODS, Transaction, decode_transaction
 from caretrace.protocol.treatment import TreatmentDeclared
 from node.ledger.contracts.consent import CARE_TEAMS, REQUESTS
 from node.ledger.contracts.emergency import CASES, reviewers_of
@@ -78,6 +78,7 @@ from node.ledger.contracts.signers import (
     may_act_for_patient,
     member_of_key_recovery_desk,
 )
+from node.ledger.views.members import add_vote_fields
 from node.ledger.views.rendering import format_id, format_time_ms, format_time_s, show_events, show_permit_basis
 from node.ledger.views.study import add_study_fields
 
@@ -648,6 +649,10 @@ def audit_trail_for_viewer(
 # --- The trail of the network -----------------------------------------------------------------------------------------
 
 
+MEMBERSHIP_ACTIONS = frozenset(method.action for name, method in METHODS.items() if name.startswith("network."))
+"""Proposals, votes, and what else changes the members, their keys or their officers."""
+
+
 def network_audit_trail(
     ledger: LedgerReader,
     head_height: int,
@@ -663,7 +668,8 @@ def network_audit_trail(
     """Yield the height of every outcome between two block times, oldest first, with its entry of the trail.
 
     An entry is None if the outcome has none of its own (a read is one entry), or is not about ``member``: its people,
-    its patients, or records that it holds. Each entry also names the patient's ``sponsor``.
+    its patients, or records that it holds. Each entry also names the patient's ``sponsor``, and a vote says what it is
+    about. Only this trail has those fields: older programs compare a patient's entries with the proof, field by field.
 
     An outcome that the ``viewer`` may not see is one None. Its block says anyway that it exists. With
     ``filter_blocks`` (``LedgerIndex``), ``HIDDEN`` replaces each None, so that no page reveals the chosen blocks.
@@ -686,5 +692,7 @@ def network_audit_trail(
             person = None if patient is None else PEOPLE.get(ledger.state, patient)
             for line in lines:
                 line.sponsor = None if person is None else person.member
+                if line.action in MEMBERSHIP_ACTIONS:
+                    add_vote_fields(line, ledger.state, _transaction(ledger, height, index).arguments, outcome)
                 is_meant = member is None or not names.isdisjoint((line.member, line.custodian, line.sponsor))
                 yield (height, line) if is_meant else nothing
