@@ -94,8 +94,7 @@ def generate_backup_key(file: Path, show: bool, passphrases: CliPassphraseSource
     "recipients",
     metavar="AGE1…",
     multiple=True,
-    required=True,
-    help="Public key to encrypt the backup to: see backup key.",
+    help="Public key to encrypt the backup to: see backup key.  [the setting backup_to]",
 )
 @click.option("--keep", "oldest_s", type=RETENTION, default="28d", show_default=True, help="Remove older backups.")
 @click.option("--make-room", is_flag=True, help="If the disk is full, remove the oldest backups, but never the newest.")
@@ -134,6 +133,10 @@ def back_up_node(
     """
     place = resolve_home(home)
     config = load_config_file_or_running(place)
+    recipients = recipients or config.backup_to
+    if not recipients:
+        detail = f"this requires --to, or the setting backup_to in {place.config_file}"
+        raise usage_error(detail, "to create a key and see its public half: caretrace backup key FILE")
     if upload and not config.backup_bucket:
         raise usage_error(f"--upload requires the setting backup_bucket in {place.config_file}")
     ledger = LedgerBackup(place, config, folder, recipients)

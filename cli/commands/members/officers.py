@@ -31,6 +31,7 @@ from cli.commands.members.transactions import (
     describe_multisig_file,
     load_multisig_file,
     member_signer_options,
+    organisation_passphrase_option,
     pending_signing_officers,
     proposal_result_fields,
     signing_officers_of,
@@ -105,9 +106,15 @@ def _officers_fields(committed: Receipt) -> dict[str, Any]:
 @click.option("--key", "key_file", metavar="FILE", type=FILE, help="Your key. Without it, nothing is signed.")
 @click.option("--card", metavar="FILE", type=INPUT, help="Refuse unless it appoints exactly this card's node keys.")
 @click.option("--yes", is_flag=True, help="Do not ask; you have read what you sign.")
+@organisation_passphrase_option
 @passphrase_option
 def sign_multisig_file(
-    path: Path, key_file: Path | None, card: Path | None, yes: bool, passphrases: CliPassphraseSource
+    path: Path,
+    key_file: Path | None,
+    card: Path | None,
+    yes: bool,
+    organisation_passphrase_file: Path | None,
+    passphrases: CliPassphraseSource,
 ) -> CommandResult:
     """Show the transaction in a file written by --out, and add your signature. This works offline."""
     file = load_multisig_file([path])
@@ -120,6 +127,8 @@ def sign_multisig_file(
         file.require_valid()
         if not yes:
             _confirm_signing(file)
+        if organisation_passphrase_file:
+            passphrases = CliPassphraseSource(organisation_passphrase_file)
         file = file.signed_with(passphrases.open(key.file, key.name)["organisation"])
         file.write(path, is_new=False)
     elif key.did not in file.signed:

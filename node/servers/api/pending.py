@@ -78,7 +78,7 @@ def pending_problem(services: NodeServices, transaction: Transaction, status: in
         detail = f"{subject} stored at {transaction.body.payer}, which will register {pronoun} on the ledger by itself"
         hint = f"do not add {pronoun} again. To see when that is done: {look}"
     else:
-        detail = f"the transaction is pending, and can be committed until {format_time_s(transaction.body.not_after_s)}"
+        detail = "the transaction is pending"
         hint = f"{_whether_to_repeat(transaction)}. To see what has become of it: {look}"
     detail = _with_cause(detail, services)
     return ProblemError(status, code, detail, hint=hint, transaction=transaction.id.hex(), facts={"pending": True})
@@ -89,7 +89,7 @@ def _whether_to_repeat(transaction: Transaction) -> str:
         return f"you may try again; {NO_QUORUM_HINT}"
     if is_lasting(transaction.arguments):
         return "repeating it does no harm"
-    return "do not repeat it before then"
+    return f"do not repeat it before it expires at {format_time_s(transaction.body.not_after_s)}"
 
 
 def _with_cause(detail: str, services: NodeServices) -> str:
