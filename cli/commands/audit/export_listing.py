@@ -7,7 +7,8 @@ An *export* is the folder that ``ledger export --blocks`` writes. Only the genes
   keep off the ledger.
 * Rows are written as they are found, so memory does not grow with the list. A CSV therefore has every possible column,
   and a long table repeats its heading.
-* An export cannot show that later blocks exist. So each result says where it ends, also if its list is empty.
+* An export cannot show that later blocks exist. So each result says where it ends, also if its list is empty,
+  and names every reopening, which may have dropped blocks.
 
 Example: ``--only membership`` lists that north proposed to remove east, that south voted against it, and so on.
 """
@@ -29,7 +30,7 @@ from caretrace.answers.trail import ActorNames, TrailLine
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json
 from caretrace.client.times import rfc3339_from_ms
-from caretrace.client.trail import Query, overlaps
+from caretrace.client.trail import Query
 from caretrace.client.wallet import Wallet
 from caretrace.keys.did import encode_did
 from caretrace.keys.private_file import private_writer
@@ -104,7 +105,7 @@ def list_export(
                 write_csv(file, rows, _CSV_FIELDS)
             else:
                 _write_tables(file, rows, TrailStyle(wallet, UTC))
-        return _summary(ledger, selection.period, findings, out)
+        return _summary(ledger, findings, out)
 
 
 def _entries(ledger: Ledger, selection: Selection) -> Iterator[TrailLine]:
@@ -153,11 +154,11 @@ def _end_of(ledger: Ledger) -> str:
     return rfc3339_from_ms(ledger.head.header.time_ms)
 
 
-def _summary(ledger: Ledger, period: Query, findings: Counter[str | None], out: Path | None) -> CommandResult:
+def _summary(ledger: Ledger, findings: Counter[str | None], out: Path | None) -> CommandResult:
     """Say what was verified and listed, and what may be missing. It is a note, because the output may be the list."""
     head = ledger.head.header
     counts = {finding: count for finding, count in findings.items() if finding}
-    lost = [each for each in show_lost_periods(ledger) or () if overlaps(each, period)]
+    lost = show_lost_periods(ledger) or []
     fields = {
         "file": out and str(out),
         "entries": findings.total(),

@@ -93,6 +93,18 @@ def test_a_home_is_backed_up_verified_and_restored_by_three_commands(place: Path
     assert (place / "other" / "config.toml").read_bytes() == (place / "north" / "config.toml").read_bytes()
 
 
+def test_a_backup_without_a_named_key_is_encrypted_to_that_of_the_settings(place: Path) -> None:
+    create = ("backup", "create", "b", "--home", "north")
+    without_setting = refused(place, *create)
+    settings = place / "north" / "config.toml"
+    settings.write_text(f'backup_to = ["{cheap_key(place)}"]\n{settings.read_text()}')
+
+    made = answer_of(caretrace(*create, "--json", folder=place))
+
+    verified = answer_of(caretrace("backup", "verify", "b", "--key", "backup.key", *SEALED, "--json", folder=place))
+    assert (without_setting, verified["newest"]) == ((2, "usage"), made["backup"])
+
+
 def test_a_restored_month_of_the_access_log_may_lack_entries_unless_it_had_ended(place: Path) -> None:
     folder = place / "north" / "own_log"
     may_lack_entries = {"2026-01.db": False, "2999-01.db": True}

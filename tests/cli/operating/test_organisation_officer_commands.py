@@ -118,6 +118,15 @@ def test_a_terminal_says_which_keys_new_officers_replace(desk: Desk) -> None:
     assert "officers of north (lost): 2 of" in desk.network.run("members", "proposals", "--node", "north").stdout
 
 
+def test_a_file_is_signed_with_the_passphrase_option_of_a_vote(desk: Desk) -> None:
+    create_key_file(Path("sealed.key"), "organisation", {"organisation": organisation("north").seed}, b"of north")
+    Path("secret").write_text("of north\n")
+    desk("members propose regulator east --key south-organisation.key")
+    desk("members vote p-… --out a.json")
+
+    assert desk("members sign a.json --key sealed.key --organisation-passphrase-file secret")["missing"] == 0
+
+
 def test_officers_sign_copies_offline_and_see_what_they_vote_on(desk: Desk) -> None:
     desk.decide(LOST.replace("--lost", "--stolen"))
     desk("members propose remove west --allow-fewer-than-four --key south-organisation.key")
