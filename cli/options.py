@@ -1,6 +1,7 @@
 """Options that many commands share. They give a command its session with a node, or its wallet."""
 
 import os
+import sys
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from functools import wraps
@@ -226,6 +227,8 @@ def _session(function: Function, *, sends_first: bool = True) -> Function:
         session = Session(
             locator, CliPassphraseSource(passphrase_file), TerminalFeedback(), timeout_s, waits=not no_wait
         )
+        if is_terminal() or (sys.stdin is not None and sys.stdin.isatty()):
+            session.socket_asker.operator_name = current_os_user_name()
         if sends_first:
             _flush_outbox(session)
         known = {

@@ -13,6 +13,7 @@ import msgspec
 from caretrace.answers.members import Member
 from caretrace.answers.people import Person
 from caretrace.answers.status import LostPeriod, Status
+from caretrace.client.asker import SocketAsker, signed_asker_header
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.feedback import Feedback
 from caretrace.client.http import Hex, Json, MemberFilterState, NodeClient, NodeUrl, RemoteNodeClient, from_hex
@@ -87,8 +88,11 @@ class Session:
         """The transactions of this command that are committed."""
         self.view = MemberFilterState()
         """The limit of what a node on this machine shows to this command."""
+        self.socket_asker = SocketAsker(locator)
+        """Who asks a node on this machine, for its access log."""
         self._unreachable: CareTraceError | None = None
         self._opened: dict[str, dict[str, bytes]] = {}
+        self._locked: set[str] = set()
         self._sponsors: dict[str, str] = {}
         self._epochs: Epochs | None = None
         self.keep_receipt: Callable[[str, bytes], None] | None = None
@@ -109,8 +113,17 @@ class Session:
         else:
             node = self.locator.connect(self.timeout_s, self._wallet_home())
             node.view = self.view
+            node.asker_headers = self._name_asker
         node.feedback = self.feedback
         return node
+
+    def _name_asker(self, target: str) -> dict[str, str]:
+        headers = self.socket_asker.operator_header()
+        # A signature needs the status.
+        key = None if target.startswith(STATUS.path()) else self.socket_asker.key_for(target)
+        if key and self.unlock_without_prompt(key):
+            headers |= signed_asker_header(key, self.open(key)["signing"], self.status.chain_id, self.status.member)
+        return headers
 
     @property
     def node_folder(self) -> Path:
@@ -187,6 +200,8 @@ class Session:
     def _asking_with(self, key: Key) -> "Session":
         other = copy(self)
         other.view = MemberFilterState(self.view.viewer and f"member {encode_did(key.did)}")
+        other.socket_asker = copy(self.socket_asker)
+        other.socket_asker.acting = key
         vars(other).pop("node", None)
         vars(other)["_asking"] = key
         return other
@@ -321,7 +336,11 @@ class Session:
         key = self.wallet.key(who, self.status.member)
         if who == encode_did(key.did):
             key = self.key_of_did(who) or key
+        return self._acting_with(key)
+
+    def _acting_with(self, key: Key) -> Key:
         require_person_key(key)
+        self.socket_asker.acting = key
         return key
 
     def only_key(self, who: str | None) -> Key:
@@ -336,8 +355,7 @@ class Session:
         if len(keys) != 1:
             error = usage_error(f"{self.wallet.folder} has {len(keys)} keys; choose one", "--as NAME")
             raise error.with_library_message(hint="Client(..., signer=NAME), or client.signed_by(NAME)")
-        require_person_key(keys[0])
-        return keys[0]
+        return self._acting_with(keys[0])
 
     def open(self, key: Key) -> dict[str, bytes]:
         """Return the secrets of keys; asks for the passphrase at most once in a command.
@@ -351,10 +369,13 @@ class Session:
 
     def unlock_without_prompt(self, key: Key) -> bool:
         """Decrypt keys if that needs no passphrase prompt; return whether they are decrypted."""
-        if key.name not in self._opened and (not key.file.is_sealed or self.passphrases.is_given):
-            # The passphrase may be meant for another key of the wallet.
-            with suppress(KeyFileError):
+        may_open = (not key.file.is_sealed or self.passphrases.is_given) and key.name not in self._locked
+        if key.name not in self._opened and may_open:
+            try:
                 self.open(key)
+            except KeyFileError:
+                # The passphrase may be meant for another key of the wallet. Each try takes time.
+                self._locked.add(key.name)
         return key.name in self._opened
 
     def present_name(self, member: str) -> str:

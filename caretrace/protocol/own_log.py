@@ -16,6 +16,16 @@ def log_fetch_grant_signing_bytes(chain_id: bytes, member: str, patient: str, un
     return f"CARETRACE/log-pass/1 {chain_id.hex()} {member} {patient} {until_s}".encode()
 
 
+ASKER_HEADER = "CareTrace-Asker"
+OPERATOR_HEADER = "CareTrace-Operator"
+"""With these, a request on a node's socket names its sender for the access log (docs/spec/access-log.md)."""
+
+
+def asker_signing_bytes(chain_id: bytes, member: str, person: str, until_s: int) -> bytes:
+    """Return what a person signs to say that it is they who ask on a node's socket. It permits nothing."""
+    return f"CARETRACE/asker/1 {chain_id.hex()} {member} {person} {until_s}".encode()
+
+
 @method("log.seal", signers="the member's service key", action="seal-log", by_member=True, since=3)
 class SealLog(Value, frozen=True):
     """Commit a checkpoint: the Merkle root of the member's access log entries since the previous checkpoint."""

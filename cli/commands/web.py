@@ -20,6 +20,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import VIEWER_HEADER, Connection, Json, NodeClient
 from caretrace.client.session import Session
 from caretrace.operations.node import STATUS
+from caretrace.protocol.own_log import OPERATOR_HEADER
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from cli.command import CliCommand, CommandResult, print_result, wants_json
 from cli.options import with_read_only_session
@@ -239,6 +240,7 @@ class WebProxyHandler(BaseHTTPRequestHandler):
         """Return the headers with which the request is passed on."""
         headers = self.forwarded_headers()
         headers[VIEWER_HEADER] = "member"  # A browser cannot remove or change this.
+        headers[OPERATOR_HEADER] = "operator"  # A person uses these pages, and not a script.
         headers[PROTOCOL_HEADER] = self.headers.get(PROTOCOL_HEADER, "0")  # The page verifies receipts, not the relay.
         return headers
 

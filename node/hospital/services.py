@@ -20,6 +20,7 @@ from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, decode_transaction
 from node.hospital.access_log.checkpoints import AccessLog
+from node.hospital.access_log.daily_entries import DailyAccessLogger
 from node.hospital.access_log.patient_queries import PatientLogService
 from node.hospital.access_log.refused_openings import RefusedOpeningWorker
 from node.hospital.ehr.gaps import ChartGapExchange
@@ -234,6 +235,7 @@ class NodeServices:
     record_search: RecordSearchService
     listing_logger: ChartListingLogger
     refused_openings: RefusedOpeningWorker
+    daily_access_logger: DailyAccessLogger
     chart_gaps: ChartGapExchange
     ehr: EhrConnector
     logins_folder: Path

@@ -21,6 +21,7 @@ access event.
 | ``verification`` | verifies the whole log against its checkpoints |
 | ``patient_queries`` | serves a patient's entries and proofs, from this member and from others |
 | ``summary`` | summarises a patient's accesses by person |
+| ``daily_entries`` | logs once a day that somebody was shown something about a patient |
 | ``notices`` | tells patients of misfiled records, and of charts that may be theirs |
 | ``officer`` | runs the privacy officer's queries, and signs their reviews |
 | ``anomaly_rules`` | decides which accesses are unusual, and defines the officer's requests |

@@ -38,6 +38,16 @@ def local_date(time_ms: int, zone: Zone) -> date:
     return _quarter(time_ms // _QUARTER_MS, zone)[0]
 
 
+def start_of_local_day_ms(time_ms: int, zone: Zone) -> int:
+    """Return when the local day of a time has begun."""
+    quarter = time_ms // _QUARTER_MS
+    day = _quarter(quarter, zone)[0]
+    # Midnight does not exist in some zones on the day when clocks go forward.
+    while quarter > 0 and _quarter(quarter - 1, zone)[0] == day:
+        quarter -= 1
+    return quarter * _QUARTER_MS
+
+
 def is_night(time_ms: int, zone: Zone) -> bool:
     """Tell whether a time is between midnight and five in the morning."""
     return _quarter(time_ms // _QUARTER_MS, zone)[1] in _NIGHT

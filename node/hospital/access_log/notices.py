@@ -3,7 +3,7 @@
 They have the form of an access in a staff role, so that releases 0.5.0 and 0.6.0 show and verify them.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -27,8 +27,6 @@ from node.ledger.contracts.access import STUDY_PURPOSE
 from node.ledger.contracts.entries import PEOPLE, Practitioner
 from node.ledger.views.trail import trail_outcomes
 
-_DAY_MS = 86_400_000
-
 
 class PatientNoticeLogger:
     """Adds such entries to the access log. Methods block, and raise ``AccessLogStorageError`` if they store nothing."""
@@ -37,30 +35,6 @@ class PatientNoticeLogger:
         self._context = context
         self._own_log = access_log
         self._staff = staff
-        self._day = 0
-        self._lookups = set[tuple[bytes, str]]()
-
-    def log_recall_lookups(self, pharmacist: bytes, patients: Iterable[str]) -> None:
-        """Tell patients, once a day, that a pharmacist or else the operator was shown their telephone numbers.
-
-        A listing on the ledger would show all members who got the recalled lot.
-        """
-        now_ms = self._context.wall_ms()
-        member = self._context.member
-        if self._day != now_ms // _DAY_MS:
-            self._day = now_ms // _DAY_MS
-            self._lookups = set()
-        if new := sorted({each for each in patients if (pharmacist, each) not in self._lookups}):
-            who = "operator"
-            name = "operator"
-            role = ""
-            if pharmacist:
-                who = encode_did(pharmacist)
-                role = "pharmacist"
-                name = self._staff.name_of(pharmacist, member) or f"staff of {member}"
-            entry = _line(now_ms, who, name, "read", "telephone numbers for a recall", "")
-            self._own_log.ingest([Access(each, entry, role) for each in new], now_ms, is_delivery=False)
-            self._lookups.update((pharmacist, each) for each in new)
 
     def log_discovery(self, patient: bytes, member: str, clinician: bytes | None) -> None:
         """Tell a patient that another member has found them: for its clinician's consent request, or for a visit."""

@@ -6,7 +6,8 @@
 * ``server`` accepts requests, or rejects them when the node is overloaded or out of service.
 * ``routes`` declares each route's access policy, and ``middleware`` enforces it. ``authentication`` and ``signatures``
   identify the caller. ``authorization`` decides what people, service clients and staff may see.
-* ``staff_access_events`` logs which patients staff have viewed, and ``security_log`` writes the events for a SIEM.
+* ``traces`` says what a response leaves in a patient's access history. ``staff_access_events`` logs that for staff
+  roles, and ``daily_access_events`` for all others. ``security_log`` writes the events for a SIEM.
 * ``responses`` has the errors (``ProblemError``), parses parameters and encodes responses.
 
 Routes reach the node's components through ``node.hospital.services``.

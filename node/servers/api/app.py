@@ -269,10 +269,12 @@ def create_app(
     authenticator: Authenticator
     if people_url:
         authenticator = SignatureAuthenticator(table, services, (people_url, *other_urls))
-        app.add_middleware(ListCompressionMiddleware)
     else:
         authenticator = OperatorAuthenticator(table, services)
     app.add_middleware(AccessControlMiddleware, authenticator, error_handlers(services))
+    if people_url:
+        # Outside the access control, which looks for patients in the responses.
+        app.add_middleware(ListCompressionMiddleware)
     app.add_middleware(WebPagesMiddleware)
     app.add_middleware(RequestLimitMiddleware, requests_max=PEOPLES_REQUESTS_MAX if people_url else REQUESTS_MAX)
     return app

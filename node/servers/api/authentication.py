@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 
 from starlette.requests import Request
+from starlette.types import Scope
 from typing_extensions import override
 
 from caretrace.keys.did import encode_did
@@ -15,6 +16,7 @@ from node.hospital.services import NodeServices
 from node.ledger.contracts.entries import Practitioner
 from node.ledger.views.disclosure import StateWithDisclosurePermits
 from node.servers.api.authorization import enforce_view_policy, not_a_party_error, viewer_in_header
+from node.servers.api.daily_access_events import ResponseLogger
 from node.servers.api.middleware import Authenticator, read_whole_body
 from node.servers.api.responses import ProblemError, parse_did_param
 from node.servers.api.routes import OFFICE_HEADER, Route, RouteTable
@@ -23,6 +25,7 @@ from node.servers.api.security_log import SecurityLog
 from node.servers.api.server import require_in_service
 from node.servers.api.signatures import CallerConcurrencyLimiter, RequestSignatureVerifier
 from node.servers.api.staff_access_events import StaffAccessLogger, StaffRoleUser
+from node.servers.api.traces import Trace, trace_of
 
 
 class NodeAuthenticator(Authenticator):
@@ -33,11 +36,21 @@ class NodeAuthenticator(Authenticator):
         super().__init__(table, SecurityLog(name, services.wall_ms), services.record_bytes_max)
         self._services = services
         self._staff_access_logger = StaffAccessLogger(services)
+        self._response_logger = ResponseLogger(services)
         self._places = CallerConcurrencyLimiter()
 
     @override
-    async def log_staff_access(self, route: Route, request: Request, response_body: bytes) -> None:
-        """Log which patients a user with a staff role is about to see."""
+    def logs_response(self, route: Route, scope: Scope) -> bool:
+        """Staff roles are logged for all that is about patients, and other callers as ``traces`` says."""
+        if "office" in scope:
+            return bool(route.reveals.noted_as)
+        return trace_of(route) in (Trace.REQUIRED, Trace.IF_POSSIBLE)
+
+    @override
+    async def log_response(self, route: Route, request: Request, response_body: bytes) -> None:
+        if "office" not in request.scope:
+            await self._response_logger.log_response(route, request, response_body)
+            return
         parameters = {**request.query_params, **request.path_params}
         await self._staff_access_logger.log_access(request.scope["office"], route, parameters, response_body)
 

@@ -3,7 +3,7 @@
 1. It finds the request's declaration. A request without one reaches no route.
 2. It refuses a body above the route's limit: before reading it, or at the limit if it comes in chunks.
 3. The ``Authenticator`` identifies the caller, and checks that the declaration admits them.
-4. If a user with a staff role views patients, it holds the response until the access event is on disk.
+4. If the response may tell about patients, it holds it until their entries in the access log are on disk.
 5. It writes refusals and staff actions to the security log.
 """
 
@@ -51,8 +51,12 @@ class Authenticator(ABC):
         leaves that in ``scope["body"]``.
         """
 
-    async def log_staff_access(self, route: Route, request: Request, response_body: bytes) -> None:
-        """Log which patients a user with a staff role is about to see. Only a node implements this."""
+    def logs_response(self, route: Route, scope: Scope) -> bool:  # noqa: ARG002
+        """Tell whether a response must wait for ``log_response``. A gateway leaves that to its node."""
+        return False
+
+    async def log_response(self, route: Route, request: Request, response_body: bytes) -> None:
+        """Log which patients the caller is about to see."""
         raise NotImplementedError
 
 
@@ -99,15 +103,14 @@ class AccessControlMiddleware:
             held = list[Message]()
 
             async def holding(message: Message) -> None:
-                is_access_event = "office" in scope and bool(route.reveals.noted_as)
-                if held or (is_access_event and 200 <= message.get("status", 0) < 300):
+                if held or (200 <= message.get("status", 0) < 300 and authenticator.logs_response(route, scope)):
                     held.append(message)
                 else:
                     await send(message)
 
             await self._app(scope, receive, holding)
             if held:
-                await authenticator.log_staff_access(route, request, b"".join(each.get("body", b"") for each in held))
+                await authenticator.log_response(route, request, b"".join(each.get("body", b"") for each in held))
             for message in held:
                 await send(message)
 

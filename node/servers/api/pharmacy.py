@@ -29,7 +29,7 @@ from caretrace.operations.goods import Loss, Receive, Unpack
 from caretrace.operations.product import ENTER_RECALL, UNDO_RECALL, OneRecall, PublishedRecall
 from caretrace.protocol import gs1
 from caretrace.protocol.product_state import LOTS, SERIES
-from node.hospital.access_log.notices import PatientNoticeLogger
+from node.hospital.access_log.daily_entries import operator_named
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
 from node.hospital.supply_chain.dispensing import WARD
@@ -409,7 +409,6 @@ class PharmacyNoticeRoutes:
     def __init__(self, services: NodeServices) -> None:
         self._services = services
         self._trade = services.supply_chain
-        self._access_log = PatientNoticeLogger(services.context, services.access_log, services.staff_lists)
 
     @route("GET /v1/counter/notices", reveals=DisclosureLevel.GOODS, people=authorization.allow_own_pharmacists)
     async def notices(self, request: Request) -> CounterNotices:
@@ -437,7 +436,9 @@ class PharmacyNoticeRoutes:
         details = self._services.patient_details
         try:
             known = {task.who: details.own_contacts([parse_did(task.who)]) for task in tasks if task.who}
-            self._access_log.log_recall_lookups(pharmacist, filter(known.get, known))
+            daily = self._services.daily_access_logger
+            viewer = daily.practitioner(pharmacist) if pharmacist else operator_named("")
+            daily.log_blocking(viewer, "telephone numbers for a recall", [*filter(known.get, known)])
             for task in tasks:
                 if task.who:
                     task.contacts = [PatientContact(*each) for each in known[task.who]]

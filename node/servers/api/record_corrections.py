@@ -42,7 +42,7 @@ class CorrectionRoutes:
 
     @route(
         operations.CORRECTIONS.name,
-        reveals=DisclosureLevel.RECORDS,
+        reveals=DisclosureLevel.CORRECTIONS,
         people=authorization.allow_patient_or_read_delegates,
     )
     async def corrections(
@@ -71,7 +71,9 @@ class CorrectionRoutes:
         ]
         return CorrectionPage(corrections=[self._with_reasons(each) for each in listed], next=following)
 
-    @route(operations.CORRECTION.name, reveals=DisclosureLevel.RECORDS, people=authorization.allow_patient_of_record)
+    @route(
+        operations.CORRECTION.name, reveals=DisclosureLevel.CORRECTIONS, people=authorization.allow_patient_of_record
+    )
     async def correction(self, request: Request, record: RecordId) -> Correction:
         """What a patient wants corrected in a record, and what the hospital has answered."""
         raw = parse_id_param(IdKind.RECORD, record, "record")

@@ -48,18 +48,23 @@ class RouteDeclarationError(Exception):
 
 
 class DisclosureLevel(Enum):
-    """The most that a route's response reveals. ``noted_as`` names patient data in the patient's access history."""
+    """The most that a route's response reveals. ``noted_as`` names patient data in the patient's access history.
+
+    ``traces`` says which levels are logged for every caller.
+    """
 
     NOTHING = "only whether the request was carried out", ""
     NETWORK = "the node, the network, its members and studies", ""
     STAFF = "practitioners and other staff", ""
-    GOODS = "medicines and devices, and the DIDs of patients who got them", ""
+    GOODS = "medicines and devices, and the DIDs of patients who got them", "medicines or devices"
     IDENTITY = "patients' MRNs, names, birth dates or addresses", "name and number"
     REGISTRATION = "a person's keys, hospital, delegates or e-mail address", "registration"
     TRANSACTIONS = "transactions and entries of the ledger, about anybody", "transaction"
-    CONSENTS = "a patient's consents, exclusions, care teams or treatments", "consents"
-    RESEARCH = "a patient's part in research", "research"
+    CONSENTS = "a patient's consents, exclusions or care teams", "consents"
+    TREATMENTS = "which hospitals treat a patient", "treatments"
+    RESEARCH = "a patient's part in research", "part in research"
     RECORDS = "which records or implants a patient has", "list of records"
+    CORRECTIONS = "what a patient wants corrected, in her own words", "request for a correction"
     FILE_NAMES = "the file names of a patient's records", "file names"
     TRAIL = "who has accessed a patient's data", "list of accesses"
     CONTENT = "the content of records, or their keys", "records"

@@ -1,31 +1,22 @@
-"""Logs the accesses of registration desk staff and privacy officers in each patient's access history.
+"""Logs the accesses of registration desk staff and privacy officers in each patient's access history."""
 
-The patients are taken from the request and from the response itself, so a route cannot forget one.
-"""
-
-import re
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Mapping
 from typing import NamedTuple
 
-import msgspec
 from starlette.requests import Request
 
-from caretrace.keys.did import DidError, encode_did, parse_did
 from node.hospital.access_log.anomaly_rules import OFFICER as OFFICERS_PATH
+from node.hospital.access_log.daily_entries import operator_named
 from node.hospital.access_log.entries import LIST, OFFICES_SOURCE, Access, Line
 from node.hospital.access_log.ingest import sanitise_text
 from node.hospital.access_log.officer import AccessReviewLog, OfficerQueryDetails, PrivacyOfficerIdentity
 from node.hospital.member.threads import in_thread
 from node.hospital.services import NodeServices
-from node.ledger.contracts.entries import Patient
-from node.ledger.contracts.signers import load_key_owner
+from node.servers.api.named_patients import decoded_response, ids_in, patients_among
 from node.servers.api.routes import OFFICER, DisclosureLevel, Route
 
 SAME_ACCESS_MS = 10 * 60_000
 """Pages repeat their requests. The same access is logged once in this time."""
-_DID = re.compile(r"did:key:z[1-9A-HJ-NP-Za-km-z]+")
-_NUMBER_FIELDS = ("number", "numbers", "found")
 
 
 class StaffRoleUser(NamedTuple):
@@ -45,12 +36,11 @@ def calling_officer(request: Request, stated_name: str) -> PrivacyOfficerIdentit
 
 
 def log_as_operator(request: Request, stated_name: str) -> None:
-    """Have the middleware log an operator's request in the patient's access history, before it responds."""
-    name = sanitise_text(stated_name) or "operator"
-    request.scope["who"] = {"user": name}
-    # The log keeps one role for each id.
-    person = PrivacyOfficerIdentity(f"{name} as operator", name, logged_in=False)
-    request.scope["office"] = StaffRoleUser("operator", person)
+    """Have the middleware log an operator's request like that of a staff role, and not only once a day."""
+    operator = operator_named(stated_name)
+    request.scope["who"] = {"user": operator.name}
+    person = PrivacyOfficerIdentity(operator.id, operator.name, logged_in=False)
+    request.scope["office"] = StaffRoleUser(operator.role, person)
 
 
 class StaffAccessLogger:
@@ -82,8 +72,8 @@ class StaffAccessLogger:
         log = self._services.access_log
         person = user.person
         noted = self._noted
-        chosen = self._patients(dict(parameters))
-        shown = chosen | self._patients(_decoded(response_body))
+        chosen = patients_among(ids_in(dict(parameters)), self._services)
+        shown = chosen | patients_among(ids_in(decoded_response(response_body)), self._services)
         if len(shown) == 1 and route.reveals is DisclosureLevel.IDENTITY:
             chosen = shown
         whats = {each: route.reveals.noted_as if each in chosen else LIST for each in shown}
@@ -96,43 +86,6 @@ class StaffAccessLogger:
         entries = [Access(each, _line(person, what, now_ms), user.staff_role) for each, what in new.items()]
         log.ingest(entries, now_ms, is_delivery=False)
         noted.update((access_event, *((user, *each) for each in new.items())))
-
-    def _patients(self, value: object) -> set[str]:
-        """Return the patients whom some JSON names: by their DID if they have one, else by their MRN."""
-        found = set[str]()
-        state = self._services.ledger.state
-        for text in set(_ids_in(value)):
-            if "|" in text:
-                owner = self._services.mrn_index.owner(text)
-                found.add(encode_did(owner) if owner else text)
-                continue
-            # Users' text may only look like a DID.
-            with suppress(DidError):
-                speaker = load_key_owner(state, parse_did(text))
-                if speaker and isinstance(speaker[1], Patient):
-                    found.add(encode_did(speaker[0]))
-        return found
-
-
-def _decoded(response_body: bytes) -> object:
-    """Return the JSON of a response. A receipt is not JSON: its caller has seen the transaction's id before."""
-    return msgspec.json.decode(response_body) if response_body[:1] in (b"{", b"[") else None
-
-
-def _ids_in(value: object, field: str = "") -> Iterator[str]:
-    """Yield the DIDs in some JSON, and the MRNs in the fields for them."""
-    if isinstance(value, dict):
-        for name, each in value.items():
-            yield from _DID.findall(name)
-            yield from _ids_in(each, name)
-    elif isinstance(value, list):
-        for each in value:
-            yield from _ids_in(each, field)
-    elif isinstance(value, str):
-        if field in _NUMBER_FIELDS and "|" in value:
-            yield value
-        else:
-            yield from _DID.findall(value)
 
 
 def _line(person: PrivacyOfficerIdentity, what: str, now_ms: int) -> Line:

@@ -58,7 +58,7 @@ class TreatmentRoutes:
 
     @route(
         operations.TREATMENTS.name,
-        reveals=DisclosureLevel.CONSENTS,
+        reveals=DisclosureLevel.TREATMENTS,
         people=authorization.allow_patient_or_delegates,
         programs=SmartScopes(exact_scope="__declare-treatments"),
         view=filtered_view_policy("patient"),
@@ -108,7 +108,7 @@ class TreatmentRoutes:
 
     @route(
         DECLARE_TREATMENT.name,
-        reveals=DisclosureLevel.CONSENTS,
+        reveals=DisclosureLevel.TREATMENTS,
         programs=SmartScopes(exact_scope="__declare-treatments"),
         view=filtered_view_policy("patient"),
         body=JSON.of(TreatmentToDeclare),
@@ -133,7 +133,7 @@ class TreatmentRoutes:
 
     @route(
         END_TREATMENT.name,
-        reveals=DisclosureLevel.CONSENTS,
+        reveals=DisclosureLevel.TREATMENTS,
         programs=SmartScopes(exact_scope="__declare-treatments"),
         body=JSON.of(TreatmentToEnd),
     )

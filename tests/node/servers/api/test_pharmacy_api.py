@@ -139,8 +139,8 @@ def test_a_recall_shows_telephone_numbers_only_with_an_entry_in_the_patients_acc
             pharmacy.traders.chain.time_ms += 1000
             assert "555-0100" in str(await pharmacy.notices())
 
-        (line,) = services.access_log.page(encode_did(PIA.key)).waiting
-        assert line.what == "telephone numbers for a recall"
+        lines = services.access_log.page(encode_did(PIA.key)).waiting
+        assert sorted(line.what for line in lines) == ["medicines or devices", "telephone numbers for a recall"]
 
     at_the_counter(tmp_path, work)
 

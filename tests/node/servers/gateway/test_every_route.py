@@ -1,4 +1,5 @@
 """Calls every declared route of node, token socket and gateway as every kind of caller, and looks for planted data.
+It checks that each leaves its trace, or is in the table of docs/security/traces.md.
 It also asks each route for a topic that the patient hides from a delegate.
 
 A new route is tested without a change here. If it needs a body before it reveals anything, add that to ``bodies``.
@@ -23,8 +24,10 @@ from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import ChangeCareTeam, Exclude
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.erasure_certificate import HOLDERS
+from caretrace.protocol.own_log import ASKER_HEADER, OPERATOR_HEADER, asker_signing_bytes
 from caretrace.protocol.people import AppointGuardian, Delegate, EndDelegation, EnrolPractitioner, RevokePractitioner
 from caretrace.protocol.record import RequestCorrection
+from caretrace.protocol.signatures import sign
 from caretrace.protocol.study import RegisterStudy, SetResearchRule, StudyTerms, WithdrawFromStudy
 from caretrace.protocol.transaction import derived_id
 from node.hospital.access_log.entries import OFFICES_SOURCE, OWN_SOURCE
@@ -32,10 +35,11 @@ from node.hospital.records.ingest.uploads import RecordMetadata
 from node.servers.api.app import DOCUMENTATION, create_app, declared_routes
 from node.servers.api.authorization import allow_study_researcher
 from node.servers.api.routes import DisclosureLevel, Route, routes_of
+from node.servers.api.traces import Trace, trace_of
 from node.servers.gateway.app import FhirGateway, declare_fhir_routes
 from node.servers.token_socket.routes import OWN_ROUTES
 from testnet.openid_provider import OFFICES, PAGES_CLIENT, OpenIdProvider
-from tests.support.api_server import asking, services_of
+from tests.support.api_server import asking, operating, services_of
 from tests.support.fhir_gateways import PIA, Hospital, gateway_of, observation
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
@@ -45,6 +49,7 @@ from tests.support.signing_clients import URL as PEOPLES_URL
 from tests.support.signing_clients import By
 from tests.support.small_ledger import Actor, service
 from tests.support.sso_hospital import ADMISSIONS, AUDIT, FHIR, LABORATORY, URL, bearer
+from tests.support.untraced_ways import is_in_table
 
 DID = encode_did(PIA.key)
 NUMBER = "urn:oid:2.999.1|N-880011"
@@ -146,6 +151,21 @@ class Clinic:
             self.do("identity.revoke_practitioner", RevokePractitioner(revoked), service("north"))
         self.programs = {name: bearer(await self.hospital.token(name)) for name in (LABORATORY, AUDIT, ADMISSIONS)}
 
+    def asker(self, who: Actor) -> Callable[[], dict[str, str]]:
+        """Return the header with which a command on the node's machine says who uses it."""
+
+        def headers() -> dict[str, str]:
+            until_s = self.chain.time_s + 600
+            message = asker_signing_bytes(self.node.custodian.chain_id, "north", encode_did(who.key), until_s)
+            return {ASKER_HEADER: f"{encode_did(who.key)}.{until_s}.{sign(who.seed, message).hex()}"}
+
+        return headers
+
+    @property
+    def of_patient(self) -> list[str]:
+        """What only a response about the patient has."""
+        return [DID, NUMBER, FAMILY, STREET, *(self.ids[name] for name in ("record", "consent", "case", "team"))]
+
     @property
     def bodies(self) -> dict[str, Any]:
         records = {"records": [self.ids["record"]]}
@@ -211,8 +231,7 @@ class Clinic:
         self, route: Route, caller: Caller, asked: str, answer: httpx.Response, before: Any, traced: set[str]
     ) -> Iterator[str]:
         text = answer.text.replace("%3A", ":").replace("%7C", "|")
-        of_patient = [DID, NUMBER, FAMILY, STREET, *(self.ids[name] for name in ("record", "consent", "case", "team"))]
-        shown = [each for each in of_patient if each in text and each not in asked]
+        shown = [each for each in self.of_patient if each in text and each not in asked]
         encoded = (b64encode(f"{'  '[:n]}{CONTENT}".encode())[4:-4].decode() for n in range(3))
         has_content = any(each in text for each in (CONTENT, *encoded)) or _KEY.search(text)
         if answer.status_code == 500:
@@ -347,6 +366,92 @@ async def test_no_signer_gets_planted_data_without_their_right_and_its_trace(cli
 
     assert result.faults == []
     assert result.traced == {"POST /v1/accesses/{access}/key", "POST /v1/patient-names/find"}
+
+
+async def daily_entries_left(
+    clinic: Clinic, client: httpx.AsyncClient, routes: list[Route], caller: Caller
+) -> dict[Route, list[str]]:
+    """Return each route that answers about the patient, with the roles in the entries that it leaves in an empty log."""
+    log = clinic.node.access_log
+    left = dict[Route, list[str]]()
+    for route in (
+        each for each in routes if each.reveals.noted_as and caller.opens(each) and each.name not in _ENDLESS
+    ):
+        for request in clinic.requests(route, caller):
+            if log.entries_of([DID]).lines:
+                log.forget([DID])
+            auth = By(caller.signer) if caller.signer else None
+            answer = await client.request(**request, headers=caller.headers(), auth=auth)
+            assert answer.status_code != 500, (route.name, answer.text)
+            if answer.is_success and any(each in f"{request['url']} {answer.text}" for each in clinic.of_patient):
+                roles = [each.role for each in log.entries_of([DID]).lines]
+                # The worst of a route's responses counts.
+                left[route] = roles if left.get(route, roles) else []
+    return left
+
+
+_ENDLESS = ("GET /v1/events",)
+
+
+@pytest.mark.slow
+async def test_each_route_leaves_an_entry_for_each_kind_of_caller_or_is_in_the_manuals_table(clinic: Clinic) -> None:
+    secret = await hide_a_topic(clinic)
+    clinic.ids |= {name: secret.ids[name] for name in ("record", "consent")}
+    clinic.do("identity.delegate", Delegate(PAT.key, DELEGATED_SCOPES, clinic.chain.time_s + 3600), PIA)
+    on_socket = {"opens": lambda _: True}
+    signing = {"opens": lambda route: route.people}
+    tokens = {each.name: each for each in clinic.token_holders()}
+    routes = declared_routes()
+    async with (
+        over_the_network(clinic) as network,
+        operating(services_of(clinic.node, clinic.chain), clinic.node.folder / "operator.sock") as socket,
+    ):
+        staff = {
+            "program": (socket, Caller("script", **on_socket)),
+            "operator": (socket, Caller("operator", headers=lambda: {OPERATOR_HEADER: "olga"}, **on_socket)),
+            "physician": (network, Caller("cara", signer=CARA, **signing)),
+            "researcher": (network, Caller("ren", signer=REN, **signing)),
+            "physician on the socket": (socket, Caller("cara", headers=clinic.asker(CARA), **signing)),
+            "physician with a login": (clinic.socket, tokens["physician"]),
+            **{f"program {name}": (clinic.socket, tokens[name]) for name in clinic.programs},
+        }
+        left = {
+            who: await daily_entries_left(
+                clinic, client, [*OWN_ROUTES, *routes] if client is clinic.socket else routes, caller
+            )
+            for who, (client, caller) in staff.items()
+        }
+        hers = [
+            await daily_entries_left(clinic, client, routes, caller)
+            for who in (PIA, PAT)
+            for client, caller in (
+                (network, Caller(who.name, signer=who, **signing)),
+                (socket, Caller(who.name, headers=clinic.asker(who), **signing)),
+            )
+        ]
+
+    untraced = [
+        f"{who}: {route.name}"
+        for who, by_route in left.items()
+        for route, roles in by_route.items()
+        if not roles
+        and trace_of(route) is not Trace.ELSEWHERE
+        and not is_in_table(route, is_practitioner=who.startswith(("physician", "researcher")))
+    ]
+    assert untraced == [], (
+        "the middleware has found no patient in these requests and responses. Name her by DID or MRN in one of them. "
+        "If the route must leave no entry, say why in docs/security/traces.md, and add it to node/servers/api/traces.py"
+    )
+    for who in ("program", "operator"):
+        assert {route.name for route, roles in left[who].items() if roles == [who]} >= {
+            *("GET /v1/records/{record}", "GET /v1/records/{record}/correction", "GET /v1/corrections"),
+            *("GET /v1/treatments", "GET /v1/consents", "GET /v1/research/{did}", "POST /v1/patient-names/find"),
+        }
+    for who in ("physician", "physician on the socket"):
+        assert {role for roles in left[who].values() for role in roles} == {"physician"}
+    assert all(len(by_route) > 20 for by_route in hers)
+    # Only the key of a read is logged for her too, if it is released again.
+    assert {route.name for by_route in hers for route, roles in by_route.items() if any(roles)} == set()
 
 
 @dataclass

@@ -1,0 +1,138 @@
+"""Logs that somebody was shown something about a patient: one *daily entry* for each viewer, patient, kind and day.
+
+Pages poll, and a script may list every patient each minute. An entry for each response would bury the few that a
+patient wants to find. So only the first of the hospital's day is stored, and its purpose ``DAILY`` says that it stands
+for the rest of that day. A report about a period counts it so.
+
+* An entry is on disk before its response leaves. What was stored today is remembered, and read again after a restart.
+* A long list is stored in batches, behind the work of readers. A chart waits for one batch at most.
+
+Example: the operator reads Pia's request for a correction at 09:00 and at 15:00. Her list has one entry, at 09:00. A
+breach report about that afternoon names her.
+"""
+
+from collections.abc import Collection, Iterable
+from datetime import date
+from threading import Lock
+from typing import NamedTuple
+
+from caretrace.keys.did import encode_did
+from node.hospital.access_log.days import Zone, local_date, start_of_local_day_ms
+from node.hospital.access_log.entries import DAILY, OFFICES_SOURCE, PROGRAM, Access, Line
+from node.hospital.access_log.ingest import sanitise_text
+from node.hospital.access_log.store import LogEntryStore
+from node.hospital.member.context import MemberContext
+from node.hospital.member.priorities import Priority, at_priority
+from node.hospital.member.threads import in_thread
+from node.hospital.people.staff import StaffListService
+from node.ledger.contracts.entries import PEOPLE, Practitioner
+
+OPERATOR = "operator"
+"""The role of a person on the node's machine."""
+BATCH_PATIENTS = 100
+
+
+class Viewer(NamedTuple):
+    """Who is shown something, as the access log names them. The log keeps one role for each id."""
+
+    id: str
+    name: str
+    role: str
+
+
+OPERATORS_SCRIPT = Viewer("operator's script", OPERATOR, PROGRAM)
+"""Whatever asks on the node's machine, and names no person."""
+
+
+def operator_named(stated_name: str) -> Viewer:
+    """Return a person on the node's machine. Nobody checks their name."""
+    name = sanitise_text(stated_name) or OPERATOR
+    return Viewer(f"{name} as {OPERATOR}", name, OPERATOR)
+
+
+def daily_entry(viewer: Viewer, what: str, time_ms: int) -> Line:
+    """Return the entry for a kind of data, such as ``consents``."""
+    return Line(
+        time_ms=time_ms,
+        who=sanitise_text(viewer.id),
+        name=sanitise_text(viewer.name),
+        act="read",
+        what=what,
+        purpose=DAILY,
+        outcome="ok",
+        source=OFFICES_SOURCE,
+    )
+
+
+class DailyAccessLogger:
+    """Adds daily entries to the access log. A patient is a DID or an MRN. Several threads may use it."""
+
+    def __init__(self, context: MemberContext, access_log: LogEntryStore, staff: StaffListService, zone: Zone) -> None:
+        self._context = context
+        self._log = access_log
+        self._staff = staff
+        self._zone = zone
+        self._lock = Lock()
+        self._remembered_for: tuple[date, int] | None = None
+        self._logged = dict[tuple[str, str], set[str]]()
+        """Today's patients, by viewer and kind."""
+
+    def practitioner(self, did: bytes) -> Viewer:
+        """Return a practitioner of any hospital. Without a name on a staff list, the log shows their DID."""
+        person = PEOPLE.get(self._context.state, did)
+        assert isinstance(person, Practitioner), "the caller has checked the practitioner"
+        return Viewer(encode_did(did), self._staff.name_of(did, person.member) or "", person.role)
+
+    def not_logged_today(self, viewer: Viewer, what: str, patients: Iterable[str]) -> set[str]:
+        """Return the patients who may still need an entry. This does not block."""
+        is_current = self._remembered_for == self._validity(self._context.wall_ms())
+        logged = self._logged.get((sanitise_text(viewer.id), what), ()) if is_current else ()
+        return {patient for patient in patients if patient not in logged}
+
+    async def log(self, viewer: Viewer, what: str, patients: Collection[str]) -> None:
+        """Store the entries that are missing today. They are on disk when this returns.
+
+        Raises:
+            AccessLogStorageError: they cannot be stored.
+        """
+        batches = self._batches(viewer, what, patients)
+        with at_priority(Priority.BACKFILL if len(batches) > 1 else None):
+            for batch in batches:
+                await in_thread(self._store, viewer, what, batch)
+
+    def log_blocking(self, viewer: Viewer, what: str, patients: Collection[str]) -> None:
+        """Like ``log``, for a caller that is in a thread."""
+        for batch in self._batches(viewer, what, patients):
+            self._store(viewer, what, batch)
+
+    def log_research(self, researcher: bytes, patients: list[bytes]) -> None:
+        """Log that a researcher learns whether some patients take part in their study. This blocks."""
+        self.log_blocking(self.practitioner(researcher), "part in research", [*map(encode_did, patients)])
+
+    def _batches(self, viewer: Viewer, what: str, patients: Collection[str]) -> list[list[str]]:
+        missing = sorted(self.not_logged_today(viewer, what, patients))
+        return [missing[start : start + BATCH_PATIENTS] for start in range(0, len(missing), BATCH_PATIENTS)]
+
+    def _store(self, viewer: Viewer, what: str, patients: Collection[str]) -> None:
+        with self._lock:
+            now_ms = self._context.wall_ms()
+            self._remember_today(now_ms)
+            entry = daily_entry(viewer, what, now_ms)
+            logged = self._logged.setdefault((entry.who, what), set())
+            missing = sorted({*patients} - logged)
+            self._log.ingest([Access(patient, entry, viewer.role) for patient in missing], now_ms, is_delivery=False)
+            logged.update(missing)
+
+    def _validity(self, now_ms: int) -> tuple[date, int]:
+        """Return what the memory depends on. A patient whom the log has forgotten has no entry any more."""
+        return local_date(now_ms, self._zone), self._log.removals
+
+    def _remember_today(self, now_ms: int) -> None:
+        validity = self._validity(now_ms)
+        if self._remembered_for == validity:
+            return
+        logged = dict[tuple[str, str], set[str]]()
+        for who, what, patient in self._log.daily_entries(start_of_local_day_ms(now_ms, self._zone), now_ms):
+            logged.setdefault((who, what), set()).add(patient)
+        self._logged = logged
+        self._remembered_for = validity
