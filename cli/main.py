@@ -187,7 +187,7 @@ def _show_interruption(*, as_json: bool) -> None:
 )
 @click.version_option(package_name="caretrace", message="caretrace %(version)s")
 def caretrace() -> None:
-    """A ledger for hospitals: no record is read without a trace that anyone can check.
+    """A ledger for hospitals: no record is read through CareTrace without a trace that anyone can check.
 
     Start here: `caretrace demo` shows how it works; `caretrace testnet up` starts four hospitals to try it on.
     """

@@ -20,7 +20,7 @@ from caretrace.protocol.own_log import ASKER_HEADER, OPERATOR_HEADER, asker_sign
 from caretrace.protocol.signatures import sign
 
 _VALID_S = 3600
-_DID_OR_ID = re.compile(r"did:key:z\w+|\b[a-z]-[0-9a-f]{64}")
+_DID_OR_ID = re.compile(r"did:key:z\w+|\b[a-z]-[a-z2-7]{52}")
 
 
 class SocketAsker:

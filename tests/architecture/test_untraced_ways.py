@@ -53,7 +53,7 @@ def peer_services() -> set[str]:
             elif not re.match(r"\w+_SERVICE\b", ast.unparse(statement)):
                 continue
             if isinstance(value, ast.Constant) and isinstance(value.value, str):
-                names.add(value.value)
+                names.add(value.value.partition("/")[0])
     return names
 
 

@@ -14,8 +14,9 @@ from urllib.parse import unquote
 
 from starlette.requests import Request
 
-from caretrace.keys.did import DidError, is_did, parse_did
+from caretrace.keys.did import DidError, encode_did, is_did, parse_did
 from caretrace.protocol.codes import DELEGATED
+from caretrace.protocol.ids import IdKind
 from caretrace.protocol.own_log import ASKER_HEADER, OPERATOR_HEADER, asker_signing_bytes
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.hospital.access_log.daily_entries import OPERATORS_SCRIPT, Viewer, operator_named
@@ -26,7 +27,7 @@ from node.hospital.people.reader_rights import ReaderRights
 from node.hospital.services import NodeServices
 from node.hospital.sso.tokens import VerifiedUserLogin
 from node.hospital.vault.errors import VaultError
-from node.ledger.contracts.entries import PEOPLE, Patient, Practitioner
+from node.ledger.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
 from node.ledger.contracts.signers import may_act_for_patient
 from node.servers.api.named_patients import decoded_response, ids_in, may_name_patients, patients_among
 from node.servers.api.routes import Route
@@ -60,6 +61,8 @@ class ResponseLogger:
             VaultError: they cannot be stored, and the response must not be sent.
         """
         parameters = {**request.query_params, **request.path_params}
+        if owner := self._patient_of_record(request.path_params.get("record", "")):
+            parameters["patient"] = owner
         if not (may_name_patients(response_body) or any(ids_in(parameters))):
             return
         asker = self._asker(request)
@@ -77,6 +80,12 @@ class ResponseLogger:
             if trace is Trace.REQUIRED and not self._is_permitted_reader(asker, patients):
                 raise
             log.error("%s was answered without an entry in the access log: %s", route.name, error)
+
+    def _patient_of_record(self, record: str) -> str | None:
+        if not IdKind.RECORD.is_id(record):
+            return None
+        entry = RECORDS.get(self._services.ledger.state, IdKind.RECORD.parse(record))
+        return encode_did(entry.patient) if entry else None
 
     def _to_log(self, asker: _Asker, what: str, parameters: Mapping[str, str], response_body: bytes) -> set[str]:
         named = [*ids_in(parameters, _ACTOR_FIELDS), *ids_in(decoded_response(response_body), _ACTOR_FIELDS)]

@@ -371,31 +371,36 @@ async def test_no_signer_gets_planted_data_without_their_right_and_its_trace(cli
 async def daily_entries_left(
     clinic: Clinic, client: httpx.AsyncClient, routes: list[Route], caller: Caller
 ) -> dict[Route, list[str]]:
-    """Return each route that answers about the patient, with the roles in the entries that it leaves in an empty log."""
+    """Return each route that answers about the patient, with the roles of the entries that it leaves."""
     log = clinic.node.access_log
     left = dict[Route, list[str]]()
-    for route in (
-        each for each in routes if each.reveals.noted_as and caller.opens(each) and each.name not in _ENDLESS
-    ):
+    for route in routes:
+        if not route.reveals.noted_as or not caller.opens(route) or route.name.endswith(_NOT_SWEPT):
+            continue
+        if "officer" in route.offices and route.path.startswith("/v1/officer/"):
+            continue  # Whoever calls these is an officer, and has a test of their own.
         for request in clinic.requests(route, caller):
+            if "{" in route.path:
+                request["params"] = {}  # The middleware would find her there, although the route ignores it.
             if log.entries_of([DID]).lines:
                 log.forget([DID])
             auth = By(caller.signer) if caller.signer else None
             answer = await client.request(**request, headers=caller.headers(), auth=auth)
             assert answer.status_code != 500, (route.name, answer.text)
-            if answer.is_success and any(each in f"{request['url']} {answer.text}" for each in clinic.of_patient):
+            if answer.is_success and any(each in f"{request} {answer.text}" for each in clinic.of_patient):
                 roles = [each.role for each in log.entries_of([DID]).lines]
                 # The worst of a route's responses counts.
                 left[route] = roles if left.get(route, roles) else []
     return left
 
 
-_ENDLESS = ("GET /v1/events",)
+_NOT_SWEPT = ("GET /v1/events", "/withdraw", "/record-names")
+"""The first never ends, the second would take the planted record away, and the third is logged like a staff role."""
 
 
 @pytest.mark.slow
 async def test_each_route_leaves_an_entry_for_each_kind_of_caller_or_is_in_the_manuals_table(clinic: Clinic) -> None:
-    secret = await hide_a_topic(clinic)
+    secret = await hide_a_topic(clinic, UMA)
     clinic.ids |= {name: secret.ids[name] for name in ("record", "consent")}
     clinic.do("identity.delegate", Delegate(PAT.key, DELEGATED_SCOPES, clinic.chain.time_s + 3600), PIA)
     on_socket = {"opens": lambda _: True}
@@ -438,8 +443,8 @@ async def test_each_route_leaves_an_entry_for_each_kind_of_caller_or_is_in_the_m
         and trace_of(route) is not Trace.ELSEWHERE
         and not is_in_table(route, is_practitioner=who.startswith(("physician", "researcher")))
     ]
-    assert untraced == [], (
-        "the middleware has found no patient in these requests and responses. Name her by DID or MRN in one of them. "
+    assert not untraced, (
+        f"{untraced}: the middleware has found no patient. Name her by DID or MRN in the query or the response. "
         "If the route must leave no entry, say why in docs/security/traces.md, and add it to node/servers/api/traces.py"
     )
     for who in ("program", "operator"):
