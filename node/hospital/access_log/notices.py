@@ -3,7 +3,7 @@
 They have the form of an access in a staff role, so that releases 0.5.0 and 0.6.0 show and verify them.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from msgspec.structs import replace
 
