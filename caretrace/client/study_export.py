@@ -33,7 +33,7 @@ from caretrace.client.lookup import call_operation
 from caretrace.client.proven_state import fetch_proven_service_key, reporting_decryption_errors
 from caretrace.client.sending import require_protocol
 from caretrace.client.session import Session
-from caretrace.client.study_tables import StudyExportFolder
+from caretrace.client.study_tables import Participants, StudyExportFolder
 from caretrace.client.times import rfc3339_from_ms
 from caretrace.client.wallet import Key
 from caretrace.client.writing import commit
@@ -41,6 +41,7 @@ from caretrace.clinical.encrypted_extracts import (
     EncryptedExtracts,
     ExportAuditProgress,
     ExportChunk,
+    LeaverList,
     ParticipantRoster,
     PatientExtracts,
     decrypt_extracts,
@@ -52,15 +53,16 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
 
 T = TypeVar("T")
-M = TypeVar("M", ExportAuditProgress, ParticipantRoster, ExportChunk)
+M = TypeVar("M", ExportAuditProgress, ParticipantRoster, LeaverList, ExportChunk)
 
 RESUME_MS = 11 * 3600 * 1000
 """An older export begins again, because its records are out of date."""
-_STEPS = {ExportAuditProgress: "lines", ParticipantRoster: "roll", ExportChunk: "part"}
-_NO_EARLIER_WITHDRAWALS = (
-    "this folder is new, so its withdrawn.csv lacks patients who left before now. "
-    "If the study has earlier exports, run study export --only-withdrawals for each of their folders"
-)
+_STEPS = {ExportAuditProgress: "lines", ParticipantRoster: "roll", LeaverList: "left", ExportChunk: "part"}
+_WHY_UNLISTED = {
+    "not_listed": "it has not listed them, and it or your node may have an older release",
+    "left": "it has left the network",
+}
+_EARLIER_FOLDERS = "If the study has earlier folders, update each with --only-withdrawals"
 
 
 @dataclass(frozen=True)
@@ -98,12 +100,15 @@ class _ExportClient:
         self._session = session
         self._study = study
         self._sealing = secrets["sealing"]
+        self._departed = list[str]()
         self._key_of = cache(partial(fetch_proven_service_key, session))
 
     def hospitals(self, *, is_new: bool) -> list[str]:
         """Return the hospitals that may have participants. For a new export, the node checks that enough take part."""
         path = EXPORTING_HOSPITALS.path(study=self._study)
-        return self._session.node.get(path, ExportHospitals, count="true" if is_new else None).hospitals
+        found = self._session.node.get(path, ExportHospitals, count="true" if is_new else None)
+        self._departed = found.departed
+        return found.hospitals
 
     def fetch(self, member: str, form: type[M], nonce: bytes, **place: object) -> bytes:
         question = {"member": member, "step": _STEPS[form], "nonce": nonce.hex(), **place}
@@ -143,6 +148,21 @@ class _ExportClient:
             lines |= {line.pseudonym: line.line_ms for line in page.lines}
             custodians.update(page.custodians)
         return lines, sorted(custodians)
+
+    def participants(self, hospitals: list[str]) -> tuple[dict[str, int | None], Participants]:
+        """Return the hospitals' roll, and with it who has left."""
+        left = list[str]()
+        unlisted = dict.fromkeys(self._departed, "left")
+        for hospital in hospitals:
+            try:
+                left += (each for page in self.pages(hospital, LeaverList) for each in page.pseudonyms)
+            except CareTraceError as error:
+                # That hospital has an older release, or the researcher's own. If it is offline, the roll fails too.
+                if error.code not in ("research.unreachable", "request.invalid"):
+                    raise
+                unlisted[hospital] = "not_listed"
+        roll, _ = self.roll(hospitals)
+        return roll, Participants(roll.keys(), sorted(left), unlisted)
 
 
 class _ChunkStore:
@@ -217,11 +237,10 @@ def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, o
     members = _ExportClient(session, secrets, study)
     with _own_folder(out):
         data = StudyExportFolder(out, study)
-        is_first_in_folder = not data.has_tables
         if only_withdrawals:
             data.require_tables()
-            lines, _ = members.roll(members.hospitals(is_new=False))
-            fields = data.keep_only(lines.keys(), rfc3339_from_ms(int(time.time() * 1000)))
+            _, participants = members.participants(members.hospitals(is_new=False))
+            fields = data.keep_only(participants, rfc3339_from_ms(int(time.time() * 1000)))
         else:
             try:
                 fields = _fetch(session, key, secrets, members, data)
@@ -230,11 +249,8 @@ def export_study_dataset(session: Session, key: Key, study: str, out: Path, *, o
                     error.hint = "you can still remove the patients who have left: add --only-withdrawals"
                     raise error.with_library_message(hint="use only_withdrawals=True") from None
                 raise
-    if is_first_in_folder:
-        # Hospitals list only who remains, so a withdrawal shows only against a folder's last export.
-        session.feedback.note(_NO_EARLIER_WITHDRAWALS)
     left_out = [f"Left out: {count} {reason}." for reason, count in fields["left_out"].items()]
-    gaps = [*_format_gaps(fields.get("incomplete", [])), *left_out]
+    gaps = [*_format_gaps(fields.get("incomplete", [])), *left_out, *_format_missing_withdrawals(fields)]
     return StudyExport(out, fields["patients"], fields["records"], gaps, fields)
 
 
@@ -260,7 +276,7 @@ def _fetch(
     parts = _ChunkStore(members, folder, plan.run)
     parts.fetch(plan.custodians, sorted(first), session.feedback)
     # Ask last who still takes part, because a chunk may be hours old.
-    roll, _ = members.roll(plan.hospitals)
+    roll, participants = members.participants(plan.hospitals)
     last = {name: time_ms for name, time_ms in roll.items() if name in first and time_ms is not None}
     if not last.items() <= first.items():
         raise _changed("a participant has changed their choices, or another export has begun,")
@@ -276,7 +292,7 @@ def _fetch(
         patients = _at_least(least, patients, parts)
     began = rfc3339_from_ms(plan.run.time_ms)
     try:
-        fields = data.replace(patients, parts.names, about | {"transactionTime": began}, roll)
+        fields = data.replace(patients, parts.names, about | {"transactionTime": began}, participants)
     except CareTraceError as error:
         # These chunks would fail in the same way again.
         if error.code in ("study.export_changed", "study.too_few"):
@@ -358,6 +374,14 @@ def _at_least(least: int, patients: Iterator[T], parts: _ChunkStore) -> Iterator
 def _format_gaps(incomplete: list[Json]) -> list[str]:
     gaps = ((each["patients"], msgspec.convert(each, RecordGap)) for each in incomplete)
     return [f"Incomplete for {count} of the participants: {gap.words()}." for count, gap in gaps]
+
+
+def _format_missing_withdrawals(manifest: Json) -> Iterator[str]:
+    lacks = "withdrawn.csv may lack patients of {} who were never in this folder"
+    for each in manifest["withdrawals_incomplete"]:
+        yield f"{lacks.format(each['member'])}: {_WHY_UNLISTED[each['cause']]}. {_EARLIER_FOLDERS}."
+    for name in manifest["not_cleaned"]:
+        yield f"Not cleaned: {name} was changed, and not each row names its patient. Remove those of withdrawn.csv."
 
 
 def _changed(what: str = "a participant has changed their choices") -> CareTraceError:

@@ -2,19 +2,19 @@
 
 import csv
 import os
-import re
 import shutil
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from hashlib import file_digest
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, NamedTuple
 
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json
+from caretrace.client.saved_tables import copy_only_patients, count_lines, read_rows
 from caretrace.clinical.code_names import code_display_name, code_table_credits
 from caretrace.clinical.encrypted_extracts import PatientExtracts
 from caretrace.clinical.extracts import (
@@ -61,7 +61,7 @@ MEANINGS = {
     "as_needed": "true if it is taken only when needed",
     "name": "the code's name; empty if none is known",
     "name_from": "the table that the name is from (see credits in manifest.json), or `hospital`",
-    "since": "the first export that no longer had this patient. Remove their rows from your copies",
+    "since": "the export that first listed this patient in this folder. Remove their rows from your copies",
     "reason": "withdrawn, or other: no longer meets the criteria, has changed hospital, or must consent again",
 }
 _COMMON = ("patient", "id", "hospital", "visit", "date", "end", "status", "code", "other_codes")
@@ -76,7 +76,20 @@ COLUMNS = {
     "withdrawn": ("patient", "since", "reason"),
 }
 _TABLES = [f"{kind}.{form}" for kind in ("Patient", *TYPES) for form in ("csv", "ndjson")]
-_PSEUDONYM = re.compile(rb"\bp[0-9a-f]{16}\b")
+
+
+class Participants(NamedTuple):
+    """What the hospitals say of the pseudonyms that a study has received.
+
+    Attributes:
+        remaining: those that have not withdrawn.
+        left: those that have, whichever folder had them.
+        unlisted: the hospitals whose pseudonyms ``left`` may lack, each with the cause.
+    """
+
+    remaining: Collection[str]
+    left: Collection[str]
+    unlisted: Mapping[str, str]
 
 
 class _ExportState(msgspec.Struct):
@@ -147,11 +160,11 @@ class StudyExportFolder:
         patients: Iterable[tuple[str, Mapping[str, PatientExtracts]]],
         names: Mapping[str, str],
         about: Json,
-        remaining: Collection[str],
+        participants: Participants,
     ) -> Json:
         """Replace the tables, and return the manifest.
 
-        ``names`` are the hospitals' names for codes. ``remaining`` are all pseudonyms that have not withdrawn.
+        ``names`` are the hospitals' names for codes.
         """
         new = self._new_folder()
         left_out = Counter[str]()
@@ -177,22 +190,26 @@ class StudyExportFolder:
             name.removeprefix(UNIT_PREFIX) for name in names if name.startswith(UNIT_PREFIX)
         )
         _write_dictionary(new, [row for table in sorted(new.glob("*.csv")) for row in _describe_columns(table.stem)])
-        return self._finish(new, pseudonyms, remaining, about, about["transactionTime"])
+        return self._finish(new, pseudonyms, participants, about | {"not_cleaned": []}, about["transactionTime"])
 
-    def keep_only(self, remaining: Collection[str], time: str) -> Json:
-        """Remove the rows of all other patients, and return the manifest."""
+    def keep_only(self, participants: Participants, time: str) -> Json:
+        """Remove the rows of the patients who do not remain, and return the manifest."""
         new = self._new_folder()
-        kept = [each for each in self._kept.patients if each in remaining]
-        allowed = {each.encode() for each in kept}
-        for name in (name for name in (*_TABLES, "codes.csv") if (self._folder / name).exists()):
-            with (self._folder / name).open("rb") as old, open(new / name, "wb", opener=_private) as file:
-                file.writelines(line for line in old if not (found := _PSEUDONYM.search(line)) or found[0] in allowed)
+        kept = [each for each in self._kept.patients if each in participants.remaining]
+        allowed = set(kept)
+        in_doubt = list[str]()
+        for name in (name for name in _TABLES if (self._folder / name).exists()):
+            with open(new / name, "wb", opener=_private) as file:
+                if not copy_only_patients(self._folder / name, allowed, file):
+                    in_doubt.append(name)
+        if (codes := self._folder / "codes.csv").exists():
+            write_private(new / codes.name, codes.read_bytes(), replace=True)
         if (dictionary := self._folder / "dictionary.csv").exists():
             # The release that wrote the tables may have had other columns, and other meanings.
-            with dictionary.open(encoding="utf-8", errors="replace", newline="") as text:
-                rows = [row for row in csv.reader(text) if row and row[0] != "withdrawn.csv"]
-            _write_dictionary(new, rows[1:])
-        return self._finish(new, kept, remaining, self._kept.manifest, time)
+            _write_dictionary(new, [row for row in read_rows(dictionary)[1:] if row[0] != "withdrawn.csv"])
+        is_anybody_gone = bool(self._kept.withdrawn) or len(kept) < len(self._kept.patients)
+        about = self._kept.manifest | {"not_cleaned": in_doubt if is_anybody_gone else []}
+        return self._finish(new, kept, participants, about, time)
 
     def _new_folder(self) -> Path:
         new = self._work / "tables"
@@ -202,15 +219,18 @@ class StudyExportFolder:
         new.mkdir(mode=0o700)
         return new
 
-    def _finish(self, new: Path, pseudonyms: list[str], remaining: Collection[str], about: Json, time: str) -> Json:
+    def _finish(self, new: Path, pseudonyms: list[str], participants: Participants, about: Json, time: str) -> Json:
         present = set(pseudonyms)
-        gone = dict.fromkeys((each for each in self._kept.patients if each not in present), time)
+        remaining = participants.remaining
+        unlisted = (each for each in participants.left if each not in self._kept.withdrawn and each not in remaining)
+        gone = dict.fromkeys((each for each in (*self._kept.patients, *unlisted) if each not in present), time)
         withdrawn = {each: since for each, since in (self._kept.withdrawn | gone).items() if each not in present}
         rows = [(each, since, "other" if each in remaining else "withdrawn") for each, since in withdrawn.items()]
         _write_csv(new / "withdrawn.csv", COLUMNS["withdrawn"], rows)
-        counts = {each.stem: _count_lines(each) for each in sorted(new.glob("*.ndjson"))}
+        counts = {each.stem: count_lines(each) for each in sorted(new.glob("*.ndjson"))}
         manifest = {"study": self.study} | about | {
             "withdrawals_checked": time,
+            "withdrawals_incomplete": [{"member": name, "cause": why} for name, why in participants.unlisted.items()],
             "patients": len(pseudonyms),
             "records": sum(count for kind, count in counts.items() if kind != "Patient"),
             "withdrawn_now": len(gone),  # Programs delete their copies by this number, so it counts all reasons.
@@ -254,11 +274,6 @@ def _private(path: str, flags: int) -> int:
 def _write_csv(path: Path, columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
     with open(path, "w", encoding="utf-8", newline="", opener=_private) as file:
         csv.writer(file, lineterminator="\n").writerows([columns, *rows])
-
-
-def _count_lines(path: Path) -> int:
-    with path.open("rb") as file:
-        return sum(1 for _ in file)
 
 
 def _synced_digest(path: Path) -> str:

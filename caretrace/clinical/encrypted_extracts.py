@@ -105,6 +105,15 @@ class ParticipantRoster(Value, frozen=True, tag="roll"):
     custodians: tuple[MemberName, ...]
 
 
+class LeaverList(Value, frozen=True, tag="left"):
+    """The exported patients of a hospital who have left a study, from the place ``start`` of the export list on."""
+
+    nonce: Bytes16
+    start: Uint
+    next: Uint | None
+    pseudonyms: tuple[Pseudonym, ...]
+
+
 class PatientExtracts(msgspec.Struct):
     """What one custodian has about one patient.
 

@@ -131,9 +131,11 @@ def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bo
     """Fetch the study's data set as CSV and NDJSON, without names. It needs protocol version 4.
 
     Each participant gets one entry in their trail. Run the command again to continue after an interruption, or to bring
-    the folder up to date. The tables change only when all hospitals have answered.
+    the folder up to date. The tables change only when all hospitals have answered. withdrawn.csv lists everybody who
+    has left since any export of the study.
 
     A change of hospital is no withdrawal: --only-withdrawals keeps those rows until the patient changes their choices.
+    It also cleans tables that you have saved again. If it cannot, it names them, and the exit code is 1.
     """
     from caretrace.client.study_export import export_study_dataset
 
@@ -155,8 +157,9 @@ def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bo
     details.append(f"withdrawn now: {withdrawals}")
     if others:
         details.append(f"removed for other reasons: {others}")
+    exit_code = Exit.ERROR if fields["not_cleaned"] else Exit.OK
     return CommandResult(
-        fields | {"folder": str(out)}, format_fields((name, fields[name]) for name in shown), note
+        fields | {"folder": str(out)}, format_fields((name, fields[name]) for name in shown), note, exit_code
     ).with_sentence(sentence, *details, mark=StatusMark.WARNING if gaps else StatusMark.GOOD)
 
 

@@ -297,7 +297,7 @@ NOT_ASKED = {
     """,
     "it serves a study": """
         POST /v1/accesses/{access}/view, POST /v1/studies/{study}/export, custody.research, custody.study-export,
-        custody.study-view
+        custody.study-leavers, custody.study-view
     """,
     "it serves a hospital, and no reader": """
         custody.buckets, custody.closures, custody.closures_equal, custody.copy, custody.label, custody.links,
