@@ -144,6 +144,7 @@ _without = click.option("--without", type=_Kinds(), default=frozenset(), help=f"
         "blocks": "cli.commands.audit.blocks:audit_exported_blocks",
         "import": "cli.commands.audit.log_import:import_ehr_audit_log",
         "source": "cli.commands.audit.source:suggest_log_source_settings",
+        "study": "cli.commands.audit.study:audit_study",
         "verify-log": "cli.commands.audit.verify_log:verify_access_log",
     },
 )

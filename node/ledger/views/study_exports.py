@@ -12,21 +12,27 @@ Custodians serve a patient for 24 hours after her entry. So an entry can also st
 Example: Pia has an entry at 9:00. After a request at 14:00 she has none. A report from noon on lists her as possible.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from caretrace.answers.study import ExportPage, ListedExport
+from caretrace.keys.did import encode_did
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.study import EXPORT_PAGE, CohortPulled
-from node.ledger.contracts.entries import STUDIES
+from caretrace.protocol.transaction import decode_transaction
+from node.ledger.contracts.entries import STUDIES, former_hospitals, is_member_or_successor
 from node.ledger.contracts.study_export import EXPORT_VALID_MS, REQUEST_VALID_MS, participant_since_ms
+from node.ledger.views.rendering import format_time_ms
 from node.ledger.views.study_withdrawals import choices_changed_ms
-from node.ledger.views.trail import LedgerReader, trail_outcomes
+from node.ledger.views.trail import LedgerReader, LedgerViewer, trail_outcomes
 
 ENTRY_LASTS_MS = 15 * 60 * 1000
 """How long after its entry a chunk needs no entry in the custodian's access log."""
 KEPT_ENTRY_MS = 12 * 3600 * 1000
 """Hospitals up to release 0.12.1 wrote no entry for a patient who had one of this age or less."""
+PAGE_PATIENTS = 20_000
+"""A page of exports ends with the one that reaches this many patients."""
 
 
 @dataclass(kw_only=True)
@@ -107,6 +113,67 @@ def _without_leavers(state: StateReader, export: LedgerExport) -> LedgerExport:
             if joined_ms is None or joined_ms > entry_ms:
                 del export.possible[patient]
     return export
+
+
+def may_have_exported(ledger: LedgerReader, study: bytes, patient: bytes, member: str) -> bool:
+    """Tell whether an exported patient had an entry from a member. Only its entries are for its pseudonym of her."""
+    if not former_hospitals(ledger.state, patient) or ledger.history_from > 1:
+        return True
+    for height, index in ledger.trail(patient):
+        event = ledger.outcome(height, index).events[0]
+        if isinstance(event, CohortPulled) and event.is_export and event.study == study:
+            payer = decode_transaction(ledger.block(height).envelopes[index]).body.payer
+            if is_member_or_successor(member, payer, ledger.state):
+                return True
+    return False
+
+
+def show_exports(
+    viewer: LedgerViewer | None,
+    ledger: LedgerReader,
+    study: bytes,
+    head_height: int,
+    from_ms: int,
+    until_ms: int | None,
+    after_ms: int,
+) -> ExportPage:
+    """Show the next exports of a period. Another hospital than the leader's sees only its own patients."""
+    page = ExportPage(exports=[], next=None)
+    patients = 0
+    last_ms = after_ms
+    for export in list_exports(ledger, study, head_height, max(from_ms, after_ms), until_ms):
+        if export.time_ms <= after_ms or max([export.time_ms, *export.entries.values()]) < from_ms:
+            continue
+        if patients >= PAGE_PATIENTS and export.time_ms > last_ms:
+            page.next = last_ms
+            break
+        if shown := _show_export(viewer, ledger.state, export):
+            page.exports.append(shown)
+            patients += 1 + len(shown.patients) + len(shown.possible)
+            last_ms = export.time_ms
+    return page
+
+
+def _show_export(viewer: LedgerViewer | None, state: StateReader, export: LedgerExport) -> ListedExport | None:
+    request = export.request
+    if viewer and (
+        is_member_or_successor(viewer.member, request.member, state) or viewer.sees(state, "person", request.researcher)
+    ):
+        viewer = None
+
+    def visible(patients: Iterable[bytes]) -> list[str]:
+        return [encode_did(each) for each in patients if viewer is None or viewer.sees(state, "person", each)]
+
+    shown = ListedExport(
+        time=format_time_ms(export.time_ms),
+        transaction=export.transaction.hex(),
+        version=request.version,
+        actor=encode_did(request.researcher),
+        member=request.member,
+        patients=visible(export.entries),
+        possible=visible(export.possible),
+    )
+    return shown if viewer is None or shown.patients or shown.possible else None
 
 
 def find_exported_in_period(

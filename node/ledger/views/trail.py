@@ -49,7 +49,7 @@ from caretrace.protocol.record import (
     RecordRetained,
 )
 from caretrace.protocol.refusals import explain, hint_of_call
-from caretrace.protocol.study import StudyEnrolled
+from caretrace.protocol.study import CohortPulled, StudyEnrolled
 from caretrace.protocol.trail import HEADS_SINCE, concerned
 from caretrace.protocol.transaction import METHODS, Transaction, decode_transaction
 from caretrace.protocol.treatment import TreatmentDeclared
@@ -627,7 +627,13 @@ def visible_outcomes(
 
 
 def audit_trail_for_viewer(
-    viewer: LedgerViewer | None, ledger: LedgerReader, subject: bytes, head_height: int, **selection: Any
+    viewer: LedgerViewer | None,
+    ledger: LedgerReader,
+    subject: bytes,
+    head_height: int,
+    *,
+    with_exports: bool = True,
+    **selection: Any,
 ) -> Iterator[tuple[int, TrailLine | None]]:
     """Yield the entries of a trail with their heights, as ``audit_trail`` finds them. Without a viewer, yield all.
 
@@ -637,7 +643,9 @@ def audit_trail_for_viewer(
     if viewer is not None and viewer.sees(ledger.state, "person", subject):
         viewer = None
     for height, index, time_ms, outcome in trail_outcomes(ledger, subject, head_height, **selection):
-        seen = visible_outcomes(viewer, ledger, height, index, outcome)
+        event = outcome.events[0]
+        is_wanted = with_exports or not (isinstance(event, CohortPulled) and event.is_export)
+        seen = visible_outcomes(viewer, ledger, height, index, outcome) if is_wanted else []
         if not seen:
             yield HIDDEN
         for each in seen:

@@ -11,6 +11,7 @@ from fastapi import Depends, Path, Query, Request
 from msgspec import UNSET
 from starlette.responses import Response
 
+from caretrace.answers.study import ExportPage
 from caretrace.answers.trail import ActorNames, TrailLine, TrailPage
 from caretrace.keys.did import is_did, parse_did
 from caretrace.operations.trail import (
@@ -20,6 +21,8 @@ from caretrace.operations.trail import (
     PROOF_OF_MATCH,
     PROOF_OF_TRAIL,
     RECORD_TRAIL,
+    STUDY_EXPORTS,
+    STUDY_TRAIL,
     TRAIL_OF_MATCH,
 )
 from caretrace.protocol.codec import encode
@@ -41,6 +44,7 @@ from node.ledger.views.delegates import DelegateViewer
 from node.ledger.views.index import LedgerIndex
 from node.ledger.views.rendering import format_time_ms
 from node.ledger.views.reopenings import show_lost_periods
+from node.ledger.views.study_exports import show_exports
 from node.ledger.views.trail import HIDDEN, audit_trail_for_viewer, network_audit_trail
 from node.servers.api import authorization
 from node.servers.api.authorization import viewer_of
@@ -171,6 +175,7 @@ BytesMax = Annotated[int | None, Query(ge=1, description="end the newest page at
 Outcomes = Annotated[int, Query(ge=1, le=1000, description="how many outcomes at most")]
 Before = Annotated[int | None, Query(ge=0, le=1 << 62, description="`next` from the newer page")]
 OwnPass = Annotated[str, Query(alias="pass", max_length=512, description="shows on the socket that the patient asks")]
+WithExports = Annotated[bool, Query(description="also list the entry of each exported patient")]
 TrailProof = Annotated[Response, ResponseSpec(MSGPACK, "A page of outcomes with its proof: docs/spec/trail.md.")]
 
 
@@ -280,13 +285,31 @@ class AuditTrailRoutes:
         viewer = await viewer_if_trail_filtered(request, self._services, entry.patient if entry else None)
         return await self._page(partial(audit_trail_for_viewer, viewer, self._ledger, raw), part)
 
-    @route("GET /v1/audit/studies/{study}", reveals=DisclosureLevel.TRAIL, view=filtered_view_policy())
-    async def study(self, request: Request, study: TypedId, part: RequestedPage) -> TrailPage:
+    @route(STUDY_TRAIL.name, reveals=DisclosureLevel.TRAIL, view=filtered_view_policy())
+    async def study(
+        self, request: Request, study: TypedId, part: RequestedPage, exports: WithExports = True
+    ) -> TrailPage:
         """What happened to a study."""
+        about = (viewer_of(request), self._ledger, self._known_study(study))
+        return await self._page(partial(audit_trail_for_viewer, *about, with_exports=exports), part)
+
+    @route(STUDY_EXPORTS.name, reveals=DisclosureLevel.TRAIL, view=filtered_view_policy())
+    async def study_exports(
+        self, request: Request, study: TypedId, period: RequestedPeriod, after: After = 0
+    ) -> ExportPage:
+        """A study's exports, each with its time, its leader and its patients."""
+        about = (viewer_of(request), self._ledger, self._known_study(study), self._ledger.head.header.height)
+        page = await in_thread(show_exports, *about, period.from_ms, period.until_ms, after, reads_only=True)
+        names = ActorNameCache(self._services)
+        for each in page.exports:
+            names.add_as_of(each, each.actor, each.member, each.time)
+        return page
+
+    def _known_study(self, study: str) -> bytes:
         raw = parse_id_param(IdKind.STUDY, study, "study")
         if STUDIES.get(self._ledger.state, raw) is None:
             raise not_found_error("study", "study.not_found")
-        return await self._trail(request, raw, part)
+        return raw
 
     @route("GET /v1/audit/proposals/{proposal}", reveals=DisclosureLevel.NETWORK)
     async def proposal(self, proposal: TypedId, part: RequestedPage) -> TrailPage:

@@ -1,5 +1,7 @@
 """Each export is in the trail of each exported patient, and in every report about its time."""
 
+import json
+from csv import DictReader
 from dataclasses import dataclass, field
 from random import Random
 
@@ -14,6 +16,7 @@ from caretrace.protocol.ids import IdKind
 from node.hospital.access_log.store import AccessLogStorageError
 from node.hospital.research import export_chunks
 from node.ledger.contracts.export_list import EXPORTS
+from node.ledger.views import study_exports
 from tests.support.fixtures.study_exports_fixtures import HOSPITALS, Exporting
 from tests.support.operated_nodes import operated
 from tests.support.studies import result
@@ -47,6 +50,19 @@ class Reporting(Exporting):
         """Return the kinds of data by the patient's number, and whom else to ask."""
         found = self.network.ask(*self.officer("breach", from_ms, until_ms).split(), "--node", node)
         return {self.dids.index(each["did"]): each["kinds"] for each in found["patients"]}, found["ask_also"]
+
+    def audit_study(self, node, *more):
+        """Ask as an officer, whose wallet lacks the researcher's key."""
+        wallet = {"CARETRACE_WALLET": str(self.network.folder / "officer")}
+        return self.network.run("audit", "study", self.study, *more, "--node", node, environment=wallet).stdout
+
+    def received(self, node, *more):
+        """Return what ``audit study`` lists, with the numbers of the certain and of the possible patients."""
+        found = json.loads(self.audit_study(node, *more, "--json"))["received"]
+        return [
+            (each["what"], {*map(self.dids.index, each["patients"])}, {*map(self.dids.index, each["possible"])})
+            for each in found
+        ]
 
     def logged(self, number):
         """Count the exports that a patient finds in her hospital's access log."""
@@ -164,6 +180,28 @@ def test_a_hospital_that_writes_no_second_entry_is_served_and_reports_say_that_t
         assert "A possible study export is counted" in said
 
 
+def test_an_officer_lists_what_a_study_has_received_of_the_patients_whom_her_hospital_sees(world, monkeypatch):
+    monkeypatch.setattr(study_exports, "PAGE_PATIENTS", 1)
+    world.keep_entries_for_twelve_hours("east", monkeypatch)
+    world.export()
+    since = rfc3339_from_ms(world.wait(20))
+    world.do(f"record get {world.records[3][0]} --study {world.study} --out {world.network.folder}/one")
+    world.export()
+
+    assert world.received("south") == [
+        ("export", {*range(7)}, set()),
+        ("record", {3}, set()),
+        ("export", {0, 1, 3, 4, 6}, {2, 5}),
+    ]
+    assert world.received("east") == [("export", {2, 5}, set()), ("export", set(), {2, 5})]
+    assert world.received("east", "--whole-ledger", "--from", since) == world.received("south")[1:]
+    said = on_screen(world.network, f"audit study {world.study} --node south")
+    assert ("got 2 exports and 1 single record, of 7 patients" in said, "5, and possibly 2" in said) == (True, True)
+    table = world.audit_study("north", "--format", "csv")
+    rows = [(row["what"], world.dids.index(row["patient"]), row["actor"]) for row in DictReader(table.splitlines())]
+    assert sorted(rows) == sorted([("record", 3, world.ren), *2 * [("export", each, world.ren) for each in (0, 3, 6)]])
+
+
 @dataclass
 class Model:
     """What the manual says of exports. Times are those at which a step begins, and patients are numbers."""
@@ -240,6 +278,7 @@ def test_reports_agree_with_a_model_of_repeated_interrupted_and_continued_export
             ) & visible
             assert fetched & own <= found.keys()
             assert {HOSPITALS[each % 3] for each in (fetched & visible) - found.keys()} <= {*others}
+    assert world.received("south") == [("export", *step[1:3]) for step in steps if step[1]]
     for number, patient in enumerate(world.patients):
         expected = [sum(number in step[column] for step in steps) for column in (1, 3)]
         assert [len(world.lines(patient)), world.logged(number)] == expected
