@@ -15,6 +15,7 @@ class FeedCounts(Struct, kw_only=True):
     Each one that was ``received``, or was in the ``inbox_at_start``, is in the inbox or has one of the ``outcomes``.
     Beside those of the status's ``messages``, these are ``event_only``, ``resent``, ``refused`` and ``removed``.
     ``ccda_not_converted`` of the stored ones have a C-CDA inside, which stays text.
+    ``unknown_document_types`` counts the stored letters by each code in TXA-2 that tells the node nothing.
     """
 
     since: Time
@@ -22,6 +23,7 @@ class FeedCounts(Struct, kw_only=True):
     inbox_at_start: int
     outcomes: dict[str, int]
     ccda_not_converted: int = 0
+    unknown_document_types: Omittable[dict[str, int]] = UNSET
 
 
 class FeedSender(Struct, kw_only=True):

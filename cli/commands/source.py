@@ -258,10 +258,20 @@ def show_ehr_sync_status(session: Session, message: str | None) -> CommandResult
     text = format_fields(pairs)
     if senders:
         text += f"\n\n{_format_senders(senders)}"
+    if found.feed and found.feed.unknown_document_types:
+        text += f"\n\n{_format_unknown_types(found.feed.unknown_document_types)}"
     if found.consent_forms:
         text += f"\n\n{_format_consent_forms(found.consent_forms)}"
     exit_code = Exit.ERROR if found.outage else Exit.OK
     return CommandResult(msgspec.to_builtins(found), text, "", exit_code).with_heading(sentence, mark)
+
+
+def _format_unknown_types(counts: dict[str, int]) -> str:
+    rows = [[printable(code) or "-", count] for code, count in sorted(counts.items())]
+    return (
+        f"{format_table(['UNKNOWN DOCUMENT TYPE', 'LETTERS'], rows, '')}\n"
+        "Only their text labels these letters. Have TXA-2 sent with its name, or label it in source.sensitive_tests."
+    )
 
 
 def _format_consent_forms(forms: Sequence[ConsentFormCount]) -> str:

@@ -3,13 +3,11 @@
 All imports use ``classify_resource``. It is pure, reports its guesses, and refuses a resource if it cannot decide.
 """
 
-import json
 import re
 from calendar import monthrange
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import date
-from pathlib import Path
 from typing import Any, NamedTuple
 
 from caretrace.protocol.codes import (
@@ -28,6 +26,7 @@ from node.formats.analysis.sensitive_topics import (
     collect_text_and_codes,
     find_sensitive_topics,
 )
+from node.formats.document_types import LOINC_CATEGORIES, name_of_coding
 from node.formats.fhir.elements import FIRST_DAY, LAST_DAY, R4_TYPES, FhirError, values_at, walk_objects
 from node.formats.fhir.file_formats import UNREADABLE, convert_to_r4
 from node.formats.fhir.patient_matching import (
@@ -519,9 +518,8 @@ _LOINC_OF = {
     "vital-signs": "8716-3 85353-1 9279-1 8867-4 2708-6 8310-5 8302-2 9843-4 29463-7 39156-5 85354-9 8480-6 "
     "8462-4 8478-0 3141-9 3137-7 59408-5",
 }
-# LOINC codes of reports whose type does not tell their category. See ``scripts/generators/make_loinc_types.py``.
-_REPORTS: dict[str, list[str]] = json.loads(Path(__file__).with_name("loinc_types.json").read_bytes())["reports"]
-_BY_LOINC = {code: name for name, lines in _REPORTS.items() for line in lines for code in line.split()}
+_CATEGORIES_OF_REPORTS = frozenset(LOINC_CATEGORIES.values())
+_BY_LOINC = {**LOINC_CATEGORIES}
 _BY_LOINC |= {code: name for name, codes in _LOINC_OF.items() for code in codes.split()}
 _BY_LOINC |= {category.code: name for name, category in CATEGORIES.items() if category.system == LOINC}
 
@@ -544,7 +542,7 @@ _OVERLAP = 128
 # Names of imaging studies. "CT" alone is no such word: in a laboratory it is a bacterium.
 _IMAGING_WORDS = re.compile(
     r"x-?rays?\b|r[öo]e?ntgen|radiogra|ultraso|sonogra|[ée]chogra|mammogra|tomogra|s[cz]intigra|\b(?:MRI|MRT|IRM)\b"
-    r"|\b(?:CXR|XR|CTPA|PET.CT)\b(?! level)"
+    r"|diagnostic imaging|\b(?:CXR|XR|CTPA|PET.CT)\b(?! level)"
     r"|\b(?:CTA?|MRA?|US|NM|PET|DE?XA)[ ,:_-]{1,3}(?:(?:of|the|left|right|des) ){0,3}"
     r"(?:scan|angio|head|brain|neck|chest|thora|abd|pelvi|(?:[ctl].?|cervical )?spine|lumbar|sinus|renal|kidney|liver"
     r"|lung|cardiac|coronary|carotid|thyroid|breast|bone|knee|hip|shoulder|upper|lower|whole|kopf|sch[äa]e?del)"
@@ -632,7 +630,7 @@ def _by_codings(resource: dict[str, Any]) -> tuple[set[str], str]:
     measured = {*filter(None, map(_BY_LOINC.get, _measured(resource)))}
     if kind in _SAID_BY_CODING:
         default = _SAID_BY_CODING[kind]
-        found = stated | (measured & _REPORTS.keys() if stated else measured)
+        found = stated | (measured & _CATEGORIES_OF_REPORTS if stated else measured)
     else:
         default = _SAID_BY_TYPE.get(kind, "document")
         found = stated | measured | (set() if default in _MAY_BE_ANYTHING else {default})
@@ -665,6 +663,9 @@ def _names(resource: dict[str, Any]) -> Iterator[str]:
         for concept in values_at(resource, path):
             for name in ("text", "coding.display"):
                 yield from map(str, values_at(concept, name) if isinstance(concept, dict) else ())
+            for coding in values_at(concept, "coding") if isinstance(concept, dict) else ():
+                if isinstance(coding, dict):
+                    yield name_of_coding(coding.get("system"), coding.get("code"))
 
 
 def _codes(concept: Any) -> Iterator[str]:

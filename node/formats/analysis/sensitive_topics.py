@@ -7,6 +7,7 @@ from functools import cache, lru_cache
 from itertools import product
 from typing import Any, NamedTuple
 
+from node.formats.document_types import LOINC_TOPICS, name_of_coding
 from node.formats.text_extraction import extract_field_text
 
 # --- What a resource says ---------------------------------------------------------------------------------------------
@@ -734,6 +735,10 @@ def _topics_of_code(system: str, code: str) -> list[str]:
     """Return the topics that a code shows."""
     if code in _LOINC:
         return [_LOINC[code]]
+    if code in LOINC_TOPICS:
+        return LOINC_TOPICS[code].split()
+    if name := name_of_coding(system, code):
+        return [*find_sensitive_topics(name, ())]
     code = code.upper().rstrip(_AFTER_DIAGNOSIS)
     patterns = _patterns(_table_of(system, code))
     return [topic for topic, pattern in patterns.items() if pattern.match(code.replace(".", ""))]

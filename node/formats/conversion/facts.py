@@ -197,6 +197,7 @@ class Conversion:
     ``topics`` are those of its type or service, and cover all its facts.
     An excerpt has the content of ``copied_gaps``. Only a C-CDA has ``document_id`` and ``replaced_ids``.
     ``is_superseded`` is the status of the DocumentReference around it.
+    ``unknown_document_type`` is the code of a letter's type, if no table has it and no text explains it.
     """
 
     format: Literal["ccda", "hl7v2", "dicom", "fhir"]
@@ -212,6 +213,7 @@ class Conversion:
     halts: dict[OrderEvent, OrderHalt] = field(default_factory=dict)
     copied_gaps: set[ConversionGap] = field(default_factory=set)
     lists: list[StatedList] = field(default_factory=list)
+    unknown_document_type: str | None = None
     topics: frozenset[str] = frozenset()
 
     def order_events(self) -> list[OrderEvent]:

@@ -48,20 +48,12 @@ from node.formats.conversion.placeholders import is_placeholder, normalise_no_kn
 from node.formats.conversion.sensitive_allergies import separate_sensitive_text
 from node.formats.conversion.settings import ConversionSettings
 from node.formats.conversion.stays import cancels_discharge, map_hl7_stay, refer_to_stay
+from node.formats.document_types import build_standard_coding, find_hl7_document_type, is_known_document_type
 from node.formats.hl7v2.parser import Hl7Message
 
 _SEVERITIES = {"SV": "severe", "MO": "moderate", "MI": "mild"}
 _VERIFICATIONS = {"C": "confirmed", "I": "confirmed", **dict.fromkeys("UPSD", "unconfirmed")}
 _LOINC = "http://loinc.org"
-_DOCUMENT_TYPES = {
-    "CN": ("11488-4", "Consultation"),
-    "DS": ("18842-5", "Discharge summary"),
-    "HP": ("34117-2", "History and physical examination"),
-    "OP": ("11504-8", "Operative report"),
-    "PR": ("11506-3", "Progress note"),
-    "TS": ("18761-7", "Transfer summary"),
-}
-"""The usual notes in HL7's table 0270, with LOINC codes. Its PN is left out: many senders mean a progress note."""
 _DOCUMENT_STATUSES = {"AU": "final", "LA": "final", **dict.fromkeys(("DI", "IP", "IN", "PA"), "preliminary")}
 _UNKNOWN_AMOUNT = "999"
 _NO_VACCINE = "998"
@@ -388,6 +380,7 @@ def _map_document(segments: Sequence[Hl7Segment], found: Conversion) -> None:
             fact.stage = ClinicalFactStatus.PRELIMINARY if status == "preliminary" else ClinicalFactStatus.STATED
             found.facts.append(fact)
             keep_unread(fact, _read_unread_of_document(segments), found)
+            found.unknown_document_type = _find_unknown_type(segments)
             if event == "T10" and parent not in ("", own):
                 found.facts.append(_fact(bare, (parent,), is_deleted=True))
         elif header.code(19) == "OB":
@@ -398,10 +391,13 @@ def _read_document_type(segments: Sequence[Hl7Segment]) -> Json:
     """Return TXA-2 with the LOINC codes by which clients search: that of HL7's type, and that of the whole text."""
     header = find_segment(segments, "TXA")
     stated = header.concept(2)
-    is_hl7_type = header.value(2, 3).upper() in ("", "HL70270", "0270")
-    loinc, name = _DOCUMENT_TYPES.get(header.code(2) if is_hl7_type else "", ("", ""))
-    if name and concept_name(stated).upper() == header.code(2):
-        stated = build_hl7_concept("v2-0270", header.code(2)) | stated | {"text": name}
+    code, text, system = (header.value(2, component) for component in (1, 2, 3))
+    name, loinc = find_hl7_document_type(code, system) or ("", "")
+    standard = build_standard_coding(code, text, system)
+    if name and concept_name(stated).upper() == code.upper():
+        stated = {"coding": [standard]} | stated | {"text": name}
+    if standard and not loinc and standard not in stated["coding"]:
+        stated["coding"].append(standard)  # The sender's own text may not tell its topic.
     codes = [loinc]
     parts = [segment.concept(3) for segment in segments if segment.name == "OBX"]
     # Different codes are those of its sections. One with a category, such as imaging, would change who may read it.
@@ -413,6 +409,13 @@ def _read_document_type(segments: Sequence[Hl7Segment]) -> Json:
     if not stated and added:
         return parts[0]
     return stated | {"coding": [*stated.get("coding", ()), *added]}
+
+
+def _find_unknown_type(segments: Sequence[Hl7Segment]) -> str | None:
+    """Return the code in TXA-2, which may be empty, if nothing in that field tells the letter's topic."""
+    header = find_segment(segments, "TXA")
+    stated = ([header.value(2, first + offset) for offset in range(3)] for first in (1, 4))
+    return None if any(is_known_document_type(*each) for each in stated) else header.value(2)
 
 
 def _categories_of_type(concept: Json) -> set[str]:

@@ -13,7 +13,7 @@ from node.formats.hl7v2.parser import FieldReader, Hl7Message
 PERSONAL_TYPES = ("AD", "XAD", "PN", "XPN", "CN", "XCN", "TN", "XTN", "CK", "CX")
 """The types of an OBX whose value is an address, a name, a telephone number or an identifier."""
 _FIELDS_MAX = 50
-_TEST_FIELDS = {"OBR": 4, "OBX": 3}
+_TEST_FIELDS = {"OBR": 4, "OBX": 3, "TXA": 2}
 _CODED_FIELDS = {"DG1": 3, "OBR": 31, "OBX": 3, "PV2": 3, "RXO": 20}
 """A diagnosis, an indication or a test."""
 _GENERAL_SEGMENTS = ("MSH", "PID", "PD1", "PV1", "PV2")
@@ -143,7 +143,7 @@ def find_segment_topics(segments: Iterable[Hl7Segment]) -> frozenset[str]:
 
 
 def find_test_labels(segments: Iterable[Hl7Segment], settings: ConversionSettings) -> frozenset[str]:
-    """Return the labels that the hospital has set for the tests in OBR-4 and OBX-3."""
+    """Return the labels that the hospital has set for the tests in OBR-4 and OBX-3, and the type in TXA-2."""
     tests = (
         parts for each in segments if each.name in _TEST_FIELDS for parts in each.repetitions(_TEST_FIELDS[each.name])
     )

@@ -10,6 +10,7 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from node.formats.document_types import build_standard_coding
 from node.formats.fhir.file_formats import GZIP, LOCAL_SYSTEM, PARTIAL, deceased_element, hl7_time_to_date
 from node.formats.fhir.patient_matching import is_placeholder_identifier
 from node.formats.hl7v2.segments import split_segments
@@ -138,7 +139,8 @@ class Hl7Message:
         if any(self._value(each, 2) == "RP" for each in self._named("OBX")):
             found[PARTIAL] = True  # It only points to a document.
         if self._named("TXA"):
-            return found | {"resourceType": "Composition", "date": day, "type": self._concepts("TXA", 2)}
+            standard = [{"coding": [build_standard_coding(*parts[:3])]} for parts in self.all("TXA", 2)]
+            return found | {"resourceType": "Composition", "date": day, "type": self._concepts("TXA", 2) + standard}
         if kind in ("ADT", "ORU") and not self._named("OBR"):
             found["contained"] += ({"resourceType": "Observation", "code": each} for each in self._concepts("OBX", 3))
         if not self._named("OBR"):

@@ -66,6 +66,7 @@ from node.hospital.people.possible_matches import UnclaimedChartMatchWorker
 from node.hospital.people.unclaimed import PatientRegistrar
 from node.hospital.records.corrections.misfiled import MrnMover
 from node.hospital.records.ingest.request import IngestComponents
+from node.hospital.records.labels.stored_letters import StoredLetterLabeller
 from node.hospital.records.release.chart_holds import ChartHolds
 from node.settings.config import Config
 from node.settings.home import Home
@@ -147,6 +148,7 @@ class EhrConnector:
         self.workers: list[Worker[Any]] = [treatments, *self._copying, *([self.upkeep] if system else ())]
         self.workers += [self.coverage.rereads, pulls.opt_outs] if settings.fhir else []
         self.workers += [UndecidedChoiceWorker(context, entries)] if system else []
+        self.workers.append(StoredLetterLabeller(context, ingest))
         self.exports = BulkImporter(ehr, system, data_keys, mrn_index, registrar, intake, pulls, merges, inventories)
         self._connect_feed(home, config, context, ingest)
         self._connect_index(context, config, search, gaps)

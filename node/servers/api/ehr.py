@@ -85,6 +85,7 @@ class EhrRoutes:
             inbox_at_start=ehr.inbox.count_at_start,
             outcomes=dict(ehr.inbox.outcomes),
             ccda_not_converted=ehr.messages.embedded_cda_count,
+            unknown_document_types=dict(ehr.messages.unknown_document_types) or msgspec.UNSET,
         )
         opt_outs = ehr.index.store.opt_outs
         forms = [

@@ -3,6 +3,7 @@
 A stored message is an original, which ``node.hospital.records.conversion.converter`` converts.
 """
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import NamedTuple
@@ -56,6 +57,7 @@ CONTENT_OUTCOMES = ("stored", "repeated", "withheld", "discarded", "ignored")
 """What can become of a message's content. Appointments, bills and mere orders are ``ignored``."""
 _EVENT_ONLY = "event_only"
 """The message has only updated a patient or a visit, or announced news on the FHIR server."""
+_TYPES_COUNTED_MAX = 50
 _ORDERS = {"ServiceRequest"}
 _ADMINISTRATIVE_KINDS = ("BAR", "DFT", "OMG", "OMI", "OML", "ORM", "SIU")
 """Bills, orders and appointments. Their diagnoses, allergies and observations only repeat the chart."""
@@ -89,7 +91,12 @@ def _translate_conversion_errors() -> Iterator[None]:
 
 
 class Hl7MessageStore:
-    """Stores one hospital's messages. ``embedded_cda_count`` of them, since the start, have a C-CDA inside."""
+    """Stores one hospital's messages.
+
+    Attributes:
+        embedded_cda_count: how many of them, since the start, have a C-CDA inside.
+        unknown_document_types: how many letters, since the start, have each type that says nothing about their topic.
+    """
 
     def __init__(
         self,
@@ -113,6 +120,7 @@ class Hl7MessageStore:
         self._repeats = RepeatedAdtFilter(self._data_keys)
         self._arriving_after_move = set[tuple[bytes, str]]()
         self.embedded_cda_count = 0
+        self.unknown_document_types = Counter[str]()
 
     async def store_message(self, message: bytes, notice: Hl7Event, patients: Sequence[_Patient]) -> str:
         """Return a message's outcome when the ledger has it, or it is not to be stored.
@@ -147,8 +155,17 @@ class Hl7MessageStore:
             await in_thread(self._end_gaps, mrns, digest, message)
         if outcome == "stored" and any(EMBEDDED_CDA in each.gaps for each in clinical.conversions):
             self.embedded_cda_count += 1
+        if outcome == "stored":
+            self._count_unknown_types(clinical.conversions)
         await clear_feed_problem(self._progress, f"Messages/{notice.kind}")
         return outcome
+
+    def _count_unknown_types(self, conversions: Sequence[Conversion]) -> None:
+        counts = self.unknown_document_types
+        for code in (each.unknown_document_type for each in conversions):
+            if code is not None and not self._components.held.conversion_settings.labels_of_tests([code]):
+                has_room = code[:32] in counts or len(counts) < _TYPES_COUNTED_MAX
+                counts[code[:32] if has_room else "further types"] += 1
 
     def _end_gaps(self, mrns: set[str], digest: str, message: bytes) -> None:
         """End the gap of this message, or of its unusable form."""
