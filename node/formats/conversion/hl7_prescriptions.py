@@ -32,7 +32,7 @@ from node.formats.conversion.facts import (
     OrderEvent,
     OrderHalt,
 )
-from node.formats.conversion.hl7_supply import read_course_duration, read_dispense_request
+from node.formats.conversion.hl7_supply import describe_uncounted_refills, read_course_duration, read_dispense_request
 from node.formats.conversion.hl7_unread import UnreadText, keep_unread, read_order_observations, read_unread_fields
 from node.formats.conversion.hl7_values import (
     Hl7Segment,
@@ -272,6 +272,7 @@ def _map_prescription(
     stop = _read_stop_time(control, sent) if has_stop_time else Hl7Time()
     reported = _describe_report_day(status, sent) if has_stop_time and not stop.value else ""
     comments = (comment for each in (control, *group) if each.name != "OBX" for comment in each.comments)
+    refills = describe_uncounted_refills(order)
     parts = (f"Contains {_describe_component(each)}" for each in group if each.name == "RXC")
     resource = {
         "resourceType": "MedicationRequest",
@@ -284,7 +285,7 @@ def _map_prescription(
         "dosageInstruction": [_read_dosage(group, control, stop)],
         "dispenseRequest": read_dispense_request(order),
         "extension": [read_course_duration(group, control)],
-        "note": build_notes((_describe_reason(control, status), reported, *parts, *comments)),
+        "note": build_notes((_describe_reason(control, status), reported, refills, *parts, *comments)),
     }
     # The placer's number comes first here: a new order has no filler's number yet, but its discontinuation has.
     number = control.value(2) or control.value(3)

@@ -391,6 +391,8 @@ COURSES = {
 BY_ANOTHER_FEED = {"meta": {"tag": [{"system": SENDER_SYSTEM, "code": "pharmacy"}]}}
 EXAMPLES |= COURSES | {
     "a course with refills": at_north(prescribed("20261003", "14|TAB|2", A_WEEK)),
+    "a course with refills in decimals": at_north(prescribed("20261003", "14|TAB|2.0", A_WEEK)),
+    "a course with refills as needed": at_north(prescribed("20261003", "14|TAB|PRN", A_WEEK)),
     "three orders": [
         ("South", prescribed("20261220", "20|TAB|0")),
         *at_north(prescribed("20261221", "30|TAB|0"), prescribed("20261222", "40|TAB|0")),
@@ -481,7 +483,7 @@ def test_only_its_own_hospitals_list_a_discharge_list_or_a_reason_questions_a_me
     assert bool(line["mark"]) == row.has_warning == (name in QUESTIONED)
 
 
-@pytest.mark.parametrize("name", [*COURSES, "a course with refills"])
+@pytest.mark.parametrize("name", [*COURSES, *(each for each in EXAMPLES if each.startswith("a course with refills"))])
 def test_a_course_without_refills_says_when_it_is_due_to_end_and_stays_current(screens, name):
     (line,) = screens[name]["medicines"]
     (row,) = rows_of(name, "medicines")
@@ -489,6 +491,14 @@ def test_a_course_without_refills_says_when_it_is_due_to_end_and_stays_current(s
     assert (line["group"], row.heading) == ("", "")
     assert ("course due to end on 11 Oct 2026" in line["notes"]) == (name in COURSES)
     assert ("Course due to end on 2026-10-11" in row.details) == (name in COURSES)
+
+
+def test_refills_that_are_no_number_are_shown_as_sent(screens):
+    (line,) = screens["a course with refills as needed"]["medicines"]
+    (row,) = rows_of("a course with refills as needed", "medicines")
+
+    assert "Refills: PRN" in str(line["notes"])
+    assert "Refills: PRN" in str(row.details)
 
 
 def test_a_line_counts_its_separate_orders_with_their_quantities(screens):
