@@ -6,10 +6,10 @@ from pathlib import Path
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.many_reads import Result
-from caretrace.client.media_types import suffix_of_media_type
+from caretrace.client.media_types import BEGINNING_BYTES, choose_suffix
+from caretrace.keys.private_file import write_private
 
-# These first bytes decide a file's extension, before the media type that its sender has stated.
-_SUFFIXES = {b"{": ".json", b"%PDF-": ".pdf", b"\x89PNG": ".png", b"\xff\xd8\xff": ".jpg", b"<": ".xml"}
+NAMES_FILE = "names.txt"
 _EXITS_TO_RETRY = {Exit.UNREACHABLE, Exit.NOT_COMMITTED}
 
 
@@ -45,9 +45,7 @@ def add_file_extensions(
             yield record, FailedRecordFetch(None, f"{result.code}: {result.message}", try_again)
             continue
         with (folder / record).open("rb") as file:
-            beginning = file.read(8)
-        stated = suffix_of_media_type(result.media_type)
-        name = record + next((suffix for start, suffix in _SUFFIXES.items() if beginning.startswith(start)), stated)
+            name = record + choose_suffix(file.read(BEGINNING_BYTES), result.media_type, result.name)
         (folder / record).rename(folder / name)
         written = RecordFile(
             file=name,
@@ -59,3 +57,15 @@ def add_file_extensions(
             withdrawn=result.entered_in_error,
         )
         yield record, written
+
+
+def list_file_names(folder: Path, files: Iterable[RecordFile]) -> None:
+    """Write what the senders have called a folder's files, if they have named any. Keep those of earlier exports."""
+    path = folder / NAMES_FILE
+    earlier = path.read_text("utf-8", errors="replace").splitlines() if path.exists() else []
+    names = {file: name for file, _, name in (line.partition("\t") for line in earlier)}
+    names |= {each.file: each.name for each in files if each.name}
+    present = {each.name for each in folder.iterdir()}
+    lines = [f"{file}\t{name}\n" for file, name in names.items() if file in present]
+    if lines or earlier:
+        write_private(path, "".join(lines).encode(), replace=True, is_durable=False)

@@ -27,7 +27,7 @@ from cli.commands.record.selection import RecordSelection, select_records
 from cli.layout import format_table, short_id
 from cli.options import FOLDER, with_signing_session
 from cli.progress import Progress
-from cli.record_files import FailedRecordFetch, RecordFile, add_file_extensions
+from cli.record_files import FailedRecordFetch, RecordFile, add_file_extensions, list_file_names
 from cli.summary import StatusMark, Summary, format_count
 
 
@@ -58,6 +58,8 @@ def export_records(
     Of a corrected record, you get the newest version. Up to 64 records of a hospital share one permit. The patient's
     trail shows each record. Clinicians also get the matched charts, each under its own permission.
 
+    Each file has its record's id. The file names.txt lists what their senders have called them.
+
     If your permission covers only a part of the chart, a note says which. If it covers nothing of a --category, you
     get the rest, and the exit code is 4.
     """
@@ -85,6 +87,7 @@ def export_records(
             selection.listed.gaps.extend(map(not_permitted_gap, sorted({each.custodian for each in records})))
         else:
             results.update(add_file_extensions(out, read.items()))
+    list_file_names(out, (each for each in results.values() if isinstance(each, RecordFile)))
     return _export_result(results, selection, out)
 
 

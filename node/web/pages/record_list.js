@@ -11,13 +11,13 @@ import { inParallel, readRecords } from '../js/records.js';
 import { number, stated, words } from '../words/words.js';
 import { personOverview } from './matched_charts.js';
 import { counted } from './names.js';
-import { drawBlocks, saveRecord } from './narrative.js';
+import { drawBlocks, saveFile, saveRecord } from './narrative.js';
 import { rowsOf } from './record_rows.js';
 import { entriesOf } from './summary/contents.js';
 import { isMessage } from './summary/derived.js';
 import { finder, grouped } from './summary/entries.js';
 import { summarise } from './summary/summary.js';
-import { doing, h, save, summary, trend, troubleWords } from './view.js';
+import { doing, h, summary, trend, troubleWords } from './view.js';
 import { recordButton } from './whole_record.js';
 
 const ORDER = ['allergy', 'condition', 'medication', 'laboratory', 'vital-signs', 'imaging', 'procedure', 'immunization',
@@ -218,8 +218,8 @@ function contentOf(file, records) {
   const byId = new Map(records.map((each) => [each.record, each]));
   const entries = all.filter(({ record }) => byId.has(record));
   const files = entries.flatMap(({ record, type, resource, details }) =>
-    (type ? readable(resource).attachments : [{ bytes: here.opened.get(record).content, title: details?.name || record.slice(0, 12), date: details?.date, record }])
-      .map((each) => fileLine(here, byId.get(record).custodian, each)));
+    (type ? readable(resource).attachments : [{ bytes: here.opened.get(record).content, title: details?.name || record.slice(0, 12), date: details?.date }])
+      .map((each) => fileLine(here, record, byId.get(record).custodian, each)));
   // What is measured again and again is one row, with its newest value. So is a prescription that is only renewed.
   const said = grouped(rowsOf(entries.filter(({ type }) => type), finder(all), now, summarise(open, now).sections).filter(({ isIndex }) => !isIndex), (entry, place) => {
     const { title, detail, value, type, status, notes, isCancelled, parts } = entry;
@@ -295,10 +295,9 @@ function resultOf({ value, parts, flag, status, isFinal, isUncompared, unknown }
     isUncompared && softly([words('chart.notCompared')]), unknown.length > 0 && mark(words('chart.check'))];
 }
 
-function fileLine(here, custodian, { bytes, base64, title, type, date, record }) {
+function fileLine(here, record, custodian, { bytes, base64, title, type, date }) {
   const name = title || words('records.file', { hospital: here.names.hospital(custodian) });
-  const opened = record && here.opened.get(record);
-  const press = () => (opened ? saveRecord(record, opened) : save(fromBase64(base64), name, type));
+  const press = () => (bytes ? saveRecord(record, here.opened.get(record)) : saveFile(record, { content: fromBase64(base64), type }));
   const text = textOf(bytes ?? base64, type);
   return h('li', {}, h('span', {}, name, softly([date && stated(date)])), h('button', { onclick: press }, words('records.save', { name: '' })),
     text && h('div', { class: 'wide' }, summary(words('records.read'), drawBlocks(blocksOfFile(bytes ?? base64, type)))));

@@ -65,7 +65,7 @@ function inWords(file, record, { isPrinted = false } = {}) {
   return all.filter((entry) => entry.record === record).map((entry) => {
     const { facts, unsaid } = factsOf(entry, find);
     return h('section', {}, entry.unknown.length > 0 && h('p', {}, h('strong', {}, words(isPrinted ? 'document.notUnderstood' : 'whole.notUnderstood'))),
-      factList(facts), attachmentButtons(entry.resource),
+      factList(facts), attachmentButtons(record, entry.resource),
       unsaid > 0 && h('p', { class: 'soft' }, words(isPrinted ? 'document.unsaid' : 'whole.unsaid', { count: unsaid })));
   });
 }

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from scripts.generators import make_fhir_types, make_loinc_types
+from scripts.generators import make_fhir_types, make_file_types, make_loinc_types
 
 
 def publish(path: Path, *resources: object) -> None:
@@ -19,8 +19,15 @@ def test_the_table_of_types_has_the_form_that_its_script_writes() -> None:
 
 def test_the_table_of_loinc_codes_has_the_form_that_its_script_writes() -> None:
     text = make_loinc_types.TARGET.read_text("utf-8")
-    codes = {category: {*" ".join(lines).split()} for category, lines in json.loads(text)["reports"].items()}
-    assert make_loinc_types.as_json(codes) == text
+    tables = json.loads(text)
+    reports, topics = (
+        {name: {*" ".join(lines).split()} for name, lines in tables[part].items()} for part in ("reports", "topics")
+    )
+    assert make_loinc_types.as_json(reports, topics, {*" ".join(tables["others"]).split()}) == text
+
+
+def test_the_pages_have_the_file_types_of_the_commands() -> None:
+    assert make_file_types.TARGET.read_text("utf-8") == make_file_types.as_module()
 
 
 def test_a_type_gets_its_patient_and_its_dates(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -39,6 +46,7 @@ def test_a_type_gets_its_patient_and_its_dates(tmp_path: Path, monkeypatch: pyte
 
 def test_a_report_gets_the_category_in_its_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     names = {"10-1": "Chest X-ray", "9-1": "Head CT", "3-1": "Genetic report", "4-1": "Letter"}
+    names["5-1"] = "Psychiatry Note"
     concepts = [{"code": code, "display": name} for code, name in names.items()]
     reports = {"id": make_loinc_types.REPORTS, "compose": {"include": [{"concept": concepts}]}}
     publish(tmp_path / "valuesets.json", reports)
@@ -46,4 +54,5 @@ def test_a_report_gets_the_category_in_its_name(tmp_path: Path, monkeypatch: pyt
     make_loinc_types.main(tmp_path)
     written = json.loads(make_loinc_types.TARGET.read_bytes())
     assert written["reports"] == {"genetics": ["3-1"], "imaging": ["9-1 10-1"]}
+    assert (written["topics"], written["others"]) == ({"PSY": ["5-1"]}, ["4-1"])
     assert "Regenstrief Institute" in written["licence"]

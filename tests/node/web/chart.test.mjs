@@ -278,6 +278,8 @@ test('a saved record has the extension of its content or media type, and never o
   const cases = [
     [filed('Echo report', '%PDF-1.4'), 'r-0.pdf'],
     [filed('Letter.docx', 'PK\x03\x04', word), 'r-0.docx'],
+    [filed('Letter.doc', '\x00\x01'), 'r-0.doc'],
+    [filed('Wound', '\x00\x01', 'image/heic'), 'r-0.heic'],
     [filed('Letter.bat', 'Dear colleague'), 'r-0.txt'],
     [filed('Letter.html', '<script></script>', 'text/html'), 'r-0'],
   ];

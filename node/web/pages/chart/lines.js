@@ -78,7 +78,7 @@ export function openLine({ file }, line) {
 export function textOpener(contents, label, line) {
   if (!line.blocks.length) return recordOpener(contents, label, line.records);
   const facts = [dateOf(line), ...line.hospitals, ...ownNotes(line)].join(' · ');
-  return opener(label, () => ask(line.title, html`<p class="soft">${facts}</p>`, html`<div class="letter">${drawBlocks(line.blocks)}${attachmentButtons(line.attachedTo ?? {})}</div>`));
+  return opener(label, () => ask(line.title, html`<p class="soft">${facts}</p>`, html`<div class="letter">${drawBlocks(line.blocks)}${attachmentButtons(line.records[0], line.attachedTo ?? {})}</div>`));
 }
 
 /** @param {string} mark */
@@ -127,7 +127,7 @@ function lineOf(contents, line, section) {
     value ? html` <span class="amount">${unbroken(value)}</span>` : omitted}${
     notesOf(line, [...notes.filter((note) => stressed.includes(note)), ...notes.filter((note) => !stressed.includes(note)), ...date, ...sourceOf(contents, line)])}${
     passage ? drawBlocks(blocks) : omitted}${
-    text ? html`<details><summary>${words('records.read')}</summary>${drawBlocks(blocks)}</details>` : omitted}${attachedTo ? attachmentButtons(attachedTo) : omitted}</li>`;
+    text ? html`<details><summary>${words('records.read')}</summary>${drawBlocks(blocks)}</details>` : omitted}${attachedTo ? attachmentButtons(line.records[0], attachedTo) : omitted}</li>`;
 }
 
 /**

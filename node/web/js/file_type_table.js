@@ -1,0 +1,33 @@
+// Written by scripts/generators/make_file_types.py from caretrace/client/media_types.py; change it there.
+export const BEGINNING_BYTES = 16;
+/** @type {{ extensions: string[], mediaTypes: string[], signature: string, hints: string[], mayRun: boolean }[]} */
+export const FILE_TYPES = [
+  {"extensions": ["bmp"], "mediaTypes": ["image/bmp"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["csv"], "mediaTypes": ["text/csv"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["dcm"], "mediaTypes": ["application/dicom"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["doc"], "mediaTypes": ["application/msword"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["docx"], "mediaTypes": ["application/vnd.openxmlformats-officedocument.wordprocessingml.document"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["gif"], "mediaTypes": ["image/gif"], "signature": "", "hints": ["gif87a", "gif89a"], "mayRun": false},
+  {"extensions": ["heic"], "mediaTypes": ["image/heic"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["heif"], "mediaTypes": ["image/heif"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["hl7"], "mediaTypes": ["x-application/hl7-v2+er7"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["html", "htm"], "mediaTypes": ["text/html", "application/xhtml+xml"], "signature": "", "hints": ["<!doctype html", "<html"], "mayRun": true},
+  {"extensions": ["jpg", "jpeg"], "mediaTypes": ["image/jpeg"], "signature": "\u00ff\u00d8\u00ff", "hints": [], "mayRun": false},
+  {"extensions": ["json"], "mediaTypes": ["application/json", "application/fhir+json"], "signature": "", "hints": ["{"], "mayRun": false},
+  {"extensions": ["md"], "mediaTypes": ["text/markdown"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["mov"], "mediaTypes": ["video/quicktime"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["mp4"], "mediaTypes": ["video/mp4"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["ods"], "mediaTypes": ["application/vnd.oasis.opendocument.spreadsheet"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["odt"], "mediaTypes": ["application/vnd.oasis.opendocument.text"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["pdf"], "mediaTypes": ["application/pdf"], "signature": "%PDF-", "hints": [], "mayRun": false},
+  {"extensions": ["png"], "mediaTypes": ["image/png"], "signature": "\u0089PNG", "hints": [], "mayRun": false},
+  {"extensions": ["rtf"], "mediaTypes": ["application/rtf", "text/rtf"], "signature": "{\\rtf", "hints": [], "mayRun": false},
+  {"extensions": ["tiff", "tif"], "mediaTypes": ["image/tiff"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["tsv"], "mediaTypes": ["text/tab-separated-values"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["txt"], "mediaTypes": ["text/plain"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["webp"], "mediaTypes": ["image/webp"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["xls"], "mediaTypes": ["application/vnd.ms-excel"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["xlsx"], "mediaTypes": ["application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"], "signature": "", "hints": [], "mayRun": false},
+  {"extensions": ["xml"], "mediaTypes": ["application/xml", "text/xml", "application/fhir+xml"], "signature": "", "hints": ["<"], "mayRun": true},
+  {"extensions": ["zip"], "mediaTypes": ["application/zip"], "signature": "", "hints": [], "mayRun": false},
+];
