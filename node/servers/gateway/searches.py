@@ -514,8 +514,9 @@ def build_document_reference(
     }
     if codings:
         found |= {"type": {"coding": codings}, "category": [{"coding": [each]} for each in codings]}
-    if "document" in record.categories and not (letter and letter.get("category")):
-        found["category"].append({"coding": [{"system": _US_CORE_CATEGORIES, "code": "clinical-note"}]})
+    # A written report, such as an echocardiogram's, may have only the category of its subject.
+    if ("document" in record.categories or letter) and not (letter and letter.get("category")):
+        found.setdefault("category", []).append({"coding": [{"system": _US_CORE_CATEGORIES, "code": "clinical-note"}]})
     if record.years:
         first, last = record.years
         found["context"] = {"period": {name: str(year) for name, year in (("start", first), ("end", last)) if year}}

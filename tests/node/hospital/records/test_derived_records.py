@@ -638,6 +638,17 @@ async def test_the_us_core_search_for_clinical_notes_finds_a_cda_document_but_no
     assert [each["resource"]["id"] for each in bundle["entry"]] == [IdKind.RECORD.id(summary)]
 
 
+@slow
+async def test_a_written_report_is_a_clinical_note_whatever_its_subject(town):
+    report = "TXA|1|42148-7^Echocardiogram report^LN|TX|20260101||||||||D2", "OBX|1|TX|||Normal valves."
+    await town.ingest(hl7_message("MDM^T02", *report))
+    await town.ingest(oru(("K", 4.1, "F")))
+
+    found, _ = await town.resources("DocumentReference", filters={"category": "clinical-note", "status": "current"})
+
+    assert [each["type"]["text"] for each in found] == ["Echocardiogram report"]
+
+
 def order_message(hour, control):
     """An RDE. Only a new or changed order has an RXE."""
     drug = ["RXE||^Warfarin|5||mg"] if control[:2] in ("NW", "XO") else []
